@@ -1,11 +1,11 @@
 //! `shoal service …`.
 
 mod args;
-mod converge;
 mod list;
 mod logs;
 mod lookup;
 mod pretty;
+mod progress;
 mod ps;
 mod rollout;
 mod spec;
@@ -86,7 +86,7 @@ pub(crate) use args::{DEFAULTS, preference};
 pub(crate) use list::{list, print as print_list};
 pub(crate) use lookup::{node_id, pin_image, references, registry_auth};
 pub(crate) use ps::{TaskListArgs, print_tasks};
-pub(crate) use rollout::Asked;
+pub(crate) use rollout::Operation;
 pub(crate) use spec::no_healthcheck;
 pub(crate) use unplaced::explain_unplaced;
 pub(crate) use wait::{WaitFlags, wait};
@@ -127,7 +127,7 @@ async fn create(session: &Session, args: &args::CreateArgs) -> Result {
     output::warnings(created.warnings);
     warning.into_iter().for_each(output::note);
     output::line(&created.id)?;
-    wait(&session.api, &created.id, common.wait, Asked::Rollout).await
+    wait(&session.api, &created.id, common.wait, Operation::Rollout).await
 }
 
 async fn update(session: &Session, args: &args::UpdateArgs) -> Result {
@@ -140,7 +140,7 @@ async fn update(session: &Session, args: &args::UpdateArgs) -> Result {
         ));
     }
     let spec = &mut service.spec;
-    update::absent(args, spec).iter().for_each(output::note);
+    update::unmatched(args, spec).iter().for_each(output::note);
     update::apply(api, args, spec).await?;
     let auth = registry_auth(session, spec, common.with_registry_auth)?;
     let ask = args.image.is_some() && !common.no_resolve_image;
@@ -153,12 +153,12 @@ async fn update(session: &Session, args: &args::UpdateArgs) -> Result {
     output::warnings(call.await?.warnings);
     warning.into_iter().for_each(output::note);
     output::line(&args.service)?;
-    let asked = if args.rollback {
-        Asked::Rollback
+    let operation = if args.rollback {
+        Operation::Rollback
     } else {
-        Asked::Rollout
+        Operation::Rollout
     };
-    wait(api, &args.service, common.wait, asked).await
+    wait(api, &args.service, common.wait, operation).await
 }
 
 /// Whether any flag is set that a rollback would ignore.
@@ -180,7 +180,7 @@ async fn rollback(api: &Client, name: &str, flags: WaitFlags) -> Result {
     let call = api.update_service(&service).query("rollback", "previous");
     output::warnings(call.await?.warnings);
     output::line(name)?;
-    wait(api, name, flags, Asked::Rollback).await
+    wait(api, name, flags, Operation::Rollback).await
 }
 
 async fn scale(api: &Client, scales: &[String], flags: WaitFlags) -> Result {
@@ -212,7 +212,7 @@ async fn scale(api: &Client, scales: &[String], flags: WaitFlags) -> Result {
         }
     }
     for service in scaled {
-        match wait(api, service, flags, Asked::Rollout).await {
+        match wait(api, service, flags, Operation::Rollout).await {
             Ok(()) => {}
             Err(error) if error.is_silent() => {
                 for earlier in errors {

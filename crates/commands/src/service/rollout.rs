@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, time::Duration};
 use shoal_api_types::wire::Service;
 use tokio::time::Instant;
 
-use super::converge::{Obstacle, View};
+use super::progress::{Obstacle, Progress};
 
 /// How long tasks must keep running if the service sets no monitoring period. This is SwarmKit's default.
 const MONITOR: Duration = Duration::from_secs(5);
@@ -21,7 +21,7 @@ const FAILURES: usize = 3;
 
 /// The operation that the user requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Asked {
+pub(crate) enum Operation {
     Rollout,
     /// A completed rollback counts as success.
     Rollback,
@@ -29,34 +29,34 @@ pub(crate) enum Asked {
 
 /// The result of one poll.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum Status {
     /// Still in progress.
-    Going,
+    InProgress,
     /// All tasks are running, and must keep running for this long.
     Verifying(Duration),
     /// A task failed during verification.
-    Relapsed,
+    TaskFailed,
     /// Succeeded, with an optional message.
     Done(String),
     /// Failed, and will not recover without intervention.
     Failed(String),
     /// The orchestrator paused or rolled back the update. The last failed task has the reason.
-    Undone(String),
+    Aborted(String),
 }
 
 /// The state of a rollout across polls.
 #[derive(Debug)]
 pub(super) struct Rollout {
-    asked: Asked,
-    began: Instant,
+    operation: Operation,
+    started_at: Instant,
     converged_at: Option<Instant>,
     /// Since when every task has either reached its desired state or been given up, with at least one given up.
     settled_at: Option<Instant>,
-    /// When `most` last increased.
+    /// When `most_converged` last increased.
     progress_at: Instant,
     /// The highest number of tasks seen in their desired state.
-    most: u64,
-    relapses: usize,
+    most_converged: u64,
+    verify_failures: usize,
     failures: BTreeSet<String>,
     /// The orchestrator's reason for a rollback.
     rollback: String,
@@ -75,15 +75,15 @@ fn duration(nanos: Option<i64>) -> Duration {
 }
 
 impl Rollout {
-    pub(super) fn new(asked: Asked, now: Instant) -> Self {
+    pub(super) fn new(operation: Operation, now: Instant) -> Self {
         Self {
-            asked,
-            began: now,
+            operation,
+            started_at: now,
             converged_at: None,
             settled_at: None,
             progress_at: now,
-            most: 0,
-            relapses: 0,
+            most_converged: 0,
+            verify_failures: 0,
             failures: BTreeSet::new(),
             rollback: String::new(),
         }
@@ -94,72 +94,74 @@ impl Rollout {
         self.converged_at.is_some()
     }
 
-    pub(super) fn look(&mut self, service: &Service, view: &View, now: Instant) -> Verdict {
-        if view.good() > self.most {
-            self.most = view.good();
+    pub(super) fn observe(&mut self, service: &Service, view: &Progress, now: Instant) -> Status {
+        if view.converged() > self.most_converged {
+            self.most_converged = view.converged();
             self.progress_at = now;
         }
         self.failures.extend(view.failures.iter().cloned());
-        let verdict = self
-            .of_update(service, view)
-            .or_else(|| self.of_ended(service, view, now))
-            .unwrap_or_else(|| self.of_tasks(service, view, now));
+        let outcome = self
+            .check_update(service, view)
+            .or_else(|| self.check_ended(service, view, now))
+            .unwrap_or_else(|| self.check_tasks(service, view, now));
         // The old tasks can be running again before the rollback completes. That is not success.
         let rolls_back = update_state(service) == "rollback_started";
-        match verdict {
-            Verdict::Done(_) if rolls_back && self.asked == Asked::Rollout => Verdict::Going,
-            verdict => verdict,
+        match outcome {
+            Status::Done(_) if rolls_back && self.operation == Operation::Rollout => {
+                Status::InProgress
+            }
+            outcome => outcome,
         }
     }
 
     /// Decides by the update status.
-    fn of_update(&mut self, service: &Service, view: &View) -> Option<Verdict> {
+    fn check_update(&mut self, service: &Service, view: &Progress) -> Option<Status> {
         let status = service.update_status.as_ref()?;
         let message = &status.message;
         match status.state.as_str() {
-            "paused" => Some(Verdict::Undone(format!("service update paused: {message}"))),
-            "rollback_paused" => Some(Verdict::Undone(format!(
+            "paused" => Some(Status::Aborted(format!("service update paused: {message}"))),
+            "rollback_paused" => Some(Status::Aborted(format!(
                 "service rollback paused: {message}"
             ))),
             "rollback_started" => {
                 message.clone_into(&mut self.rollback);
                 None
             }
-            "rollback_completed" if self.asked == Asked::Rollout => {
+            "rollback_completed" if self.operation == Operation::Rollout => {
                 let why = if self.rollback.is_empty() {
                     message
                 } else {
                     &self.rollback
                 };
-                Some(Verdict::Undone(format!(
+                Some(Status::Aborted(format!(
                     "the service was rolled back: {why}"
                 )))
             }
-            "completed" if view.lost() == 0 && !self.has_converged() => {
-                Some(Verdict::Done(String::new()))
+            "completed" if view.failed() == 0 && !self.has_converged() => {
+                Some(Status::Done(String::new()))
             }
             _ => None,
         }
     }
 
     /// Decides by the tasks that will not be restarted.
-    fn of_ended(&mut self, service: &Service, view: &View, now: Instant) -> Option<Verdict> {
-        if view.wanted == 0 {
-            let has_waited = now.duration_since(self.began) >= FIRST_TASKS;
+    fn check_ended(&mut self, service: &Service, view: &Progress, now: Instant) -> Option<Status> {
+        if view.desired == 0 {
+            let has_waited = now.duration_since(self.started_at) >= FIRST_TASKS;
             return match view.may_grow {
-                true if !has_waited => Some(Verdict::Going),
-                true => Some(Verdict::Done("nothing to run: no node fits".to_owned())),
-                false => Some(Verdict::Done("nothing to run".to_owned())),
+                true if !has_waited => Some(Status::InProgress),
+                true => Some(Status::Done("nothing to run: no node fits".to_owned())),
+                false => Some(Status::Done("nothing to run".to_owned())),
             };
         }
-        if view.finished == view.wanted {
-            return Some(Verdict::Done(if view.is_job {
+        if view.finished == view.desired {
+            return Some(Status::Done(if view.is_job {
                 "job complete".to_owned()
             } else {
                 "all tasks are complete".to_owned()
             }));
         }
-        if view.lost() == 0 || view.good() + view.lost() < view.wanted {
+        if view.failed() == 0 || view.converged() + view.failed() < view.desired {
             self.settled_at = None;
             return None;
         }
@@ -172,36 +174,36 @@ impl Rollout {
         };
         let since = *self.settled_at.get_or_insert(now);
         if now.duration_since(since) < delay {
-            return Some(Verdict::Going);
+            return Some(Status::InProgress);
         }
         let why = view.given_up.first().map_or("", String::as_str);
-        Some(Verdict::Failed(format!(
+        Some(Status::Failed(format!(
             "{} of {} tasks given up: {why}",
-            view.lost(),
-            view.wanted
+            view.failed(),
+            view.desired
         )))
     }
 
-    fn of_tasks(&mut self, service: &Service, view: &View, now: Instant) -> Verdict {
+    fn check_tasks(&mut self, service: &Service, view: &Progress, now: Instant) -> Status {
         let config = service.spec.update_config.as_ref();
-        if view.good() == view.wanted {
+        if view.converged() == view.desired {
             let monitor = match duration(config.map(|config| config.monitor)) {
                 Duration::ZERO => MONITOR,
                 monitor => monitor,
             };
             let since = *self.converged_at.get_or_insert(now);
             return match monitor.checked_sub(now.duration_since(since)) {
-                Some(left) if !left.is_zero() => Verdict::Verifying(left),
-                _ => Verdict::Done(String::new()),
+                Some(left) if !left.is_zero() => Status::Verifying(left),
+                _ => Status::Done(String::new()),
             };
         }
         if self.converged_at.take().is_some() {
-            self.relapses += 1;
-            if self.relapses == 1 {
+            self.verify_failures += 1;
+            if self.verify_failures == 1 {
                 self.progress_at = now;
             }
-            if self.relapses < FAILURES || now.duration_since(self.progress_at) < CRASHING {
-                return Verdict::Relapsed;
+            if self.verify_failures < FAILURES || now.duration_since(self.progress_at) < CRASHING {
+                return Status::TaskFailed;
             }
             let why = match &view.obstacle {
                 Some(Obstacle::Unplaced(why) | Obstacle::Rejected(why) | Obstacle::Failed(why)) => {
@@ -209,32 +211,32 @@ impl Rollout {
                 }
                 None => "they keep restarting",
             };
-            return Verdict::Failed(format!("tasks do not stay running: {why}"));
+            return Status::Failed(format!("tasks do not stay running: {why}"));
         }
         let waited = now.duration_since(self.progress_at);
         let (timeout, why) = match &view.obstacle {
             Some(Obstacle::Unplaced(why)) => (UNPLACED, why),
             Some(Obstacle::Rejected(why)) if self.failures.len() >= FAILURES => (UNPLACED, why),
             Some(Obstacle::Failed(why)) if self.failures.len() >= FAILURES => (CRASHING, why),
-            _ => return Verdict::Going,
+            _ => return Status::InProgress,
         };
         if waited < timeout {
-            return Verdict::Going;
+            return Status::InProgress;
         }
         let is_update = update_state(service) == "updating";
         let which = if is_update { " the new version" } else { "" };
-        let is_beside = is_update
+        let needs_room_for_both = is_update
             && config.is_some_and(|config| config.order == "start-first")
             && matches!(view.obstacle, Some(Obstacle::Unplaced(_)));
-        let room = if is_beside {
+        let room = if needs_room_for_both {
             "\nstart-first needs resources for both the old and the new task; stop-first does not"
         } else {
             ""
         };
-        Verdict::Failed(format!(
+        Status::Failed(format!(
             "{} of {} tasks run{which}, and no more for {} seconds: {why}{room}",
-            view.good(),
-            view.wanted,
+            view.converged(),
+            view.desired,
             waited.as_secs()
         ))
     }
@@ -247,55 +249,55 @@ mod tests {
     use super::*;
     use crate::json::typed;
 
-    fn view(running: u64, wanted: u64) -> View {
-        View {
-            wanted,
+    fn view(running: u64, desired: u64) -> Progress {
+        Progress {
+            desired,
             running,
-            ..View::default()
+            ..Progress::default()
         }
     }
 
-    /// Returns the verdict `seconds` after the start.
+    /// Returns the status `seconds` after the start.
     fn after(
         rollout: &mut Rollout,
         service: &serde_json::Value,
-        view: &View,
+        view: &Progress,
         seconds: u64,
-    ) -> Verdict {
-        let now = rollout.began + Duration::from_secs(seconds);
-        rollout.look(&typed(service.clone()), view, now)
+    ) -> Status {
+        let now = rollout.started_at + Duration::from_secs(seconds);
+        rollout.observe(&typed(service.clone()), view, now)
     }
 
-    fn failed(verdict: Verdict) -> String {
-        match verdict {
-            Verdict::Failed(why) | Verdict::Undone(why) => why,
+    fn failed(outcome: Status) -> String {
+        match outcome {
+            Status::Failed(why) | Status::Aborted(why) => why,
             other => panic!("{other:?}"),
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn tasks_have_to_stay_before_a_rollout_is_complete() {
-        let mut rollout = Rollout::new(Asked::Rollout, Instant::now());
+        let mut rollout = Rollout::new(Operation::Rollout, Instant::now());
         let service = json!({"Spec": {"UpdateConfig": {"Monitor": 2_000_000_000_u64}}});
         let mut look = |running, seconds| after(&mut rollout, &service, &view(running, 2), seconds);
-        assert_eq!(look(1, 0), Verdict::Going);
-        assert_eq!(look(2, 1), Verdict::Verifying(Duration::from_secs(2)));
-        assert_eq!(look(1, 2), Verdict::Relapsed);
-        assert_eq!(look(2, 3), Verdict::Verifying(Duration::from_secs(2)));
-        assert_eq!(look(2, 5), Verdict::Done(String::new()));
+        assert_eq!(look(1, 0), Status::InProgress);
+        assert_eq!(look(2, 1), Status::Verifying(Duration::from_secs(2)));
+        assert_eq!(look(1, 2), Status::TaskFailed);
+        assert_eq!(look(2, 3), Status::Verifying(Duration::from_secs(2)));
+        assert_eq!(look(2, 5), Status::Done(String::new()));
     }
 
     #[tokio::test(start_paused = true)]
     async fn what_ends_for_good_ends_the_wait() {
         let none = json!({});
-        let new = || Rollout::new(Asked::Rollout, Instant::now());
-        let finished = View {
+        let new = || Rollout::new(Operation::Rollout, Instant::now());
+        let finished = Progress {
             finished: 2,
             ..view(0, 2)
         };
-        let done = Verdict::Done("all tasks are complete".into());
+        let done = Status::Done("all tasks are complete".into());
         assert_eq!(after(&mut new(), &none, &finished, 0), done);
-        let given_up = View {
+        let given_up = Progress {
             given_up: vec!["task: non-zero exit (3)".into()],
             ..view(1, 2)
         };
@@ -304,60 +306,60 @@ mod tests {
             "1 of 2 tasks given up: task: non-zero exit (3)"
         );
         // The other task can still start.
-        let going = View {
+        let going = Progress {
             running: 0,
             ..given_up.clone()
         };
-        assert_eq!(after(&mut new(), &none, &going, 0), Verdict::Going);
+        assert_eq!(after(&mut new(), &none, &going, 0), Status::InProgress);
         // The successor of a job's task comes after the delay.
-        let job = View {
+        let job = Progress {
             is_job: true,
             ..given_up
         };
         let mut rollout = new();
-        assert_eq!(after(&mut rollout, &none, &job, 0), Verdict::Going);
+        assert_eq!(after(&mut rollout, &none, &job, 0), Status::InProgress);
         failed(after(&mut rollout, &none, &job, 6));
     }
 
     #[tokio::test(start_paused = true)]
     async fn nothing_to_run_is_done() {
         let none = json!({});
-        let mut rollout = Rollout::new(Asked::Rollout, Instant::now());
+        let mut rollout = Rollout::new(Operation::Rollout, Instant::now());
         let scaled_to_zero = after(&mut rollout, &none, &view(0, 0), 0);
-        assert_eq!(scaled_to_zero, Verdict::Done("nothing to run".into()));
-        let global = View {
+        assert_eq!(scaled_to_zero, Status::Done("nothing to run".into()));
+        let global = Progress {
             may_grow: true,
             ..view(0, 0)
         };
-        assert_eq!(after(&mut rollout, &none, &global, 1), Verdict::Going);
-        let done = Verdict::Done("nothing to run: no node fits".into());
+        assert_eq!(after(&mut rollout, &none, &global, 1), Status::InProgress);
+        let done = Status::Done("nothing to run: no node fits".into());
         assert_eq!(after(&mut rollout, &none, &global, 3), done);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_rollback_is_a_failure_unless_it_was_asked_for() {
         let status = |state: &str, message: &str| json!({"UpdateStatus": {"State": state, "Message": message}});
-        let mut rollout = Rollout::new(Asked::Rollout, Instant::now());
+        let mut rollout = Rollout::new(Operation::Rollout, Instant::now());
         let started = status("rollback_started", "update rolled back due to x");
         assert_eq!(
             after(&mut rollout, &started, &view(0, 1), 0),
-            Verdict::Going
+            Status::InProgress
         );
         // The old version can be running long before the rollback completes.
-        let verifying = Verdict::Verifying(MONITOR);
+        let verifying = Status::Verifying(MONITOR);
         assert_eq!(after(&mut rollout, &started, &view(1, 1), 1), verifying);
         assert_eq!(
             after(&mut rollout, &started, &view(1, 1), 9),
-            Verdict::Going
+            Status::InProgress
         );
         let completed = status("rollback_completed", "rollback completed");
         assert_eq!(
             failed(after(&mut rollout, &completed, &view(1, 1), 10)),
             "the service was rolled back: update rolled back due to x"
         );
-        let mut rollback = Rollout::new(Asked::Rollback, Instant::now());
-        let verdict = after(&mut rollback, &completed, &view(1, 1), 0);
-        assert_eq!(verdict, Verdict::Verifying(MONITOR));
+        let mut rollback = Rollout::new(Operation::Rollback, Instant::now());
+        let outcome = after(&mut rollback, &completed, &view(1, 1), 0);
+        assert_eq!(outcome, Status::Verifying(MONITOR));
         let paused = status("paused", "update paused due to y");
         assert_eq!(
             failed(after(&mut rollback, &paused, &view(1, 1), 1)),
@@ -368,13 +370,19 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_wait_without_hope_ends_with_the_reason() {
         let none = json!({});
-        let mut rollout = Rollout::new(Asked::Rollout, Instant::now());
-        let unplaced = View {
+        let mut rollout = Rollout::new(Operation::Rollout, Instant::now());
+        let unplaced = Progress {
             obstacle: Some(Obstacle::Unplaced("no suitable node".into())),
             ..view(1, 2)
         };
-        assert_eq!(after(&mut rollout, &none, &unplaced, 10), Verdict::Going);
-        assert_eq!(after(&mut rollout, &none, &unplaced, 39), Verdict::Going);
+        assert_eq!(
+            after(&mut rollout, &none, &unplaced, 10),
+            Status::InProgress
+        );
+        assert_eq!(
+            after(&mut rollout, &none, &unplaced, 39),
+            Status::InProgress
+        );
         assert_eq!(
             failed(after(&mut rollout, &none, &unplaced, 40)),
             "1 of 2 tasks run, and no more for 30 seconds: no suitable node"
@@ -386,23 +394,23 @@ mod tests {
             "{said}"
         );
         // One or two failures are no reason to give up.
-        let crashing = |failures: &[&str]| View {
+        let crashing = |failures: &[&str]| Progress {
             failures: failures.iter().map(|id| (*id).to_owned()).collect(),
             obstacle: Some(Obstacle::Failed("exit 1".into())),
             ..view(0, 1)
         };
-        let mut rollout = Rollout::new(Asked::Rollout, Instant::now());
+        let mut rollout = Rollout::new(Operation::Rollout, Instant::now());
         assert_eq!(
             after(&mut rollout, &none, &crashing(&["a", "b"]), 99),
-            Verdict::Going
+            Status::InProgress
         );
         failed(after(&mut rollout, &none, &crashing(&["b", "c"]), 99));
     }
 
     #[tokio::test(start_paused = true)]
     async fn tasks_that_run_for_a_moment_again_and_again_end_the_wait() {
-        let (mut rollout, none) = (Rollout::new(Asked::Rollout, Instant::now()), json!({}));
-        let crashed = View {
+        let (mut rollout, none) = (Rollout::new(Operation::Rollout, Instant::now()), json!({}));
+        let crashed = Progress {
             obstacle: Some(Obstacle::Failed("exit 3".into())),
             ..view(0, 1)
         };
@@ -411,7 +419,7 @@ mod tests {
             after(&mut rollout, &none, &crashed, at + 2)
         };
         for at in (0..60).step_by(7) {
-            assert_eq!(round(at), Verdict::Relapsed);
+            assert_eq!(round(at), Status::TaskFailed);
         }
         assert_eq!(failed(round(63)), "tasks do not stay running: exit 3");
     }

@@ -1,7 +1,7 @@
 //! Applies the flags of `service update` to a service's current spec.
 
-mod absent;
 mod container;
+mod unmatched;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,10 +10,10 @@ use shoal_api_types::{
     wire::{PortConfig, ServiceSpec, TaskSpec, json},
 };
 
-pub(super) use self::absent::absent;
+pub(super) use self::unmatched::unmatched;
 use self::{
-    absent::is_same_port,
     container::{edit_map, edit_sorted},
+    unmatched::is_same_port,
 };
 use super::{args::UpdateArgs, lookup, spec};
 use crate::{

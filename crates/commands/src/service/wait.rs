@@ -13,8 +13,8 @@ use tokio::{
 };
 
 use super::{
-    converge::{last_failed, view},
-    rollout::{Asked, Rollout, Verdict},
+    progress::{last_failed, view},
+    rollout::{Operation, Rollout, Status},
     unplaced,
 };
 use crate::{
@@ -40,13 +40,18 @@ pub(crate) struct WaitFlags {
 }
 
 /// Returns when the rollout is over, or at once with `--detach`. Fails unless the service reached the requested state.
-pub(crate) async fn wait(api: &Client, service: &str, flags: WaitFlags, asked: Asked) -> Result {
+pub(crate) async fn wait(
+    api: &Client,
+    service: &str,
+    flags: WaitFlags,
+    operation: Operation,
+) -> Result {
     if flags.detach {
         return Ok(());
     }
     let mut board = Board::new(flags.quiet);
     let mut interrupt = signal(SignalKind::interrupt()).map_err(CliError::file("SIGINT"))?;
-    let mut rollout = Rollout::new(asked, Instant::now());
+    let mut rollout = Rollout::new(operation, Instant::now());
     // When each starting task was first seen in that state.
     let mut starting: BTreeMap<String, Instant> = BTreeMap::new();
     loop {
@@ -66,7 +71,7 @@ pub(crate) async fn wait(api: &Client, service: &str, flags: WaitFlags, asked: A
             board.show(&line.name, &line.text, line.fraction)?;
         }
         let now = Instant::now();
-        let verdict = rollout.look(&inspected, &view, now);
+        let outcome = rollout.observe(&inspected, &view, now);
         let tasks = tasks
             .into_iter()
             .filter(|task| task.status.state == "starting");
@@ -86,29 +91,29 @@ pub(crate) async fn wait(api: &Client, service: &str, flags: WaitFlags, asked: A
             board.remove("health");
         }
         if matches!(
-            verdict,
-            Verdict::Done(_) | Verdict::Failed(_) | Verdict::Undone(_)
+            outcome,
+            Status::Done(_) | Status::Failed(_) | Status::Aborted(_)
         ) {
             board.remove("verify");
         }
-        match verdict {
-            Verdict::Going => {}
-            Verdict::Verifying(left) => {
+        match outcome {
+            Status::InProgress => {}
+            Status::Verifying(left) => {
                 let left = left.saturating_sub(Duration::from_nanos(1)).as_secs() + 1;
                 let text = format!("Waiting {left} seconds to verify that tasks are stable...");
                 board.show("verify", &text, None)?;
             }
-            Verdict::Relapsed => board.show("verify", "Detected task failure", None)?,
-            Verdict::Done(what) if what.is_empty() => {
+            Status::TaskFailed => board.show("verify", "Detected task failure", None)?,
+            Status::Done(message) if message.is_empty() => {
                 return board.show("verify", &format!("Service {service} converged"), None);
             }
-            Verdict::Done(what) => {
-                let constraints = unplaced::constraints(&inspected).filter(|_| view.wanted == 0);
+            Status::Done(message) => {
+                let constraints = unplaced::constraints(&inspected).filter(|_| view.desired == 0);
                 let why = constraints.map(|list| format!(" the constraints ({list})"));
-                return board.message(&format!("{what}{}", why.unwrap_or_default()));
+                return board.message(&format!("{message}{}", why.unwrap_or_default()));
             }
-            Verdict::Failed(why) => return Err(CliError::message(why)),
-            Verdict::Undone(why) => {
+            Status::Failed(why) => return Err(CliError::message(why)),
+            Status::Aborted(why) => {
                 let reason = last_failure(api, &inspected.id).await?;
                 let hint = if status.state == "paused" {
                     format!(

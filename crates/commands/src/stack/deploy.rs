@@ -7,18 +7,18 @@ use shoal_api_types::{
 };
 
 use super::{
-    compose,
+    compose, conflicts,
     convert::{self, IMAGE, Stack},
-    dry_run, fixed,
+    desired::{Desired, DesiredService},
+    dry_run,
     objects::{self, Kind},
     order,
     plan::{self, Existing},
-    wanted::{Wanted, WantedService},
 };
 use crate::{
     error::{CliError, Result},
     output,
-    service::{self, Asked, WaitFlags},
+    service::{self, Operation, WaitFlags},
     session::Session,
 };
 
@@ -69,7 +69,7 @@ pub(super) async fn run(session: &Session, args: &DeployArgs) -> Result {
         ));
     }
     let stack = Stack(&name);
-    let wanted = Wanted::of(&mut loaded, &stack)?;
+    let desired = Desired::of(&mut loaded, &stack)?;
     loaded.warn();
     if !session.api.info().await?.swarm.control_available {
         return Err(CliError::message(
@@ -81,15 +81,15 @@ pub(super) async fn run(session: &Session, args: &DeployArgs) -> Result {
         api: &session.api,
         args,
         stack,
-        wanted,
+        desired,
     };
     let existing = deployment.existing().await?;
     if args.plan {
-        output::line(plan::show(&deployment.wanted, &existing, args.prune))?;
+        output::line(plan::show(&deployment.desired, &existing, args.prune))?;
     }
     deployment.check(&existing).await?;
     let stack = &deployment.stack;
-    let requests = dry_run::requests(&deployment.wanted, &existing, stack, args.prune);
+    let requests = dry_run::requests(&deployment.desired, &existing, stack, args.prune);
     dry_run::check(&session.api, &mut loaded, stack, requests).await?;
     if args.plan {
         return Ok(());
@@ -113,7 +113,7 @@ pub(super) async fn run(session: &Session, args: &DeployArgs) -> Result {
     };
     let mut result = Ok(());
     for name in services {
-        match service::wait(&session.api, &name, flags, Asked::Rollout).await {
+        match service::wait(&session.api, &name, flags, Operation::Rollout).await {
             Ok(()) => {}
             Err(error) if error.is_silent() => return Err(error),
             // Report it now, because the next service may take minutes.
@@ -142,7 +142,7 @@ struct Deployment<'a> {
     api: &'a Client,
     args: &'a DeployArgs,
     stack: Stack<'a>,
-    wanted: Wanted,
+    desired: Desired,
 }
 
 impl Deployment<'_> {
@@ -162,25 +162,25 @@ impl Deployment<'_> {
         for kind in DataKind::ALL {
             self.check_external_data(kind).await?;
         }
-        fixed::networks(&self.wanted.networks, &existing.networks)
+        conflicts::networks(&self.desired.networks, &existing.networks)
             .iter()
             .for_each(output::note);
         let all = self.api.services(&Filters::default(), false).await?;
-        let obstacles = fixed::obstacles(&self.wanted, existing, &all);
-        CliError::all(obstacles.into_iter().map(CliError::message).collect())
+        let found = conflicts::find(&self.desired, existing, &all);
+        CliError::all(found.into_iter().map(CliError::message).collect())
     }
 
     /// Removes the services that are no longer in the project.
     async fn prune(&self) -> Result {
         let mut services = Kind::Service.list(self.api, &self.stack.filters()).await?;
-        services.retain(|(name, _)| !self.wanted.has_service(name));
+        services.retain(|(name, _)| !self.desired.has_service(name));
         objects::remove(self.api, Kind::Service, services).await?;
         Ok(())
     }
 
     async fn check_external_networks(&self) -> Result {
         for name in self
-            .wanted
+            .desired
             .external
             .iter()
             .filter(|name| convert::is_user_defined(name))
@@ -203,7 +203,7 @@ impl Deployment<'_> {
     }
 
     async fn check_external_data(&self, kind: DataKind) -> Result {
-        let mut missing = self.wanted.external_data(kind);
+        let mut missing = self.desired.external_data(kind);
         if missing.is_empty() {
             return Ok(());
         }
@@ -221,7 +221,7 @@ impl Deployment<'_> {
 
     async fn networks(&self) -> Result {
         let existing = self.api.networks(&self.stack.filters()).await?;
-        for network in &self.wanted.networks {
+        for network in &self.desired.networks {
             let name = &network.name;
             if !existing.iter().any(|other| other.name == *name) {
                 output::line(format!("Creating network {name}"))?;
@@ -237,14 +237,14 @@ impl Deployment<'_> {
     /// Creates secrets or configs. For existing ones, only the labels can change.
     async fn data_objects(&self, kind: DataKind) -> Result {
         let (api, noun) = (self.api, kind.singular());
-        for spec in self.wanted.data(kind) {
+        for spec in self.desired.data(kind) {
             let name = &spec.name;
             match api.data_object(kind, name).await {
                 Ok(found) => {
                     let updated = api.replace_data_object(kind, &found, spec).await;
                     match updated.map_err(failed("update", noun, name)) {
                         Err(error) if error.code() == Some(ErrorCode::ImmutableContent) => {
-                            return Err(error.wrap("", format!(": {}", fixed::CONTENT)));
+                            return Err(error.wrap("", format!(": {}", conflicts::CONTENT)));
                         }
                         result => result?,
                     }
@@ -264,7 +264,7 @@ impl Deployment<'_> {
     /// Creates or updates the services, and returns their names.
     async fn services(&self) -> Result<Vec<String>> {
         let mut specs = Vec::new();
-        for service in &self.wanted.services {
+        for service in &self.desired.services {
             let (name, spec) = (&service.spec.name, self.spec(service).await);
             specs.push(spec.map_err(|error| error.wrap(format!("service {name}: "), ""))?);
         }
@@ -284,7 +284,7 @@ impl Deployment<'_> {
     }
 
     /// Returns the spec with its secrets and configs resolved to IDs.
-    async fn spec(&self, service: &WantedService) -> Result<ServiceSpec> {
+    async fn spec(&self, service: &DesiredService) -> Result<ServiceSpec> {
         let secrets = service::references(self.api, DataKind::Secret, &service.secrets).await?;
         let configs = service::references(self.api, DataKind::Config, &service.configs).await?;
         Ok(service.with_files(secrets, configs))

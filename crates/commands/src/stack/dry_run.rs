@@ -8,8 +8,8 @@ use shoal_api_types::{
 use super::{
     compose::{Loaded, Project},
     convert::Stack,
+    desired::{Desired, field_path, key_of},
     plan::Existing,
-    wanted::{Wanted, field_path, key_of},
 };
 use crate::{error::Result, names::NAMESPACE};
 
@@ -40,7 +40,7 @@ pub(super) async fn check(
 
 /// Describes the deployment. Each secret and config has its own request, because the size of a request is limited.
 pub(super) fn requests(
-    wanted: &Wanted,
+    desired: &Desired,
     existing: &Existing,
     stack: &Stack<'_>,
     prunes: bool,
@@ -57,24 +57,24 @@ pub(super) fn requests(
     let pruned = existing
         .services
         .iter()
-        .filter(|old| prunes && !wanted.has_service(&old.spec.name));
-    let services = wanted.services.iter().map(|service| DeployedService {
+        .filter(|old| prunes && !desired.has_service(&old.spec.name));
+    let services = desired.services.iter().map(|service| DeployedService {
         id: existing
             .service(&service.spec.name)
             .map(|old| old.id.clone()),
         spec: service.unresolved(),
     });
-    let secrets = wanted.secrets.iter().map(|spec| DeploymentCheck {
+    let secrets = desired.secrets.iter().map(|spec| DeploymentCheck {
         secrets: vec![spec.clone()],
         ..DeploymentCheck::default()
     });
-    let configs = wanted.configs.iter().map(|spec| DeploymentCheck {
+    let configs = desired.configs.iter().map(|spec| DeploymentCheck {
         configs: vec![spec.clone()],
         ..DeploymentCheck::default()
     });
     let rest = DeploymentCheck {
         remove: pruned.map(|old| old.id.clone()).collect(),
-        networks: wanted.networks.iter().filter(is_new).cloned().collect(),
+        networks: desired.networks.iter().filter(is_new).cloned().collect(),
         services: services.collect(),
         ..DeploymentCheck::default()
     };

@@ -7,11 +7,11 @@ mod convert;
 mod deploy;
 mod dry_run;
 
-mod fixed;
+mod conflicts;
+mod desired;
 mod objects;
 mod order;
 mod plan;
-mod wanted;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -100,7 +100,7 @@ pub(crate) async fn run(session: &Session, command: StackCommand) -> Result {
             let text = loaded.to_yaml();
             // Only a warning, because the file may be an override or meant for another machine.
             if !skip_interpolation
-                && let Err(problems) = wanted::Wanted::of(&mut loaded, &Stack("stack"))
+                && let Err(problems) = desired::Desired::of(&mut loaded, &Stack("stack"))
             {
                 output::note(format!(
                     "WARNING: stack deploy would refuse this:\n{problems}"
@@ -163,7 +163,7 @@ async fn services(session: &Session, stack: &str, args: &ListArgs) -> Result {
     let filters = Stack::checked(stack)?.select(opts::filters(&args.filter));
     let services = service::list(session, args, &filters).await?;
     if services.is_empty() {
-        say_nothing_found(session, stack).await;
+        warn_empty(session, stack).await;
         return Ok(());
     }
     service::print_list(session, args, &services)
@@ -186,7 +186,7 @@ async fn rm(session: &Session, args: &RemoveArgs) -> Result {
             ));
         }
         if own.iter().all(|(.., objects)| objects.is_empty()) {
-            say_nothing_found(session, stack).await;
+            warn_empty(session, stack).await;
         }
         found.extend(own);
     }
@@ -214,9 +214,9 @@ async fn rm(session: &Session, args: &RemoveArgs) -> Result {
 }
 
 /// As in Docker, an empty stack is not an error.
-async fn say_nothing_found(session: &Session, stack: &str) {
-    let said = CliError::not_found("stack", stack, format!("Nothing found in stack: {stack}"));
-    output::note(suggest::with_names(&session.api, said).await.to_string());
+async fn warn_empty(session: &Session, stack: &str) {
+    let printed = CliError::not_found("stack", stack, format!("Nothing found in stack: {stack}"));
+    output::note(suggest::with_names(&session.api, printed).await.to_string());
 }
 
 /// Waits until all tasks of the stack have ended.

@@ -9,7 +9,7 @@ use shoal_api_types::{
     wire::{NetworkInspect, PortConfig, Secret, Service, ServiceSpec, json},
 };
 
-use super::{convert::IMAGE, order, wanted::Wanted};
+use super::{convert::IMAGE, desired::Desired, order};
 use crate::{output::printable, template::truth};
 
 /// The stack's objects in the cluster, and all networks.
@@ -30,9 +30,9 @@ impl Existing {
 }
 
 /// Describes each object that would change, and how.
-pub(super) fn show(wanted: &Wanted, existing: &Existing, prunes: bool) -> String {
+pub(super) fn show(desired: &Desired, existing: &Existing, prunes: bool) -> String {
     let mut lines = Vec::new();
-    for network in &wanted.networks {
+    for network in &desired.networks {
         if !existing.networks.iter().any(|old| old.name == network.name) {
             lines.push(format!("Create network {}", network.name));
         }
@@ -41,13 +41,13 @@ pub(super) fn show(wanted: &Wanted, existing: &Existing, prunes: bool) -> String
         .into_iter()
         .zip([&existing.secrets, &existing.configs])
     {
-        for spec in wanted.data(kind) {
+        for spec in desired.data(kind) {
             if !objects.iter().any(|old| old.spec.name == spec.name) {
                 lines.push(format!("Create {} {}", kind.singular(), spec.name));
             }
         }
     }
-    for service in &wanted.services {
+    for service in &desired.services {
         let name = &service.spec.name;
         let Some(old) = existing.service(name) else {
             lines.push(format!("Create service {name}"));
@@ -63,7 +63,7 @@ pub(super) fn show(wanted: &Wanted, existing: &Existing, prunes: bool) -> String
         }
     }
     let names = existing.services.iter().map(|old| &old.spec.name);
-    for name in names.filter(|name| !wanted.has_service(name)) {
+    for name in names.filter(|name| !desired.has_service(name)) {
         lines.push(if prunes {
             format!("Remove service {name}")
         } else {
@@ -219,7 +219,7 @@ fn shown(value: &Value) -> String {
 mod tests {
     use serde_json::json;
 
-    use super::{super::wanted::WantedService, *};
+    use super::{super::desired::DesiredService, *};
     use crate::json::typed;
 
     fn service(env: &str, replicas: u64) -> ServiceSpec {
@@ -267,7 +267,7 @@ mod tests {
     fn a_job_runs_with_each_deployment() {
         let mut spec = service("A=1", 1);
         spec.mode = typed(json!({"GlobalJob": {}}));
-        let job = WantedService {
+        let job = DesiredService {
             spec,
             secrets: Vec::new(),
             configs: Vec::new(),
@@ -276,11 +276,11 @@ mod tests {
             services: vec![typed(json!({"Spec": normalized(job.unresolved())}))],
             ..Existing::default()
         };
-        let wanted = Wanted {
+        let desired = Desired {
             services: vec![job],
-            ..Wanted::default()
+            ..Desired::default()
         };
-        assert_eq!(show(&wanted, &existing, false), "Run job s_web again");
+        assert_eq!(show(&desired, &existing, false), "Run job s_web again");
     }
 
     #[test]
@@ -292,17 +292,17 @@ mod tests {
             services: typed(json!([{"Spec": old}, {"Spec": {"Name": "s_old"}}])),
             ..Existing::default()
         };
-        let wanted = |env: &str, replicas| Wanted {
+        let desired = |env: &str, replicas| Desired {
             networks: typed(json!([{"Name": "s_default"}])),
-            services: vec![WantedService {
+            services: vec![DesiredService {
                 spec: service(env, replicas),
                 secrets: Vec::new(),
                 configs: Vec::new(),
             }],
-            ..Wanted::default()
+            ..Desired::default()
         };
         assert_eq!(
-            show(&wanted("A=other", 3), &existing, true),
+            show(&desired("A=other", 3), &existing, true),
             "Create network s_default\n\
              Update service s_web\n  \
              Mode.Replicated.Replicas: 2 -> 3\n  \
@@ -310,7 +310,7 @@ mod tests {
              Remove service s_old"
         );
         assert_eq!(
-            show(&wanted("A=secret", 2), &existing, false),
+            show(&desired("A=secret", 2), &existing, false),
             "Create network s_default\nKeep service s_old, which is not in the Compose files (--prune removes it)"
         );
     }

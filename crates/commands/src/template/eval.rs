@@ -12,7 +12,7 @@ use crate::{opts::GoDuration, output::human};
 
 /// Limits on a template's output size and on its loop iterations.
 pub(super) const MAX_OUTPUT: usize = 64 << 20;
-const MAX_ROUNDS: usize = 10_000_000;
+const MAX_ITERATIONS: usize = 10_000_000;
 
 /// Fields with a time in nanoseconds, which Go prints as `10s`.
 const DURATIONS: [&str; 10] = [
@@ -29,7 +29,7 @@ const DURATIONS: [&str; 10] = [
 ];
 
 /// Fields with user-defined keys.
-const OWN_KEYS: [&str; 13] = [
+const MAPS: [&str; 13] = [
     "Annotations",
     "Attributes",
     "DriverOpts",
@@ -85,7 +85,7 @@ pub(super) fn execute(
         depth: 0,
         variables: vec![("$".to_owned(), data.clone())],
         output: String::new(),
-        rounds: 0,
+        iterations: 0,
     };
     run.nodes(
         nodes,
@@ -128,7 +128,7 @@ struct Run<'a> {
     depth: usize,
     variables: Vec<(String, Value)>,
     output: String,
-    rounds: usize,
+    iterations: usize,
 }
 
 impl Run<'_> {
@@ -191,7 +191,7 @@ impl Run<'_> {
             let message = format!("template {:?} not defined", call.name);
             return Err(fail("template", message));
         };
-        self.round()?;
+        self.count_iteration()?;
         let value = match &call.pipeline {
             Some(pipeline) => self.pipeline(pipeline, dot)?,
             None => Value::Null,
@@ -213,9 +213,9 @@ impl Run<'_> {
     }
 
     /// Counts one iteration against the limit.
-    fn round(&mut self) -> Result<(), TemplateError> {
-        self.rounds += 1;
-        if self.rounds > MAX_ROUNDS {
+    fn count_iteration(&mut self) -> Result<(), TemplateError> {
+        self.iterations += 1;
+        if self.iterations > MAX_ITERATIONS {
             return Err(fail("range", "too many rounds"));
         }
         Ok(())
@@ -233,10 +233,10 @@ impl Run<'_> {
             Some(nanos) if is_typed && is_one_of(fields.last(), &DURATIONS) => {
                 GoDuration(nanos).to_string()
             }
-            None if is_typed && value.is_null() && !is_one_of(parent, &OWN_KEYS) => {
+            None if is_typed && value.is_null() && !is_one_of(parent, &MAPS) => {
                 let empty = if is_one_of(fields.last(), &LISTS) {
                     "[]"
-                } else if is_one_of(fields.last(), &OWN_KEYS) {
+                } else if is_one_of(fields.last(), &MAPS) {
                     "map[]"
                 } else {
                     "<nil>"
@@ -280,7 +280,7 @@ impl Run<'_> {
         let mut any = false;
         for (key, item) in items {
             any = true;
-            self.round()?;
+            self.count_iteration()?;
             let outer = self.variables.len();
             match variables.as_slice() {
                 [one] => self.bind(one, item.clone(), branch.pipeline.assigns),
@@ -442,31 +442,31 @@ impl Run<'_> {
         let mut current = start.value;
         let missing = self.scope.missing;
         for (depth, name) in fields.iter().enumerate() {
-            let has_own_keys = depth > 0 && OWN_KEYS.contains(&fields[depth - 1].as_str());
+            let is_map = depth > 0 && MAPS.contains(&fields[depth - 1].as_str());
             current = match current {
                 Value::Object(map) => match find(map, name, missing) {
                     Some(value) => value,
                     None => match self.scope.strict {
                         Some(kind) if start.is_root && depth == 0 && !self.scope.header => {
-                            return Err(cannot(shown, name, kind));
+                            return Err(unknown_field(shown, name, kind));
                         }
                         _ if missing == Missing::Error => {
                             let message = format!("map has no entry for key {name:?}");
                             return Err(fail(shown, message));
                         }
-                        _ if missing == Missing::Typed && !has_own_keys => {
-                            return Err(cannot(shown, name, "of the object"));
+                        _ if missing == Missing::Typed && !is_map => {
+                            return Err(unknown_field(shown, name, "of the object"));
                         }
                         _ => &Value::Null,
                     },
                 },
-                Value::Null if missing == Missing::Typed && has_own_keys => &Value::Null,
+                Value::Null if missing == Missing::Typed && is_map => &Value::Null,
                 Value::Null if missing != Missing::NoValue => {
                     let message = format!("nil pointer evaluating {name}");
                     return Err(fail(shown, message));
                 }
                 Value::Null => &Value::Null,
-                other => return Err(cannot(shown, name, print::kind(other))),
+                other => return Err(unknown_field(shown, name, print::kind(other))),
             };
         }
         Ok(current.clone())
@@ -495,7 +495,7 @@ fn find<'a>(map: &'a Map<String, Value>, name: &str, missing: Missing) -> Option
     })
 }
 
-fn cannot(shown: &str, name: &str, kind: &str) -> TemplateError {
+fn unknown_field(shown: &str, name: &str, kind: &str) -> TemplateError {
     TemplateError::UnknownField {
         at: shown.to_owned(),
         field: name.to_owned(),

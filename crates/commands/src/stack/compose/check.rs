@@ -11,21 +11,21 @@ use crate::opts::port;
 
 /// Warnings about a file: for each subject and message, the lines that it applies to.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Remarks(pub(super) BTreeMap<(String, String), Vec<usize>>);
+pub(super) struct Warnings(pub(super) BTreeMap<(String, String), Vec<usize>>);
 
-impl Remarks {
-    pub(super) fn add(&mut self, subject: &str, what: &str, line: usize) {
-        let lines = self.0.entry((subject.to_owned(), what.to_owned()));
+impl Warnings {
+    pub(super) fn add(&mut self, subject: &str, message: &str, line: usize) {
+        let lines = self.0.entry((subject.to_owned(), message.to_owned()));
         lines.or_default().push(line);
     }
 }
 
 /// Removes refused keys, and keys without a value, which Compose treats as absent.
-pub(super) fn check(root: &mut Node, remarks: &mut Remarks) -> Faults {
-    walk(root, "", remarks)
+pub(super) fn check(root: &mut Node, warnings: &mut Warnings) -> Faults {
+    walk(root, "", warnings)
 }
 
-fn walk(node: &mut Node, path: &str, remarks: &mut Remarks) -> Faults {
+fn walk(node: &mut Node, path: &str, warnings: &mut Warnings) -> Faults {
     let mut faults = Faults::default();
     let below = |key: &str| match path {
         "" => key.to_owned(),
@@ -34,7 +34,7 @@ fn walk(node: &mut Node, path: &str, remarks: &mut Remarks) -> Faults {
     match &mut node.data {
         Data::List(items) => {
             for (index, item) in items.iter_mut().enumerate() {
-                faults.add(walk(item, path, remarks).under(index));
+                faults.add(walk(item, path, warnings).under(index));
             }
         }
         Data::Map(entries) => {
@@ -46,9 +46,9 @@ fn walk(node: &mut Node, path: &str, remarks: &mut Remarks) -> Faults {
             entries.retain_mut(|entry| {
                 if known != ["*"] {
                     let path = below(&entry.key);
-                    return visit(entry, &path, &known, &mut faults, remarks);
+                    return visit(entry, &path, &known, &mut faults, warnings);
                 }
-                faults.add(walk(&mut entry.value, &names, remarks).under(&entry.key));
+                faults.add(walk(&mut entry.value, &names, warnings).under(&entry.key));
                 true
             });
         }
@@ -58,12 +58,12 @@ fn walk(node: &mut Node, path: &str, remarks: &mut Remarks) -> Faults {
 }
 
 /// Warns about short-syntax ports that bind to a single address.
-fn addresses(ports: &Node, remarks: &mut Remarks) {
+fn addresses(ports: &Node, warnings: &mut Warnings) {
     for item in ports.as_list().unwrap_or_default() {
         if let Some(text) = item.as_text()
             && port::on_address(text).is_ok_and(|(ip, _)| !ip.is_empty())
         {
-            remarks.add(
+            warnings.add(
                 text,
                 "is published on all addresses of all nodes, not only on that one",
                 item.line,
@@ -81,22 +81,22 @@ const FILE_MODES: [&str; 3] = [
 
 /// A string is read as octal. A number is read as YAML defines it, except for values such as 400 that only make sense in
 /// octal.
-fn file_mode(value: &mut Node, remarks: &mut Remarks) {
-    const MEANT: [&str; 18] = [
+fn file_mode(value: &mut Node, warnings: &mut Warnings) {
+    const COMMON_MODES: [&str; 18] = [
         "400", "440", "444", "500", "550", "555", "600", "640", "644", "660", "664", "666", "700",
         "750", "755", "770", "775", "777",
     ];
     let printed = value.printed().unwrap_or_default();
     let is_number = matches!(value.data, Data::Int(_));
-    if is_number && !MEANT.contains(&printed.as_str()) {
+    if is_number && !COMMON_MODES.contains(&printed.as_str()) {
         return;
     }
     let digits = printed.strip_prefix("0o").unwrap_or(&printed);
     if let Ok(mode) = i64::from_str_radix(digits, 8) {
         value.data = Data::Int(mode);
         if is_number {
-            let what = format!("is decimal in YAML, but was read as octal: write 0{printed}");
-            remarks.add(&format!("mode: {printed}"), &what, value.line);
+            let message = format!("is decimal in YAML, but was read as octal: write 0{printed}");
+            warnings.add(&format!("mode: {printed}"), &message, value.line);
         }
     }
 }
@@ -107,7 +107,7 @@ fn visit(
     path: &str,
     known: &[&str],
     faults: &mut Faults,
-    remarks: &mut Remarks,
+    warnings: &mut Warnings,
 ) -> bool {
     if entry.key.starts_with("x-") {
         return true;
@@ -117,7 +117,7 @@ fn visit(
         let is_open = |kind: &&str| path.starts_with(&format!("services.*.{kind}."));
         if ["configs", "secrets"].iter().any(is_open) {
             // Docker's schema allows unknown keys in these two places only.
-            remarks.add(&entry.key, "is not known", entry.line);
+            warnings.add(&entry.key, "is not known", entry.line);
             return false;
         }
         let deployed = format!("services.*.deploy.{}", entry.key);
@@ -125,13 +125,17 @@ fn visit(
             let below = key.strip_prefix(&deployed);
             below.is_some_and(|below| below.is_empty() || below.starts_with('.'))
         };
-        let meant = if path == format!("services.*.{}", entry.key) && KEYS.iter().any(is_deploys) {
-            "; it belongs under deploy".to_owned()
-        } else {
-            let meant = nearest(&entry.key, known);
-            meant.map_or_else(String::new, |key| format!("; did you mean {key}?"))
-        };
-        let message = format!("Additional property {} is not allowed{meant}", entry.key);
+        let suggestion =
+            if path == format!("services.*.{}", entry.key) && KEYS.iter().any(is_deploys) {
+                "; it belongs under deploy".to_owned()
+            } else {
+                let suggestion = nearest(&entry.key, known);
+                suggestion.map_or_else(String::new, |key| format!("; did you mean {key}?"))
+            };
+        let message = format!(
+            "Additional property {} is not allowed{suggestion}",
+            entry.key
+        );
         faults.add(entry.fault(message));
         return false;
     };
@@ -142,16 +146,16 @@ fn visit(
         }
         _ if entry.value.data == Data::Null => false,
         Role::Ignored(why) => {
-            remarks.add(&entry.key, why, entry.line);
+            warnings.add(&entry.key, why, entry.line);
             true
         }
         Role::Works => {
             if FILE_MODES.contains(&path) {
-                file_mode(&mut entry.value, remarks);
+                file_mode(&mut entry.value, warnings);
             } else if path == "services.*.ports" {
-                addresses(&entry.value, remarks);
+                addresses(&entry.value, warnings);
             }
-            faults.add(walk(&mut entry.value, path, remarks).under(&entry.key));
+            faults.add(walk(&mut entry.value, path, warnings).under(&entry.key));
             true
         }
     }
@@ -185,7 +189,7 @@ mod tests {
 
     fn faults(yaml: &str) -> Vec<String> {
         let mut root = Node::parse(yaml).unwrap();
-        let faults = check(&mut root, &mut Remarks::default()).in_order();
+        let faults = check(&mut root, &mut Warnings::default()).sorted();
         let lines = faults.iter();
         lines
             .map(|fault| format!("{}: {fault}", fault.line))
@@ -214,13 +218,13 @@ mod tests {
         let mode = |mode: &str| {
             let text = format!("services: {{a: {{secrets: [{{source: s, mode: {mode}}}]}}}}");
             let mut root = Node::parse(&text).unwrap();
-            let mut remarks = Remarks::default();
-            assert!(check(&mut root, &mut remarks).is_empty());
+            let mut warnings = Warnings::default();
+            assert!(check(&mut root, &mut warnings).is_empty());
             let secrets = root.get("services").unwrap().get("a").unwrap();
             let secret = secrets.get("secrets").unwrap().as_list().unwrap()[0].clone();
-            (secret.get("mode").unwrap().data.clone(), remarks.0.len())
+            (secret.get("mode").unwrap().data.clone(), warnings.0.len())
         };
-        for (typed, bits, remarks) in [
+        for (typed, bits, warnings) in [
             ("0400", 0o400, 0),
             ("'0400'", 0o400, 0),
             ("0o440", 0o440, 0),
@@ -229,7 +233,7 @@ mod tests {
             ("288", 0o440, 0),
             ("420", 0o644, 0),
         ] {
-            assert_eq!(mode(typed), (Data::Int(bits), remarks), "{typed}");
+            assert_eq!(mode(typed), (Data::Int(bits), warnings), "{typed}");
         }
     }
 
@@ -247,9 +251,9 @@ mod tests {
     fn a_key_without_a_value_is_not_there() {
         let mut root =
             Node::parse("services: {a: {ports: , build: , environment: {A: }}, b: }").unwrap();
-        let mut remarks = Remarks::default();
-        assert!(check(&mut root, &mut remarks).is_empty());
-        assert!(remarks.0.is_empty());
+        let mut warnings = Warnings::default();
+        assert!(check(&mut root, &mut warnings).is_empty());
+        assert!(warnings.0.is_empty());
         let services = root.get("services").unwrap();
         let a = services.get("a").unwrap();
         assert!(a.get("ports").is_none() && a.get("environment").unwrap().get("A").is_some());

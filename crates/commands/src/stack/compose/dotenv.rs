@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::interpolate::{Bad, Expansion, Lookup};
+use super::interpolate::{ExpandError, Expansion, Lookup};
 
 /// A variable. The value is `None` for a bare name, which takes its value from the environment.
 pub(super) type Variable = (String, Option<String>);
@@ -37,13 +37,13 @@ enum SyntaxError {
 
 /// A syntax error and its line.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Wrong {
+pub(super) struct ParseError {
     pub(super) line: usize,
     pub(super) why: String,
 }
 
 /// Parses a file. Values may refer to earlier variables and to those of `lookup`.
-pub(super) fn parse(text: &str, lookup: Lookup<'_>) -> Result<Variables, Wrong> {
+pub(super) fn parse(text: &str, lookup: Lookup<'_>) -> Result<Variables, ParseError> {
     let mut variables = Variables::default();
     let mut rest = text.trim_start();
     while !rest.is_empty() {
@@ -52,7 +52,7 @@ pub(super) fn parse(text: &str, lookup: Lookup<'_>) -> Result<Variables, Wrong> 
             Some(comment) => after_line(comment),
             None => variables.read(statement, lookup).map_err(|why| {
                 let line = text[..text.len() - statement.len()].matches('\n').count() + 1;
-                Wrong {
+                ParseError {
                     line,
                     why: why.to_string(),
                 }
@@ -111,9 +111,9 @@ impl Variables {
         let mut unset = std::mem::take(&mut self.expansion.unset);
         let expanded = match result {
             Ok(expanded) => expanded,
-            Err(Bad::Template) => return Ok(value.to_owned()),
-            Err(Bad::Missing(what)) => return Err(SyntaxError::Missing(what)),
-            Err(Bad::Limit(what)) => return Err(SyntaxError::Limit(what)),
+            Err(ExpandError::Template) => return Ok(value.to_owned()),
+            Err(ExpandError::Missing(message)) => return Err(SyntaxError::Missing(message)),
+            Err(ExpandError::Limit(message)) => return Err(SyntaxError::Limit(message)),
         };
         self.unset.append(&mut unset);
         Ok(expanded)
@@ -197,7 +197,7 @@ mod tests {
     }
 
     fn value(line: &str) -> Result<String, String> {
-        let variables = parse(line, &env).map_err(|wrong| wrong.why)?;
+        let variables = parse(line, &env).map_err(|error| error.why)?;
         let [(name, value)] = variables.all.as_slice() else {
             panic!("{line}: {variables:?}");
         };
@@ -241,10 +241,10 @@ mod tests {
 
     #[test]
     fn a_variable_that_keeps_doubling_is_refused() {
-        let wrong = parse(&format!("A=x\n{}", "A=$A$A\n".repeat(60)), &env).unwrap_err();
+        let error = parse(&format!("A=x\n{}", "A=$A$A\n".repeat(60)), &env).unwrap_err();
         assert!(
-            wrong.line == 25 && wrong.why.contains("16 MiB"),
-            "{wrong:?}"
+            error.line == 25 && error.why.contains("16 MiB"),
+            "{error:?}"
         );
     }
 
@@ -262,7 +262,7 @@ mod tests {
             ),
         ] {
             let why = why.to_owned();
-            assert_eq!(parse(text, &env), Err(Wrong { line, why }), "{text}");
+            assert_eq!(parse(text, &env), Err(ParseError { line, why }), "{text}");
         }
     }
 }

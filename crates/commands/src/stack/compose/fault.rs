@@ -60,7 +60,7 @@ impl Faults {
     }
 
     /// Sorts the faults by line and keeps one per field. Faults that follow from another one are dropped.
-    pub(super) fn in_order(mut self) -> Vec<Fault> {
+    pub(super) fn sorted(mut self) -> Vec<Fault> {
         self.0
             .sort_by(|a, b| (a.line, &a.path).cmp(&(b.line, &b.path)));
         self.0.dedup_by(|a, b| a.line == b.line && a.path == b.path);

@@ -313,9 +313,9 @@ fn sorted_deeply(entries: &[Entry]) -> Vec<(String, Node)> {
 
 /// A field without effect. It is kept if it can be parsed, so that `config` shows it as Docker does.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Idle<T>(pub(super) T);
+pub(crate) struct Ignored<T>(pub(super) T);
 
-impl<T: Field> Field for Idle<T> {
+impl<T: Field> Field for Ignored<T> {
     fn read(node: &Node) -> Result<Self, Faults> {
         Ok(Self(T::read(node).unwrap_or_default()))
     }

@@ -7,19 +7,19 @@ use std::{
 
 use super::{
     absolute,
-    check::{Remarks, check},
+    check::{Warnings, check},
     dotenv,
+    environment::Environment,
     fault::Faults,
     field::Field,
     interpolate::{Expansion, interpolate},
     limits::{self, MAX_FILES, MAX_NESTING},
     model::{Include, Project, Service},
     node::{Data, Node, first_document},
-    partly,
     report::Report,
     resets::Resets,
-    surroundings::Surroundings,
-    uses::Mount,
+    service_parts::Mount,
+    unsupported,
     values::{External, ListFile},
 };
 use crate::input_files;
@@ -29,7 +29,7 @@ pub(super) struct File<'a> {
     pub(super) name: &'a str,
     /// The base of relative paths.
     pub(super) directory: &'a Path,
-    pub(super) surroundings: &'a Surroundings,
+    pub(super) environment: &'a Environment,
     pub(super) interpolates: bool,
     /// The files that include or extend this one, to detect cycles.
     pub(super) within: &'a [PathBuf],
@@ -37,71 +37,72 @@ pub(super) struct File<'a> {
 
 /// The content of a file, and the project name that it sets.
 #[derive(Debug, Default)]
-pub(super) struct Part {
+pub(super) struct Document {
     pub(super) project: Project,
     pub(super) name: String,
     resets: Resets,
 }
 
-impl Part {
-    pub(super) fn lay_over(&mut self, base: &mut Project, report: &mut Report) {
+impl Document {
+    /// Merges this file over `base`, and leaves it empty.
+    pub(super) fn merge_into(&mut self, base: &mut Project, report: &mut Report) {
         self.resets.clear(&[], base);
-        lost("networks", &base.networks, &self.project.networks, report);
-        lost("volumes", &base.volumes, &self.project.volumes, report);
+        warn_dropped_keys("networks", &base.networks, &self.project.networks, report);
+        warn_dropped_keys("volumes", &base.volumes, &self.project.volumes, report);
         base.merge(std::mem::take(&mut self.project));
     }
 }
 
 impl File<'_> {
-    pub(super) fn read(&self, report: &mut Report) -> Part {
-        let mut part = match input_files::read(self.name) {
+    pub(super) fn read(&self, report: &mut Report) -> Document {
+        let mut document = match input_files::read(self.name) {
             Ok(text) => self.parse(&text, report),
             Err(error) => {
                 report.error(None, error);
-                return Part::default();
+                return Document::default();
             }
         };
-        self.complete(&mut part.project, report);
-        self.extend(&mut part, report);
-        for include in std::mem::take(&mut part.project.include) {
+        self.complete(&mut document.project, report);
+        self.extend(&mut document, report);
+        for include in std::mem::take(&mut document.project.include) {
             let mut base = self.include(&include, report);
-            part.lay_over(&mut base, report);
-            part.project = base;
+            document.merge_into(&mut base, report);
+            document.project = base;
         }
-        part
+        document
     }
 
-    fn parse(&self, text: &str, report: &mut Report) -> Part {
+    fn parse(&self, text: &str, report: &mut Report) -> Document {
         if let Some((line, why)) = limits::exceeded(first_document(text).0) {
             report.error(Some((self.name, line)), why);
-            return Part::default();
+            return Document::default();
         }
         let mut root = match Node::parse(text) {
             Ok(root) if matches!(root.data, Data::Map(_)) => root,
             Ok(root) => {
-                let what = if root.data == Data::Null {
+                let message = if root.data == Data::Null {
                     "is empty: "
                 } else {
                     ""
                 };
-                let problem = format!("{}: {what}top-level object must be a mapping", self.name);
+                let problem = format!("{}: {message}top-level object must be a mapping", self.name);
                 report.error(None, problem);
-                return Part::default();
+                return Document::default();
             }
             Err(error) => {
                 let (line, message) = syntax_error(&error, text);
                 report.error(Some((self.name, line)), message);
-                return Part::default();
+                return Document::default();
             }
         };
         if let (_, Some(line)) = first_document(text) {
-            let what = "is in another YAML document; only the first document of a file is read";
-            report.remark(self.name, "this", what, line);
+            let message = "is in another YAML document; only the first document of a file is read";
+            report.warning(self.name, "this", message, line);
         }
-        let mut remarks = Remarks::default();
+        let mut warnings = Warnings::default();
         let mut faults = Faults::default();
         if self.interpolates {
-            let around = |name: &str| self.surroundings.get(name);
+            let around = |name: &str| self.environment.get(name);
             let own = root.get("name").and_then(Node::as_text);
             let own = own.and_then(|name| Expansion::default().substitute(name, &around).ok());
             let lookup = |name: &str| {
@@ -111,20 +112,20 @@ impl File<'_> {
                 &mut root,
                 &lookup,
                 &mut Expansion::default(),
-                &mut remarks,
+                &mut warnings,
             ));
-            report.unread(&faults);
+            report.unparsed(&faults);
         }
         let resets = Resets::take(&mut root);
-        faults.add(check(&mut root, &mut remarks));
-        let mut wrong = Faults::default();
-        let project = readable(&mut root, &mut wrong);
-        report.unread(&wrong);
-        faults.add(wrong);
+        faults.add(check(&mut root, &mut warnings));
+        let mut invalid = Faults::default();
+        let project = read_valid_parts(&mut root, &mut invalid);
+        report.unparsed(&invalid);
+        faults.add(invalid);
         let name = root.get("name").and_then(Node::as_text).unwrap_or_default();
         let name = name.to_owned();
-        report.file(self.name, root, faults, remarks);
-        Part {
+        report.file(self.name, root, faults, warnings);
+        Document {
             project,
             name,
             resets,
@@ -136,12 +137,12 @@ impl File<'_> {
         for (name, service) in &mut project.services.0 {
             let path = ["services", name.as_str()];
             self.complete_service(&path, service, report);
-            partly::service(&path, service, report);
+            unsupported::service(&path, service, report);
         }
         for (name, network) in &mut project.networks {
             let path = ["networks", name];
             external(&path, &mut network.name, &mut network.external, report);
-            partly::network(&path, network, report);
+            unsupported::network(&path, network, report);
         }
         for (name, volume) in &mut project.volumes {
             let given = [
@@ -186,14 +187,14 @@ impl File<'_> {
             // A bare name is dropped if the client's environment does not have it.
             let given = self.list_file(&[path[0], path[1], "env_file"], file, report);
             variables.extend(given.into_iter().filter_map(|(name, value)| {
-                let value = value.or_else(|| self.surroundings.get(&name))?;
+                let value = value.or_else(|| self.environment.get(&name))?;
                 Some((name, Some(value)))
             }));
         }
         variables.extend(own);
         for (name, value) in &mut variables {
             if value.is_none() {
-                *value = self.surroundings.get(name);
+                *value = self.environment.get(name);
             }
         }
         service.environment.0 = variables;
@@ -231,7 +232,7 @@ impl File<'_> {
         if file.format == "raw" {
             return raw(&text);
         }
-        self.surroundings.parse(&file.path, &text, report)
+        self.environment.parse(&file.path, &text, report)
     }
 
     fn complete_mount(&self, path: &[&str], mount: &mut Mount, report: &mut Report) {
@@ -242,7 +243,7 @@ impl File<'_> {
             return report.problem(path, "needs a source: the path on the node");
         }
         if let Some(rest) = mount.source.strip_prefix('~') {
-            match self.surroundings.get("HOME") {
+            match self.environment.get("HOME") {
                 Some(home) => mount.source = format!("{home}{rest}"),
                 None => return report.problem(path, "begins with '~', and HOME is not set"),
             }
@@ -255,7 +256,12 @@ impl File<'_> {
     }
 
     /// Loads another file, unless that would form a cycle.
-    fn other(&self, path: &str, directory: &Path, report: &mut Report) -> Option<Part> {
+    fn read_referenced(
+        &self,
+        path: &str,
+        directory: &Path,
+        report: &mut Report,
+    ) -> Option<Document> {
         report.references += 1;
         if report.references > MAX_FILES || self.within.len() >= MAX_NESTING {
             report.error(None, format!( "include and extends may read at most {MAX_FILES} files, at most {MAX_NESTING} levels deep"
@@ -272,7 +278,7 @@ impl File<'_> {
         let file = File {
             name: path,
             directory,
-            surroundings: self.surroundings,
+            environment: self.environment,
             interpolates: self.interpolates,
             within: &within,
         };
@@ -289,26 +295,26 @@ impl File<'_> {
                 directory => absolute(self.directory, directory),
             };
             let files: Vec<String> = include.env_file.iter().map(|f| self.absolute(f)).collect();
-            let mut surroundings = Surroundings::read(&files, &directory, report);
+            let mut environment = Environment::read(&files, &directory, report);
             // The including project's variables take precedence.
-            surroundings.lay_over(self.surroundings);
+            environment.override_with(self.environment);
             let file = File {
-                surroundings: &surroundings,
+                environment: &environment,
                 ..*self
             };
-            let part = file.other(&path.to_string_lossy(), &directory, report);
-            part.unwrap_or_default().lay_over(&mut all, report);
+            let document = file.read_referenced(&path.to_string_lossy(), &directory, report);
+            document.unwrap_or_default().merge_into(&mut all, report);
         }
         all
     }
 
     /// Resolves `extends` for every service.
-    fn extend(&self, part: &mut Part, report: &mut Report) {
-        let names: Vec<String> = part.project.services.0.keys().cloned().collect();
+    fn extend(&self, document: &mut Document, report: &mut Report) {
+        let names: Vec<String> = document.project.services.0.keys().cloned().collect();
         for name in names {
-            let service = self.extended(part, &name, &mut Vec::new(), report);
+            let service = self.extended(document, &name, &mut Vec::new(), report);
             if let Some(service) = service {
-                part.project.services.0.insert(name, service);
+                document.project.services.0.insert(name, service);
             }
         }
     }
@@ -316,12 +322,12 @@ impl File<'_> {
     /// Returns the service merged over those that it extends, or `None` if it does not exist.
     fn extended(
         &self,
-        part: &Part,
+        document: &Document,
         name: &str,
         seen: &mut Vec<String>,
         report: &mut Report,
     ) -> Option<Service> {
-        let mut service = part.project.services.0.get(name)?.clone();
+        let mut service = document.project.services.0.get(name)?.clone();
         let Some(base) = service.extends.take() else {
             return Some(service);
         };
@@ -337,12 +343,12 @@ impl File<'_> {
                 report.problem(&path, "refers back to the service itself");
                 return Some(service);
             }
-            self.extended(part, &base.service, seen, report)
+            self.extended(document, &base.service, seen, report)
         } else {
             let file = absolute(self.directory, &base.file);
             let directory = file.parent().unwrap_or_else(|| Path::new("/"));
-            let part = self.other(&file.to_string_lossy(), directory, report)?;
-            part.project.services.0.get(&base.service).cloned()
+            let document = self.read_referenced(&file.to_string_lossy(), directory, report)?;
+            document.project.services.0.get(&base.service).cloned()
         };
         let Some(mut whole) = found else {
             report.problem(
@@ -351,14 +357,14 @@ impl File<'_> {
             );
             return Some(service);
         };
-        part.resets.clear(&["services", name], &mut whole);
+        document.resets.clear(&["services", name], &mut whole);
         whole.merge(service);
         Some(whole)
     }
 }
 
 /// Warns about keys that are lost because a later file replaces an object. Compose would keep them.
-fn lost<T: Field>(
+fn warn_dropped_keys<T: Field>(
     kind: &str,
     base: &BTreeMap<String, T>,
     over: &BTreeMap<String, T>,
@@ -371,25 +377,25 @@ fn lost<T: Field>(
         );
         let keys = old.entries().iter().map(|entry| entry.key.as_str());
         for key in keys.filter(|key| new.get(key).is_none()) {
-            report.remark_at(&[kind, name, key], "is dropped because a later file replaces its parent; repeat the key there to keep it");
+            report.warning_at(&[kind, name, key], "is dropped because a later file replaces its parent; repeat the key there to keep it");
         }
     }
 }
 
 /// Parses as much of a file as possible. Invalid values are recorded and removed, so that the rest is still checked.
-fn readable(root: &mut Node, faults: &mut Faults) -> Project {
+fn read_valid_parts(root: &mut Node, faults: &mut Faults) -> Project {
     loop {
-        let wrong = match Project::read(root) {
+        let invalid = match Project::read(root) {
             Ok(project) => return project,
-            Err(wrong) => wrong,
+            Err(invalid) => invalid,
         };
-        faults.add(wrong.clone());
+        faults.add(invalid.clone());
         // Remove later values first, because removal shifts list indices.
-        let wrong = wrong.in_order();
-        let taken = wrong
+        let invalid = invalid.sorted();
+        let taken = invalid
             .iter()
             .rev()
-            .filter(|fault| root.take_out(&fault.path));
+            .filter(|fault| root.remove_at(&fault.path));
         if taken.count() == 0 {
             return Project::default();
         }

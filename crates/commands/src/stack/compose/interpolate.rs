@@ -1,7 +1,7 @@
 //! Expands `${VARIABLE}` in a file, following the rules of Compose.
 
 use super::{
-    check::Remarks,
+    check::Warnings,
     fault::Faults,
     limits::{MAX_INSERTED_BYTES, MAX_NESTING},
     node::{Data, Entry, Node},
@@ -18,7 +18,7 @@ pub(super) fn interpolate(
     node: &mut Node,
     lookup: Lookup<'_>,
     expansion: &mut Expansion,
-    remarks: &mut Remarks,
+    warnings: &mut Warnings,
 ) -> Faults {
     let mut faults = Faults::default();
     let line = node.line;
@@ -30,23 +30,23 @@ pub(super) fn interpolate(
             }
             match expansion.substitute(text, lookup) {
                 Ok(replaced) => *text = replaced,
-                Err(Bad::Template) => faults.add(Faults::new(line, format!(
+                Err(ExpandError::Template) => faults.add(Faults::new(line, format!(
                     "has an invalid interpolation format: {text:?}; you may need to escape any $ with another $"
                 ))),
-                Err(Bad::Missing(what) | Bad::Limit(what)) => faults.add(Faults::new(line, what)),
+                Err(ExpandError::Missing(message) | ExpandError::Limit(message)) => faults.add(Faults::new(line, message)),
             }
             for name in expansion.unset.drain(..) {
-                remarks.add(&name, UNSET, line);
+                warnings.add(&name, UNSET, line);
             }
         }
         Data::List(items) => {
             for (index, item) in items.iter_mut().enumerate() {
-                faults.add(interpolate(item, lookup, expansion, remarks).under(index));
+                faults.add(interpolate(item, lookup, expansion, warnings).under(index));
             }
         }
         Data::Map(entries) => {
             for Entry { key, value, .. } in entries {
-                faults.add(interpolate(value, lookup, expansion, remarks).under(key));
+                faults.add(interpolate(value, lookup, expansion, warnings).under(key));
             }
         }
         _ => {}
@@ -56,7 +56,7 @@ pub(super) fn interpolate(
 
 /// Why a text cannot be expanded.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Bad {
+pub(super) enum ExpandError {
     /// The syntax is invalid.
     Template,
     /// A required variable is not set. Holds the message.
@@ -80,7 +80,11 @@ impl Expansion {
     /// `$$` is a literal dollar sign, and so is a `$` that no name follows. After a name in braces, `:-` and `-` give a
     /// default, `:+` and `+` a replacement for a set value, and `:?` and `?` the error message for an unset one. With the
     /// colon, an empty value counts as unset. The text after the operator may contain variables.
-    pub(super) fn substitute(&mut self, text: &str, lookup: Lookup<'_>) -> Result<String, Bad> {
+    pub(super) fn substitute(
+        &mut self,
+        text: &str,
+        lookup: Lookup<'_>,
+    ) -> Result<String, ExpandError> {
         let mut out = String::with_capacity(text.len());
         let mut rest = text;
         while let Some((before, after)) = rest.split_once('$') {
@@ -98,7 +102,7 @@ impl Expansion {
             rest = if inner.is_some() { &after[1..] } else { after };
             let (name, operation) = expression.split_at(end_of_name(expression));
             if name.is_empty() || name.starts_with(|c: char| c.is_ascii_digit()) {
-                return Err(Bad::Template);
+                return Err(ExpandError::Template);
             }
             out.push_str(&value(name, operation, lookup, self)?);
         }
@@ -113,7 +117,7 @@ fn end_of_name(text: &str) -> usize {
 }
 
 /// Finds the brace that closes the one before `text`, skipping nested variables.
-fn end_of_braces(text: &str) -> Result<usize, Bad> {
+fn end_of_braces(text: &str) -> Result<usize, ExpandError> {
     let mut open = 1;
     let mut before = ' ';
     for (at, c) in text.char_indices() {
@@ -126,13 +130,13 @@ fn end_of_braces(text: &str) -> Result<usize, Bad> {
             return Ok(at);
         }
         if open > MAX_NESTING {
-            return Err(Bad::Limit(format!(
+            return Err(ExpandError::Limit(format!(
                 "has variables nested more than {MAX_NESTING} levels deep"
             )));
         }
         before = c;
     }
-    Err(Bad::Template)
+    Err(ExpandError::Template)
 }
 
 fn value(
@@ -140,12 +144,12 @@ fn value(
     operation: &str,
     lookup: Lookup<'_>,
     expansion: &mut Expansion,
-) -> Result<String, Bad> {
+) -> Result<String, ExpandError> {
     let value = lookup(name);
     expansion.inserted += value.as_ref().map_or(0, String::len);
     if expansion.inserted > MAX_INSERTED_BYTES {
         let limit = MAX_INSERTED_BYTES >> 20;
-        return Err(Bad::Limit(format!(
+        return Err(ExpandError::Limit(format!(
             "exceeds the {limit} MiB that variables may insert into one file"
         )));
     }
@@ -166,10 +170,10 @@ fn value(
         Some('?') if given.is_none() => {
             let message = expansion.substitute(chars.as_str(), lookup)?;
             let message = format!("required variable {name} is missing a value: {message}");
-            Err(Bad::Missing(message))
+            Err(ExpandError::Missing(message))
         }
         Some('?') => Ok(given.unwrap_or_default()),
-        _ => Err(Bad::Template),
+        _ => Err(ExpandError::Template),
     }
 }
 
@@ -209,13 +213,13 @@ mod tests {
 
     #[test]
     fn what_cannot_be_replaced_is_named() {
-        let missing = |what: &str| Bad::Missing(format!("required variable {what}"));
+        let missing = |message: &str| ExpandError::Missing(format!("required variable {message}"));
         for (text, bad) in [
-            ("${", Bad::Template),
-            ("${A", Bad::Template),
-            ("${1}", Bad::Template),
-            ("${A!x}", Bad::Template),
-            ("${A:}", Bad::Template),
+            ("${", ExpandError::Template),
+            ("${A", ExpandError::Template),
+            ("${1}", ExpandError::Template),
+            ("${A!x}", ExpandError::Template),
+            ("${A:}", ExpandError::Template),
             ("${NO?why}", missing("NO is missing a value: why")),
             ("${EMPTY:?}", missing("EMPTY is missing a value: ")),
         ] {
@@ -234,15 +238,17 @@ mod tests {
             Expansion::default().substitute(&text, &env)
         };
         assert_eq!(nested(MAX_NESTING).as_deref(), Ok("x"));
-        assert!(matches!(nested(50_000), Err(Bad::Limit(why)) if why.contains("100 levels")));
+        assert!(
+            matches!(nested(50_000), Err(ExpandError::Limit(why)) if why.contains("100 levels"))
+        );
     }
 
     #[test]
     fn faults_and_missing_variables_have_their_lines() {
         let mut node = Node::parse("a:\n  - x\n  - b: ${\n  - $NO\nc: ${NO} ${1}\n").unwrap();
-        let mut remarks = Remarks::default();
+        let mut warnings = Warnings::default();
         let faults =
-            interpolate(&mut node, &env, &mut Expansion::default(), &mut remarks).in_order();
+            interpolate(&mut node, &env, &mut Expansion::default(), &mut warnings).sorted();
         let faults: Vec<String> = faults
             .iter()
             .map(|fault| format!("{}: {fault}", fault.line))
@@ -253,6 +259,6 @@ mod tests {
             "{faults:?}"
         );
         assert!(faults[1].starts_with("5: c has an invalid"), "{faults:?}");
-        assert_eq!(remarks.0.into_values().collect::<Vec<_>>(), [[4, 5]]);
+        assert_eq!(warnings.0.into_values().collect::<Vec<_>>(), [[4, 5]]);
     }
 }

@@ -11,7 +11,7 @@ use super::{
     node::{Data, Node},
     yaml::document,
 };
-use crate::stack::{convert::Stack, wanted::Wanted};
+use crate::stack::{convert::Stack, desired::Desired};
 
 const FILES: &str = include_str!("../testdata/every_key.yml");
 
@@ -30,9 +30,9 @@ fn write_files(directory: &Path) {
 fn made(file: &Path) -> Result<(Value, Vec<String>), String> {
     let sources = Sources::of(file);
     let mut loaded = load(&sources, "", true).map_err(|error| error.to_string())?;
-    let wanted = Wanted::of(&mut loaded, &Stack("s")).map_err(|error| error.to_string())?;
-    let made = json!([loaded.name, format!("{wanted:?}")]);
-    Ok((made, loaded.report.remarks()))
+    let desired = Desired::of(&mut loaded, &Stack("s")).map_err(|error| error.to_string())?;
+    let made = json!([loaded.name, format!("{desired:?}")]);
+    Ok((made, loaded.report.warnings()))
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn each_key_does_what_the_table_says() {
             continue;
         }
         let (mut is_there, mut has_effect, mut is_told) = (false, false, false);
-        for (root, (with, said)) in &wholes {
+        for (root, (with, printed)) in &wholes {
             let mut root = root.clone();
             if !root.remove(&key.split('.').collect::<Vec<_>>()) {
                 continue;
@@ -74,13 +74,14 @@ fn each_key_does_what_the_table_says() {
             has_effect |= without != *with;
             // Other keys of the same name stay.
             let last = format!("{} ", key.rsplit('.').next().unwrap());
-            let places = |said: &[String]| {
-                let said = said.iter().filter_map(|line| line.split_once(": "));
-                let said = said.filter(|(_, said)| said.starts_with(&last));
-                said.map(|(lines, _)| lines.split(',').count())
+            let places = |printed: &[String]| {
+                let printed = printed.iter().filter_map(|line| line.split_once(": "));
+                let printed = printed.filter(|(_, printed)| printed.starts_with(&last));
+                printed
+                    .map(|(lines, _)| lines.split(',').count())
                     .sum::<usize>()
             };
-            is_told |= places(said) > places(&left);
+            is_told |= places(printed) > places(&left);
         }
         let is_right = match role {
             _ if SAYS_NOTHING.contains(key) => !has_effect && !is_told,

@@ -5,6 +5,7 @@
 
 mod check;
 mod dotenv;
+mod environment;
 mod fault;
 mod field;
 mod file;
@@ -15,13 +16,12 @@ mod keys;
 mod limits;
 mod model;
 mod node;
-mod partly;
 mod report;
 mod resets;
-mod surroundings;
+mod service_parts;
 #[cfg(test)]
 mod tests;
-mod uses;
+mod unsupported;
 mod values;
 mod yaml;
 
@@ -30,18 +30,18 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use environment::Environment;
 use field::Field;
-use file::{File, Part};
+use file::{Document, File};
 use node::Node;
 use report::Report;
-use surroundings::Surroundings;
 
-pub(crate) use field::Idle;
+pub(crate) use field::Ignored;
 pub(crate) use model::{
     Deploy, FileObject, HealthCheck, Network, Project, RestartPolicy, Service, UpdateConfig, Volume,
 };
-pub(crate) use partly::SecurityOption;
-pub(crate) use uses::{FileUse, Mount, Port};
+pub(crate) use service_parts::{FileUse, Mount, Port};
+pub(crate) use unsupported::SecurityOption;
 
 use crate::{
     error::{CliError, Result},
@@ -91,13 +91,13 @@ pub(crate) struct Loaded {
     /// The name that the first file gives the project.
     pub(crate) name: String,
     pub(crate) report: Report,
-    surroundings: Surroundings,
+    environment: Environment,
 }
 
 impl Loaded {
     /// Prints the warnings.
     pub(crate) fn warn(&self) {
-        self.report.remarks().iter().for_each(output::note);
+        self.report.warnings().iter().for_each(output::note);
     }
 
     /// Reads the content of a secret or config that is not external.
@@ -108,7 +108,7 @@ impl Loaded {
         if object.environment.is_empty() {
             return crate::object::read(&object.file);
         }
-        let value = self.surroundings.get(&object.environment);
+        let value = self.environment.get(&object.environment);
         value
             .map(String::into_bytes)
             .ok_or_else(|| CliError::message(format!("variable {} is not set", object.environment)))
@@ -128,7 +128,7 @@ impl Loaded {
 }
 
 /// Returns a hint line that names the default Compose file of this directory, or an empty string.
-fn usual_file() -> String {
+fn default_file_hint() -> String {
     let names = [
         "compose.yaml",
         "compose.yml",
@@ -148,13 +148,13 @@ pub(crate) fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result
     let first = files.first().ok_or_else(|| {
         CliError::message(format!(
             "Specify a Compose file (with --compose-file){}",
-            usual_file()
+            default_file_hint()
         ))
     })?;
-    if first != "-" && !Path::new(first).exists() && !usual_file().is_empty() {
+    if first != "-" && !Path::new(first).exists() && !default_file_hint().is_empty() {
         return Err(CliError::message(format!(
             "open {first}: no such file or directory{}",
-            usual_file()
+            default_file_hint()
         )));
     }
     let here = std::env::current_dir().map_err(CliError::file("working directory"))?;
@@ -166,41 +166,41 @@ pub(crate) fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result
             .unwrap_or(here),
     };
     let mut report = Report::default();
-    let mut surroundings = Surroundings::read(&sources.env_file, &directory, &mut report);
+    let mut environment = Environment::read(&sources.env_file, &directory, &mut report);
     if !stack.is_empty() {
-        surroundings.set_default(PROJECT_NAME, stack);
+        environment.set_default(PROJECT_NAME, stack);
     }
-    let mut whole = Part::default();
+    let mut whole = Document::default();
     for (n, name) in files.iter().enumerate() {
         let file = File {
             name,
             directory: &directory,
-            surroundings: &surroundings,
+            environment: &environment,
             interpolates,
             within: &[],
         };
-        let mut part = file.read(&mut report);
-        if !part.name.is_empty() {
-            surroundings.set_default(PROJECT_NAME, &part.name);
+        let mut document = file.read(&mut report);
+        if !document.name.is_empty() {
+            environment.set_default(PROJECT_NAME, &document.name);
         }
         if n == 0 {
-            whole = part;
+            whole = document;
             continue;
         }
         // Top-level extensions come from the first file only.
         let extensions = whole.project.extensions.clone();
-        part.lay_over(&mut whole.project, &mut report);
+        document.merge_into(&mut whole.project, &mut report);
         whole.project.extensions = extensions;
     }
     let mut project = whole.project;
     version(&mut project.version);
-    let active = surroundings.profiles(&sources.profile);
-    leave_out(&mut project, &active, &mut report);
+    let active = environment.profiles(&sources.profile);
+    remove_inactive(&mut project, &active, &mut report);
     Ok(Loaded {
         project,
         name: whole.name,
         report,
-        surroundings,
+        environment,
     })
 }
 
@@ -213,7 +213,7 @@ fn version(version: &mut String) {
 }
 
 /// Removes the services of inactive profiles, and the secrets and configs that only they use.
-fn leave_out(project: &mut Project, active: &[String], report: &mut Report) {
+fn remove_inactive(project: &mut Project, active: &[String], report: &mut Report) {
     let is_active = |profile: &String| active.contains(profile) || active.iter().any(|a| a == "*");
     let before = used_files(project);
     project.services.0.retain(|name, service| {
@@ -221,7 +221,7 @@ fn leave_out(project: &mut Project, active: &[String], report: &mut Report) {
         if !stays {
             report.forget(&["services", name, "env_file"]);
             let profiles = service.profiles.join(", ");
-            report.remark(
+            report.warning(
                 "profiles",
                 &format!("service {name}"),
                 &format!("is skipped: it needs --profile {profiles}"),

@@ -6,9 +6,9 @@ use shoal_api_types::wire::Map;
 
 use super::{
     fault::Faults,
-    field::{Count, Field, Idle, list_of, sections},
+    field::{Count, Field, Ignored, list_of, sections},
     node::{Data, Node},
-    uses::{Attachments, FileUse, Keyed, Mount, Port, Ulimit},
+    service_parts::{Attachments, FileUse, Keyed, Mount, Port, Ulimit},
     values::{
         External, ListFile, Variables, Words, driver_options, health_test, hosts, list_files,
         pairs, size, string_or_list, string_or_number, strings_or_numbers,
@@ -29,51 +29,51 @@ sections! {
     }
 
     Service: extensions {
-        build: Idle<Build> = "build" with build;
+        build: Ignored<Build> = "build" with build;
         cap_add: Vec<String> = "cap_add";
         cap_drop: Vec<String> = "cap_drop";
-        cgroupns_mode: Idle<String> = "cgroupns_mode";
-        cgroup_parent: Idle<String> = "cgroup_parent";
+        cgroupns_mode: Ignored<String> = "cgroupns_mode";
+        cgroup_parent: Ignored<String> = "cgroup_parent";
         command: Words = "command";
         configs: Keyed<FileUse> = "configs";
-        container_name: Idle<String> = "container_name";
+        container_name: Ignored<String> = "container_name";
         cpus: String = "cpus" with string_or_number;
-        depends_on: Idle<Vec<String>> = "depends_on" with depends_on;
+        depends_on: Ignored<Vec<String>> = "depends_on" with depends_on;
         deploy: Deploy = "deploy";
-        devices: Idle<Vec<String>> = "devices";
+        devices: Ignored<Vec<String>> = "devices";
         dns: Vec<String> = "dns" with string_or_list;
         dns_opt: Vec<String> = "dns_opt";
         dns_search: Vec<String> = "dns_search" with string_or_list;
-        domainname: Idle<String> = "domainname";
+        domainname: Ignored<String> = "domainname";
         entrypoint: Words = "entrypoint";
         environment: Variables = "environment";
         env_file: Vec<ListFile> = "env_file" with list_files;
-        expose: Idle<Vec<String>> = "expose" with expose;
+        expose: Ignored<Vec<String>> = "expose" with expose;
         extends: Option<Base> = "extends" with extends;
-        external_links: Idle<Vec<String>> = "external_links";
+        external_links: Ignored<Vec<String>> = "external_links";
         extra_hosts: Vec<String> = "extra_hosts" with hosts;
         group_add: Vec<String> = "group_add" with strings_or_numbers;
         hostname: String = "hostname";
         healthcheck: Option<HealthCheck> = "healthcheck";
         image: String = "image";
         init: Option<bool> = "init";
-        ipc: Idle<String> = "ipc";
+        ipc: Ignored<String> = "ipc";
         isolation: String = "isolation";
         label_file: Vec<ListFile> = "label_file" with list_files;
         labels: Map = "labels" with pairs;
-        links: Idle<Vec<String>> = "links";
+        links: Ignored<Vec<String>> = "links";
         logging: Logging = "logging";
-        mac_address: Idle<String> = "mac_address";
+        mac_address: Ignored<String> = "mac_address";
         mem_limit: i64 = "mem_limit" with size;
         mem_reservation: i64 = "mem_reservation" with size;
         mem_swappiness: Option<Count> = "mem_swappiness";
         memswap_limit: i64 = "memswap_limit" with size;
-        network_mode: Idle<String> = "network_mode";
+        network_mode: Ignored<String> = "network_mode";
         networks: Attachments = "networks";
-        pid: Idle<Option<String>> = "pid";
+        pid: Ignored<Option<String>> = "pid";
         pids_limit: i64 = "pids_limit";
         ports: Keyed<Port> = "ports";
-        privileged: Idle<bool> = "privileged";
+        privileged: Ignored<bool> = "privileged";
         profiles: Vec<String> = "profiles";
         read_only: bool = "read_only";
         restart: String = "restart";
@@ -90,7 +90,7 @@ sections! {
         ulimits: BTreeMap<String, Ulimit> = "ulimits";
         user: String = "user";
         oom_score_adj: i64 = "oom_score_adj";
-        userns_mode: Idle<String> = "userns_mode";
+        userns_mode: Ignored<String> = "userns_mode";
         volumes: Keyed<Mount> = "volumes";
         working_dir: String = "working_dir";
     }
@@ -243,11 +243,11 @@ sections! {
 }
 
 /// A string is the build context.
-fn build(node: &Node) -> Result<Idle<Build>, Faults> {
+fn build(node: &Node) -> Result<Ignored<Build>, Faults> {
     let Some(context) = node.as_text() else {
-        return Idle::read(node);
+        return Ignored::read(node);
     };
-    Ok(Idle(Build {
+    Ok(Ignored(Build {
         context: context.to_owned(),
         ..Build::default()
     }))
@@ -280,16 +280,16 @@ fn extends(node: &Node) -> Result<Option<Base>, Faults> {
 }
 
 /// Parses service names: a list, or the keys of a mapping.
-fn depends_on(node: &Node) -> Result<Idle<Vec<String>>, Faults> {
+fn depends_on(node: &Node) -> Result<Ignored<Vec<String>>, Faults> {
     match &node.data {
-        Data::Map(entries) => Ok(Idle(entries.iter().map(|e| e.key.clone()).collect())),
-        _ => Idle::read(node),
+        Data::Map(entries) => Ok(Ignored(entries.iter().map(|e| e.key.clone()).collect())),
+        _ => Ignored::read(node),
     }
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "all field parsers have this type")]
-fn expose(node: &Node) -> Result<Idle<Vec<String>>, Faults> {
-    Ok(Idle(strings_or_numbers(node).unwrap_or_default()))
+fn expose(node: &Node) -> Result<Ignored<Vec<String>>, Faults> {
+    Ok(Ignored(strings_or_numbers(node).unwrap_or_default()))
 }
 
 /// Parses whether an update starts the new task or stops the old one first.

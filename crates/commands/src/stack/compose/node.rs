@@ -58,11 +58,11 @@ impl Node {
             max_merge_keys: MAX_VALUES,
         };
         let mut root: Self = serde_saphyr::from_str_with_options(first_document(yaml).0, options)?;
-        root.keep_typed(yaml);
+        root.keep_source_text(yaml);
         Ok(root)
     }
 
-    fn keep_typed(&mut self, yaml: &str) {
+    fn keep_source_text(&mut self, yaml: &str) {
         match &mut self.data {
             Data::Int(_) | Data::Float(_) => {
                 let typed = yaml.get(self.span.clone()).unwrap_or_default().trim();
@@ -73,10 +73,12 @@ impl Node {
                         .all(|c| c.is_ascii_alphanumeric() || "+-._".contains(c));
                 self.typed = is_number.then(|| typed.to_owned());
             }
-            Data::List(items) => items.iter_mut().for_each(|item| item.keep_typed(yaml)),
+            Data::List(items) => items
+                .iter_mut()
+                .for_each(|item| item.keep_source_text(yaml)),
             Data::Map(entries) => {
                 for entry in entries {
-                    entry.value.keep_typed(yaml);
+                    entry.value.keep_source_text(yaml);
                 }
             }
             _ => {}
@@ -117,7 +119,7 @@ impl Node {
     }
 
     /// Removes the value at `path`. Returns whether there was one.
-    pub(super) fn take_out(&mut self, path: &[String]) -> bool {
+    pub(super) fn remove_at(&mut self, path: &[String]) -> bool {
         let Some((first, rest)) = path.split_first() else {
             return false;
         };
@@ -130,7 +132,7 @@ impl Node {
                     entries.remove(at);
                     return true;
                 }
-                entries[at].value.take_out(rest)
+                entries[at].value.remove_at(rest)
             }
             Data::List(items) => {
                 let at = first.parse().unwrap_or(usize::MAX);
@@ -138,7 +140,7 @@ impl Node {
                     items.remove(at);
                     return true;
                 }
-                items.get_mut(at).is_some_and(|item| item.take_out(rest))
+                items.get_mut(at).is_some_and(|item| item.remove_at(rest))
             }
             _ => false,
         }
@@ -200,7 +202,7 @@ pub(super) fn first_document(yaml: &str) -> (&str, Option<usize>) {
         line.strip_prefix(mark)
             .is_some_and(|rest| rest.is_empty() || rest.starts_with([' ', '\t']))
     };
-    let says = |line: &str| {
+    let has_content = |line: &str| {
         let line = line.trim();
         !line.is_empty() && !line.starts_with('#') && !line.starts_with('%') && line != "---"
     };
@@ -209,10 +211,10 @@ pub(super) fn first_document(yaml: &str) -> (&str, Option<usize>) {
         if is_mark(line, "...") || (begun && is_mark(line, "---")) {
             // Text after the `---` marker belongs to the next document.
             let mut more = yaml[at + 3..].split('\n').enumerate();
-            let next = more.find(|(_, line)| says(line) && !is_mark(line, "..."));
+            let next = more.find(|(_, line)| has_content(line) && !is_mark(line, "..."));
             return (&yaml[..at], next.map(|(after, _)| n + after + 1));
         }
-        begun |= says(line);
+        begun |= has_content(line);
         at += line.len() + 1;
     }
     (yaml, None)

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, fmt};
 
 use super::{
-    check::Remarks,
+    check::Warnings,
     fault::Faults,
     node::{Data, Node},
 };
@@ -42,12 +42,12 @@ impl fmt::Display for Problem {
 #[derive(Debug, Default)]
 pub(crate) struct Report {
     problems: Vec<Problem>,
-    remarks: Vec<(String, Remarks)>,
+    warnings: Vec<(String, Warnings)>,
     sources: Vec<Source>,
     /// How often another file was included or extended.
     pub(super) references: usize,
     /// Fields that were removed because they could not be parsed.
-    unread: Vec<Vec<String>>,
+    unparsed: Vec<Vec<String>>,
 }
 
 impl Report {
@@ -67,55 +67,55 @@ impl Report {
     }
 
     /// Records a file's tree, errors and warnings.
-    pub(super) fn file(&mut self, name: &str, root: Node, faults: Faults, remarks: Remarks) {
-        for fault in faults.in_order() {
+    pub(super) fn file(&mut self, name: &str, root: Node, faults: Faults, warnings: Warnings) {
+        for fault in faults.sorted() {
             self.error(Some((name, fault.line)), fault);
         }
-        self.remarks.push((name.to_owned(), remarks));
+        self.warnings.push((name.to_owned(), warnings));
         self.sources.push(Source {
             name: name.to_owned(),
             root,
         });
     }
 
-    pub(super) fn remark(&mut self, file: &str, subject: &str, what: &str, line: usize) {
-        let mut remarks = Remarks::default();
-        remarks.add(subject, what, line);
-        self.remarks.push((file.to_owned(), remarks));
+    pub(super) fn warning(&mut self, file: &str, subject: &str, message: &str, line: usize) {
+        let mut warnings = Warnings::default();
+        warnings.add(subject, message, line);
+        self.warnings.push((file.to_owned(), warnings));
     }
 
     /// Records fields with invalid values, to suppress the errors that follow from them.
-    pub(super) fn unread(&mut self, faults: &Faults) {
-        let faults = faults.clone().in_order().into_iter();
-        self.unread.extend(faults.map(|fault| fault.path));
+    pub(super) fn unparsed(&mut self, faults: &Faults) {
+        let faults = faults.clone().sorted().into_iter();
+        self.unparsed.extend(faults.map(|fault| fault.path));
     }
 
     /// Adds a warning about the value at `path`.
-    pub(super) fn remark_at(&mut self, path: &[&str], what: &str) {
-        let (name, line) = self.place(path).unwrap_or_default();
-        self.remark(&name, &path.join("."), what, line);
+    pub(super) fn warning_at(&mut self, path: &[&str], message: &str) {
+        let (name, line) = self.locate(path).unwrap_or_default();
+        self.warning(&name, &path.join("."), message, line);
     }
 
     /// Returns the file and line that match most of `path`. A later file wins a tie.
-    fn place(&self, path: &[&str]) -> Option<(String, usize)> {
-        let places = self.sources.iter().map(|source| {
-            let (depth, line) = source.root.place(path);
+    fn locate(&self, path: &[&str]) -> Option<(String, usize)> {
+        let locations = self.sources.iter().map(|source| {
+            let (depth, line) = source.root.locate(path);
             (depth, line, source.name.as_str())
         });
-        let (depth, line, name) = places.max_by_key(|(depth, ..)| *depth)?;
+        let (depth, line, name) = locations.max_by_key(|(depth, ..)| *depth)?;
         (depth > 0).then(|| (name.to_owned(), line))
     }
 
     /// Records an error about the value at `path`, unless part of that value already failed to parse.
     pub(crate) fn problem(&mut self, path: &[&str], message: impl fmt::Display) {
-        let follows = |unread: &Vec<String>| {
-            !unread.is_empty() && unread.iter().zip(path).all(|(a, b)| a == b)
+        let follows = |unparsed: &Vec<String>| {
+            !unparsed.is_empty() && unparsed.iter().zip(path).all(|(a, b)| a == b)
         };
-        if self.unread.iter().any(follows) {
+        if self.unparsed.iter().any(follows) {
             return;
         }
         self.problems.push(Problem {
-            location: self.place(path),
+            location: self.locate(path),
             field: Some(path.join(".")),
             message: message.to_string(),
         });
@@ -139,18 +139,18 @@ impl Report {
     }
 
     /// Returns one line per warning, with all the line numbers that it applies to.
-    pub(crate) fn remarks(&self) -> Vec<String> {
-        let files = self.remarks.iter();
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let files = self.warnings.iter();
         files
-            .flat_map(|(file, remarks)| {
-                remarks.0.iter().map(move |((subject, what), lines)| {
+            .flat_map(|(file, warnings)| {
+                warnings.0.iter().map(move |((subject, message), lines)| {
                     let lines: Vec<String> = lines
                         .iter()
                         .filter(|line| **line > 0)
                         .map(ToString::to_string)
                         .collect();
                     let at = if lines.is_empty() { "" } else { ":" };
-                    format!("{file}{at}{}: {subject} {what}", lines.join(","))
+                    format!("{file}{at}{}: {subject} {message}", lines.join(","))
                 })
             })
             .collect()
@@ -159,7 +159,7 @@ impl Report {
 
 impl Node {
     /// Returns how many parts of `path` exist in this tree, and the line of the last one.
-    fn place(&self, path: &[&str]) -> (usize, usize) {
+    fn locate(&self, path: &[&str]) -> (usize, usize) {
         let (mut node, mut line) = (self, 0);
         for (depth, part) in path.iter().enumerate() {
             let next = match &node.data {
@@ -199,7 +199,7 @@ mod tests {
             ("b.yml", "services:\n  web: {image: x}\n"),
         ] {
             let root = Node::parse(text).unwrap();
-            report.file(name, root, Faults::default(), Remarks::default());
+            report.file(name, root, Faults::default(), Warnings::default());
         }
         report.problem(&["services", "web", "networks", "back"], "is nowhere");
         report.problem(&["services", "web"], "is odd");
@@ -213,12 +213,12 @@ mod tests {
             ]
         );
         report.problem(&["services", "web", "networks", "x"], "is first");
-        let said = report.check().unwrap_err().to_string();
-        let places: Vec<_> = said
+        let printed = report.check().unwrap_err().to_string();
+        let locations: Vec<_> = printed
             .lines()
             .filter_map(|line| line.split(": ").next())
             .collect();
-        assert_eq!(places, ["volumes.v", "a.yml:3", "a.yml:4", "b.yml:2"]);
+        assert_eq!(locations, ["volumes.v", "a.yml:3", "a.yml:4", "b.yml:2"]);
     }
 
     #[test]

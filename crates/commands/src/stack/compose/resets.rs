@@ -35,10 +35,10 @@ impl Resets {
     }
 
     /// Clears these paths in `base`, before the value at `place` is merged into it.
-    pub(super) fn clear(&self, place: &[&str], base: &mut impl Field) {
+    pub(super) fn clear(&self, location: &[&str], base: &mut impl Field) {
         for path in &self.0 {
-            if path.len() > place.len() && path[..place.len()] == *place {
-                base.clear(&path[place.len()..]);
+            if path.len() > location.len() && path[..location.len()] == *location {
+                base.clear(&path[location.len()..]);
             }
         }
     }

@@ -4,15 +4,15 @@ use super::*;
 
 fn project(text: &str) -> Project {
     let mut root = Node::parse(text).unwrap();
-    let _ = check::check(&mut root, &mut check::Remarks::default());
+    let _ = check::check(&mut root, &mut check::Warnings::default());
     Project::read(&root).unwrap()
 }
 
 fn faults(text: &str) -> Vec<String> {
     let mut root = Node::parse(text).unwrap();
-    let mut faults = check::check(&mut root, &mut check::Remarks::default());
+    let mut faults = check::check(&mut root, &mut check::Warnings::default());
     faults.take(Project::read(&root));
-    let faults = faults.in_order().into_iter();
+    let faults = faults.sorted().into_iter();
     faults
         .map(|fault| format!("{}: {fault}", fault.line))
         .collect()
@@ -63,10 +63,10 @@ fn a_key_that_a_network_loses_is_named() {
         "networks: {n: {internal: true}}",
         "networks: {n: {labels: [a]}}",
     ];
-    let said = loaded(&files).report.remarks().join("\n");
+    let printed = loaded(&files).report.warnings().join("\n");
     assert!(
-        said.contains("internal") && said.contains("is dropped"),
-        "{said}"
+        printed.contains("internal") && printed.contains("is dropped"),
+        "{printed}"
     );
 }
 
@@ -251,20 +251,20 @@ fn a_value_that_cannot_be_read_hides_no_other_problem() {
     let mut report = load(&Sources::of(&file), "", true).unwrap().report;
     // This error follows from the first one.
     report.problem(&["services", "a", "image"], "no image specified");
-    let said = report.check().unwrap_err().to_string();
-    let lines: Vec<&str> = said.lines().collect();
-    assert_eq!(lines.len(), 3, "{said}");
+    let printed = report.check().unwrap_err().to_string();
+    let lines: Vec<&str> = printed.lines().collect();
+    assert_eq!(lines.len(), 3, "{printed}");
     assert!(
         lines[0].contains(":3: services.a.image must be a string"),
-        "{said}"
+        "{printed}"
     );
     assert!(
         lines[1].contains(":4: services.a.tty must be a boolean"),
-        "{said}"
+        "{printed}"
     );
     assert!(
         lines[2].contains(":5: services.a.env_file: cannot be read"),
-        "{said}"
+        "{printed}"
     );
 }
 
@@ -320,10 +320,10 @@ proptest::proptest! {
         text in "(services|networks|ports|image|[-:{}\\[\\] \n&*a-z0-9\"'|>$]){0,40}"
     ) {
         if let Ok(mut node) = Node::parse(&text) {
-            let mut remarks = check::Remarks::default();
+            let mut warnings = check::Warnings::default();
             let mut expansion = Default::default();
-            let _ = interpolate::interpolate(&mut node, &|_| None, &mut expansion, &mut remarks);
-            let _ = check::check(&mut node, &mut remarks);
+            let _ = interpolate::interpolate(&mut node, &|_| None, &mut expansion, &mut warnings);
+            let _ = check::check(&mut node, &mut warnings);
             let _ = Project::read(&node);
         }
     }
@@ -344,16 +344,16 @@ networks:
 volumes: {data: {}}
 "]);
     let stack = crate::stack::convert::Stack("s");
-    let wanted = crate::stack::wanted::Wanted::of(&mut loaded, &stack).unwrap();
-    let pools = &serde_json::json!(wanted.networks[0])["IPAM"]["Config"];
+    let desired = crate::stack::desired::Desired::of(&mut loaded, &stack).unwrap();
+    let pools = &serde_json::json!(desired.networks[0])["IPAM"]["Config"];
     assert_eq!(*pools, serde_json::json!([{"Subnet": "10.1.0.0/24"}]));
-    let said = loaded.report.remarks().join("\n");
+    let printed = loaded.report.warnings().join("\n");
     for part in [
         "volumes.1 has bind",
         "volumes.2 has volume",
         "config.0 has no effect",
     ] {
-        assert!(said.contains(part), "{said}");
+        assert!(printed.contains(part), "{printed}");
     }
 }
 

@@ -79,7 +79,7 @@ fn text(text: &str, depth: usize, is_key: bool) -> String {
     if text.contains('\n') && !is_key && !special && !space_before_break {
         return literal(text, depth);
     }
-    if special || text.contains('\n') || means_more(text) {
+    if special || text.contains('\n') || is_other_type(text) {
         return quoted(text);
     }
     if text.starts_with(' ') || text.ends_with(' ') || has_indicator(text) {
@@ -159,7 +159,7 @@ fn has_indicator(text: &str) -> bool {
 }
 
 /// Whether the unquoted text would be read as a number, a boolean, a time or null.
-fn means_more(text: &str) -> bool {
+fn is_other_type(text: &str) -> bool {
     const WORDS: [&str; 16] = [
         "", "~", "null", "Null", "NULL", "true", "True", "TRUE", "false", "False", "FALSE", ".nan",
         ".NaN", ".NAN", ".inf", ".Inf",

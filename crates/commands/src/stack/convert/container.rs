@@ -6,7 +6,7 @@ use shoal_api_types::wire::{
 
 use super::{
     super::compose::{HealthCheck, Project, SecurityOption, Service},
-    Result, Stack, Wrong,
+    Result, ServiceErrors, Stack,
 };
 use crate::{
     opts::{BadValue, list},
@@ -19,7 +19,7 @@ impl Stack<'_> {
         &self,
         service: &Service,
         project: &Project,
-        wrong: &mut Wrong,
+        errors: &mut ServiceErrors,
     ) -> ContainerSpec {
         let dns = DnsConfig {
             nameservers: service.dns.clone(),
@@ -63,8 +63,8 @@ impl Stack<'_> {
             healthcheck: service
                 .healthcheck
                 .as_ref()
-                .map(|health| wrong.take("healthcheck", healthcheck(health))),
-            mounts: self.mounts(service, project, wrong),
+                .map(|health| errors.take("healthcheck", healthcheck(health))),
+            mounts: self.mounts(service, project, errors),
             stop_grace_period: service.stop_grace_period.map(i64::from),
             hosts: list::hosts_lines(&service.extra_hosts),
             dns_config: (dns != DnsConfig::default()).then_some(dns),

@@ -31,12 +31,12 @@ pub(super) type Result<T, E = BadValue> = std::result::Result<T, E>;
 
 /// The errors of a service, each as its Compose key and a message.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Wrong(pub(super) Vec<(String, BadValue)>);
+pub(super) struct ServiceErrors(pub(super) Vec<(String, BadValue)>);
 
-impl Wrong {
+impl ServiceErrors {
     /// Returns the value, or records the error and returns a default.
-    pub(super) fn take<T: Default>(&mut self, field: &str, made: Result<T>) -> T {
-        made.unwrap_or_else(|why| {
+    pub(super) fn take<T: Default>(&mut self, field: &str, converted: Result<T>) -> T {
+        converted.unwrap_or_else(|why| {
             self.0.push((field.to_owned(), why));
             T::default()
         })
@@ -86,7 +86,7 @@ impl<'a> Stack<'a> {
 
     /// Returns the networks to create, and the names of the external ones. Unused networks are skipped.
     pub(super) fn networks(&self, project: &Project) -> (Vec<NetworkCreate>, Vec<String>) {
-        let (mut made, mut external) = (Vec::new(), Vec::new());
+        let (mut converted, mut external) = (Vec::new(), Vec::new());
         for name in used_networks(project) {
             let network = project.networks.get(name);
             let unnamed = Network::default();
@@ -94,10 +94,10 @@ impl<'a> Stack<'a> {
             if network.external.external {
                 external.push(network.name.clone());
             } else {
-                made.push(self.network(name, network));
+                converted.push(self.network(name, network));
             }
         }
-        (made, external)
+        (converted, external)
     }
 
     fn network(&self, name: &str, network: &Network) -> NetworkCreate {
@@ -186,38 +186,38 @@ impl<'a> Stack<'a> {
         name: &str,
         service: &Service,
         project: &Project,
-    ) -> Result<ServiceSpec, Wrong> {
+    ) -> Result<ServiceSpec, ServiceErrors> {
         let deploy = &service.deploy;
-        let mut wrong = Wrong::default();
+        let mut errors = ServiceErrors::default();
         let mut labels = self.labels(&deploy.labels);
         labels.insert(IMAGE.to_owned(), service.image.clone());
         let restart = policy::restart(&service.restart, deploy.restart_policy.as_ref());
         let task_template = TaskSpec {
-            container_spec: Some(self.container(service, project, &mut wrong)),
+            container_spec: Some(self.container(service, project, &mut errors)),
             log_driver: service.logging.0.as_ref().map(|logging| DriverConfig {
                 name: logging.driver.clone(),
                 options: logging.options.clone(),
             }),
-            resources: Some(wrong.take("deploy.resources", policy::resources(service))),
-            restart_policy: wrong.take("restart", restart),
+            resources: Some(errors.take("deploy.resources", policy::resources(service))),
+            restart_policy: errors.take("restart", restart),
             placement: Some(policy::placement(deploy)),
-            networks: self.attachments(name, service, project, &mut wrong),
+            networks: self.attachments(name, service, project, &mut errors),
             ..TaskSpec::default()
         };
         let spec = ServiceSpec {
             name: self.scope(name),
             labels,
             task_template,
-            mode: wrong.take("deploy.mode", policy::mode(service)),
+            mode: errors.take("deploy.mode", policy::mode(service)),
             update_config: deploy.update_config.as_ref().map(policy::update),
             rollback_config: deploy.rollback_config.as_ref().map(policy::update),
             networks: Vec::new(),
             endpoint_spec: Some(policy::endpoint(&deploy.endpoint_mode, &service.ports.0)),
         };
-        if wrong.0.is_empty() {
+        if errors.0.is_empty() {
             Ok(spec)
         } else {
-            Err(wrong)
+            Err(errors)
         }
     }
 
@@ -227,14 +227,14 @@ impl<'a> Stack<'a> {
         own: &str,
         service: &Service,
         project: &Project,
-        wrong: &mut Wrong,
+        errors: &mut ServiceErrors,
     ) -> Vec<NetworkAttachmentConfig> {
         let mut attachments = Vec::new();
         for name in networks_of(service) {
             let network = project.networks.get(name);
             if network.is_none() && name != DEFAULT_NETWORK {
                 let why = undefined("network", name, &project.networks);
-                wrong.0.push((format!("networks.{name}"), why));
+                errors.0.push((format!("networks.{name}"), why));
                 continue;
             }
             let target = self.name(network.map_or("", |network| &network.name), name);
@@ -261,10 +261,10 @@ fn defined<'a, T>(kind: &str, name: &str, all: &'a BTreeMap<String, T>) -> Resul
 }
 
 fn undefined<T>(kind: &str, name: &str, defined: &BTreeMap<String, T>) -> BadValue {
-    let meant = crate::spelling::nearest(name, defined.keys().map(String::as_str));
-    let hint = meant.map_or_else(
+    let suggestion = crate::spelling::nearest(name, defined.keys().map(String::as_str));
+    let hint = suggestion.map_or_else(
         || format!("; define it in the top-level {kind}s section"),
-        |meant| format!("; did you mean {meant}?"),
+        |suggestion| format!("; did you mean {suggestion}?"),
     );
     format!("undefined {kind} {name:?}{hint}").into()
 }

@@ -8,7 +8,7 @@ use shoal_api_types::wire::{
 
 use super::{
     super::compose::{Mount, Project, Service, Volume},
-    Result, Stack, Wrong, defined,
+    Result, ServiceErrors, Stack, defined,
 };
 use crate::opts::{BadValue, Bytes};
 
@@ -21,12 +21,12 @@ impl Stack<'_> {
         &self,
         service: &Service,
         project: &Project,
-        wrong: &mut Wrong,
+        errors: &mut ServiceErrors,
     ) -> Vec<wire::Mount> {
         let mut mounts = Vec::new();
         for (index, mount) in service.volumes.0.iter().enumerate() {
-            let made = self.mount(mount, &project.volumes);
-            mounts.push(wrong.take(&format!("volumes.{index}"), made));
+            let converted = self.mount(mount, &project.volumes);
+            mounts.push(errors.take(&format!("volumes.{index}"), converted));
         }
         let is_free = |target: &str| {
             let mut volumes = service.volumes.0.iter();
@@ -36,13 +36,13 @@ impl Stack<'_> {
             let (target, options) = text.split_once(':').unwrap_or((text, ""));
             let target = target.trim_end_matches('/');
             if is_free(target) {
-                mounts.push(wrong.take(&format!("tmpfs.{index}"), tmpfs(target, options)));
+                mounts.push(errors.take(&format!("tmpfs.{index}"), tmpfs(target, options)));
             }
         }
         let size = service.shm_size.as_str();
         if !size.is_empty() && is_free(SHARED_MEMORY) {
             let options = format!("mode=1777,size={size}");
-            mounts.push(wrong.take("shm_size", tmpfs(SHARED_MEMORY, &options)));
+            mounts.push(errors.take("shm_size", tmpfs(SHARED_MEMORY, &options)));
         }
         mounts
     }

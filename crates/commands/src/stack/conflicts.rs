@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use shoal_api_types::wire::{Ipam, Map, NetworkCreate, NetworkInspect, Service, ServiceSpec};
 use shoal_types::spec::NetworkSpec;
 
-use super::{plan::Existing, wanted::Wanted};
+use super::{desired::Desired, plan::Existing};
 
 /// Returns the reasons why the cluster would refuse parts of the stack. `all` are all services of the cluster.
-pub(super) fn obstacles(wanted: &Wanted, existing: &Existing, all: &[Service]) -> Vec<String> {
+pub(super) fn find(desired: &Desired, existing: &Existing, all: &[Service]) -> Vec<String> {
     let mut found = Vec::new();
-    for config in &wanted.configs {
+    for config in &desired.configs {
         let mut old = existing.configs.iter().map(|old| &old.spec);
         if old.any(|old| old.name == config.name && old.data != config.data) {
             found.push(format!("config {}: {CONTENT}", config.name));
@@ -22,7 +22,7 @@ pub(super) fn obstacles(wanted: &Wanted, existing: &Existing, all: &[Service]) -
     let others: Vec<_> = others
         .map(|other| (&other.spec.name, ingress_ports(&other.spec)))
         .collect();
-    for spec in wanted.services.iter().map(|service| &service.spec) {
+    for spec in desired.services.iter().map(|service| &service.spec) {
         let name = &spec.name;
         if existing
             .service(name)
@@ -48,7 +48,7 @@ pub(super) fn obstacles(wanted: &Wanted, existing: &Existing, all: &[Service]) -
 pub(super) const CONTENT: &str = "its content cannot change; give it another name";
 
 /// Returns a warning for each existing network that differs from its definition.
-pub(super) fn networks(wanted: &[NetworkCreate], existing: &[NetworkInspect]) -> Vec<String> {
+pub(super) fn networks(desired: &[NetworkCreate], existing: &[NetworkInspect]) -> Vec<String> {
     let differs = |new: &NetworkCreate| {
         let old = existing.iter().find(|old| old.name == new.name)?;
         let subnet = new.ipam.as_ref().map_or("", first_subnet);
@@ -71,7 +71,7 @@ pub(super) fn networks(wanted: &[NetworkCreate], existing: &[NetworkInspect]) ->
             "Network {name} is unchanged: {field} cannot change; give the network another name."
         ))
     };
-    wanted.iter().filter_map(differs).collect()
+    desired.iter().filter_map(differs).collect()
 }
 
 fn first_subnet(ipam: &Ipam) -> &str {
@@ -113,7 +113,7 @@ fn ingress_ports(spec: &ServiceSpec) -> BTreeSet<(u32, &str)> {
 mod tests {
     use serde_json::json;
 
-    use super::{super::wanted::WantedService, *};
+    use super::{super::desired::DesiredService, *};
     use crate::json::typed;
 
     #[test]
@@ -129,21 +129,21 @@ mod tests {
             configs: typed(json!([{"Spec": {"Name": "c", "Data": "b2xk"}}])),
             ..Existing::default()
         };
-        let wanted = |mode, port, data: &str| Wanted {
-            services: vec![WantedService {
+        let desired = |mode, port, data: &str| Desired {
+            services: vec![DesiredService {
                 spec: typed(service("a", mode, port)),
                 secrets: Vec::new(),
                 configs: Vec::new(),
             }],
             configs: typed(json!([{"Name": "c", "Data": data}])),
-            ..Wanted::default()
+            ..Desired::default()
         };
         assert_eq!(
-            obstacles(&wanted("Replicated", 80, "b2xk"), &existing, &all),
+            find(&desired("Replicated", 80, "b2xk"), &existing, &all),
             [""; 0]
         );
         assert_eq!(
-            obstacles(&wanted("Global", 81, "bmV3"), &existing, &all),
+            find(&desired("Global", 81, "bmV3"), &existing, &all),
             [
                 "config c: its content cannot change; give it another name",
                 "service a: deploy.mode cannot change; remove the service first",

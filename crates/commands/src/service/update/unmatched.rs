@@ -5,7 +5,7 @@ use shoal_api_types::wire::{ContainerSpec, FileReference, PortConfig, ServiceSpe
 use crate::{opts::list::key, service::args::UpdateArgs};
 
 /// Returns a warning for each value of a `--*-rm` flag that `spec` does not contain.
-pub(in crate::service) fn absent(args: &UpdateArgs, spec: &ServiceSpec) -> Vec<String> {
+pub(in crate::service) fn unmatched(args: &UpdateArgs, spec: &ServiceSpec) -> Vec<String> {
     fn all<'a>(items: impl IntoIterator<Item = &'a String>) -> Vec<&'a str> {
         items.into_iter().map(String::as_str).collect()
     }
@@ -35,7 +35,7 @@ pub(in crate::service) fn absent(args: &UpdateArgs, spec: &ServiceSpec) -> Vec<S
             all(spec.task_template.constraints()),
         ),
     ];
-    let mut notes = absent_ports(args, spec.ports());
+    let mut notes = unmatched_ports(args, spec.ports());
     for (flag, removed, existing) in lists {
         let has = if existing.is_empty() {
             "none".to_owned()
@@ -64,10 +64,10 @@ pub(super) fn is_same_port(a: &PortConfig, b: &PortConfig) -> bool {
 }
 
 /// Users often give the published port instead of the target port, so the warning suggests the right flag.
-fn absent_ports(args: &UpdateArgs, ports: &[PortConfig]) -> Vec<String> {
+fn unmatched_ports(args: &UpdateArgs, ports: &[PortConfig]) -> Vec<String> {
     let removed = args.publish_rm.iter().flat_map(|ports| &ports.0);
-    let absent = removed.filter(|removed| !ports.iter().any(|port| is_same_port(removed, port)));
-    absent
+    let unmatched = removed.filter(|removed| !ports.iter().any(|port| is_same_port(removed, port)));
+    unmatched
         .map(|port| {
             let wanted = port.target_port;
             let same = ports.iter().find(|port| port.target_port == wanted);
@@ -116,9 +116,9 @@ mod tests {
             secret_rm: texts(&["db"]),
             ..UpdateArgs::default()
         };
-        assert_eq!(absent(&args(&["80"], &["A"]), &spec), [""; 0]);
+        assert_eq!(unmatched(&args(&["80"], &["A"]), &spec), [""; 0]);
         assert_eq!(
-            absent(&args(&["8081", "53"], &["B"]), &spec),
+            unmatched(&args(&["8081", "53"], &["B"]), &spec),
             [
                 "no port with target 8081/tcp; 8081 is published for target 80. Remove it with --publish-rm 80",
                 "no port with target 53/tcp; it is published with another protocol or mode. Remove it with --publish-rm target=53,protocol=udp,mode=host",

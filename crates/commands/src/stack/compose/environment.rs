@@ -11,9 +11,9 @@ use crate::input_files;
 
 /// The variables from env files. The client's environment takes precedence.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Surroundings(BTreeMap<String, String>);
+pub(crate) struct Environment(BTreeMap<String, String>);
 
-impl Surroundings {
+impl Environment {
     /// Reads the given env files, or else the project directory's `.env` if it exists.
     pub(super) fn read(files: &[String], directory: &Path, report: &mut Report) -> Self {
         let own = directory.join(".env");
@@ -46,7 +46,7 @@ impl Surroundings {
             dotenv::Variables::default()
         });
         for unset in variables.unset {
-            report.remark(name, &unset, UNSET, 0);
+            report.warning(name, &unset, UNSET, 0);
         }
         variables.all
     }
@@ -67,7 +67,7 @@ impl Surroundings {
     }
 
     /// Overrides these variables with those of `others`.
-    pub(super) fn lay_over(&mut self, others: &Self) {
+    pub(super) fn override_with(&mut self, others: &Self) {
         self.0.extend(others.0.clone());
     }
 

@@ -10,8 +10,8 @@ use shoal_api_types::{
 use shoal_types::spec::Constraint;
 
 use super::{
-    compose::{FileObject, Idle, Loaded, Service},
-    convert::{Stack, Wrong},
+    compose::{FileObject, Ignored, Loaded, Service},
+    convert::{ServiceErrors, Stack},
 };
 use crate::{
     error::{CliError, Result},
@@ -20,24 +20,24 @@ use crate::{
 };
 
 #[derive(Debug, Default)]
-pub(super) struct Wanted {
+pub(super) struct Desired {
     pub(super) networks: Vec<NetworkCreate>,
     /// The names of the networks that must already exist.
     pub(super) external: Vec<String>,
     pub(super) secrets: Vec<SecretSpec>,
     pub(super) configs: Vec<SecretSpec>,
-    pub(super) services: Vec<WantedService>,
+    pub(super) services: Vec<DesiredService>,
 }
 
 /// A service whose secrets and configs have not been resolved to IDs yet.
 #[derive(Debug)]
-pub(super) struct WantedService {
+pub(super) struct DesiredService {
     pub(super) spec: ServiceSpec,
     pub(super) secrets: Vec<FileReference>,
     pub(super) configs: Vec<FileReference>,
 }
 
-impl WantedService {
+impl DesiredService {
     /// Returns the spec with its secrets and configs. They are sorted, so that reordering them does not replace tasks.
     pub(super) fn with_files(
         &self,
@@ -65,54 +65,54 @@ impl WantedService {
     }
 }
 
-impl Wanted {
+impl Desired {
     /// Fails with all errors of all objects.
     pub(super) fn of(loaded: &mut Loaded, stack: &Stack<'_>) -> Result<Self> {
-        let mut wanted = Self::default();
-        (wanted.networks, wanted.external) = stack.networks(&loaded.project);
-        wanted.secrets = objects(loaded, stack, DataKind::Secret);
-        wanted.configs = objects(loaded, stack, DataKind::Config);
+        let mut desired = Self::default();
+        (desired.networks, desired.external) = stack.networks(&loaded.project);
+        desired.secrets = objects(loaded, stack, DataKind::Secret);
+        desired.configs = objects(loaded, stack, DataKind::Config);
         let project = loaded.project.clone();
         for (name, service) in &project.services.0 {
-            let mut wrong = Wrong::default();
-            wrong.take("image", check_image(service));
+            let mut errors = ServiceErrors::default();
+            errors.take("image", check_image(service));
             for text in &service.deploy.placement.constraints {
                 let checked = Constraint::check(text).map_err(|error| error.to_string().into());
-                wrong.take("deploy.placement.constraints", checked);
+                errors.take("deploy.placement.constraints", checked);
             }
             let secrets = stack.file_references("secret", &service.secrets.0, &project.secrets);
             let configs = stack.file_references("config", &service.configs.0, &project.configs);
             let (secrets, configs) = (
-                wrong.take("secrets", secrets),
-                wrong.take("configs", configs),
+                errors.take("secrets", secrets),
+                errors.take("configs", configs),
             );
             match stack.service(name, service, &project) {
                 Ok(spec) => {
                     // The cluster would refuse it too, but only after it has created the earlier services.
-                    if wrong.0.is_empty()
+                    if errors.0.is_empty()
                         && let Err(error) = kept_spec(&spec)
                     {
                         let message = format!("{error}{}", error_hints::for_code(error.code()));
-                        wrong
+                        errors
                             .0
                             .push((key_of(error.field()).to_owned(), message.into()));
                     }
-                    wanted.services.push(WantedService {
+                    desired.services.push(DesiredService {
                         spec,
                         secrets,
                         configs,
                     });
                 }
-                Err(more) => wrong.0.extend(more.0),
+                Err(more) => errors.0.extend(more.0),
             }
-            for (field, why) in wrong.0 {
+            for (field, why) in errors.0 {
                 loaded
                     .report
                     .problem(&field_path("services", name, &field), why);
             }
         }
         loaded.report.check()?;
-        Ok(wanted)
+        Ok(desired)
     }
 
     pub(super) fn has_service(&self, name: &str) -> bool {
@@ -171,7 +171,7 @@ pub(super) fn key_of(field: &str) -> &'static str {
 
 fn check_image(service: &Service) -> Result<(), BadValue> {
     match service.image.as_str() {
-        "" if service.build != Idle::default() => Err(BadValue::new(
+        "" if service.build != Ignored::default() => Err(BadValue::new(
             "no image specified: stacks do not build images. Build it with shoal build, then set image",
         )),
         "" => Err(BadValue::new("no image specified")),
@@ -185,7 +185,7 @@ fn objects(loaded: &mut Loaded, stack: &Stack<'_>, kind: DataKind) -> Vec<Secret
         DataKind::Secret => loaded.project.secrets.clone(),
         DataKind::Config => loaded.project.configs.clone(),
     };
-    let mut made = Vec::new();
+    let mut converted = Vec::new();
     for (name, object) in objects
         .iter()
         .filter(|(_, object)| !object.external.external)
@@ -193,11 +193,11 @@ fn objects(loaded: &mut Loaded, stack: &Stack<'_>, kind: DataKind) -> Vec<Secret
         let content = || loaded.content(object);
         let spec = check_source(object).and_then(|()| stack.file_object(name, object, content));
         match spec {
-            Ok(spec) => made.push(spec),
+            Ok(spec) => converted.push(spec),
             Err(why) => loaded.report.problem(&[kind.plural(), name], why),
         }
     }
-    made
+    converted
 }
 
 /// A secret or config needs exactly one source of content.

@@ -38,15 +38,15 @@ const MAX_LINES: u64 = 20;
 
 /// The progress of a service at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct View {
+pub(super) struct Progress {
     pub(super) lines: Vec<Line>,
-    pub(super) wanted: u64,
+    pub(super) desired: u64,
     pub(super) running: u64,
     /// The number of tasks that completed and will not be restarted.
     pub(super) finished: u64,
     /// The errors of failed tasks that the restart policy will not replace.
     pub(super) given_up: Vec<String>,
-    /// Whether `wanted` can still grow, because the orchestrator has not considered every node yet.
+    /// Whether `desired` can still grow, because the orchestrator has not considered every node yet.
     pub(super) may_grow: bool,
     pub(super) is_job: bool,
     /// Why the first task that should be running is not.
@@ -63,13 +63,13 @@ pub(super) enum Obstacle {
     Failed(String),
 }
 
-impl View {
+impl Progress {
     /// The number of tasks that reached their desired state.
-    pub(super) fn good(&self) -> u64 {
+    pub(super) fn converged(&self) -> u64 {
         self.running + self.finished
     }
 
-    pub(super) fn lost(&self) -> u64 {
+    pub(super) fn failed(&self) -> u64 {
         self.given_up.len() as u64
     }
 
@@ -77,7 +77,7 @@ impl View {
     fn count<'a>(&mut self, task: &Task, others: impl Iterator<Item = &'a Task>) {
         let error = task_error(&task.status.err);
         let last = if self.is_job { COMPLETE } else { RUNNING };
-        match (desired(task) <= last, state(task)) {
+        match (desired_state(task) <= last, state(task)) {
             (true, RUNNING) if !self.is_job => self.running += 1,
             (false, COMPLETE) => self.finished += 1,
             (_, COMPLETE) if self.is_job => self.finished += 1,
@@ -92,7 +92,7 @@ impl View {
                     .or_else(|| ends.then(|| Obstacle::Failed(ENDS.to_owned())));
             }
         }
-        self.wanted += 1;
+        self.desired += 1;
     }
 }
 
@@ -143,7 +143,7 @@ fn rank(state: &str) -> u64 {
     STATES
         .iter()
         .position(|known| *known == state)
-        .map_or(0, |place| place as u64 + 1)
+        .map_or(0, |key| key as u64 + 1)
 }
 
 /// `tasks` are the tasks with the current spec, and `active` the nodes that are not down.
@@ -152,7 +152,7 @@ pub(super) fn view(
     tasks: &[Task],
     active: &BTreeSet<String>,
     rollback: bool,
-) -> Result<View> {
+) -> Result<Progress> {
     let mode = &service.spec.mode;
     let mut view = if mode.replicated.is_some() {
         replicated(mode.replicas().unwrap_or(0), tasks, active, rollback)
@@ -174,7 +174,7 @@ fn state(task: &Task) -> u64 {
     rank(&task.status.state)
 }
 
-fn desired(task: &Task) -> u64 {
+fn desired_state(task: &Task) -> u64 {
     rank(&task.desired_state)
 }
 
@@ -182,12 +182,12 @@ fn desired(task: &Task) -> u64 {
 fn current<K: Ord>(tasks: &[Task], key: impl Fn(&Task) -> K) -> BTreeMap<K, &Task> {
     let mut current: BTreeMap<K, &Task> = BTreeMap::new();
     for task in tasks {
-        if desired(task) == 0 || state(task) == 0 {
+        if desired_state(task) == 0 || state(task) == 0 {
             continue;
         }
-        let better = current
-            .get(&key(task))
-            .is_none_or(|other| (desired(task), state(task)) < (desired(other), state(other)));
+        let better = current.get(&key(task)).is_none_or(|other| {
+            (desired_state(task), state(task)) < (desired_state(other), state(other))
+        });
         if better {
             current.insert(key(task), task);
         }
@@ -195,15 +195,15 @@ fn current<K: Ord>(tasks: &[Task], key: impl Fn(&Task) -> K) -> BTreeMap<K, &Tas
     current
 }
 
-fn overall(running: u64, wanted: u64, rollback: bool) -> Line {
-    let what = if rollback {
+fn overall(running: u64, desired: u64, rollback: bool) -> Line {
+    let message = if rollback {
         "rolling back update: "
     } else {
         ""
     };
     Line::new(
         "overall progress",
-        format!("{what}{running} out of {wanted} tasks"),
+        format!("{message}{running} out of {desired} tasks"),
     )
 }
 
@@ -219,7 +219,7 @@ fn task_line(name: String, task: &Task, total: u64, failed: Option<&Task>) -> Op
     }
     let rank = state(task);
     let line = Line::new(name, format!("{:<9}", task.status.state));
-    (desired(task) <= RUNNING && rank <= total).then(|| line.with_bar(rank, total))
+    (desired_state(task) <= RUNNING && rank <= total).then(|| line.with_bar(rank, total))
 }
 
 /// Returns the task that failed most recently.
@@ -229,17 +229,23 @@ pub(super) fn last_failed<'a>(tasks: impl Iterator<Item = &'a Task>) -> Option<&
         .max_by_key(|task| task.status.timestamp)
 }
 
-fn replicated(replicas: u64, tasks: &[Task], active: &BTreeSet<String>, rollback: bool) -> View {
+fn replicated(
+    replicas: u64,
+    tasks: &[Task],
+    active: &BTreeSet<String>,
+    rollback: bool,
+) -> Progress {
     let on_active = |task: &&Task| task.node_id.is_empty() || active.contains(&task.node_id);
     let tasks: Vec<Task> = tasks.iter().filter(on_active).cloned().collect();
     let slots = current(&tasks, |task| task.slot);
     let of_slot = |slot: u64| tasks.iter().filter(move |task| task.slot == slot);
-    let mut view = View::default();
+    let mut view = Progress::default();
     for (slot, task) in &slots {
         view.count(task, of_slot(*slot));
     }
-    view.wanted = replicas;
-    view.lines.push(overall(view.good(), replicas, rollback));
+    view.desired = replicas;
+    view.lines
+        .push(overall(view.converged(), replicas, rollback));
     if replicas <= MAX_LINES {
         // Slot numbers can have gaps, but the lines are numbered consecutively.
         let mut slots = slots.iter();
@@ -255,30 +261,30 @@ fn replicated(replicas: u64, tasks: &[Task], active: &BTreeSet<String>, rollback
     view
 }
 
-fn global(tasks: &[Task], active: &BTreeSet<String>, rollback: bool) -> View {
+fn global(tasks: &[Task], active: &BTreeSet<String>, rollback: bool) -> Progress {
     let nodes = current(tasks, |task| task.node_id.clone());
     let of_node = |node: &str| {
         let node = node.to_owned();
         tasks.iter().filter(move |task| task.node_id == node)
     };
-    let mut view = View {
+    let mut view = Progress {
         may_grow: true,
-        ..View::default()
+        ..Progress::default()
     };
     for (node, task) in &nodes {
         if active.contains(node) {
             view.count(task, of_node(node));
-        } else if desired(task) <= RUNNING {
+        } else if desired_state(task) <= RUNNING {
             // The node may yet come back.
-            view.wanted += 1;
+            view.desired += 1;
         }
     }
-    if view.wanted == 0 {
+    if view.desired == 0 {
         view.lines = vec![Line::new("overall progress", "waiting for new tasks")];
         return view;
     }
-    view.lines = vec![overall(view.good(), view.wanted, rollback)];
-    if view.wanted <= MAX_LINES {
+    view.lines = vec![overall(view.converged(), view.desired, rollback)];
+    if view.desired <= MAX_LINES {
         let reachable = nodes.iter().filter(|(node, _)| active.contains(*node));
         view.lines.extend(reachable.filter_map(|(node, task)| {
             task_line(
@@ -292,7 +298,7 @@ fn global(tasks: &[Task], active: &BTreeSet<String>, rollback: bool) -> View {
     view
 }
 
-fn job(service: &Service, tasks: &[Task]) -> View {
+fn job(service: &Service, tasks: &[Task]) -> Progress {
     let iteration = service
         .job_status
         .as_ref()
@@ -302,30 +308,30 @@ fn job(service: &Service, tasks: &[Task]) -> View {
     let tasks: Vec<Task> = tasks.iter().filter(is_current).cloned().collect();
     let by_slot = service.spec.mode.replicated_job.is_some();
     let replicated = service.spec.mode.replicated_job.clone().unwrap_or_default();
-    let place_of = |task: &Task| {
+    let key_of = |task: &Task| {
         if by_slot {
             format!("{:020}", task.slot)
         } else {
             task.node_id.clone()
         }
     };
-    let current = current(&tasks, place_of);
-    let mut view = View {
+    let current = current(&tasks, key_of);
+    let mut view = Progress {
         is_job: true,
         may_grow: !by_slot,
-        ..View::default()
+        ..Progress::default()
     };
-    for (place, task) in &current {
-        let same = |other: &&Task| place_of(other) == *place;
+    for (key, task) in &current {
+        let same = |other: &&Task| key_of(other) == *key;
         view.count(task, tasks.iter().filter(same));
     }
     if by_slot {
-        view.wanted = replicated.total_completions.unwrap_or(0);
-    } else if view.wanted == 0 {
+        view.desired = replicated.total_completions.unwrap_or(0);
+    } else if view.desired == 0 {
         view.lines = vec![Line::new("job progress", "waiting for tasks")];
         return view;
     }
-    let (complete, total) = (view.finished, view.wanted);
+    let (complete, total) = (view.finished, view.desired);
     let text = format!("{complete} out of {total} complete");
     view.lines = vec![Line::new("job progress", text).with_bar(complete, total)];
     if by_slot {
@@ -344,9 +350,7 @@ fn job(service: &Service, tasks: &[Task]) -> View {
             } else {
                 human::short_id(&task.node_id)
             };
-            let earlier = tasks
-                .iter()
-                .filter(|other| place_of(other) == place_of(task));
+            let earlier = tasks.iter().filter(|other| key_of(other) == key_of(task));
             task_line(name, task, COMPLETE, last_failed(earlier))
         }));
     }
@@ -375,11 +379,11 @@ mod tests {
         BTreeSet::from(["n1".to_owned()])
     }
 
-    fn is_done(view: &View) -> bool {
-        view.wanted > 0 && view.good() == view.wanted
+    fn is_done(view: &Progress) -> bool {
+        view.desired > 0 && view.converged() == view.desired
     }
 
-    fn words(view: &View) -> Vec<String> {
+    fn words(view: &Progress) -> Vec<String> {
         let lines = view.lines.iter();
         lines
             .map(|line| format!("{}: {}", line.name, line.text.trim()))
@@ -504,7 +508,7 @@ mod tests {
         assert_eq!(look("shutdown", "complete").finished, 1);
         let waits = look("running", "rejected");
         assert_eq!(waits.obstacle, Some(Obstacle::Rejected("why".into())));
-        assert_eq!((waits.lost(), waits.failures.len()), (0, 1));
+        assert_eq!((waits.failed(), waits.failures.len()), (0, 1));
         let pending = look("running", "pending").obstacle;
         assert_eq!(pending, Some(Obstacle::Unplaced("why".into())));
     }

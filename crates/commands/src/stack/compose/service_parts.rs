@@ -6,7 +6,7 @@ use shoal_api_types::wire::{Map, PortConfig};
 
 use super::{
     fault::Faults,
-    field::{Field, Idle, list_of, sections},
+    field::{Field, Ignored, list_of, sections},
     node::{Data, Node},
     values::{driver_options, pairs, size},
 };
@@ -17,8 +17,8 @@ sections! {
     ServiceNetwork {
         aliases: Vec<String> = "aliases";
         driver_opts: Map = "driver_opts" with driver_options;
-        ipv4_address: Idle<String> = "ipv4_address";
-        ipv6_address: Idle<String> = "ipv6_address";
+        ipv4_address: Ignored<String> = "ipv4_address";
+        ipv6_address: Ignored<String> = "ipv6_address";
     }
 
     /// One port of a service.
@@ -152,7 +152,7 @@ impl Element for Port {
             return Ok(vec![Self::read(node)?]);
         };
         let mut node = node.clone();
-        node.take_out(&["published".to_owned()]);
+        node.remove_at(&["published".to_owned()]);
         let port = Self::read(&node)?;
         let each = (first..=last).map(|published| Self {
             published: published.into(),

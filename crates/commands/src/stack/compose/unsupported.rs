@@ -3,7 +3,7 @@
 use super::{
     model::{IpamPool, Network, Service},
     report::Report,
-    uses::{BindOptions, VolumeOptions},
+    service_parts::{BindOptions, VolumeOptions},
 };
 
 /// A value of `security_opt`.
@@ -35,14 +35,14 @@ pub(super) fn service(path: &[&str; 2], service: &Service, report: &mut Report) 
         .and_then(|check| check.test.0.first());
     if first.is_some_and(|first| !["", "CMD", "CMD-SHELL", "NONE"].contains(&first.as_str())) {
         let path = [path[0], path[1], "healthcheck", "test"];
-        report.remark_at(&path, "never runs: put \"CMD\" before its first word");
+        report.warning_at(&path, "never runs: put \"CMD\" before its first word");
     }
     for (key, words) in [
         ("command", &service.command),
         ("entrypoint", &service.entrypoint),
     ] {
         if words.0.iter().any(|word| word.contains('\u{a0}')) {
-            report.remark_at(
+            report.warning_at(
                 &at(key),
                 "has a no-break space, which does not separate words: use a normal space",
             );
@@ -54,18 +54,18 @@ pub(super) fn service(path: &[&str; 2], service: &Service, report: &mut Report) 
             ("bind", _, Some(options)) if *options != VolumeOptions::default() => "volume",
             _ => continue,
         };
-        let what = format!(
+        let message = format!(
             "has {foreign} options, which have no effect on a {}",
             mount.kind
         );
-        report.remark_at(&[path[0], path[1], "volumes", &index.to_string()], &what);
+        report.warning_at(&[path[0], path[1], "volumes", &index.to_string()], &message);
     }
     for option in &service.security_opt {
         if SecurityOption::of(option).is_none() {
-            let what = format!(
+            let message = format!(
                 "has no effect with {option}; the supported options are no-new-privileges, seccomp=unconfined and apparmor=unconfined"
             );
-            report.remark_at(&at("security_opt"), &what);
+            report.warning_at(&at("security_opt"), &message);
         }
     }
 }
@@ -82,12 +82,12 @@ pub(super) fn network(path: &[&str; 2], network: &Network, report: &mut Report) 
     for (index, pool) in network.ipam.config.iter().enumerate() {
         if pool.is_ipv6() {
             let path = [path[0], path[1], "ipam", "config", &index.to_string()];
-            report.remark_at(&path, "has no effect: stack networks only support IPv4");
+            report.warning_at(&path, "has no effect: stack networks only support IPv4");
         }
     }
     if network.driver == "bridge" && !network.external.external {
         let path = [path[0], path[1], "driver"];
-        report.remark_at(
+        report.warning_at(
             &path,
             "is changed to overlay, because a bridge network is local to one node",
         );

@@ -59,14 +59,14 @@ fn a_command_that_waits_ends_with_the_rollout() {
         (
             format!("{create} --name lost {once} --replicas 2 busybox:1 sh -c 'exit 3'"),
             1,
-            "2 of 2 tasks given up: task: non-zero exit (3)",
+            "2 of 2 tasks failed and will not be restarted: task: non-zero exit (3)",
         ),
         (
             format!(
                 "{create} --name job --mode replicated-job --restart-condition none busybox:1 sh -c 'exit 4'"
             ),
             1,
-            "1 of 1 tasks given up: task: non-zero exit (4)",
+            "1 of 1 tasks failed and will not be restarted: task: non-zero exit (4)",
         ),
         // Nothing to do.
         (
@@ -121,7 +121,10 @@ fn a_wait_without_hope_ends() {
         "service create --name stuck --constraint node.labels.x==y --no-resolve-image busybox:1 true",
     );
     assert_eq!(output.status.code(), Some(1), "{output:?}");
-    assert!(output.stderr.contains("0 of 1 tasks run"), "{output:?}");
+    assert!(
+        output.stderr.contains("0 of 1 tasks are running"),
+        "{output:?}"
+    );
     assert!((25..60).contains(&seconds), "{seconds}");
 }
 

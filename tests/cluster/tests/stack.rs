@@ -124,7 +124,7 @@ fn faults_name_file_line_and_field() {
     for (text, said) in [
         (
             "services: {a: {image: x, volumes_from: [b]}}",
-            "bad.yml:1: services.a.volumes_from is not supported: name a volume",
+            "bad.yml:1: services.a.volumes_from is not supported: define a volume",
         ),
         (
             "services: {a: {image: '${NOT_SET:?give it}'}}",
@@ -381,8 +381,8 @@ fn a_stack_is_updated_pruned_and_waited_for() {
     assert!(deployed.stdout.contains("converged\n"), "{deployed:?}");
     assert_eq!(
         deployed.stderr,
-        "small.yml:2: build has no effect: build the image first (shoal build), and name it\n\
-         small.yml:2: container_name has no effect: each task has a name of its own\n"
+        "small.yml:2: build has no effect: build the image with shoal build, then set image\n\
+         small.yml:2: container_name has no effect: task names are generated\n"
     );
     let policy =
         json(&host, "service inspect s_a")[0]["Spec"]["TaskTemplate"]["RestartPolicy"].clone();

@@ -1,4 +1,4 @@
-//! Durations in Go's notation (`time.ParseDuration`): `1h30m`, `300ms`, `-1.5h`; with days and weeks, as Compose has them.
+//! Durations in Go's notation (`time.ParseDuration`): `1h30m`, `300ms`, `-1.5h`; plus the days and weeks that Compose accepts.
 
 use std::{fmt, str::FromStr};
 

@@ -30,7 +30,7 @@ impl Deref for TableFormat {
 
 #[derive(Debug, Args)]
 pub(crate) struct ObjectFormat {
-    /// Format output using a custom template: 'json' or a Go template
+    /// Format output: 'json' or a Go template
     #[arg(
         short,
         long,
@@ -51,7 +51,7 @@ impl Deref for ObjectFormat {
 
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
-    /// Filter output based on conditions provided
+    /// Filter the output by a condition (KEY=VALUE)
     #[arg(short, long, value_name = "filter")]
     pub(crate) filter: Vec<Filter>,
     #[command(flatten)]

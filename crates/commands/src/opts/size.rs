@@ -1,11 +1,11 @@
-//! Amounts: memory (`64m`, go-units `RAMInBytes`) and processors (`0.5`).
+//! Amounts of memory (`64m`, as go-units `RAMInBytes` parses it) and of CPUs (`0.5`).
 
 use std::str::FromStr;
 
 use super::{BadValue, split_sign};
 use crate::error_hints::SIZE;
 
-/// Bytes; binary multiples whatever the spelling (`64m`, `64MB` and `64MiB` are the same).
+/// A number of bytes. Units are always powers of 1024: `64m`, `64MB` and `64MiB` are the same.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Bytes(pub i64);
 

@@ -40,110 +40,110 @@ pub(crate) struct Common {
     /// Drop Linux capabilities
     #[arg(long, value_name = "list")]
     pub(crate) cap_drop: Vec<String>,
-    /// Credential spec for managed service account (Windows only)
+    /// Credential spec of a managed service account (Windows only)
     #[arg(long, value_name = "credential-spec")]
     pub(crate) credential_spec: Option<CredentialSpec>,
     #[command(flatten)]
     pub(crate) wait: WaitFlags,
-    /// Endpoint mode (vip or dnsrr)
+    /// How clients reach the service: "vip" (one virtual IP address) or "dnsrr" (DNS round robin)
     #[arg(long, value_name = "string")]
     pub(crate) endpoint_mode: Option<String>,
-    /// Overwrite the default ENTRYPOINT of the image
+    /// Override the image's ENTRYPOINT
     #[arg(long, value_name = "command")]
     pub(crate) entrypoint: Option<ShellWords>,
-    /// Command to run to check health
+    /// Command that checks the health of a container
     #[arg(long, value_name = "string")]
     pub(crate) health_cmd: Option<String>,
-    /// Time between running the check (ms|s|m|h)
+    /// Time between health checks (ms|s|m|h)
     #[arg(long, value_name = "duration", allow_hyphen_values = true)]
     pub(crate) health_interval: Option<PositiveDuration>,
-    /// Consecutive failures needed to report unhealthy
+    /// Number of consecutive failed health checks after which a container is unhealthy
     #[arg(long, value_name = "int", value_parser = int, allow_hyphen_values = true)]
     pub(crate) health_retries: Option<i64>,
-    /// Time between running the check during the start period (ms|s|m|h)
+    /// Time between health checks during the start period (ms|s|m|h)
     #[arg(long, value_name = "duration", allow_hyphen_values = true)]
     pub(crate) health_start_interval: Option<PositiveDuration>,
-    /// Start period for the container to initialize before counting retries towards unstable (ms|s|m|h)
+    /// Time after a container starts during which failed health checks are not counted (ms|s|m|h)
     #[arg(long, value_name = "duration", allow_hyphen_values = true)]
     pub(crate) health_start_period: Option<PositiveDuration>,
-    /// Maximum time to allow one check to run (ms|s|m|h)
+    /// Timeout for one health check (ms|s|m|h)
     #[arg(long, value_name = "duration", allow_hyphen_values = true)]
     pub(crate) health_timeout: Option<PositiveDuration>,
     /// Container hostname
     #[arg(long, value_name = "string")]
     pub(crate) hostname: Option<String>,
-    /// Use an init inside each service container to forward signals and reap processes
+    /// Run an init process in each container that forwards signals and reaps zombie processes
     #[arg(long, value_name = "bool", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true)]
     pub(crate) init: Option<bool>,
-    /// Service container isolation mode
+    /// Isolation technology of the containers (Windows only)
     #[arg(long, value_name = "string")]
     pub(crate) isolation: Option<String>,
-    /// Limit CPUs
+    /// Maximum number of CPUs that each task may use, such as 0.5
     #[arg(long, value_name = "decimal")]
     pub(crate) limit_cpu: Option<NanoCpus>,
-    /// Limit Memory
+    /// Maximum memory that each task may use, such as 512m
     #[arg(long, value_name = "bytes")]
     pub(crate) limit_memory: Option<Bytes>,
-    /// Limit maximum number of processes (default 0 = unlimited)
+    /// Maximum number of processes in each task (default 0 = unlimited)
     #[arg(long, value_name = "int", value_parser = int, allow_hyphen_values = true)]
     pub(crate) limit_pids: Option<i64>,
-    /// Logging driver for service
+    /// Logging driver of the service
     #[arg(long, value_name = "string")]
     pub(crate) log_driver: Option<String>,
-    /// Logging driver options
+    /// Set an option of the logging driver (KEY=VALUE)
     #[arg(long, value_name = "list", value_parser = list::env)]
     pub(crate) log_opt: Vec<String>,
-    /// Number of job tasks to run concurrently (default equal to --replicas)
+    /// Maximum number of a job's tasks that run at the same time (default: the value of --replicas)
     #[arg(long, value_name = "uint", value_parser = uint, allow_hyphen_values = true)]
     pub(crate) max_concurrent: Option<u64>,
-    /// Swap Bytes (-1 for unlimited)
+    /// Maximum swap space that each task may use (-1 for unlimited)
     #[arg(long, value_name = "bytes", allow_hyphen_values = true)]
     pub(crate) memory_swap: Option<Bytes>,
-    /// Tune memory swappiness (0-100), -1 to reset to default
+    /// How readily the kernel swaps out a task's memory (0 to 100, or -1 for the default)
     #[arg(long, value_name = "int", value_parser = int, allow_hyphen_values = true)]
     pub(crate) memory_swappiness: Option<i64>,
-    /// Disable any container-specified HEALTHCHECK
+    /// Disable health checks, including the image's HEALTHCHECK
     #[arg(long)]
     pub(crate) no_healthcheck: bool,
-    /// Do not query the registry to resolve image digest and supported platforms
+    /// Do not look up the image's digest and platforms in its registry
     #[arg(long)]
     pub(crate) no_resolve_image: bool,
-    /// Tune host's OOM preferences (-1000 to 1000)
+    /// Out-of-memory score adjustment (-1000 to 1000); tasks with higher values are killed first
     #[arg(long, value_name = "int", value_parser = int, allow_hyphen_values = true)]
     pub(crate) oom_score_adj: Option<i64>,
-    /// Mount the container's root filesystem as read only
+    /// Mount the container's root filesystem read-only
     #[arg(long, value_name = "bool", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true)]
     pub(crate) read_only: Option<bool>,
-    /// Number of tasks
+    /// Number of tasks to run
     #[arg(long, value_name = "uint", value_parser = uint, allow_hyphen_values = true)]
     pub(crate) replicas: Option<u64>,
     /// Maximum number of tasks per node (default 0 = unlimited)
     #[arg(long, value_name = "uint", value_parser = uint, allow_hyphen_values = true)]
     pub(crate) replicas_max_per_node: Option<u64>,
-    /// Reserve CPUs
+    /// Number of CPUs to reserve for each task, such as 0.5
     #[arg(long, value_name = "decimal")]
     pub(crate) reserve_cpu: Option<NanoCpus>,
-    /// Reserve Memory
+    /// Memory to reserve for each task, such as 512m
     #[arg(long, value_name = "bytes")]
     pub(crate) reserve_memory: Option<Bytes>,
-    /// Restart when condition is met ("none", "on-failure", "any")
+    /// When to restart a task that exits: "none" (never), "on-failure" or "any" (always)
     #[arg(long, value_name = "string", value_parser = ["none", "on-failure", "any"], hide_possible_values = true)]
     pub(crate) restart_condition: Option<String>,
     /// Delay between restart attempts (ns|us|ms|s|m|h)
     #[arg(long, value_name = "duration", allow_hyphen_values = true)]
     pub(crate) restart_delay: Option<GoDuration>,
-    /// Maximum number of restarts before giving up
+    /// Maximum number of times that a task is restarted
     #[arg(long, value_name = "uint", value_parser = uint, allow_hyphen_values = true)]
     pub(crate) restart_max_attempts: Option<u64>,
-    /// Window used to evaluate the restart policy (ns|us|ms|s|m|h)
+    /// Period in which restarts count towards --restart-max-attempts (ns|us|ms|s|m|h)
     #[arg(long, value_name = "duration", allow_hyphen_values = true)]
     pub(crate) restart_window: Option<GoDuration>,
     #[command(flatten)]
     pub(crate) rollback_config: RollbackFlags,
-    /// Time to wait before force killing a container (ns|us|ms|s|m|h)
+    /// Time to wait for a container to stop before killing it (ns|us|ms|s|m|h)
     #[arg(long, value_name = "duration", allow_hyphen_values = true)]
     pub(crate) stop_grace_period: Option<GoDuration>,
-    /// Signal to stop the container
+    /// Signal that stops the container
     #[arg(long, value_name = "string")]
     pub(crate) stop_signal: Option<String>,
     /// Allocate a pseudo-TTY
@@ -154,7 +154,7 @@ pub(crate) struct Common {
     /// Username or UID (format: <name|uid>[:<group|gid>])
     #[arg(short, long, value_name = "string")]
     pub(crate) user: Option<String>,
-    /// Send registry authentication details to swarm agents
+    /// Send your registry credentials to the nodes, so that they can pull private images
     #[arg(long)]
     pub(crate) with_registry_auth: bool,
     /// Working directory inside the container
@@ -169,19 +169,19 @@ pub(crate) struct Common {
     reason = "fields are named as the flags are"
 )]
 pub(crate) struct UpdateFlags {
-    /// Delay between updates (ns|us|ms|s|m|h)
+    /// Delay between batches of tasks during an update (ns|us|ms|s|m|h)
     #[arg(long, value_name = "duration", allow_hyphen_values = true)]
     pub(crate) update_delay: Option<GoDuration>,
-    /// Action on update failure ("pause", "continue", "rollback")
+    /// Action to take if an update fails: "pause", "continue" or "rollback"
     #[arg(long, value_name = "string", value_parser = ["pause", "continue", "rollback"], hide_possible_values = true)]
     pub(crate) update_failure_action: Option<String>,
-    /// Failure rate to tolerate during an update
+    /// Fraction of tasks (0 to 1) that may fail before the update counts as failed
     #[arg(long, value_name = "float", value_parser = float32)]
     pub(crate) update_max_failure_ratio: Option<f32>,
-    /// Duration after each task update to monitor for failure (ns|us|ms|s|m|h)
+    /// How long to watch each updated task for failure (ns|us|ms|s|m|h)
     #[arg(long, value_name = "duration", allow_hyphen_values = true)]
     pub(crate) update_monitor: Option<GoDuration>,
-    /// Update order ("start-first", "stop-first")
+    /// Whether an update starts the new task first ("start-first") or stops the old task first ("stop-first")
     #[arg(long, value_name = "string", value_parser = ["start-first", "stop-first"], hide_possible_values = true)]
     pub(crate) update_order: Option<String>,
     /// Maximum number of tasks updated simultaneously (0 to update all at once)
@@ -196,19 +196,19 @@ pub(crate) struct UpdateFlags {
     reason = "fields are named as the flags are"
 )]
 pub(crate) struct RollbackFlags {
-    /// Delay between task rollbacks (ns|us|ms|s|m|h)
+    /// Delay between batches of tasks during a rollback (ns|us|ms|s|m|h)
     #[arg(long, value_name = "duration", allow_hyphen_values = true)]
     pub(crate) rollback_delay: Option<GoDuration>,
-    /// Action on rollback failure ("pause", "continue")
+    /// Action to take if a rollback fails: "pause" or "continue"
     #[arg(long, value_name = "string", value_parser = ["pause", "continue"], hide_possible_values = true)]
     pub(crate) rollback_failure_action: Option<String>,
-    /// Failure rate to tolerate during a rollback
+    /// Fraction of tasks (0 to 1) that may fail before the rollback counts as failed
     #[arg(long, value_name = "float", value_parser = float32)]
     pub(crate) rollback_max_failure_ratio: Option<f32>,
-    /// Duration after each task rollback to monitor for failure (ns|us|ms|s|m|h)
+    /// How long to watch each rolled-back task for failure (ns|us|ms|s|m|h)
     #[arg(long, value_name = "duration", allow_hyphen_values = true)]
     pub(crate) rollback_monitor: Option<GoDuration>,
-    /// Rollback order ("start-first", "stop-first")
+    /// Whether a rollback starts the new task first ("start-first") or stops the old task first ("stop-first")
     #[arg(long, value_name = "string", value_parser = ["start-first", "stop-first"], hide_possible_values = true)]
     pub(crate) rollback_order: Option<String>,
     /// Maximum number of tasks rolled back simultaneously (0 to roll back all at once)
@@ -222,13 +222,13 @@ pub(crate) struct RollbackFlags {
 pub(crate) struct CreateArgs {
     #[command(flatten)]
     pub(crate) common: Common,
-    /// Specify configurations to expose to the service
+    /// Mount a config as a file in each container
     #[arg(long, value_name = "config", value_parser = FileReference::config)]
     pub(crate) config: Vec<FileReference>,
-    /// Placement constraints
+    /// Run tasks only on nodes that match a constraint, such as node.role==worker
     #[arg(long, value_name = "list")]
     pub(crate) constraint: Vec<String>,
-    /// Container labels
+    /// Set a label on each container (KEY=VALUE)
     #[arg(long, value_name = "list", value_parser = list::label)]
     pub(crate) container_label: Vec<String>,
     /// Set custom DNS servers
@@ -243,49 +243,49 @@ pub(crate) struct CreateArgs {
     /// Set environment variables
     #[arg(short, long, value_name = "list", value_parser = list::env)]
     pub(crate) env: Vec<String>,
-    /// Read in a file of environment variables
+    /// Read environment variables from a file
     #[arg(long, value_name = "list")]
     pub(crate) env_file: Vec<PathBuf>,
-    /// User defined resources
+    /// Reserve a user-defined node resource for each task, such as gpu=1
     #[arg(long, value_name = "list", value_parser = generic::entry)]
     pub(crate) generic_resource: Vec<String>,
-    /// Set one or more supplementary user groups for the container
+    /// Add a supplementary group for the container's user
     #[arg(long, value_name = "list")]
     pub(crate) group: Vec<String>,
-    /// Set one or more custom host-to-IP mappings (host:ip)
+    /// Add an entry to /etc/hosts (HOST:IP)
     #[arg(long, value_name = "list", value_parser = list::extra_host)]
     pub(crate) host: Vec<String>,
-    /// Service labels
+    /// Set a label on the service (KEY=VALUE)
     #[arg(short, long, value_name = "list", value_parser = list::label)]
     pub(crate) label: Vec<String>,
     /// Service mode ("replicated", "global", "replicated-job", "global-job")
     #[arg(long, value_name = "string", default_value = "replicated")]
     pub(crate) mode: String,
-    /// Attach a filesystem mount to the service
+    /// Mount a volume, host path or tmpfs, such as type=volume,source=data,target=/data
     #[arg(long, value_name = "mount")]
     pub(crate) mount: Vec<Mount>,
     /// Service name
     #[arg(long, value_name = "string")]
     pub(crate) name: Option<String>,
-    /// Network attachments
+    /// Connect the service to a network
     #[arg(long, value_name = "network")]
     pub(crate) network: Vec<NetworkAttachment>,
-    /// Add a placement preference
+    /// Spread tasks evenly over the values of a node label, such as spread=node.labels.zone
     #[arg(long, value_name = "pref", value_parser = spread)]
     pub(crate) placement_pref: Vec<PlacementPreference>,
-    /// Publish a port as a node port
+    /// Publish a container port on the nodes, such as 8080:80 (PUBLISHED:TARGET)
     #[arg(short, long, value_name = "port")]
     pub(crate) publish: Vec<Ports>,
-    /// Specify secrets to expose to the service
+    /// Mount a secret as a file in each container
     #[arg(long, value_name = "secret", value_parser = FileReference::secret)]
     pub(crate) secret: Vec<FileReference>,
-    /// Sysctl options
+    /// Set a kernel parameter in each container (KEY=VALUE)
     #[arg(long, value_name = "list")]
     pub(crate) sysctl: Vec<String>,
-    /// Ulimit options
+    /// Set a resource limit, such as nofile=1024:4096 (NAME=SOFT:HARD)
     #[arg(long, value_name = "ulimit")]
     pub(crate) ulimit: Vec<Ulimit>,
-    /// The image, then the command's words: flags end at the image.
+    /// The image, then the command and its arguments. Flags after the image belong to the command.
     #[arg(hide = true, required = true, value_name = "IMAGE", num_args = 1..)]
     pub(crate) words: Vec<String>,
 }
@@ -296,19 +296,19 @@ pub(crate) struct CreateArgs {
 pub(crate) struct UpdateArgs {
     #[command(flatten)]
     pub(crate) common: Common,
-    /// Service command args
+    /// Replace the command and arguments that the containers run
     #[arg(long, value_name = "command", allow_hyphen_values = true)]
     pub(crate) args: Option<ShellWords>,
-    /// Add or update a config file on a service
+    /// Mount a config as a file in each container
     #[arg(long, value_name = "config", value_parser = FileReference::config)]
     pub(crate) config_add: Vec<FileReference>,
-    /// Remove a configuration file
+    /// Remove a config by its name
     #[arg(long, value_name = "list")]
     pub(crate) config_rm: Vec<String>,
-    /// Add or update a placement constraint
+    /// Add a placement constraint, such as node.role==worker
     #[arg(long, value_name = "list")]
     pub(crate) constraint_add: Vec<String>,
-    /// Remove a constraint
+    /// Remove a placement constraint
     #[arg(long, value_name = "list")]
     pub(crate) constraint_rm: Vec<String>,
     /// Add or update a container label
@@ -341,49 +341,49 @@ pub(crate) struct UpdateArgs {
     /// Remove an environment variable
     #[arg(long, value_name = "list")]
     pub(crate) env_rm: Vec<String>,
-    /// Force update even if no changes require it
+    /// Replace all tasks, even if nothing changed
     #[arg(long)]
     pub(crate) force: bool,
-    /// Add a Generic resource
+    /// Reserve a user-defined node resource for each task, such as gpu=1
     #[arg(long, value_name = "list", value_parser = generic::entry)]
     pub(crate) generic_resource_add: Vec<String>,
-    /// Remove a Generic resource
+    /// Remove the reservation of a user-defined node resource
     #[arg(long, value_name = "list")]
     pub(crate) generic_resource_rm: Vec<String>,
-    /// Add an additional supplementary user group to the container
+    /// Add a supplementary group for the container's user
     #[arg(long, value_name = "list")]
     pub(crate) group_add: Vec<String>,
-    /// Remove a previously added supplementary user group from the container
+    /// Remove a supplementary group of the container's user
     #[arg(long, value_name = "list")]
     pub(crate) group_rm: Vec<String>,
-    /// Add a custom host-to-IP mapping ("host:ip")
+    /// Add an entry to /etc/hosts (HOST:IP)
     #[arg(long, value_name = "list", value_parser = list::extra_host)]
     pub(crate) host_add: Vec<String>,
-    /// Remove a custom host-to-IP mapping ("host:ip")
+    /// Remove an entry from /etc/hosts (HOST or HOST:IP)
     #[arg(long, value_name = "list")]
     pub(crate) host_rm: Vec<String>,
-    /// Service image tag
+    /// Change the image, such as nginx:1.27
     #[arg(long, value_name = "string")]
     pub(crate) image: Option<String>,
     /// Add or update a service label
     #[arg(long, value_name = "list", value_parser = list::label)]
     pub(crate) label_add: Vec<String>,
-    /// Remove a label by its key
+    /// Remove a service label by its key
     #[arg(long, value_name = "list")]
     pub(crate) label_rm: Vec<String>,
-    /// Add or update a mount on a service
+    /// Add a mount, or replace the mount with the same target path
     #[arg(long, value_name = "mount")]
     pub(crate) mount_add: Vec<Mount>,
     /// Remove a mount by its target path
     #[arg(long, value_name = "list")]
     pub(crate) mount_rm: Vec<String>,
-    /// Add a network
+    /// Connect the service to a network
     #[arg(long, value_name = "network")]
     pub(crate) network_add: Vec<NetworkAttachment>,
-    /// Remove a network
+    /// Disconnect the service from a network
     #[arg(long, value_name = "list")]
     pub(crate) network_rm: Vec<String>,
-    /// Add a placement preference
+    /// Spread tasks evenly over the values of a node label, such as spread=node.labels.zone
     #[arg(long, value_name = "pref", value_parser = spread)]
     pub(crate) placement_pref_add: Vec<PlacementPreference>,
     /// Remove a placement preference
@@ -395,25 +395,25 @@ pub(crate) struct UpdateArgs {
     /// Remove a published port by its target port
     #[arg(long, value_name = "port")]
     pub(crate) publish_rm: Vec<Ports>,
-    /// Rollback to previous specification
+    /// Roll back to the service's previous configuration
     #[arg(long)]
     pub(crate) rollback: bool,
-    /// Add or update a secret on a service
+    /// Mount a secret as a file in each container
     #[arg(long, value_name = "secret", value_parser = FileReference::secret)]
     pub(crate) secret_add: Vec<FileReference>,
-    /// Remove a secret
+    /// Remove a secret by its name
     #[arg(long, value_name = "list")]
     pub(crate) secret_rm: Vec<String>,
-    /// Add or update a Sysctl option
+    /// Add or update a kernel parameter (KEY=VALUE)
     #[arg(long, value_name = "list")]
     pub(crate) sysctl_add: Vec<String>,
-    /// Remove a Sysctl option
+    /// Remove a kernel parameter by its key
     #[arg(long, value_name = "list")]
     pub(crate) sysctl_rm: Vec<String>,
-    /// Add or update a ulimit option
+    /// Add or update a resource limit, such as nofile=1024:4096
     #[arg(long, value_name = "ulimit")]
     pub(crate) ulimit_add: Vec<Ulimit>,
-    /// Remove a ulimit option
+    /// Remove a resource limit by its name
     #[arg(long, value_name = "list")]
     pub(crate) ulimit_rm: Vec<String>,
     #[arg(hide = true, value_name = "SERVICE")]

@@ -19,13 +19,13 @@ use crate::{
 
 #[derive(Debug, Args)]
 pub(crate) struct LogsArgs {
-    /// Show extra details provided to logs
+    /// Show the attributes that --log-opt adds to each line, such as labels
     #[arg(long)]
     details: bool,
     /// Follow log output
     #[arg(short, long)]
     follow: bool,
-    /// Do not map IDs to Names in output
+    /// Show IDs instead of service and node names
     #[arg(long)]
     no_resolve: bool,
     /// Do not include task IDs in output
@@ -34,10 +34,10 @@ pub(crate) struct LogsArgs {
     /// Do not truncate output
     #[arg(long)]
     no_trunc: bool,
-    /// Do not neatly format logs
+    /// Print log lines without the task and node prefix
     #[arg(long)]
     raw: bool,
-    /// Show logs since timestamp (e.g. "2013-01-02T13:23:37Z") or relative (e.g. "42m" for 42 minutes)
+    /// Show logs since a timestamp ("2013-01-02T13:23:37Z") or a duration ago ("42m")
     #[arg(
         long,
         value_name = "string",

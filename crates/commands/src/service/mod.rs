@@ -33,7 +33,7 @@ pub(crate) enum ServiceCommand {
     Inspect {
         #[command(flatten)]
         format: ObjectFormat,
-        /// Print the information in a human friendly format
+        /// Print a readable summary instead of JSON
         #[arg(long)]
         pretty: bool,
         #[arg(hide = true, required = true, value_name = "SERVICE")]
@@ -62,7 +62,7 @@ pub(crate) enum ServiceCommand {
         #[arg(hide = true, required = true, value_name = "SERVICE")]
         services: Vec<String>,
     },
-    /// Revert changes to a service's configuration
+    /// Roll back a service to its previous configuration
     #[command(override_usage = "shoal service rollback [OPTIONS] SERVICE")]
     Rollback {
         #[command(flatten)]
@@ -70,7 +70,7 @@ pub(crate) enum ServiceCommand {
         #[arg(hide = true, value_name = "SERVICE")]
         service: String,
     },
-    /// Scale one or multiple replicated services
+    /// Set the number of replicas of one or more services
     #[command(override_usage = "shoal service scale SERVICE=REPLICAS [SERVICE=REPLICAS...]")]
     Scale {
         #[command(flatten)]

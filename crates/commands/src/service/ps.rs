@@ -20,10 +20,10 @@ use crate::{
 /// Flags of every list of tasks.
 #[derive(Debug, Args)]
 pub(crate) struct TaskListArgs {
-    /// Filter output based on conditions provided
+    /// Filter the output by a condition (KEY=VALUE)
     #[arg(short, long, value_name = "filter")]
     pub(crate) filter: Vec<Filter>,
-    /// Pretty-print tasks using a Go template
+    /// Format output: 'table', 'table TEMPLATE', 'json' or a Go template
     #[arg(
         long,
         value_name = "string",
@@ -31,7 +31,7 @@ pub(crate) struct TaskListArgs {
         hide_default_value = true
     )]
     format: String,
-    /// Do not map IDs to Names
+    /// Show IDs instead of service and node names
     #[arg(long)]
     no_resolve: bool,
     /// Do not truncate output
@@ -187,7 +187,7 @@ fn error_line(error: &str, tasks: &BTreeSet<String>) -> String {
         0 | 1 => String::new(),
         count => format!(" and {} more", count - 1),
     };
-    format!("ERROR of {first}{others}: {}", human::task_error(error))
+    format!("ERROR in {first}{others}: {}", human::task_error(error))
 }
 
 fn task_name(task: &Task, names: &Names) -> String {
@@ -329,7 +329,7 @@ mod tests {
                 "task: non-zero exit (137): dockerexec: unhealthy container: no",
                 &tasks
             ),
-            "ERROR of web.1 and 2 more: task: non-zero exit (137): unhealthy container: no"
+            "ERROR in web.1 and 2 more: task: non-zero exit (137): unhealthy container: no"
         );
     }
 

@@ -50,7 +50,7 @@ pub(super) struct Rollout {
     operation: Operation,
     started_at: Instant,
     converged_at: Option<Instant>,
-    /// Since when every task has either reached its desired state or been given up, with at least one given up.
+    /// When all tasks had either reached their desired state or failed permanently. `None` unless at least one has failed.
     settled_at: Option<Instant>,
     /// When `most_converged` last increased.
     progress_at: Instant,
@@ -114,7 +114,7 @@ impl Rollout {
         }
     }
 
-    /// Decides by the update status.
+    /// Returns a status if the service's update status determines it.
     fn check_update(&mut self, service: &Service, view: &Progress) -> Option<Status> {
         let status = service.update_status.as_ref()?;
         let message = &status.message;
@@ -144,7 +144,7 @@ impl Rollout {
         }
     }
 
-    /// Decides by the tasks that will not be restarted.
+    /// Returns a status if the tasks that will not be restarted determine it.
     fn check_ended(&mut self, service: &Service, view: &Progress, now: Instant) -> Option<Status> {
         if view.desired == 0 {
             let has_waited = now.duration_since(self.started_at) >= FIRST_TASKS;
@@ -178,7 +178,7 @@ impl Rollout {
         }
         let why = view.given_up.first().map_or("", String::as_str);
         Some(Status::Failed(format!(
-            "{} of {} tasks given up: {why}",
+            "{} of {} tasks failed and will not be restarted: {why}",
             view.failed(),
             view.desired
         )))
@@ -234,7 +234,7 @@ impl Rollout {
             ""
         };
         Status::Failed(format!(
-            "{} of {} tasks run{which}, and no more for {} seconds: {why}{room}",
+            "{} of {} tasks are running{which}, with no progress for {} seconds: {why}{room}",
             view.converged(),
             view.desired,
             waited.as_secs()
@@ -303,7 +303,7 @@ mod tests {
         };
         assert_eq!(
             failed(after(&mut new(), &none, &given_up, 0)),
-            "1 of 2 tasks given up: task: non-zero exit (3)"
+            "1 of 2 tasks failed and will not be restarted: task: non-zero exit (3)"
         );
         // The other task can still start.
         let going = Progress {
@@ -385,12 +385,12 @@ mod tests {
         );
         assert_eq!(
             failed(after(&mut rollout, &none, &unplaced, 40)),
-            "1 of 2 tasks run, and no more for 30 seconds: no suitable node"
+            "1 of 2 tasks are running, with no progress for 30 seconds: no suitable node"
         );
         let update = json!({"UpdateStatus": {"State": "updating"}, "Spec": {"UpdateConfig": {"Order": "start-first"}}});
         let said = failed(after(&mut rollout, &update, &unplaced, 41));
         assert!(
-            said.contains("run the new version") && said.contains("stop-first"),
+            said.contains("running the new version") && said.contains("stop-first"),
             "{said}"
         );
         // One or two failures are no reason to give up.

@@ -31,7 +31,7 @@ const SLOW_START: Duration = Duration::from_secs(3);
 // No doc comment, because clap would use it as the help text of each command.
 #[derive(Debug, Clone, Copy, Args, Default)]
 pub(crate) struct WaitFlags {
-    /// Exit immediately instead of waiting for the service to reach its desired state
+    /// Exit without waiting for the service to reach its desired state
     #[arg(short, long)]
     pub(crate) detach: bool,
     /// Suppress progress output

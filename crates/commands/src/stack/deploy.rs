@@ -26,22 +26,22 @@ use crate::{
 pub(crate) struct DeployArgs {
     #[command(flatten)]
     sources: compose::Sources,
-    /// Exit immediately instead of waiting for the stack services to converge (default true)
+    /// Exit without waiting for the services to reach their desired state (default true)
     #[arg(short, long, value_name = "bool", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true)]
     detach: Option<bool>,
-    /// Show what would change, and change nothing
+    /// Show the planned changes without applying them
     #[arg(long)]
     plan: bool,
-    /// Prune services that are no longer referenced
+    /// Remove the stack's services that are no longer in the Compose files
     #[arg(long)]
     prune: bool,
     /// Suppress progress output
     #[arg(short, long)]
     quiet: bool,
-    /// Query the registry to resolve image digest and supported platforms ("always", "changed", "never")
+    /// When to look up each image's digest and platforms in its registry: "always", "changed" (if the image name or tag changed) or "never"
     #[arg(long, value_name = "string", default_value = "always")]
     resolve_image: String,
-    /// Send registry authentication details to Swarm agents
+    /// Send your registry credentials to the nodes, so that they can pull private images
     #[arg(long)]
     with_registry_auth: bool,
     /// Defaults to the name in the Compose file.

@@ -212,7 +212,9 @@ fn check_source(object: &FileObject) -> Result {
     let given: Vec<&str> = given.map(|(key, _)| *key).collect();
     match given.as_slice() {
         [_] => Ok(()),
-        [] => Err(CliError::message("needs a file, or external: true")),
+        [] => Err(CliError::message(
+            "has no content: set file, or set external: true",
+        )),
         several => Err(CliError::message(format!(
             "has {}; only one is allowed",
             several.join(" and ")

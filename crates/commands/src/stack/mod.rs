@@ -34,12 +34,12 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum StackCommand {
-    /// Outputs the final config file, after doing merges and interpolations
+    /// Print the Compose files merged into one, with variables expanded
     #[command(override_usage = "shoal stack config [OPTIONS]")]
     Config {
         #[command(flatten)]
         sources: compose::Sources,
-        /// Skip interpolation and output only merged config
+        /// Merge the files without expanding variables
         #[arg(long)]
         skip_interpolation: bool,
     },
@@ -81,7 +81,7 @@ pub(crate) enum StackCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct RemoveArgs {
-    /// Do not wait for stack removal (default true)
+    /// Exit without waiting for the stack's tasks to stop (default true)
     #[arg(short, long, value_name = "bool", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true)]
     detach: Option<bool>,
     #[arg(hide = true, required = true, value_name = "STACK")]
@@ -103,7 +103,7 @@ pub(crate) async fn run(session: &Session, command: StackCommand) -> Result {
                 && let Err(problems) = desired::Desired::of(&mut loaded, &Stack("stack"))
             {
                 output::note(format!(
-                    "WARNING: stack deploy would refuse this:\n{problems}"
+                    "WARNING: stack deploy would refuse this configuration:\n{problems}"
                 ));
             }
             output::write(text)

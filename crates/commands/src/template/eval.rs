@@ -216,7 +216,7 @@ impl Run<'_> {
     fn count_iteration(&mut self) -> Result<(), TemplateError> {
         self.iterations += 1;
         if self.iterations > MAX_ITERATIONS {
-            return Err(fail("range", "too many rounds"));
+            return Err(fail("range", "too many iterations"));
         }
         Ok(())
     }

@@ -19,7 +19,7 @@ pub(super) fn exists(name: &str) -> bool {
     NAMES.contains(&name)
 }
 
-/// Go's truth: not false, zero, empty or nil.
+/// Whether Go treats the value as true: it is not false, zero, empty or nil.
 pub(crate) fn truth(value: &Value) -> bool {
     match value {
         Value::Null => false,
@@ -53,7 +53,7 @@ pub(super) enum CallError {
     SliceIndexes(usize),
     #[error("invalid slice index: {0} > {1}")]
     SliceOrder(usize, usize),
-    #[error("slice inside a character")]
+    #[error("slice index is inside a multi-byte character")]
     SliceInCharacter,
     #[error("incompatible types for comparison")]
     IncompatibleTypes,

@@ -47,7 +47,7 @@ pub(super) struct Pipeline {
     pub(super) variables: Vec<String>,
     /// `=` rather than `:=`.
     pub(super) assigns: bool,
-    /// Each gets the result of the one before as its last argument.
+    /// Each command receives the result of the previous command as its last argument.
     pub(super) commands: Vec<Vec<Operand>>,
 }
 
@@ -85,7 +85,7 @@ pub(super) fn parse(tokens: &[Spanned]) -> Result<(Vec<Node>, Named), TemplateEr
     }
 }
 
-/// What ended a list of nodes.
+/// The token that ended a list of nodes.
 enum End {
     File,
     Block,

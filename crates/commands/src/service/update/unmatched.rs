@@ -50,7 +50,7 @@ pub(in crate::service) fn unmatched(args: &UpdateArgs, spec: &ServiceSpec) -> Ve
             };
             if !existing.contains(&wanted) {
                 notes.push(format!(
-                    "--{flag}-rm {name}: the service has no such {flag}. It has {has}"
+                    "--{flag}-rm {name}: the service has no such {flag}. Current values: {has}"
                 ));
             }
         }
@@ -122,7 +122,7 @@ mod tests {
             [
                 "no port with target 8081/tcp; 8081 is published for target 80. Remove it with --publish-rm 80",
                 "no port with target 53/tcp; it is published with another protocol or mode. Remove it with --publish-rm target=53,protocol=udp,mode=host",
-                "--env-rm B: the service has no such env. It has A",
+                "--env-rm B: the service has no such env. Current values: A",
             ]
         );
     }

@@ -65,7 +65,7 @@ fn addresses(ports: &Node, warnings: &mut Warnings) {
         {
             warnings.add(
                 text,
-                "is published on all addresses of all nodes, not only on that one",
+                "is published on all addresses of all nodes; the host address is ignored",
                 item.line,
             );
         }
@@ -117,7 +117,7 @@ fn visit(
         let is_open = |kind: &&str| path.starts_with(&format!("services.*.{kind}."));
         if ["configs", "secrets"].iter().any(is_open) {
             // Docker's schema allows unknown keys in these two places only.
-            warnings.add(&entry.key, "is not known", entry.line);
+            warnings.add(&entry.key, "is not a known key, and is ignored", entry.line);
             return false;
         }
         let deployed = format!("services.*.deploy.{}", entry.key);

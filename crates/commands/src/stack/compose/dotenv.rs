@@ -21,7 +21,7 @@ pub(super) struct Variables {
 
 #[derive(Debug, thiserror::Error)]
 enum SyntaxError {
-    #[error("a value without a name")]
+    #[error("the variable has no name")]
     NoName,
     #[error("{0:?} is not allowed in a variable name")]
     Name(char),
@@ -251,7 +251,7 @@ mod tests {
     #[test]
     fn what_cannot_be_read_has_its_line() {
         for (text, line, why) in [
-            ("A=1\n=2", 2, "a value without a name"),
+            ("A=1\n=2", 2, "the variable has no name"),
             ("A=1\n\n  B C=2", 3, "' ' is not allowed in a variable name"),
             ("A='1\nB=2", 1, "the opening ' is never closed"),
             ("A=\"1\" 2", 1, "unexpected text after the closing \""),

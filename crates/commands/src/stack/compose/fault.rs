@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-/// One fault.
+/// An error in the value of one field.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Fault {
-    /// Counted from 1; 0 where it is not known.
+    /// The line number, starting at 1, or 0 if it is unknown.
     pub(super) line: usize,
     /// The keys from the root down to the value.
     pub(super) path: Vec<String>,
@@ -59,7 +59,7 @@ impl Faults {
         self.0.is_empty()
     }
 
-    /// Sorts the faults by line and keeps one per field. Faults that follow from another one are dropped.
+    /// Sorts the faults by line, and keeps only the first fault of each field.
     pub(super) fn sorted(mut self) -> Vec<Fault> {
         self.0
             .sort_by(|a, b| (a.line, &a.path).cmp(&(b.line, &b.path)));

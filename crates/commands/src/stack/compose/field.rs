@@ -78,7 +78,7 @@ impl Field for bool {
 
 impl Field for i64 {
     fn read(node: &Node) -> Result<Self, Faults> {
-        let no = || node.fault("must be a integer");
+        let no = || node.fault("must be an integer");
         match &node.data {
             Data::Int(value) => Ok(*value),
             Data::Text(text) => text.trim().parse().map_err(|_| no()),

@@ -96,8 +96,8 @@ impl File<'_> {
             }
         };
         if let (_, Some(line)) = first_document(text) {
-            let message = "is in another YAML document; only the first document of a file is read";
-            report.warning(self.name, "this", message, line);
+            let message = "is ignored: only the first YAML document of a file is read";
+            report.warning(self.name, "this content", message, line);
         }
         let mut warnings = Warnings::default();
         let mut faults = Faults::default();
@@ -240,7 +240,10 @@ impl File<'_> {
             return;
         }
         if mount.source.is_empty() {
-            return report.problem(path, "needs a source: the path on the node");
+            return report.problem(
+                path,
+                "is a bind mount without a source; set source to a path on the node",
+            );
         }
         if let Some(rest) = mount.source.strip_prefix('~') {
             match self.environment.get("HOME") {
@@ -271,7 +274,7 @@ impl File<'_> {
         let mut within = self.within.to_vec();
         within.push(absolute(self.directory, self.name));
         if within.contains(&PathBuf::from(path)) {
-            let problem = format!("{}: {path} refers back to this file", self.name);
+            let problem = format!("{}: {path} forms a cycle of include or extends", self.name);
             report.error(None, problem);
             return None;
         }
@@ -340,7 +343,7 @@ impl File<'_> {
         }
         let found = if base.file.is_empty() {
             if seen.contains(&base.service) {
-                report.problem(&path, "refers back to the service itself");
+                report.problem(&path, "forms a cycle: the service extends itself");
                 return Some(service);
             }
             self.extended(document, &base.service, seen, report)
@@ -353,7 +356,7 @@ impl File<'_> {
         let Some(mut whole) = found else {
             report.problem(
                 &path,
-                format!("names {:?}, but there is no such service", base.service),
+                format!("refers to service {:?}, which is not defined", base.service),
             );
             return Some(service);
         };
@@ -377,7 +380,7 @@ fn warn_dropped_keys<T: Field>(
         );
         let keys = old.entries().iter().map(|entry| entry.key.as_str());
         for key in keys.filter(|key| new.get(key).is_none()) {
-            report.warning_at(&[kind, name, key], "is dropped because a later file replaces its parent; repeat the key there to keep it");
+            report.warning_at(&[kind, name, key], "is dropped because a later file replaces the whole definition; repeat the key in that file to keep it");
         }
     }
 }
@@ -462,7 +465,7 @@ fn external(path: &[&str; 2], own: &mut String, external: &mut External, report:
     }
     let older = std::mem::take(&mut external.name);
     if !older.is_empty() && !own.is_empty() {
-        report.problem(path, "also has a name under external; only one is allowed");
+        report.problem(path, "sets both name and external.name; use only name");
     } else if !older.is_empty() {
         *own = older;
     } else if own.is_empty() {

@@ -13,7 +13,7 @@ pub(super) const UNSET: &str = "is not set, and defaults to an empty string";
 /// Looks up a variable.
 pub(super) type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
-/// Replaces variables in every text of `node`; keys stay as they are.
+/// Expands the variables in every string value of `node`. Keys are not expanded.
 pub(super) fn interpolate(
     node: &mut Node,
     lookup: Lookup<'_>,
@@ -61,7 +61,7 @@ pub(super) enum ExpandError {
     Template,
     /// A required variable is not set. Holds the message.
     Missing(String),
-    /// The expansion exceeds the limit that this describes.
+    /// The expansion exceeds a limit. Holds the message.
     Limit(String),
 }
 
@@ -150,7 +150,7 @@ fn value(
     if expansion.inserted > MAX_INSERTED_BYTES {
         let limit = MAX_INSERTED_BYTES >> 20;
         return Err(ExpandError::Limit(format!(
-            "exceeds the {limit} MiB that variables may insert into one file"
+            "exceeds the {limit} MiB that variable expansion may add to one file"
         )));
     }
     let (strict, operation) = match operation.strip_prefix(':') {

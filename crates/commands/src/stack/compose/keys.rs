@@ -13,7 +13,7 @@ pub(crate) enum Role {
 }
 
 const SINGLE: &str = "has no effect: it applies only to standalone containers";
-const FINISHED_IMAGES: &str = "has no effect: build the image first (shoal build), and name it";
+const FINISHED_IMAGES: &str = "has no effect: build the image with shoal build, then set image";
 const LIMITS: &str = "has no effect: use deploy.resources.limits.cpus";
 const NO_DEVICES: &str = "has no effect: tasks cannot use host devices";
 const ANY_ADDRESS: &str = "has no effect: the cluster assigns addresses; use DNS names";
@@ -106,7 +106,7 @@ pub(crate) const KEYS: &[(&str, Role)] = &[
     ("services.*.configs.uid", Works),
     (
         "services.*.container_name",
-        Ignored("has no effect: each task has a name of its own"),
+        Ignored("has no effect: task names are generated"),
     ),
     ("services.*.cpu_count", Ignored(LIMITS)),
     ("services.*.cpu_percent", Ignored(LIMITS)),
@@ -272,7 +272,7 @@ pub(crate) const KEYS: &[(&str, Role)] = &[
     ("services.*.ports", Works),
     (
         "services.*.ports.app_protocol",
-        Ignored("has no effect: ports carry any protocol"),
+        Ignored("has no effect: published ports forward any application protocol"),
     ),
     (
         "services.*.ports.host_ip",
@@ -326,7 +326,7 @@ pub(crate) const KEYS: &[(&str, Role)] = &[
     ("services.*.ulimits.*.soft", Works),
     (
         "services.*.use_api_socket",
-        Ignored("has no effect: mount /run/shoal/shoal.sock"),
+        Ignored("has no effect: add a bind mount of /run/shoal/shoal.sock"),
     ),
     ("services.*.user", Works),
     ("services.*.userns_mode", Ignored(SINGLE)),
@@ -362,7 +362,7 @@ pub(crate) const KEYS: &[(&str, Role)] = &[
     (
         "services.*.volumes_from",
         Refused(
-            "is not supported: name a volume in the top-level volumes and mount it in both services",
+            "is not supported: define a volume in the top-level volumes and mount it in both services",
         ),
     ),
     ("services.*.working_dir", Works),

@@ -1,4 +1,4 @@
-//! Limits on what a Compose file may expand to. They are far above real files, and are checked before anything is expanded.
+//! Limits on the expanded size of a Compose file. They are far above real files, and are checked before anything is expanded.
 
 use std::collections::BTreeMap;
 

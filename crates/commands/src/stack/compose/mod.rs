@@ -65,10 +65,10 @@ pub(crate) struct Sources {
         value_delimiter = ','
     )]
     compose_file: Vec<String>,
-    /// File of variables for the Compose files, instead of ".env" beside the first one
+    /// Read variables for the Compose files from this file (default ".env" in the directory of the first Compose file)
     #[arg(long, value_name = "list")]
     env_file: Vec<String>,
-    /// Profile whose services belong to the stack, too (default $COMPOSE_PROFILES)
+    /// Also include the services of this profile (default $COMPOSE_PROFILES)
     #[arg(long, value_name = "list")]
     profile: Vec<String>,
 }
@@ -224,7 +224,7 @@ fn remove_inactive(project: &mut Project, active: &[String], report: &mut Report
             report.warning(
                 "profiles",
                 &format!("service {name}"),
-                &format!("is skipped: it needs --profile {profiles}"),
+                &format!("is skipped: enable it with --profile {profiles}"),
                 0,
             );
         }

@@ -13,14 +13,14 @@ use super::{fault::Faults, limits::MAX_VALUES};
 /// A value of a file.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Node {
-    /// Counted from 1; 0 for a value that is not from a file.
+    /// The line number, starting at 1, or 0 if the value is not from a file.
     pub(super) line: usize,
     pub(super) data: Data,
     /// The source text of a number, such as `1.10` or `0022`.
     typed: Option<String>,
     /// The byte range of the value in its file.
     span: Range<usize>,
-    /// Such as `!reset`.
+    /// The YAML tag, such as `!reset`.
     pub(super) tag: Option<String>,
 }
 
@@ -190,7 +190,7 @@ impl From<Data> for Node {
 }
 
 impl Entry {
-    /// A fault of the mapping that has this entry.
+    /// Returns a fault at the line of this entry's key.
     pub(super) fn fault(&self, message: impl Into<String>) -> Faults {
         Faults::new(self.line, message)
     }

@@ -162,7 +162,7 @@ impl Element for Port {
     }
 }
 
-/// `8000-8010`
+/// Parses a port range such as `8000-8010`.
 fn range_of(node: &Node) -> Option<(u16, u16)> {
     let (first, last) = node.as_text()?.split_once('-')?;
     let (first, last) = (first.trim().parse().ok()?, last.trim().parse().ok()?);
@@ -322,7 +322,7 @@ pub(crate) struct Ulimit {
 impl Field for Ulimit {
     fn read(node: &Node) -> Result<Self, Faults> {
         if !matches!(node.data, Data::Map(_)) {
-            let limit = i64::read(node).map_err(|_| node.fault("must be a integer or mapping"))?;
+            let limit = i64::read(node).map_err(|_| node.fault("must be an integer or mapping"))?;
             return Ok(Self {
                 soft: limit,
                 hard: limit,

@@ -232,7 +232,7 @@ fn all_faults_are_found_at_once() {
         faults(file),
         [
             "3: services.a.image must be a string",
-            "5: services.a.deploy.replicas must be a integer",
+            "5: services.a.deploy.replicas must be an integer",
             "6: services.a.ports.1 Does not match format 'ports': invalid containerPort: x",
             "6: services.a.ports.2 Does not match format 'ports': invalid containerPort: y",
             "7: services.b must be a mapping",

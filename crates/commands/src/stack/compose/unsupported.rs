@@ -35,7 +35,10 @@ pub(super) fn service(path: &[&str; 2], service: &Service, report: &mut Report) 
         .and_then(|check| check.test.0.first());
     if first.is_some_and(|first| !["", "CMD", "CMD-SHELL", "NONE"].contains(&first.as_str())) {
         let path = [path[0], path[1], "healthcheck", "test"];
-        report.warning_at(&path, "never runs: put \"CMD\" before its first word");
+        report.warning_at(
+            &path,
+            "never runs: the list must start with \"CMD\" or \"CMD-SHELL\"",
+        );
     }
     for (key, words) in [
         ("command", &service.command),

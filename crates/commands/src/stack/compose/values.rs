@@ -171,7 +171,7 @@ impl Field for ListFile {
             return Err(node.fault("path is required"));
         }
         if !matches!(long.format.as_str(), "" | "raw") {
-            return Err(node.fault("format must be raw, or absent"));
+            return Err(node.fault("format must be \"raw\" or omitted"));
         }
         Ok(Self {
             path: long.path,

@@ -109,7 +109,8 @@ fn ports(ports: &[PortConfig]) -> String {
         target: (u32, u32),
         protocol: &'a str,
     }
-    let mut sorted = Vec::from_iter(ports.iter().filter(|port| port.publish_mode == "ingress"));
+    let ingress = ports.iter().filter(|port| port.publish_mode == "ingress");
+    let mut sorted: Vec<&PortConfig> = ingress.collect();
     sorted.sort_by_key(|port| (&port.protocol, port.published_port, port.target_port));
     let mut runs: Vec<Run<'_>> = Vec::new();
     for port in sorted {

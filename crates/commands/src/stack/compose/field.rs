@@ -380,7 +380,7 @@ macro_rules! sections {
             }
 
             fn merge(&mut self, over: Self) {
-                $( self.$field.merge(over.$field); )*
+                $( $crate::stack::compose::field::Field::merge(&mut self.$field, over.$field); )*
                 self.extensions.merge(over.extensions);
             }
 

@@ -118,7 +118,7 @@ impl Loaded {
     pub(crate) fn to_yaml(&self) -> String {
         let node = self.project.write();
         let entries = node.entries().iter();
-        let mut entries = Vec::from_iter(entries.map(|e| (e.key.clone(), e.value.clone())));
+        let mut entries: Vec<_> = entries.map(|e| (e.key.clone(), e.value.clone())).collect();
         // Docker shows the section even if it is empty.
         if self.project.services.0.is_empty() {
             entries.insert(1, ("services".to_owned(), Node::map([])));

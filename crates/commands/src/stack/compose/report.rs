@@ -205,7 +205,11 @@ mod tests {
         report.problem(&["services", "web"], "is odd");
         report.problem(&["volumes", "v"], "is odd");
         assert_eq!(
-            Vec::from_iter(report.problems.iter().map(ToString::to_string)),
+            report
+                .problems
+                .iter()
+                .map(ToString::to_string)
+                .collect::<Vec<_>>(),
             [
                 "a.yml:4: services.web.networks.back: is nowhere",
                 "b.yml:2: services.web: is odd",

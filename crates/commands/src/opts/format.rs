@@ -11,12 +11,7 @@ use super::Filter;
 #[derive(Debug, Args)]
 pub(crate) struct TableFormat {
     /// Format output: 'table', 'table TEMPLATE', 'json' or a Go template
-    #[arg(
-        long,
-        value_name = "string",
-        default_value = "",
-        hide_default_value = true
-    )]
+    #[arg(long, value_name = "string", default_value = "")]
     format: String,
 }
 
@@ -31,13 +26,7 @@ impl Deref for TableFormat {
 #[derive(Debug, Args)]
 pub(crate) struct ObjectFormat {
     /// Format output: 'json' or a Go template
-    #[arg(
-        short,
-        long,
-        value_name = "string",
-        default_value = "",
-        hide_default_value = true
-    )]
+    #[arg(short, long, value_name = "string", default_value = "")]
     format: String,
 }
 

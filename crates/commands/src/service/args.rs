@@ -55,25 +55,25 @@ pub(crate) struct Common {
     #[arg(long, value_name = "string")]
     pub(crate) health_cmd: Option<String>,
     /// Time between health checks (ms|s|m|h)
-    #[arg(long, value_name = "duration", allow_hyphen_values = true)]
+    #[arg(long, value_name = "duration")]
     pub(crate) health_interval: Option<PositiveDuration>,
     /// Number of consecutive failed health checks after which a container is unhealthy
-    #[arg(long, value_name = "int", value_parser = int, allow_hyphen_values = true)]
+    #[arg(long, value_name = "int", value_parser = int)]
     pub(crate) health_retries: Option<i64>,
     /// Time between health checks during the start period (ms|s|m|h)
-    #[arg(long, value_name = "duration", allow_hyphen_values = true)]
+    #[arg(long, value_name = "duration")]
     pub(crate) health_start_interval: Option<PositiveDuration>,
     /// Time after a container starts during which failed health checks are not counted (ms|s|m|h)
-    #[arg(long, value_name = "duration", allow_hyphen_values = true)]
+    #[arg(long, value_name = "duration")]
     pub(crate) health_start_period: Option<PositiveDuration>,
     /// Timeout for one health check (ms|s|m|h)
-    #[arg(long, value_name = "duration", allow_hyphen_values = true)]
+    #[arg(long, value_name = "duration")]
     pub(crate) health_timeout: Option<PositiveDuration>,
     /// Container hostname
     #[arg(long, value_name = "string")]
     pub(crate) hostname: Option<String>,
     /// Run an init process in each container that forwards signals and reaps zombie processes
-    #[arg(long, value_name = "bool", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true)]
+    #[arg(long, value_name = "bool")]
     pub(crate) init: Option<bool>,
     /// Isolation technology of the containers (Windows only)
     #[arg(long, value_name = "string")]
@@ -85,7 +85,7 @@ pub(crate) struct Common {
     #[arg(long, value_name = "bytes")]
     pub(crate) limit_memory: Option<Bytes>,
     /// Maximum number of processes in each task (default 0 = unlimited)
-    #[arg(long, value_name = "int", value_parser = int, allow_hyphen_values = true)]
+    #[arg(long, value_name = "int", value_parser = int)]
     pub(crate) limit_pids: Option<i64>,
     /// Logging driver of the service
     #[arg(long, value_name = "string")]
@@ -94,13 +94,13 @@ pub(crate) struct Common {
     #[arg(long, value_name = "list", value_parser = list::env)]
     pub(crate) log_opt: Vec<String>,
     /// Maximum number of a job's tasks that run at the same time (default: the value of --replicas)
-    #[arg(long, value_name = "uint", value_parser = uint, allow_hyphen_values = true)]
+    #[arg(long, value_name = "uint", value_parser = uint)]
     pub(crate) max_concurrent: Option<u64>,
     /// Maximum swap space that each task may use (-1 for unlimited)
-    #[arg(long, value_name = "bytes", allow_hyphen_values = true)]
+    #[arg(long, value_name = "bytes")]
     pub(crate) memory_swap: Option<Bytes>,
     /// How readily the kernel swaps out a task's memory (0 to 100, or -1 for the default)
-    #[arg(long, value_name = "int", value_parser = int, allow_hyphen_values = true)]
+    #[arg(long, value_name = "int", value_parser = int)]
     pub(crate) memory_swappiness: Option<i64>,
     /// Disable health checks, including the image's HEALTHCHECK
     #[arg(long)]
@@ -109,16 +109,16 @@ pub(crate) struct Common {
     #[arg(long)]
     pub(crate) no_resolve_image: bool,
     /// Out-of-memory score adjustment (-1000 to 1000); tasks with higher values are killed first
-    #[arg(long, value_name = "int", value_parser = int, allow_hyphen_values = true)]
+    #[arg(long, value_name = "int", value_parser = int)]
     pub(crate) oom_score_adj: Option<i64>,
     /// Mount the container's root filesystem read-only
-    #[arg(long, value_name = "bool", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true)]
+    #[arg(long, value_name = "bool")]
     pub(crate) read_only: Option<bool>,
     /// Number of tasks to run
-    #[arg(long, value_name = "uint", value_parser = uint, allow_hyphen_values = true)]
+    #[arg(long, value_name = "uint", value_parser = uint)]
     pub(crate) replicas: Option<u64>,
     /// Maximum number of tasks per node (default 0 = unlimited)
-    #[arg(long, value_name = "uint", value_parser = uint, allow_hyphen_values = true)]
+    #[arg(long, value_name = "uint", value_parser = uint)]
     pub(crate) replicas_max_per_node: Option<u64>,
     /// Number of CPUs to reserve for each task, such as 0.5
     #[arg(long, value_name = "decimal")]
@@ -130,24 +130,24 @@ pub(crate) struct Common {
     #[arg(long, value_name = "string", value_parser = ["none", "on-failure", "any"], hide_possible_values = true)]
     pub(crate) restart_condition: Option<String>,
     /// Delay between restart attempts (ns|us|ms|s|m|h)
-    #[arg(long, value_name = "duration", allow_hyphen_values = true)]
+    #[arg(long, value_name = "duration")]
     pub(crate) restart_delay: Option<GoDuration>,
     /// Maximum number of times that a task is restarted
-    #[arg(long, value_name = "uint", value_parser = uint, allow_hyphen_values = true)]
+    #[arg(long, value_name = "uint", value_parser = uint)]
     pub(crate) restart_max_attempts: Option<u64>,
     /// Period in which restarts count towards --restart-max-attempts (ns|us|ms|s|m|h)
-    #[arg(long, value_name = "duration", allow_hyphen_values = true)]
+    #[arg(long, value_name = "duration")]
     pub(crate) restart_window: Option<GoDuration>,
     #[command(flatten)]
     pub(crate) rollback_config: RollbackFlags,
     /// Time to wait for a container to stop before killing it (ns|us|ms|s|m|h)
-    #[arg(long, value_name = "duration", allow_hyphen_values = true)]
+    #[arg(long, value_name = "duration")]
     pub(crate) stop_grace_period: Option<GoDuration>,
     /// Signal that stops the container
     #[arg(long, value_name = "string")]
     pub(crate) stop_signal: Option<String>,
     /// Allocate a pseudo-TTY
-    #[arg(short, long, value_name = "bool", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true)]
+    #[arg(short, long, value_name = "bool")]
     pub(crate) tty: Option<bool>,
     #[command(flatten)]
     pub(crate) update_config: UpdateFlags,
@@ -170,7 +170,7 @@ pub(crate) struct Common {
 )]
 pub(crate) struct UpdateFlags {
     /// Delay between batches of tasks during an update (ns|us|ms|s|m|h)
-    #[arg(long, value_name = "duration", allow_hyphen_values = true)]
+    #[arg(long, value_name = "duration")]
     pub(crate) update_delay: Option<GoDuration>,
     /// Action to take if an update fails: "pause", "continue" or "rollback"
     #[arg(long, value_name = "string", value_parser = ["pause", "continue", "rollback"], hide_possible_values = true)]
@@ -179,13 +179,13 @@ pub(crate) struct UpdateFlags {
     #[arg(long, value_name = "float", value_parser = float32)]
     pub(crate) update_max_failure_ratio: Option<f32>,
     /// How long to watch each updated task for failure (ns|us|ms|s|m|h)
-    #[arg(long, value_name = "duration", allow_hyphen_values = true)]
+    #[arg(long, value_name = "duration")]
     pub(crate) update_monitor: Option<GoDuration>,
     /// Whether an update starts the new task first ("start-first") or stops the old task first ("stop-first")
     #[arg(long, value_name = "string", value_parser = ["start-first", "stop-first"], hide_possible_values = true)]
     pub(crate) update_order: Option<String>,
     /// Maximum number of tasks updated simultaneously (0 to update all at once)
-    #[arg(long, value_name = "uint", value_parser = uint, allow_hyphen_values = true)]
+    #[arg(long, value_name = "uint", value_parser = uint)]
     pub(crate) update_parallelism: Option<u64>,
 }
 
@@ -197,7 +197,7 @@ pub(crate) struct UpdateFlags {
 )]
 pub(crate) struct RollbackFlags {
     /// Delay between batches of tasks during a rollback (ns|us|ms|s|m|h)
-    #[arg(long, value_name = "duration", allow_hyphen_values = true)]
+    #[arg(long, value_name = "duration")]
     pub(crate) rollback_delay: Option<GoDuration>,
     /// Action to take if a rollback fails: "pause" or "continue"
     #[arg(long, value_name = "string", value_parser = ["pause", "continue"], hide_possible_values = true)]
@@ -206,13 +206,13 @@ pub(crate) struct RollbackFlags {
     #[arg(long, value_name = "float", value_parser = float32)]
     pub(crate) rollback_max_failure_ratio: Option<f32>,
     /// How long to watch each rolled-back task for failure (ns|us|ms|s|m|h)
-    #[arg(long, value_name = "duration", allow_hyphen_values = true)]
+    #[arg(long, value_name = "duration")]
     pub(crate) rollback_monitor: Option<GoDuration>,
     /// Whether a rollback starts the new task first ("start-first") or stops the old task first ("stop-first")
     #[arg(long, value_name = "string", value_parser = ["start-first", "stop-first"], hide_possible_values = true)]
     pub(crate) rollback_order: Option<String>,
     /// Maximum number of tasks rolled back simultaneously (0 to roll back all at once)
-    #[arg(long, value_name = "uint", value_parser = uint, allow_hyphen_values = true)]
+    #[arg(long, value_name = "uint", value_parser = uint)]
     pub(crate) rollback_parallelism: Option<u64>,
 }
 
@@ -286,18 +286,17 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_name = "ulimit")]
     pub(crate) ulimit: Vec<Ulimit>,
     /// The image, then the command and its arguments. Flags after the image belong to the command.
-    #[arg(hide = true, required = true, value_name = "IMAGE", num_args = 1..)]
+    #[arg(required = true, value_name = "IMAGE", num_args = 1..)]
     pub(crate) words: Vec<String>,
 }
 
 /// Update a service
 #[derive(Debug, Args, Default)]
-#[command(override_usage = "shoal service update [OPTIONS] SERVICE")]
 pub(crate) struct UpdateArgs {
     #[command(flatten)]
     pub(crate) common: Common,
     /// Replace the command and arguments that the containers run
-    #[arg(long, value_name = "command", allow_hyphen_values = true)]
+    #[arg(long, value_name = "command")]
     pub(crate) args: Option<ShellWords>,
     /// Mount a config as a file in each container
     #[arg(long, value_name = "config", value_parser = FileReference::config)]
@@ -416,7 +415,7 @@ pub(crate) struct UpdateArgs {
     /// Remove a resource limit by its name
     #[arg(long, value_name = "list")]
     pub(crate) ulimit_rm: Vec<String>,
-    #[arg(hide = true, value_name = "SERVICE")]
+    #[arg(value_name = "SERVICE")]
     pub(crate) service: String,
 }
 

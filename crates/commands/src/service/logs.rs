@@ -38,12 +38,7 @@ pub(crate) struct LogsArgs {
     #[arg(long)]
     raw: bool,
     /// Show logs since a timestamp ("2013-01-02T13:23:37Z") or a duration ago ("42m")
-    #[arg(
-        long,
-        value_name = "string",
-        default_value = "",
-        hide_default_value = true
-    )]
+    #[arg(long, value_name = "string", default_value = "")]
     since: String,
     /// Number of lines to show from the end of the logs
     #[arg(short = 'n', long, value_name = "string", default_value = "all")]
@@ -51,7 +46,7 @@ pub(crate) struct LogsArgs {
     /// Show timestamps
     #[arg(short, long)]
     timestamps: bool,
-    #[arg(hide = true, value_name = "SERVICE|TASK")]
+    #[arg(value_name = "SERVICE|TASK")]
     target: String,
 }
 

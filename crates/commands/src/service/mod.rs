@@ -29,45 +29,38 @@ pub(crate) enum ServiceCommand {
     /// Create a new service
     Create(Box<args::CreateArgs>),
     /// Display detailed information on one or more services
-    #[command(override_usage = "shoal service inspect [OPTIONS] SERVICE [SERVICE...]")]
     Inspect {
         #[command(flatten)]
         format: ObjectFormat,
         /// Print a readable summary instead of JSON
         #[arg(long)]
         pretty: bool,
-        #[arg(hide = true, required = true, value_name = "SERVICE")]
+        #[arg(required = true, value_name = "SERVICE")]
         services: Vec<String>,
     },
     /// Fetch the logs of a service or task
-    #[command(override_usage = "shoal service logs [OPTIONS] SERVICE|TASK")]
     Logs(logs::LogsArgs),
     /// List services
-    #[command(visible_alias = "list", override_usage = "shoal service ls [OPTIONS]")]
+    #[command(visible_alias = "list")]
     Ls(ListArgs),
     /// List the tasks of one or more services
-    #[command(override_usage = "shoal service ps [OPTIONS] SERVICE [SERVICE...]")]
     Ps {
         #[command(flatten)]
         tasks: TaskListArgs,
-        #[arg(hide = true, required = true, value_name = "SERVICE")]
+        #[arg(required = true, value_name = "SERVICE")]
         services: Vec<String>,
     },
     /// Remove one or more services
-    #[command(
-        visible_alias = "remove",
-        override_usage = "shoal service rm SERVICE [SERVICE...]"
-    )]
+    #[command(visible_alias = "remove")]
     Rm {
-        #[arg(hide = true, required = true, value_name = "SERVICE")]
+        #[arg(required = true, value_name = "SERVICE")]
         services: Vec<String>,
     },
     /// Roll back a service to its previous configuration
-    #[command(override_usage = "shoal service rollback [OPTIONS] SERVICE")]
     Rollback {
         #[command(flatten)]
         flags: WaitFlags,
-        #[arg(hide = true, value_name = "SERVICE")]
+        #[arg(value_name = "SERVICE")]
         service: String,
     },
     /// Set the number of replicas of one or more services
@@ -75,7 +68,7 @@ pub(crate) enum ServiceCommand {
     Scale {
         #[command(flatten)]
         flags: WaitFlags,
-        #[arg(hide = true, required = true, value_name = "SERVICE=REPLICAS")]
+        #[arg(required = true, value_name = "SERVICE=REPLICAS")]
         scales: Vec<String>,
     },
     /// Update a service

@@ -24,12 +24,7 @@ pub(crate) struct TaskListArgs {
     #[arg(short, long, value_name = "filter")]
     pub(crate) filter: Vec<Filter>,
     /// Format output: 'table', 'table TEMPLATE', 'json' or a Go template
-    #[arg(
-        long,
-        value_name = "string",
-        default_value = "",
-        hide_default_value = true
-    )]
+    #[arg(long, value_name = "string", default_value = "")]
     format: String,
     /// Show IDs instead of service and node names
     #[arg(long)]

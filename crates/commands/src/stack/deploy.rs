@@ -27,7 +27,7 @@ pub(crate) struct DeployArgs {
     #[command(flatten)]
     sources: compose::Sources,
     /// Exit without waiting for the services to reach their desired state (default true)
-    #[arg(short, long, value_name = "bool", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true)]
+    #[arg(short, long, value_name = "bool")]
     detach: Option<bool>,
     /// Show the planned changes without applying them
     #[arg(long)]
@@ -45,7 +45,7 @@ pub(crate) struct DeployArgs {
     #[arg(long)]
     with_registry_auth: bool,
     /// Defaults to the name in the Compose file.
-    #[arg(hide = true, value_name = "STACK")]
+    #[arg(value_name = "STACK")]
     stack: Option<String>,
 }
 

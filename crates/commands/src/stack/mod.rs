@@ -35,7 +35,6 @@ use crate::{
 #[derive(Debug, Subcommand)]
 pub(crate) enum StackCommand {
     /// Print the Compose files merged into one, with variables expanded
-    #[command(override_usage = "shoal stack config [OPTIONS]")]
     Config {
         #[command(flatten)]
         sources: compose::Sources,
@@ -50,31 +49,28 @@ pub(crate) enum StackCommand {
     )]
     Deploy(deploy::DeployArgs),
     /// List stacks
-    #[command(visible_alias = "list", override_usage = "shoal stack ls [OPTIONS]")]
+    #[command(visible_alias = "list")]
     Ls {
         #[command(flatten)]
         format: TableFormat,
     },
     /// List the tasks in the stack
-    #[command(override_usage = "shoal stack ps [OPTIONS] STACK")]
     Ps {
         #[command(flatten)]
         tasks: TaskListArgs,
-        #[arg(hide = true, value_name = "STACK")]
+        #[arg(value_name = "STACK")]
         stack: String,
     },
     /// Remove one or more stacks
     #[command(
-        visible_aliases = ["remove", "down"],
-        override_usage = "shoal stack rm [OPTIONS] STACK [STACK...]"
+        visible_aliases = ["remove", "down"]
     )]
     Rm(RemoveArgs),
     /// List the services in the stack
-    #[command(override_usage = "shoal stack services [OPTIONS] STACK")]
     Services {
         #[command(flatten)]
         list: ListArgs,
-        #[arg(hide = true, value_name = "STACK")]
+        #[arg(value_name = "STACK")]
         stack: String,
     },
 }
@@ -82,9 +78,9 @@ pub(crate) enum StackCommand {
 #[derive(Debug, Args)]
 pub(crate) struct RemoveArgs {
     /// Exit without waiting for the stack's tasks to stop (default true)
-    #[arg(short, long, value_name = "bool", num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true)]
+    #[arg(short, long, value_name = "bool")]
     detach: Option<bool>,
-    #[arg(hide = true, required = true, value_name = "STACK")]
+    #[arg(required = true, value_name = "STACK")]
     stacks: Vec<String>,
 }
 

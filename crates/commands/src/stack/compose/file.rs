@@ -267,8 +267,10 @@ impl File<'_> {
     ) -> Option<Document> {
         report.references += 1;
         if report.references > MAX_FILES || self.within.len() >= MAX_NESTING {
-            report.error(None, format!( "include and extends may read at most {MAX_FILES} files, at most {MAX_NESTING} levels deep"
-            ));
+            let message = format!(
+                "include and extends may read at most {MAX_FILES} files, at most {MAX_NESTING} levels deep"
+            );
+            report.error(None, message);
             return None;
         }
         let mut within = self.within.to_vec();

@@ -33,7 +33,9 @@ pub(super) fn interpolate(
                 Err(ExpandError::Template) => faults.add(Faults::new(line, format!(
                     "has an invalid interpolation format: {text:?}; you may need to escape any $ with another $"
                 ))),
-                Err(ExpandError::Missing(message) | ExpandError::Limit(message)) => faults.add(Faults::new(line, message)),
+                Err(ExpandError::Missing(message) | ExpandError::Limit(message)) => {
+                    faults.add(Faults::new(line, message));
+                }
             }
             for name in expansion.unset.drain(..) {
                 warnings.add(&name, UNSET, line);

@@ -1,4 +1,4 @@
-//! `RUN --mount=type=ssh`: a socket in the step that is connected to the client's SSH agent.
+//! A socket that is connected to the client's SSH agent, for `RUN --mount=type=ssh` and for git.
 
 use std::{
     fs::{self, File, Permissions},
@@ -17,12 +17,7 @@ use tokio::{
     task::JoinSet,
 };
 
-use crate::{
-    BuildError, Credentials,
-    builder::{Begun, Build},
-    mounts::Mounted,
-    parse::Mount,
-};
+use crate::client::Credentials;
 
 /// The agent that `--ssh default` names.
 pub(crate) const DEFAULT: &str = "default";
@@ -36,46 +31,6 @@ pub(crate) type Agent = Arc<dyn Fn(UnixStream) -> BoxFuture<'static, ()> + Send 
 pub(crate) fn forwarded(credentials: &Arc<dyn Credentials>, id: &str) -> Agent {
     let (credentials, id) = (credentials.clone(), id.to_owned());
     Arc::new(move |program| credentials.forward_agent(&id, program))
-}
-
-impl Build {
-    pub(crate) async fn agent(
-        &self,
-        mounted: &mut Mounted,
-        mount: &Mount,
-        begun: &Begun,
-    ) -> Result<(), BuildError> {
-        let id = if mount.id.is_empty() {
-            DEFAULT
-        } else {
-            &mount.id
-        };
-        if let Err(problem) = self.credentials.check_agent(id).await {
-            if mount.required {
-                return Err(begun.error(problem));
-            }
-            return Ok(());
-        }
-        let target = if mount.target.is_empty() {
-            format!("/run/buildkit/ssh_agent.{}", mounted.agents.len())
-        } else {
-            mount.target.clone()
-        };
-        let scratch = self.engine.images().scratch();
-        let mode = mount.mode.unwrap_or(SOCKET_MODE);
-        let listener = listen(scratch.path(), mode, Some((mount.uid, mount.gid)));
-        let listener =
-            listener.map_err(|error| begun.error(format!("--mount=type=ssh: {error}")))?;
-        mounted.add(&scratch.path().join(DEFAULT), &target, false);
-        mounted.scratch.push(scratch);
-        if mounted.agents.is_empty() {
-            mounted.env.push((VARIABLE.to_owned(), target));
-        }
-        mounted
-            .agents
-            .push(serve(listener, forwarded(&self.credentials, id)));
-        Ok(())
-    }
 }
 
 /// Creates `directory` with a socket named [`DEFAULT`].

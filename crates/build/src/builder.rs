@@ -2,49 +2,40 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, atomic::AtomicBool},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU32},
+    },
 };
 
 use serde_json::json;
 use shoal_engine::{
-    Engine, StepNetwork, Tree,
-    blueprint::HostOptions,
-    image::{BuildStore, Digest, ImageId, Platform},
+    Engine, Tree,
+    image::{BuildStore, Digest, ImageId, Platform, words::Expander},
 };
-use shoal_types::spec::{Resources, Ulimit};
-use tokio::sync::{Mutex, OnceCell};
+use tokio::sync::{
+    Mutex, OnceCell, Semaphore, SetOnce,
+    mpsc::{self, UnboundedReceiver, UnboundedSender},
+};
 
 use crate::{
-    BuildError, Built, Checked, Client, Context, Contexts, Credentials, Event, GitAccess, check,
-    client::StepId,
-    context::{named, replace_stages},
+    built::Built,
+    check::{self, Checked},
+    client::{Client, Credentials, Event, StepId},
+    context::{Context, named, replace_stages},
+    error::BuildError,
+    git::GitAccess,
+    limits::PARALLEL_STEPS,
     parse::{Dockerfile, Kind, Lines},
-    pattern::Ignored,
     plan::Plan,
     prune::trim,
     remote,
-    reuse::Steps,
-    stages::Stages,
-    state::State,
-    steps::key,
+    request::{PROXIES, Request},
+    state::{State, Steps, key},
     used::Used,
-    words::Expander,
     work::blocking,
 };
 
-/// Build arguments that every step receives without an `ARG`. They are not part of the cache key.
-pub(crate) const PROXIES: [&str; 10] = [
-    "HTTP_PROXY",
-    "http_proxy",
-    "HTTPS_PROXY",
-    "https_proxy",
-    "FTP_PROXY",
-    "ftp_proxy",
-    "NO_PROXY",
-    "no_proxy",
-    "ALL_PROXY",
-    "all_proxy",
-];
 /// The build argument that sets the image's creation time, in seconds since the epoch.
 const EPOCH: &str = "SOURCE_DATE_EPOCH";
 
@@ -53,58 +44,6 @@ const PARTIAL_FETCHES_MAX: usize = 32;
 
 /// The size limit of the build cache, in bytes.
 const KEPT_MAX: u64 = 20 << 30;
-
-/// The inputs and options of a build.
-#[derive(Debug, Clone, Default)]
-pub struct Request {
-    /// The text of the Dockerfile.
-    pub dockerfile: String,
-    /// Lines of the `.dockerignore`.
-    pub ignored: Ignored,
-    /// The name or index of a stage. Empty selects the last.
-    pub target: String,
-    pub args: BTreeMap<String, String>,
-    pub labels: BTreeMap<String, String>,
-    /// Named contexts, which take precedence over stages and images.
-    pub contexts: Contexts,
-    pub no_cache: NoCache,
-    /// Images whose steps are used as a cache.
-    pub cache_from: Vec<String>,
-    /// Pull base images even if the node has them.
-    pub pull: bool,
-    /// `os/arch[/variant]`. Empty selects the host's platform.
-    pub platform: String,
-    pub network: StepNetwork,
-    /// Lines `IP name` for `/etc/hosts`.
-    pub hosts: Vec<String>,
-    pub ulimits: Vec<Ulimit>,
-    pub limits: Resources,
-    pub host: HostOptions,
-    /// Files that steps add are no newer than `SOURCE_DATE_EPOCH`.
-    pub rewrites_times: bool,
-    /// The client permits `RUN --network=host`.
-    pub allows_host_network: bool,
-    /// Follows Docker's classic builder where it differs from BuildKit, and builds one stage at a time.
-    pub is_classic: bool,
-}
-
-impl Request {
-    /// Whether the build arguments ask to keep `.git` in a context that is a repository.
-    pub fn keeps_git_dir(&self) -> bool {
-        let value = self.args.get("BUILDKIT_CONTEXT_KEEP_GIT_DIR");
-        value.is_some_and(|value| matches!(value.as_str(), "1" | "true"))
-    }
-}
-
-/// Selects the steps that ignore the cache.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum NoCache {
-    #[default]
-    Never,
-    All,
-    /// The steps of the stages with these names.
-    Stages(BTreeSet<String>),
-}
 
 /// Checks the Dockerfile of a request, using the images on this node.
 pub async fn check_for(engine: &Engine, request: Arc<Request>) -> Result<Checked, BuildError> {
@@ -190,6 +129,34 @@ pub async fn build(
         engine: engine.clone(),
         store,
     })
+}
+
+/// The progress of all stages of a build.
+pub(crate) struct Stages {
+    pub(crate) results: Vec<SetOnce<Arc<State>>>,
+    /// Starts stages that the plan does not know to be needed: an `ONBUILD` trigger may name one.
+    pub(crate) requests: UnboundedSender<usize>,
+    pub(crate) running_steps: Semaphore,
+    pub(crate) next_step: AtomicU32,
+    /// The number of instructions in all planned stages.
+    pub(crate) total: u32,
+}
+
+impl Stages {
+    /// Also returns the receiver for [`Build::run_stages`].
+    fn new(file: &Dockerfile, plan: &Plan) -> (Self, UnboundedReceiver<usize>) {
+        let needed = plan.needed().into_iter();
+        let count: usize = needed.map(|stage| file.stages[stage].steps.len() + 1).sum();
+        let (requests, requested) = mpsc::unbounded_channel();
+        let stages = Self {
+            results: file.stages.iter().map(|_| SetOnce::new()).collect(),
+            requests,
+            running_steps: Semaphore::new(PARALLEL_STEPS),
+            next_step: AtomicU32::new(1),
+            total: u32::try_from(count).unwrap_or(u32::MAX),
+        };
+        (stages, requested)
+    }
 }
 
 pub(crate) struct Build {

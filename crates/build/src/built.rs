@@ -8,15 +8,14 @@ use std::{
 
 use shoal_engine::{
     Engine, Tree,
-    image::{BuildStore, ImageId},
+    image::{BuildStore, ImageId, pattern::Ignored},
 };
 use shoal_types::text::error_chain;
 
 use crate::{
-    BuildError,
     copy::{self, Changes, Wish},
+    error::BuildError,
     layer::LayerWriter,
-    pattern::Ignored,
     state::State,
 };
 

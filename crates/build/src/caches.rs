@@ -12,13 +12,12 @@ use rustix::{
     io::Errno,
 };
 use serde_json::json;
-use shoal_engine::image::ImageStore;
+use shoal_engine::image::{ImageStore, pattern::clean};
 
 use crate::{
-    mounts::Files,
+    mount_source::Files,
     parse::{Mount, Sharing},
-    pattern::clean,
-    steps::key,
+    state::key,
 };
 
 const MODE: u32 = 0o755;

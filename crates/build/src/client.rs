@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use shoal_engine::{Tree, image::RegistryAuth};
 use tokio::net::UnixStream;
 
-use crate::{BuildError, Warning, parse::Lines};
+use crate::{check::Warning, error::BuildError, parse::Lines};
 
 /// Provides the files of a build and receives its progress.
 pub trait Client: Send + Sync + 'static {

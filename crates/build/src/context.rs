@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use shoal_engine::image::dockerfile::{IMAGE_SCHEME, context_name, is_remote};
 
-use crate::{Built, parse::Dockerfile};
+use crate::{built::Built, parse::Dockerfile};
 
 /// The source of a name in `FROM`, `--from` or a mount. It takes precedence over a stage or image of that name.
 #[derive(Debug, Clone)]

@@ -8,13 +8,15 @@ use std::{
 
 use rustix::fs::FileType;
 use sha2::{Digest as _, Sha256};
-use shoal_engine::{FileStatus, Tree};
+use shoal_engine::{
+    FileStatus, Tree,
+    image::pattern::{Ignored, Pattern, clean},
+};
 
 use crate::{
     chmod::chmod,
     layer::{LayerWriter, Look},
     limits::{FILE_LIST_MAX, LINKED_MATCHES_MAX, check_count, check_size},
-    pattern::{Ignored, Pattern, clean},
     work::check_cancelled,
 };
 
@@ -272,6 +274,18 @@ pub(crate) fn select(from: &Tree, into: &Tree, wish: &Wish<'_>) -> io::Result<Se
 pub(crate) struct MissingSource {
     path: String,
     pub(crate) origin: Option<String>,
+}
+
+/// Escapes the wildcards in a file name, for use as a source pattern.
+pub(crate) fn literal(name: &str) -> String {
+    let mut out = String::with_capacity(name.len());
+    for letter in name.chars() {
+        if matches!(letter, '*' | '?' | '[' | '\\') {
+            out.push('\\');
+        }
+        out.push(letter);
+    }
+    out
 }
 
 fn missing(source: &str) -> io::Error {

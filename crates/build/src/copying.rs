@@ -8,18 +8,20 @@ use std::{
 use rustix::fs::FileType;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
-use shoal_engine::{Tree, image::dockerfile::is_remote};
+use shoal_engine::{
+    Tree,
+    image::{dockerfile::is_remote, pattern::Ignored},
+};
 
 use crate::{
-    BuildError,
     builder::{Begun, Build},
     chmod::chmod,
     copy::{self, Changes, MissingSource, Selection, Wish},
+    error::BuildError,
     layer::LayerWriter,
     parse::Copy,
-    pattern::Ignored,
-    state::State,
-    steps::{key, owner},
+    state::{State, key},
+    steps::owner,
     work::blocking,
 };
 

@@ -2,12 +2,11 @@
 
 use std::io;
 
-use shoal_engine::Tree;
+use shoal_engine::{Tree, image::pattern::Ignored};
 
 use crate::{
-    BuildError,
+    error::BuildError,
     limits::{DOCKERFILE_MAX, IGNORE_FILE_MAX},
-    pattern::Ignored,
 };
 
 pub const IGNORE_FILE: &str = ".dockerignore";

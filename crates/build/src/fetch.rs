@@ -1,25 +1,21 @@
 //! Fetches the sources of `COPY` and `ADD`.
 
-use std::{
-    io::{self, Read},
-    sync::Arc,
-};
+use std::{io, sync::Arc};
 
 use shoal_engine::{
     Bundle, NewFile, Tree,
-    image::{
-        archive::{TarReader, plain},
-        dockerfile::is_remote,
-    },
+    image::{archive::plain, dockerfile::is_remote},
 };
 
 use crate::{
-    BuildError, GitAccess,
     builder::{Begun, Build},
     copy::{self, Changes},
     copying::Part,
+    error::BuildError,
+    git::GitAccess,
     parse::Copy,
-    remote::{self, without_login},
+    remote::{self, is_archive},
+    text::without_login,
     work::blocking,
 };
 
@@ -114,7 +110,7 @@ impl Build {
                 let open = || tree.resolve(&name).and_then(|real| tree.open(&real));
                 // A directory cannot be opened.
                 if !open().map_or(Ok(false), is_archive)? {
-                    let source = remote::literal(&String::from_utf8_lossy(&name));
+                    let source = copy::literal(&String::from_utf8_lossy(&name));
                     parts.push((tree.clone(), vec![source], OF_ROOT));
                     continue;
                 }
@@ -127,15 +123,6 @@ impl Build {
             Ok(has_archive.then_some(parts))
         })
         .await
-    }
-}
-
-/// Whether a file is a tar archive, compressed or not.
-pub(crate) fn is_archive(file: impl Read) -> io::Result<bool> {
-    match plain(file) {
-        Ok(plain) => Ok(matches!(TarReader::new(plain).next(), Ok(Some(_)))),
-        Err(error) if error.kind() == io::ErrorKind::Unsupported => Err(error),
-        Err(_) => Ok(false),
     }
 }
 

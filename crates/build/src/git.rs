@@ -18,11 +18,11 @@ use tempfile::TempDir;
 use tokio::{process::Command, task::JoinSet};
 
 use crate::{
-    BuildError,
     agent::{self, Agent},
-    builder::PROXIES,
     client::Credentials,
-    remote::without_login,
+    error::BuildError,
+    request::PROXIES,
+    text::without_login,
     work::blocking,
 };
 

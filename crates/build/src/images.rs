@@ -7,9 +7,10 @@ use shoal_engine::image::{Image, Platform, ProgressSink, Reference};
 use shoal_types::text::error_chain;
 
 use crate::{
-    BuildError, Event,
     builder::{Begun, Build},
-    steps::key,
+    client::Event,
+    error::BuildError,
+    state::key,
 };
 
 impl Build {

@@ -26,26 +26,29 @@ mod git;
 mod images;
 mod layer;
 mod limits;
+mod mount_source;
 mod mounts;
 mod options;
 pub mod parse;
 mod plan;
 mod prune;
 mod remote;
+mod request;
 mod reuse;
 mod run;
 mod settings;
 mod stages;
 mod state;
 mod steps;
+mod text;
+mod units;
 mod used;
 mod work;
 
 pub use shoal_engine::image::pattern;
-use shoal_engine::image::words;
 
 pub use self::{
-    builder::{NoCache, Request, build, check_for},
+    builder::{build, check_for},
     built::Built,
     check::{Checked, Rule, VariablesOf, Warning, check},
     client::{Client, Credentials, Event, NoCredentials, StepId, missing_agent},
@@ -57,5 +60,7 @@ pub use self::{
     options::{parse_extra_host, parse_network, parse_tags},
     parse::Lines,
     prune::{CacheEntry, CacheFilter, Pruned, SpaceLimits, cache_entries, prune},
-    remote::{receive_context, remote_context, remote_files, without_ignored, without_login},
+    remote::{receive_context, remote_context, remote_files, without_ignored},
+    request::{NoCache, Request},
+    text::without_login,
 };

@@ -1,5 +1,5 @@
 //! Limits that keep a Dockerfile from exhausting the daemon's memory, stack or threads. All are listed in `docs/limits.md`; those of
-//! variable expansion are in [`crate::words`].
+//! variable expansion are in [`shoal_engine::image::words`].
 
 /// Bytes of a Dockerfile.
 pub const DOCKERFILE_MAX: u64 = 16 << 20;

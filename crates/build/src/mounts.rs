@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     fs::{self, File},
-    io::{self, Seek},
+    io,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     sync::Arc,
@@ -11,28 +11,26 @@ use std::{
 
 use serde_json::{Value, json};
 use shoal_engine::{
-    Tree,
     blueprint::{MountPoint, MountSource},
-    image::Scratch,
+    image::{Scratch, pattern::clean},
     runtime::ContainerFile,
-    unpack_archive,
 };
 use shoal_types::spec::Bind;
 use tokio::task::JoinSet;
 
 use crate::{
-    BuildError,
+    agent,
     builder::{Begun, Build},
     caches,
-    copy::{self, Changes, Selection, Wish},
-    layer::LayerWriter,
-    parse::{Command, Mount, MountKind, Run},
-    pattern::{Ignored, clean},
-    remote::literal,
-    run::{SCRIPTS, script_name},
+    error::BuildError,
+    mount_source::Files,
+    parse::{Command, Heredoc, Mount, MountKind, Run},
     state::State,
     work::blocking,
 };
+
+/// The directory in which a step finds its script.
+pub(crate) const SCRIPTS: &str = "/dev/pipes";
 
 const SECRET_MODE: u32 = 0o400;
 
@@ -183,6 +181,45 @@ impl Build {
         Ok(mounted)
     }
 
+    async fn agent(
+        &self,
+        mounted: &mut Mounted,
+        mount: &Mount,
+        begun: &Begun,
+    ) -> Result<(), BuildError> {
+        let id = if mount.id.is_empty() {
+            agent::DEFAULT
+        } else {
+            &mount.id
+        };
+        if let Err(problem) = self.credentials.check_agent(id).await {
+            if mount.required {
+                return Err(begun.error(problem));
+            }
+            return Ok(());
+        }
+        let target = if mount.target.is_empty() {
+            format!("/run/buildkit/ssh_agent.{}", mounted.agents.len())
+        } else {
+            mount.target.clone()
+        };
+        let scratch = self.engine.images().scratch();
+        let mode = mount.mode.unwrap_or(agent::SOCKET_MODE);
+        let listener = agent::listen(scratch.path(), mode, Some((mount.uid, mount.gid)));
+        let listener =
+            listener.map_err(|error| begun.error(format!("--mount=type=ssh: {error}")))?;
+        mounted.add(&scratch.path().join(agent::DEFAULT), &target, false);
+        mounted.scratch.push(scratch);
+        if mounted.agents.is_empty() {
+            mounted.env.push((agent::VARIABLE.to_owned(), target));
+        }
+        mounted.agents.push(agent::serve(
+            listener,
+            agent::forwarded(&self.credentials, id),
+        ));
+        Ok(())
+    }
+
     async fn secret(
         &self,
         mounted: &mut Mounted,
@@ -283,44 +320,10 @@ impl Mounted {
     }
 }
 
-/// The files of the context, stage or image that a mount names.
-pub(crate) struct Files {
-    tree: Arc<Tree>,
-    items: Selection,
-    pub(crate) digest: String,
-}
-
-impl Files {
-    fn list(tree: Arc<Tree>, source: &str) -> io::Result<Self> {
-        let wish = Wish {
-            has_several: false,
-            sources: &[literal(if source.is_empty() { "/" } else { source })],
-            target: "/files",
-            parents: false,
-            exclude: &Ignored::default(),
-        };
-        let mut items = copy::select(&tree, &Tree::nothing(), &wish)?;
-        // A mounted directory keeps its own mode and owner.
-        items.keep_directories();
-        let digest = copy::digest(&tree, &items, Changes::default())?;
-        Ok(Self {
-            tree,
-            items,
-            digest,
-        })
-    }
-
-    /// Copies the file or directory into the new directory `into`, and returns its path.
-    pub(crate) fn write(&self, into: &Path) -> io::Result<PathBuf> {
-        fs::create_dir(into)?;
-        let (archive, nothing) = (into.join("archive"), Tree::nothing());
-        let out = io::BufWriter::new(File::create_new(&archive)?);
-        let mut layer = LayerWriter::new(out, &nothing, (0, 0), 0);
-        copy::write(&self.tree, &self.items, Changes::default(), &mut layer)?;
-        let mut file = layer.finish()?.into_inner()?;
-        fs::remove_file(&archive)?;
-        file.rewind()?;
-        unpack_archive(into, file).map_err(io::Error::other)?;
-        Ok(into.join("files"))
+/// The file name of a script. The delimiter of its here-document may be any word, also a path.
+pub(crate) fn script_name(script: &Heredoc) -> String {
+    match script.name.as_str() {
+        "." | ".." => "script".to_owned(),
+        name => name.replace('/', "_"),
     }
 }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use shoal_engine::{StepNetwork, image::Reference};
 
-use crate::BuildError;
+use crate::error::BuildError;
 
 /// Validates image names and adds the default tag. Skips empty names.
 pub fn parse_tags<'a>(names: impl Iterator<Item = &'a str>) -> Result<Vec<String>, BuildError> {

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_engine::{
     StepNetwork,
-    image::{ParsePlatformError, Platform},
+    image::{ParsePlatformError, Platform, words::Expander},
 };
 
 use crate::{
-    BuildError, Contexts, Request,
-    context::named,
+    context::{Contexts, named},
+    error::BuildError,
     parse::{Dockerfile, Kind, ParseError, Run, Stage},
-    words::Expander,
+    request::Request,
 };
 
 #[derive(Debug, thiserror::Error)]

@@ -9,7 +9,7 @@ use shoal_engine::{
 };
 use shoal_types::text::error_chain;
 
-use crate::{BuildError, work::blocking};
+use crate::{error::BuildError, work::blocking};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Pruned {

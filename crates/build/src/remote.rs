@@ -10,19 +10,21 @@ use shoal_engine::{
     Bundle, NewFile, Tree,
     image::{
         Download, ImageStore,
+        archive::{TarReader, plain},
         dockerfile::{GitUrl, is_http},
+        pattern::Ignored,
     },
 };
 use shoal_types::text::error_chain;
 use tokio::io::AsyncRead;
 
 use crate::{
-    BuildError,
+    copy::literal,
     definition::{IGNORE_FILE, read_ignored_for},
-    fetch::is_archive,
+    error::BuildError,
     git::{GitAccess, Repository},
     parse::Copy,
-    pattern::Ignored,
+    text::without_login,
     work::{blocking, check_cancelled},
 };
 
@@ -32,19 +34,6 @@ const FILE_MODE: u32 = 0o600;
 const UNNAMED: &str = "__unnamed__";
 const DOCKERFILE_MODE: u32 = 0o644;
 const CHUNK_SIZE: usize = 128 << 10;
-
-/// Removes user names and passwords from the URLs in `text`.
-pub fn without_login(text: &str) -> String {
-    let mut parts = text.split("://");
-    let mut shown = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        let is_end = |c: char| c.is_whitespace() || matches!(c, '/' | '?' | '#' | '"' | '\'');
-        let end = part.find(is_end).unwrap_or(part.len());
-        let login = part[..end].rfind('@').map_or(0, |at| at + 1);
-        shown = shown + "://" + &part[login..];
-    }
-    shown
-}
 
 /// Fetches the source of an `ADD`. Returns the files and the path to copy from them.
 pub(crate) async fn added(
@@ -206,18 +195,6 @@ fn add(bundle: &mut Bundle, name: &str, file_info: NewFile, mut content: File) -
     }
 }
 
-/// Escapes the wildcards in a file name, for use as a source pattern.
-pub(crate) fn literal(name: &str) -> String {
-    let mut out = String::with_capacity(name.len());
-    for letter in name.chars() {
-        if matches!(letter, '*' | '?' | '[' | '\\') {
-            out.push('\\');
-        }
-        out.push(letter);
-    }
-    out
-}
-
 /// Removes the ignored files from a context, except those in `always`.
 pub async fn without_ignored(
     mut tree: Tree,
@@ -259,6 +236,15 @@ fn remove_ignored(tree: &mut Tree, ignored: &Ignored, always: &[String]) -> io::
         }
     }
     Ok(())
+}
+
+/// Whether a file is a tar archive, compressed or not.
+pub(crate) fn is_archive(file: impl Read) -> io::Result<bool> {
+    match plain(file) {
+        Ok(plain) => Ok(matches!(TarReader::new(plain).next(), Ok(Some(_)))),
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => Err(error),
+        Err(_) => Ok(false),
+    }
 }
 
 #[cfg(test)]

@@ -1,20 +1,16 @@
 //! Looks up steps in the node's build cache and in the `--cache-from` images.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use serde_json::Value;
 use shoal_engine::image::{Digest, Image};
 
 use crate::{
-    Event, NoCache,
     builder::{Begun, Build},
+    client::Event,
+    request::NoCache,
+    state::{STEPS_FIELD, Steps},
 };
-
-/// The field of an image's configuration that holds its [`Steps`].
-pub(crate) const FIELD: &str = "shoal.steps";
-
-/// The cache keys of the steps that built an image, each with its layer, if any, and its time. Keys are the same on every node.
-pub(crate) type Steps = BTreeMap<String, (Option<Digest>, jiff::Timestamp)>;
 
 impl Build {
     /// Returns the cached result of the step with this key on the layers `below`. The caller has claimed the key.
@@ -86,7 +82,7 @@ impl Build {
 
 fn steps_of(image: &Image) -> Option<Steps> {
     let mut document: Value = serde_json::from_slice(image.config.raw()).ok()?;
-    let mut steps: Steps = serde_json::from_value(document.get_mut(FIELD)?.take()).ok()?;
+    let mut steps: Steps = serde_json::from_value(document.get_mut(STEPS_FIELD)?.take()).ok()?;
     // An image is trusted only for its own layers.
     steps.retain(|_, (layer, _)| {
         layer

@@ -7,14 +7,15 @@ use shoal_engine::{EngineError, Ran, Step, StepNetwork, image::Platform};
 use shoal_types::{spec::ContainerSpec, text::error_chain};
 
 use crate::{
-    BuildError, Event,
-    builder::{Begun, Build, PROXIES},
-    mounts::Mounted,
-    parse::{Command, Heredoc, Run, with_heredocs},
+    builder::{Begun, Build},
+    client::Event,
+    error::BuildError,
+    mounts::{Mounted, SCRIPTS, script_name},
+    parse::{Command, Run, with_heredocs},
     plan::check_run,
-    state::State,
-    steps::key,
-    without_login,
+    request::PROXIES,
+    state::{State, key},
+    text::without_login,
 };
 
 /// The exit status of a process that the supervisor kills when the node runs out of memory.
@@ -221,17 +222,6 @@ fn program(run: &Run, state: &State) -> (Vec<String>, Option<String>) {
         all => (shell(with_heredocs(line, all)), None),
     }
 }
-
-/// The file name of a script. The delimiter of its here-document may be any word, also a path.
-pub(crate) fn script_name(script: &Heredoc) -> String {
-    match script.name.as_str() {
-        "." | ".." => "script".to_owned(),
-        name => name.replace('/', "_"),
-    }
-}
-
-/// The directory in which a step finds its script.
-pub(crate) const SCRIPTS: &str = "/dev/pipes";
 
 /// Whether the text is only the start of a here-document.
 fn is_alone(line: &str) -> bool {

@@ -5,58 +5,26 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{
-        Arc,
-        atomic::{AtomicU32, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
 };
 
 use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
-use tokio::sync::{
-    Semaphore, SetOnce,
-    mpsc::{self, UnboundedReceiver, UnboundedSender},
-};
+use shoal_engine::image::words::abbreviated;
+use tokio::sync::mpsc::UnboundedReceiver;
 
 use crate::{
-    BuildError, Context, Event,
     builder::{Begun, Build},
-    limits::{INSTRUCTIONS_MAX, LAYERS_MAX, PARALLEL_STEPS, SETTINGS_MAX, check_count, check_size},
-    parse::{Copy, Dockerfile, Instruction, Kind, parse_one},
-    plan::{Plan, Source, source, sources},
+    client::Event,
+    context::Context,
+    error::BuildError,
+    limits::{INSTRUCTIONS_MAX, LAYERS_MAX, SETTINGS_MAX, check_count, check_size},
+    parse::{Copy, Instruction, Kind, parse_one},
+    plan::{Source, source, sources},
     state::State,
-    words::abbreviated,
 };
 
 /// The bytes of memory that a stage uses per layer.
 const LAYER_BYTES: usize = 128;
-
-/// The progress of all stages of a build.
-pub(crate) struct Stages {
-    results: Vec<SetOnce<Arc<State>>>,
-    /// Starts stages that the plan does not know to be needed: an `ONBUILD` trigger may name one.
-    requests: UnboundedSender<usize>,
-    running_steps: Semaphore,
-    next_step: AtomicU32,
-    /// The number of instructions in all planned stages.
-    total: u32,
-}
-
-impl Stages {
-    /// Also returns the receiver for [`Build::run_stages`].
-    pub(crate) fn new(file: &Dockerfile, plan: &Plan) -> (Self, UnboundedReceiver<usize>) {
-        let needed = plan.needed().into_iter();
-        let count: usize = needed.map(|stage| file.stages[stage].steps.len() + 1).sum();
-        let (requests, requested) = mpsc::unbounded_channel();
-        let stages = Self {
-            results: file.stages.iter().map(|_| SetOnce::new()).collect(),
-            requests,
-            running_steps: Semaphore::new(PARALLEL_STEPS),
-            next_step: AtomicU32::new(1),
-            total: u32::try_from(count).unwrap_or(u32::MAX),
-        };
-        (stages, requested)
-    }
-}
 
 impl Build {
     /// Builds every stage that the target needs, and returns the target. The first error ends all stages.

@@ -6,18 +6,22 @@ use std::{
 };
 
 use serde_json::{Map, Value, json};
+use sha2::{Digest as _, Sha256};
 use shoal_engine::{
     Tree,
     image::{Digest, Image, Platform},
 };
 
-use crate::{
-    reuse::{self, Steps},
-    settings::{ENTRY, Settings},
-};
+use crate::settings::{ENTRY, Settings};
 
 /// The default `PATH`.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// The field of an image's configuration that holds its [`Steps`].
+pub(crate) const STEPS_FIELD: &str = "shoal.steps";
+
+/// The cache keys of the steps that built an image, each with its layer, if any, and its time. Keys are the same on every node.
+pub(crate) type Steps = BTreeMap<String, (Option<Digest>, jiff::Timestamp)>;
 
 /// An image that is being built. Cheap to clone, for stages that start from it.
 #[derive(Clone)]
@@ -280,7 +284,7 @@ impl State {
             ("created", json!(created)),
             ("config", Value::Object(self.settings.config())),
             ("rootfs", json!({"type": "layers", "diff_ids": self.layers})),
-            (reuse::FIELD, json!(steps)),
+            (STEPS_FIELD, json!(steps)),
             ("history", Value::Array(history)),
         ];
         document.extend(fields.map(|(key, value)| (key.to_owned(), value)));
@@ -289,6 +293,11 @@ impl State {
         }
         serde_json::to_vec(&document).expect("a JSON value prints")
     }
+}
+
+/// Returns the cache key for the inputs of a step.
+pub(crate) fn key(parts: &serde_json::Value) -> String {
+    hex::encode(Sha256::digest(parts.to_string()))
 }
 
 #[cfg(test)]

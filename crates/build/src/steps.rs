@@ -7,22 +7,21 @@ use std::{
 
 use rustix::fs::FileType;
 use serde_json::json;
-use sha2::{Digest as _, Sha256};
 use shoal_engine::{
     Tree,
     container::signal,
-    image::{CommitError, Image},
+    image::{CommitError, Image, words::abbreviated},
 };
 use shoal_types::text::error_chain;
 
 use crate::{
-    BuildError,
     builder::{Begun, Build},
+    error::BuildError,
     layer::{LayerWriter, Look},
     parse::{Copy, Instruction, Kind},
     plan::{Source, source},
-    state::State,
-    words::abbreviated,
+    state::{State, key},
+    text::hint,
 };
 
 /// Bytes of memory that an exposed port takes.
@@ -241,7 +240,7 @@ impl Build {
         found.map_err(|mut error| {
             if let BuildError::Step { problem, .. } = &mut error {
                 let earlier = self.file.stages[..stage].iter();
-                problem.push_str(&crate::parse::hint(
+                problem.push_str(&hint(
                     name,
                     earlier.filter_map(|stage| stage.name.as_deref()),
                 ));
@@ -331,9 +330,4 @@ fn expand_copy(
         heredocs,
         ..copy.clone()
     })
-}
-
-/// Returns the cache key for the inputs of a step.
-pub(crate) fn key(parts: &serde_json::Value) -> String {
-    hex::encode(Sha256::digest(parts.to_string()))
 }

@@ -2,14 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use shoal_engine::Tree;
-
-use shoal_engine::image::dockerfile::is_remote;
-
-use crate::{
-    parse::{Instruction, Kind, MountKind},
-    pattern::clean,
+use shoal_engine::{
+    Tree,
+    image::{dockerfile::is_remote, pattern::clean},
 };
+
+use crate::parse::{Instruction, Kind, MountKind};
 
 /// The paths are sent as request headers, and the client compares every file with all of them.
 const PATHS_MAX: usize = 64;

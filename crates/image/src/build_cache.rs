@@ -4,7 +4,6 @@
 //! an image, and stays until [`ImageStore::forget_steps`].
 
 use std::{
-    collections::HashSet,
     fs::File,
     io,
     path::{Path, PathBuf},
@@ -16,19 +15,17 @@ use serde_json::json;
 
 use crate::{
     blobs::TemporaryPath,
-    catalog::{Catalog, Change, LayerRecord},
+    catalog::{Catalog, Change, LayerRecord, STEP_PREFIX},
     commit::{CommitError, add_layer},
     digest::{Digest, ImageId},
     image::Image,
     index::IndexError,
+    platform::host_architecture,
     record::{Names, RecordError, record_image},
     reference::{ParseReferenceError, Reference},
-    registry::host_architecture,
     store::{ImageStore, Operation},
 };
 
-/// Not a valid reference, because a tag cannot contain a slash.
-const PREFIX: &str = "step:/";
 /// Below the store's root: directories that `RUN --mount=type=cache` shares between builds.
 const CACHES: &str = "caches";
 
@@ -127,7 +124,7 @@ impl ImageStore {
     /// Lists the cached steps, least recently used first.
     pub fn steps(&self) -> Vec<Arc<Image>> {
         let catalog = self.inner.catalog();
-        let kept = step_ids(&catalog);
+        let kept = catalog.step_ids();
         let mut steps: Vec<_> = catalog
             .stored_images()
             .filter(|image| kept.contains(&image.record.id))
@@ -141,7 +138,7 @@ impl ImageStore {
     pub async fn forget_steps(&self, steps: Vec<ImageId>) -> Result<(), IndexError> {
         self.blocking(move |inner| {
             inner.update(|catalog| {
-                let known = steps.iter().filter(|id| is_step(catalog, id));
+                let known = steps.iter().filter(|id| catalog.is_step(id));
                 let changes = known.flat_map(|id| forgotten(catalog, id));
                 Ok::<_, IndexError>((changes.collect(), ()))
             })?;
@@ -184,7 +181,7 @@ impl BuildStore {
     /// Returns the cached step with this key.
     pub fn step(&self, key: &str) -> Option<Arc<Image>> {
         let catalog = self.images.inner.catalog();
-        let id = catalog.tag(&format!("{PREFIX}{key}"))?;
+        let id = catalog.tag(&format!("{STEP_PREFIX}{key}"))?;
         // If this fails, the step is only pruned sooner.
         let file = self.images.inner.blobs.open_blob(&id.0);
         let _ = file.and_then(|file| file.set_modified(jiff::Timestamp::now().into()));
@@ -217,7 +214,7 @@ impl BuildStore {
         created: jiff::Timestamp,
         write: impl FnOnce(&mut File) -> io::Result<()> + Send + 'static,
     ) -> Result<Arc<Image>, CommitError> {
-        let (operation, name) = (self.operation.clone(), format!("{PREFIX}{key}"));
+        let (operation, name) = (self.operation.clone(), format!("{STEP_PREFIX}{key}"));
         let similar = self.base_for(key);
         let id = self
             .images
@@ -251,7 +248,7 @@ impl BuildStore {
 
     /// Pins and returns the complete layer that the latest version of a step is based on.
     fn base_for(&self, key: &str) -> Option<Arc<LayerRecord>> {
-        let family = format!("{PREFIX}{}/", key.split_once('/')?.0);
+        let family = format!("{STEP_PREFIX}{}/", key.split_once('/')?.0);
         let catalog = self.images.inner.catalog();
         let tags = catalog.tags().filter(|tag| tag.starts_with(&family));
         let versions = tags.filter_map(|tag| catalog.stored(catalog.tag(tag)?));
@@ -287,24 +284,13 @@ impl BuildStore {
                 inner.update(|catalog| {
                     let changes = tags
                         .into_iter()
-                        .flat_map(|tag| crate::store::tag_changes(catalog, &id, tag));
+                        .flat_map(|tag| catalog.tag_changes(&id, tag));
                     Ok::<_, AssembleError>((changes.collect(), ()))
                 })?;
                 Ok(id)
             })
             .await
     }
-}
-
-/// Returns the IDs of all cached steps.
-pub(crate) fn step_ids(catalog: &Catalog) -> HashSet<ImageId> {
-    let named = catalog.tags().filter(|tag| tag.starts_with(PREFIX));
-    named.filter_map(|tag| catalog.tag(tag).cloned()).collect()
-}
-
-/// Whether an image is a cached step.
-pub(crate) fn is_step(catalog: &Catalog, id: &ImageId) -> bool {
-    catalog.tags_of(id).any(|tag| tag.starts_with(PREFIX))
 }
 
 fn forgotten(catalog: &Catalog, id: &ImageId) -> Vec<Change> {

@@ -3,17 +3,22 @@
 //! A catalog is never changed in place: an operation decides on a list of [`Change`]s, the index
 //! writes them in one transaction, and a new catalog replaces the old.
 
+use jiff::Timestamp;
+use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::{collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    cover,
     digest::{Digest, ImageId},
     document::ImageDocument,
     image::{HistoryEntry, Image},
     reference::{Reference, familiar_key},
 };
+
+/// The prefix of the tags of cached build steps. No image reference matches it, because a tag cannot contain a slash.
+pub(crate) const STEP_PREFIX: &str = "step:/";
 
 /// An image lookup failed. The messages are Docker's.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -55,6 +60,16 @@ pub struct Descriptor {
     pub digest: Digest,
     /// The stored size in bytes.
     pub size: u64,
+}
+
+impl Descriptor {
+    pub(crate) fn of(media_type: &str, content: &[u8]) -> Self {
+        Self {
+            media_type: media_type.to_owned(),
+            digest: Digest::of(content),
+            size: content.len() as u64,
+        }
+    }
 }
 
 /// An image's record in the index. Its configuration is the blob named by its id.
@@ -276,6 +291,26 @@ impl Catalog {
         }
     }
 
+    /// Returns the visible layers, topmost first.
+    pub(crate) fn stack(&self, diff_ids: &[Digest]) -> Vec<Arc<LayerRecord>> {
+        let mut stack: Vec<Arc<LayerRecord>> = Vec::new();
+        let mut seen = BTreeSet::new();
+        let layers = diff_ids.iter().rev().filter_map(|id| self.layer(id));
+        let base_of = |layer: &LayerRecord| self.layer(layer.base.as_ref()?);
+        for layer in layers.flat_map(|layer| [layer].into_iter().chain(base_of(layer))) {
+            // Overlay rejects a stack that contains a directory twice. The lower of two equal layers
+            // has no effect, because the upper one shows and hides the same paths.
+            if seen.insert(Arc::as_ptr(layer)) {
+                stack.push(Arc::clone(layer));
+            }
+            // Overlay ignores the opaque attribute on a layer's root.
+            if layer.opaque {
+                break;
+            }
+        }
+        stack
+    }
+
     /// Returns the public description of an image, or `None` if the image or one of its layers is
     /// missing.
     pub(crate) fn image(&self, id: &ImageId) -> Option<Arc<Image>> {
@@ -288,7 +323,7 @@ impl Catalog {
             .collect::<Option<_>>()?;
         let cover = stored.record.cover.as_ref();
         let cover = cover.and_then(|cover| self.layers.get(cover)).cloned();
-        let stack = cover::stack(self, stored.document.diff_ids());
+        let stack = self.stack(stored.document.diff_ids());
         let lower = cover.into_iter().chain(stack);
         let lower = lower.map(|layer| layer.short.clone()).collect();
         let sizes: Vec<u64> = layers.iter().map(|layer| layer.size).collect();
@@ -307,9 +342,35 @@ impl Catalog {
             layer_sizes: sizes,
             parent: stored.record.parent.clone(),
             is_removed: stored.record.removed,
-            tagged_at: jiff::Timestamp::from_nanosecond(stored.record.tagged_at.into()).ok(),
+            tagged_at: Timestamp::from_nanosecond(stored.record.tagged_at.into()).ok(),
             config: document,
         }))
+    }
+
+    /// Returns the IDs of all cached steps.
+    pub(crate) fn step_ids(&self) -> HashSet<ImageId> {
+        let named = self.tags().filter(|tag| tag.starts_with(STEP_PREFIX));
+        named.filter_map(|tag| self.tag(tag).cloned()).collect()
+    }
+
+    /// Whether an image is a cached step.
+    pub(crate) fn is_step(&self, id: &ImageId) -> bool {
+        self.tags_of(id).any(|tag| tag.starts_with(STEP_PREFIX))
+    }
+
+    /// Returns the changes that tag `id` as `key` and record the time.
+    pub(crate) fn tag_changes(&self, id: &ImageId, key: String) -> Vec<Change> {
+        if self.tag(&key) == Some(id) {
+            return Vec::new();
+        }
+        let mut changes = vec![Change::SetTag(key, id.clone())];
+        if let Some(stored) = self.stored(id) {
+            let mut record = stored.record.clone();
+            record.tagged_at = now_nanos();
+            record.removed = false;
+            changes.push(Change::PutImage(record, stored.document.clone()));
+        }
+        changes
     }
 
     /// Drops every name whose image is not `intact`.
@@ -328,7 +389,7 @@ impl Catalog {
         pinned: impl Iterator<Item = &'a Digest>,
     ) -> Vec<Arc<LayerRecord>> {
         let base_of = |id| self.layer(id).and_then(|layer| layer.base.as_ref());
-        let used: std::collections::BTreeSet<&Digest> = self
+        let used: BTreeSet<&Digest> = self
             .images
             .values()
             .flat_map(|image| image.document.diff_ids().iter().chain(&image.record.cover))
@@ -343,7 +404,7 @@ impl Catalog {
     }
 
     /// Returns every blob that the catalog references.
-    pub(crate) fn needed_blobs(&self) -> std::collections::BTreeSet<Digest> {
+    pub(crate) fn needed_blobs(&self) -> BTreeSet<Digest> {
         let layers = self.layers.values().map(|layer| layer.blob.digest.clone());
         let images = self.images.values().flat_map(|image| {
             image
@@ -355,4 +416,9 @@ impl Catalog {
         });
         layers.chain(images).collect()
     }
+}
+
+/// Nanoseconds since the epoch.
+pub(crate) fn now_nanos() -> i64 {
+    i64::try_from(Timestamp::now().as_nanosecond()).unwrap_or(i64::MAX)
 }

@@ -9,9 +9,9 @@ use crate::{
     changes::{self, ChangeError},
     digest::Digest,
     image::Image,
-    layers::LayerError,
+    layers::{LayerError, add_unpacked_by},
     patch,
-    record::{Names, RecordError, add_unpacked_by, record_image},
+    record::{Names, RecordError, record_image},
     reference::{ParseReferenceError, Reference},
     store::{ImageStore, Inner, Operation},
 };

@@ -7,7 +7,7 @@
 //! correct attributes.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     io::{self, Write as _},
     os::fd::OwnedFd,
     path::Path,
@@ -20,13 +20,12 @@ use rustix::{
 };
 
 use crate::{
-    catalog::{Catalog, LayerRecord},
+    catalog::LayerRecord,
     digest::Digest,
-    layers::LayerError,
+    layers::{LayerError, add_archive},
     locks::PinSet,
-    record::add_archive,
     store::Inner,
-    unpack,
+    unpack::{self, names::from_text},
 };
 
 const DIRECTORY: OFlags = OFlags::RDONLY
@@ -44,7 +43,7 @@ pub(crate) fn ensure(
     pins: &PinSet,
 ) -> Result<Option<Digest>, LayerError> {
     let catalog = inner.catalog();
-    let layers = stack(&catalog, diff_ids);
+    let layers = catalog.stack(diff_ids);
     if layers.iter().all(|layer| layer.implied.is_empty()) {
         return Ok(None);
     }
@@ -66,26 +65,6 @@ pub(crate) fn ensure(
 
 fn fs_write(path: &Path, content: &[u8]) -> io::Result<()> {
     std::fs::File::create_new(path)?.write_all(content)
-}
-
-/// Returns the visible layers, topmost first.
-pub(crate) fn stack(catalog: &Catalog, diff_ids: &[Digest]) -> Vec<Arc<LayerRecord>> {
-    let mut stack: Vec<Arc<LayerRecord>> = Vec::new();
-    let mut seen = BTreeSet::new();
-    let layers = diff_ids.iter().rev().filter_map(|id| catalog.layer(id));
-    let base_of = |layer: &LayerRecord| catalog.layer(layer.base.as_ref()?);
-    for layer in layers.flat_map(|layer| [layer].into_iter().chain(base_of(layer))) {
-        // Overlay rejects a stack that contains a directory twice. The lower of two equal layers
-        // has no effect, because the upper one shows and hides the same paths.
-        if seen.insert(Arc::as_ptr(layer)) {
-            stack.push(Arc::clone(layer));
-        }
-        // Overlay ignores the opaque attribute on a layer's root.
-        if layer.opaque {
-            break;
-        }
-    }
-    stack
 }
 
 /// The visible attributes of a directory.
@@ -241,26 +220,4 @@ fn archive(directories: &BTreeMap<Vec<u8>, Attributes>) -> io::Result<Vec<u8>> {
         tar.append_data(&mut header, path, io::empty())?;
     }
     tar.into_inner()
-}
-
-/// Encodes a path for the index as one character per byte, because names need not be UTF-8.
-pub(crate) fn to_text(path: &[u8]) -> String {
-    path.iter().map(|&byte| char::from(byte)).collect()
-}
-
-fn from_text(text: &str) -> Vec<u8> {
-    let bytes = text.chars().map(u8::try_from);
-    bytes.map(Result::unwrap_or_default).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn paths_in_the_index_are_as_they_were() {
-        let all: Vec<u8> = (1..=255).collect();
-        assert_eq!(from_text(&to_text(&all)), all);
-        assert_eq!(to_text(b"a/b"), "a/b");
-    }
 }

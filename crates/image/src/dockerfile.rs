@@ -2,7 +2,10 @@
 
 use std::fmt::Write as _;
 
-use crate::{ParseReferenceError, Reference, words::abbreviated};
+use crate::{
+    reference::{ParseReferenceError, Reference},
+    words::abbreviated,
+};
 
 /// The prefix of a named context that is an image.
 pub const IMAGE_SCHEME: &str = "docker-image://";

@@ -9,7 +9,7 @@ use shoal_go_json::{Document, ReadError, Schema};
 
 use crate::{
     digest::{Digest, ImageId},
-    registry::{Platform, host_architecture},
+    platform::{Platform, host_architecture},
 };
 
 /// The bytes are not an image configuration.

@@ -1,5 +1,6 @@
 //! Downloads files over HTTP, for `ADD` and for remote build contexts.
 
+use crate::unpack::names::percent_decode;
 use std::{
     fs::File,
     io::{self, Seek as _},
@@ -90,25 +91,7 @@ impl ImageStore {
 
 /// The file name for one part of a URL's path.
 fn decoded(text: &str) -> String {
-    unescape(text).replace(['/', '\0'], "_")
-}
-
-/// Decodes the percent escapes of a URL.
-pub(crate) fn unescape(text: &str) -> String {
-    let mut out = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((first, after)) = rest.split_first() {
-        let escaped = (*first == b'%').then(|| after.get(..2)).flatten();
-        let escaped = escaped.and_then(|digits| std::str::from_utf8(digits).ok());
-        let escaped = escaped.and_then(|digits| u8::from_str_radix(digits, 16).ok());
-        out.push(escaped.unwrap_or(*first));
-        rest = if escaped.is_some() {
-            &after[2..]
-        } else {
-            after
-        };
-    }
-    String::from_utf8_lossy(&out).into_owned()
+    String::from_utf8_lossy(&percent_decode(text.as_bytes())).replace(['/', '\0'], "_")
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use crate::{
     catalog::{Catalog, Descriptor, StoredImage},
     digest::Digest,
     locks::PinSet,
-    registry::{MANIFEST_MAX, OCI_INDEX, OCI_MANIFEST, build, config_descriptor, links},
+    registry::{MANIFEST_MAX, OCI_CONFIG, OCI_INDEX, OCI_MANIFEST, build, links},
     store::Inner,
 };
 
@@ -105,7 +105,7 @@ impl LocalContent {
             inner.blobs.has(digest)
         });
         Ok(Self {
-            config: config_descriptor(image.record.id.0.clone(), image.document.raw().len() as u64),
+            config: Descriptor::of(OCI_CONFIG, image.document.raw()),
             layers,
             present: present.collect(),
             documents,

@@ -9,12 +9,12 @@ use std::{fs::File, io::Write as _, sync::Arc};
 use serde_json::json;
 
 use crate::{
-    catalog::Descriptor,
     digest::Digest,
     image::Image,
     import::{ImportError, document, import_archive},
+    platform::Platform,
     reference::Reference,
-    registry::{DistributionInfo, Platform, RegistryError},
+    registry::RegistryError,
     store::{ImageStore, Inner},
 };
 
@@ -54,24 +54,6 @@ pub(crate) async fn pull(
             reference: name.clone(),
             cause: "manifest unknown".to_owned(),
         })
-}
-
-/// Resolves `reference` as a registry would. There is no manifest, so the descriptor is that of the
-/// image's configuration.
-pub(crate) async fn resolve(
-    store: &ImageStore,
-    reference: &Reference,
-) -> Result<DistributionInfo, RegistryError> {
-    let image = pull(store, reference).await?;
-    let document = &image.config;
-    Ok(DistributionInfo {
-        descriptor: Descriptor {
-            media_type: "application/vnd.oci.image.config.v1+json".to_owned(),
-            digest: image.id.0.clone(),
-            size: document.raw().len() as u64,
-        },
-        platforms: vec![document.platform()],
-    })
 }
 
 /// Creates the image if it is missing. A user's own image of that name is not replaced. Blocks.

@@ -16,10 +16,10 @@ use crate::{
     digest::{Digest, ImageId},
     document::DocumentError,
     image::Image,
-    layers::LayerError,
-    record::{Names, RecordError, add_archive, record_image},
+    layers::{LayerError, add_archive},
+    platform::Platform,
+    record::{Names, RecordError, record_image},
     reference::{ParseReferenceError, Reference},
-    registry::Platform,
     store::{ImageStore, Inner, Operation},
     unpack::begins_an_archive,
 };

@@ -14,7 +14,6 @@ use rustix::fs::{CWD, FallocateFlags, RenameFlags, fallocate, renameat_with};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
-    build_cache,
     catalog::{Catalog, Change, ImageRecord, LayerRecord},
     digest::{Digest, ImageId},
 };
@@ -109,7 +108,7 @@ fn needs_fence(catalog: &Catalog) -> bool {
         || catalog
             .stored_images()
             .any(|image| image.record.cover.is_some())
-        || !build_cache::step_ids(catalog).is_empty()
+        || !catalog.step_ids().is_empty()
 }
 
 fn fence() -> Vec<u8> {

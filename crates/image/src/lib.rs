@@ -38,6 +38,7 @@ mod changes;
 mod commit;
 mod cover;
 mod disk_space;
+mod distribution;
 pub mod dockerfile;
 mod document;
 mod download;
@@ -50,8 +51,10 @@ mod layers;
 mod lease;
 mod load;
 mod locks;
+mod open;
 mod patch;
 pub mod pattern;
+mod platform;
 mod progress;
 mod pull;
 mod push;
@@ -71,6 +74,7 @@ pub use catalog::{Descriptor, LookupError};
 pub use changes::ChangeError;
 pub use commit::{Commit, CommitError};
 pub use digest::{Digest, ImageId, ParseDigestError};
+pub use distribution::DistributionInfo;
 pub use document::{CONFIG_SCHEMA, DockerFields, DocumentError, Healthcheck, ImageDocument};
 pub use download::{Download, DownloadError};
 pub use hello::{HELLO_LABEL, HELLO_REFERENCE};
@@ -80,17 +84,18 @@ pub use index::IndexError;
 pub use layers::LayerError;
 pub use lease::Lease;
 pub use load::{LoadError, Loaded};
+pub use open::{ImageConfig, OpenError};
+pub use platform::{ParsePlatformError, Platform};
 pub use progress::{Progress, ProgressSink};
 pub use pull::PullError;
 pub use push::{Extent, PushError, Pushed};
 pub use record::RecordError;
 pub use reference::{ParseReferenceError, Reference};
 pub use registry::{
-    DistributionInfo, FoundRepository, ManifestError, Manifests, ParseAuthError,
-    ParsePlatformError, Platform, Proxies, RegistryAuth, RegistryConfig, RegistryConfigError,
-    RegistryError, ResolveError,
+    FoundRepository, ManifestError, Manifests, ParseAuthError, Proxies, RegistryAuth,
+    RegistryConfig, RegistryConfigError, RegistryError, ResolveError,
 };
 pub use remove::{ImageUser, Removal, RemoveError, Removed};
 pub use save::SaveError;
-pub use store::{ImageConfig, ImageStore, OpenError, TagError};
+pub use store::{ImageStore, TagError};
 pub use unpack::{EntryProblem, TarError, UnpackError, UnpackLimits, begins_an_archive};

@@ -12,14 +12,15 @@ use crate::{
     hello,
     image::Image,
     layers::LayerError,
+    platform::Platform,
     progress::ProgressSink,
     record::{Names, RecordError, record_image},
     reference::{ParseReferenceError, Reference},
     registry::{
-        Found, Manifest, ManifestError, Platform, RegistryAuth, RegistryError, RepositoryRequest,
-        Resolved, Session, choose, mirror_failed,
+        Found, Manifest, ManifestError, RegistryAuth, RegistryError, RepositoryRequest, Resolved,
+        Session, choose, mirror_failed,
     },
-    store::{ImageStore, Operation, TagError, tag_changes},
+    store::{ImageStore, Operation, TagError},
 };
 
 /// Bytes between two progress reports.
@@ -260,7 +261,7 @@ impl Pull {
             self.store
                 .blocking(move |inner| {
                     inner.update(|catalog| {
-                        Ok::<_, TagError>((tag_changes(catalog, &tagged, key), ()))
+                        Ok::<_, TagError>((catalog.tag_changes(&tagged, key), ()))
                     })
                 })
                 .await

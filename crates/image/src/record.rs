@@ -1,22 +1,16 @@
-//! The final steps shared by pull, load and import: storing a layer archive and recording an image.
+//! Records an image in the catalog: the last step of a pull, load, import, commit or build.
 
-use std::{
-    fs::File,
-    io::{self, BufReader, Read, Write},
-    sync::Arc,
-};
+use std::{io, sync::Arc};
 
 use crate::{
-    blobs::TemporaryPath,
-    catalog::{Catalog, Change, Descriptor, ImageRecord, StoredImage},
+    catalog::{Catalog, Change, ImageRecord, StoredImage, now_nanos},
     cover,
-    digest::{Digest, HashingWriter, ImageId},
+    digest::{Digest, ImageId},
     document::{DocumentError, ImageDocument},
     index::IndexError,
-    layers::{LayerError, PendingLayer},
+    layers::LayerError,
     locks::PinSet,
-    store::{Inner, now_nanos, tag_changes},
-    unpack::{Compression, compress_zstd},
+    store::Inner,
 };
 
 /// An image could not be recorded.
@@ -30,79 +24,6 @@ pub enum RecordError {
     Layer(#[from] LayerError),
     #[error("failed to record the image")]
     Index(#[from] IndexError),
-}
-
-/// Stores an archive as a blob and as an unpacked layer. An archive that is not in a layer
-/// compression format is compressed with zstd. This reduces it to a third, and does not change the
-/// layer's digest, which is that of the uncompressed bytes.
-pub(crate) fn add_archive(
-    inner: &Inner,
-    name: &str,
-    archive: TemporaryPath,
-    expected: Option<&Digest>,
-    pins: &PinSet,
-    progress: &(dyn Fn(u64) + Sync),
-) -> Result<Digest, LayerError> {
-    let unpack = |file| inner.unpack_layer(name, file, expected, progress);
-    add_unpacked_by(inner, name, archive, pins, &unpack)
-}
-
-/// Like `add_archive`, with a custom `unpack` function.
-pub(crate) fn add_unpacked_by(
-    inner: &Inner,
-    name: &str,
-    archive: TemporaryPath,
-    pins: &PinSet,
-    unpack: &dyn Fn(File) -> Result<PendingLayer, LayerError>,
-) -> Result<Digest, LayerError> {
-    let io_error = |action, source| LayerError::Io {
-        action,
-        layer: name.to_owned(),
-        source,
-    };
-    let open = || File::open(archive.path());
-    let compression = open()
-        .and_then(|mut file| Compression::sniff(&mut file))
-        .map_err(|error| io_error("read", error))?;
-    let packed = inner.blobs.temporary_path("packed");
-    let (unpacked, stored) = std::thread::scope(|scope| {
-        let store = scope.spawn(|| {
-            if compression.is_for_layers() {
-                return hash_file(&open()?);
-            }
-            let mut plain = compression.reader(BufReader::new(open()?))?;
-            compress_zstd(&mut plain, File::create_new(packed.path())?)
-        });
-        let unpacked = open()
-            .map_err(|error| io_error("read", error))
-            .and_then(unpack);
-        (unpacked, store.join().expect("packing does not panic"))
-    });
-    let pending = unpacked?;
-    let (digest, size) = stored.map_err(|error| io_error("compress", error))?;
-    let diff_id = pending.unpacked.diff_id.clone();
-    pins.add(&diff_id);
-    pins.add(&digest);
-    let media_type = match compression {
-        Compression::Gzip => "application/vnd.oci.image.layer.v1.tar+gzip",
-        _ => "application/vnd.oci.image.layer.v1.tar+zstd",
-    };
-    let blob = if compression.is_for_layers() {
-        archive
-    } else {
-        packed
-    };
-    inner
-        .blobs
-        .keep(blob, &digest)
-        .map_err(|error| io_error("store", error))?;
-    let descriptor = Descriptor {
-        media_type: media_type.to_owned(),
-        digest,
-        size,
-    };
-    inner.record_layer(pending, descriptor)?;
-    Ok(diff_id)
 }
 
 /// Names and manifests that come with an image.
@@ -160,7 +81,7 @@ fn image_changes(
     }
     let mut changes = Vec::new();
     if let Some(tag) = names.tag
-        && !tag_changes(catalog, id, tag.clone()).is_empty()
+        && !catalog.tag_changes(id, tag.clone()).is_empty()
     {
         record.tagged_at = now_nanos();
         changes.push(Change::SetTag(tag, id.clone()));
@@ -174,21 +95,4 @@ fn image_changes(
         changes.push(Change::PutImage(record, document));
     }
     changes
-}
-
-/// Digest and length of a file.
-pub(crate) fn hash_file(file: &File) -> io::Result<(Digest, u64)> {
-    let mut writer = HashingWriter::new(io::sink());
-    let mut reader = file;
-    let mut buffer = vec![0; 256 * 1024];
-    loop {
-        let n = reader.read(&mut buffer)?;
-        if n == 0 {
-            break;
-        }
-        writer.write_all(&buffer[..n])?;
-    }
-    file.sync_data()?;
-    let (_, digest, size) = writer.finish();
-    Ok((digest, size))
 }

@@ -2,41 +2,28 @@
 
 mod rules;
 mod stage;
+mod warnings;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt::{self, Write as _},
+    fmt::Write as _,
 };
 
-use shoal_engine::image::dockerfile::{EXCERPT_CONTEXT, excerpt};
+use shoal_engine::image::{
+    dockerfile::{EXCERPT_CONTEXT, excerpt},
+    words::raw_words,
+};
 
-pub use self::rules::Rule;
+pub use self::{rules::Rule, stage::VariablesOf, warnings::Warning};
 use self::{
     rules::{AS_CASING, CASING, GAP, LEGACY, MAINTAINER, STAGE_CASING},
     stage::Surroundings,
+    warnings::Found,
 };
-use crate::{
-    limits::WARNINGS_MAX,
-    parse::{Dockerfile, Lines, ParseError, Statement, Text, cut, raw_words},
-};
+use crate::parse::{Dockerfile, Lines, ParseError, Statement, Text, cut};
 
 /// The build argument that configures the checks, like the `check` directive.
 const ARGUMENT: &str = "BUILDKIT_DOCKERFILE_CHECK";
-
-/// A likely mistake in a Dockerfile.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Warning {
-    pub rule: &'static Rule,
-    pub text: String,
-    pub lines: Lines,
-}
-
-impl fmt::Display for Warning {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let line = self.lines.first;
-        write!(f, "{}: {} (line {line})", self.rule.name, self.text)
-    }
-}
 
 /// The result of a check, sorted by line.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -81,9 +68,6 @@ impl Checked {
     }
 }
 
-/// Returns the names of the variables that an image sets, or `None` if they are unknown.
-pub type VariablesOf<'a> = &'a dyn Fn(&str) -> Option<BTreeSet<String>>;
-
 /// Checks a Dockerfile. `args` are the user's build arguments.
 pub fn check(
     text: &str,
@@ -107,27 +91,6 @@ pub fn check(
         warnings,
         is_strict: wish.is_strict,
     })
-}
-
-#[derive(Default)]
-struct Found {
-    warnings: Vec<Warning>,
-    /// The number of warnings per rule.
-    counts: BTreeMap<&'static str, usize>,
-}
-
-impl Found {
-    fn add(&mut self, rule: &'static Rule, lines: Lines, text: impl Into<String>) {
-        if !self.is_full(rule) {
-            *self.counts.entry(rule.name).or_default() += 1;
-            let text = text.into();
-            self.warnings.push(Warning { rule, text, lines });
-        }
-    }
-
-    fn is_full(&self, rule: &Rule) -> bool {
-        self.counts.get(rule.name) == Some(&WARNINGS_MAX)
-    }
 }
 
 /// The check options, such as `skip=A,B;error=true`.

@@ -5,18 +5,18 @@ use std::{
     rc::Rc,
 };
 
-use shoal_engine::image::Reference;
+use shoal_engine::image::{Reference, words::Expander};
 
 use super::{
-    Found, VariablesOf,
     rules::{
         DUPLICATE, FROM_ARG, FROM_DEFAULT, FROM_PLATFORM, JSON, RESERVED, SECRET, SEVERAL,
         TARGET_PLATFORM, VARIABLE, WORKDIR,
     },
+    warnings::Found,
 };
 use crate::{
-    parse::{Command, Copy, Dockerfile, Instruction, Kind, Lines, Stage, nearest},
-    words::Expander,
+    parse::{Command, Copy, Dockerfile, Instruction, Kind, Lines, Stage},
+    text::nearest,
 };
 
 /// Reserved names that a stage should not have.
@@ -49,6 +49,9 @@ const SECRETS: [&str; 11] = [
 const NO_SECRETS: [&str; 3] = ["public", "file", "version"];
 /// A stage with more variables is not checked for undefined ones: each later stage copies the set.
 const VARIABLES_MAX: usize = 1000;
+
+/// Returns the names of the variables that an image sets, or `None` if they are unknown.
+pub type VariablesOf<'a> = &'a dyn Fn(&str) -> Option<BTreeSet<String>>;
 
 /// The inputs to the checks of a stage.
 pub(super) struct Surroundings<'a> {

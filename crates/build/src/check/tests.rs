@@ -1,4 +1,5 @@
 use super::*;
+use crate::limits::WARNINGS_MAX;
 
 /// The warnings as people see them. Images set `PATH` and `HOME`.
 fn found(text: &str) -> Vec<String> {

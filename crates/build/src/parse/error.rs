@@ -1,6 +1,46 @@
 //! The mistakes in a single instruction, in BuildKit's wording where it has one.
 
-use crate::{limits::LimitError, words::WordError};
+use std::fmt;
+
+use shoal_engine::image::{dockerfile::Lines, words::WordError};
+
+use crate::limits::LimitError;
+
+/// A Dockerfile that cannot be used, in Docker's words.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ParseError {
+    pub lines: Lines,
+    pub problem: String,
+}
+
+impl ParseError {
+    pub(crate) fn at(line: u32, problem: impl fmt::Display) -> Self {
+        let lines = Lines {
+            first: line,
+            last: line,
+        };
+        Self::in_lines(lines, problem)
+    }
+
+    pub(crate) fn in_lines(lines: Lines, problem: impl fmt::Display) -> Self {
+        Self {
+            lines,
+            problem: problem.to_string(),
+        }
+    }
+}
+
+impl fmt::Display for ParseError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (line, problem) = (self.lines.first, &self.problem);
+        if line == 0 {
+            return f.write_str(problem);
+        }
+        write!(f, "dockerfile parse error on line {line}: {problem}")
+    }
+}
+
+impl std::error::Error for ParseError {}
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum InstructionError {

@@ -2,19 +2,22 @@
 
 use std::time::Duration;
 
+use shoal_engine::image::{
+    dockerfile::Lines,
+    words::{abbreviated, raw_words},
+};
+
 use super::{
-    Heredoc, Lines, ParseError,
-    error::InstructionError,
-    lines::{Statement, cut, raw_words, with_heredocs, with_whole_heredocs},
-    mount,
+    error::{InstructionError, ParseError},
+    lines::{Heredoc, Statement, cut, with_heredocs, with_whole_heredocs},
+    mount::Mount,
     options::{Options, Takes},
 };
 use crate::{
     limits::{OPERANDS_MAX, check_count},
-    without_login,
-    words::abbreviated,
+    text::{hint, without_login},
+    units,
 };
-pub use mount::{Mount, MountKind, Sharing};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Instruction {
@@ -242,24 +245,6 @@ const WORDS: [&str; 18] = [
     "WORKDIR",
 ];
 
-/// What follows an error about a word that may be misspelt, or nothing.
-pub(crate) fn hint<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> String {
-    nearest(word, known).map_or_else(String::new, |word| format!(" (did you mean {word}?)"))
-}
-
-/// The word that was probably meant.
-pub(crate) fn nearest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    let lower = word.to_ascii_lowercase();
-    let distance = |other: &str| strsim::osa_distance(&lower, &other.to_ascii_lowercase());
-    // The distance takes quadratic time, and a hint is optional.
-    let is_close = |other: &&str| word.len() <= 128 && other.len().abs_diff(word.len()) <= 2;
-    let candidates = known.take(1000).filter(is_close);
-    let all = candidates.map(|other| (distance(other), other));
-    // As many letters as that may be wrong, and most of the word is right.
-    let near = all.filter(|(distance, _)| *distance <= 2 && distance * 2 < word.len());
-    near.min().map(|(_, other)| other)
-}
-
 fn from(rest: &str, platform: Option<String>) -> Result<Kind, InstructionError> {
     let words = blanks(rest);
     let name = match &words[..] {
@@ -394,7 +379,7 @@ fn healthcheck(options: &mut Options, rest: &str) -> Result<Kind, InstructionErr
     let mut duration = |name: &str| match options.text(name) {
         None => Ok(Duration::ZERO),
         Some(text) => {
-            let found = crate::settings::duration(&text);
+            let found = units::duration(&text);
             let found =
                 found.ok_or_else(|| InstructionError::Duration(name.to_owned(), text.clone()))?;
             if found < Duration::from_millis(1) && !found.is_zero() {

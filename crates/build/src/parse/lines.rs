@@ -1,10 +1,11 @@
 //! A Dockerfile cut into instructions: directives, continued lines, comments and here-documents.
 
-use super::{Lines, ParseError};
+use shoal_engine::image::{dockerfile::Lines, words::raw_words};
+
+use super::error::ParseError;
 use crate::limits::{
     INSTRUCTION_BYTES_MAX, INSTRUCTIONS_MAX, LimitError, OPERANDS_MAX, check_count, check_size,
 };
-pub(crate) use crate::words::raw_words;
 
 /// One instruction as it is written.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -6,57 +6,16 @@ mod lines;
 mod mount;
 mod options;
 
-use std::fmt;
-
+use crate::limits::{STAGES_MAX, check_count};
 pub use shoal_engine::image::dockerfile::Lines;
 
+pub(crate) use self::lines::{Statement, Text, cut, with_heredocs};
 pub use self::{
-    instruction::{
-        Command, Copy, Healthcheck, Instruction, Kind, Mount, MountKind, Run, Sharing, parse_one,
-    },
+    error::ParseError,
+    instruction::{Command, Copy, Healthcheck, Instruction, Kind, Run, parse_one},
     lines::Heredoc,
+    mount::{Mount, MountKind, Sharing},
 };
-pub(crate) use self::{
-    instruction::{hint, nearest},
-    lines::{Statement, Text, cut, raw_words, with_heredocs},
-};
-use crate::limits::{STAGES_MAX, check_count};
-
-/// A Dockerfile that cannot be used, in Docker's words.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ParseError {
-    pub lines: Lines,
-    pub problem: String,
-}
-
-impl ParseError {
-    pub(crate) fn at(line: u32, problem: impl fmt::Display) -> Self {
-        let lines = Lines {
-            first: line,
-            last: line,
-        };
-        Self::in_lines(lines, problem)
-    }
-
-    pub(crate) fn in_lines(lines: Lines, problem: impl fmt::Display) -> Self {
-        Self {
-            lines,
-            problem: problem.to_string(),
-        }
-    }
-}
-
-impl fmt::Display for ParseError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (line, problem) = (self.lines.first, &self.problem);
-        if line == 0 {
-            return f.write_str(problem);
-        }
-        write!(f, "dockerfile parse error on line {line}: {problem}")
-    }
-}
-
-impl std::error::Error for ParseError {}
 
 /// A whole Dockerfile.
 #[derive(Debug, Clone, PartialEq, Eq)]

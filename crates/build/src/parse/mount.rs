@@ -1,7 +1,9 @@
 //! `RUN --mount=type=cache,target=/root/.cache`.
 
+use shoal_engine::image::words::WordError;
+
 use super::error::MountError;
-use crate::words::WordError;
+use crate::units;
 
 /// Options whose values are numbers or keywords.
 const TYPED: [&str; 10] = [
@@ -138,7 +140,7 @@ impl Mount {
                 ("uid", Some(value)) => mount.uid = value.parse().map_err(|_| bad())?,
                 ("gid", Some(value)) => mount.gid = value.parse().map_err(|_| bad())?,
                 ("size", Some(value)) => {
-                    mount.size = crate::settings::bytes(value).ok_or_else(bad)?;
+                    mount.size = units::bytes(value).ok_or_else(bad)?;
                 }
                 ("sharing", Some(value)) => {
                     sharing = Some(match value.to_ascii_lowercase().as_str() {

@@ -1,5 +1,6 @@
 //! The options at the beginning of an instruction: `--from=x`.
 
+use crate::text::hint;
 use std::collections::BTreeMap;
 
 use super::error::InstructionError;
@@ -37,7 +38,7 @@ impl Options {
                 None => (&word[2..], None),
             };
             let found = known.iter().find(|(known, _)| *known == name);
-            let hint = || super::hint(name, known.iter().map(|(known, _)| *known));
+            let hint = || hint(name, known.iter().map(|(known, _)| *known));
             let takes = found
                 .ok_or_else(|| InstructionError::UnknownFlag(name.to_owned(), hint()))?
                 .1;

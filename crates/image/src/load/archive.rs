@@ -7,7 +7,7 @@ use std::{
     path::PathBuf,
 };
 
-use super::LoadError;
+use super::error::{FILES_MAX, LoadError};
 use crate::{
     blobs::TemporaryPath,
     disk_space::SpaceGuard,
@@ -15,8 +15,6 @@ use crate::{
     unpack::{Compression, Kind, Member, TarReader},
 };
 
-/// The maximum number of files in an archive. A hundred images of a hundred layers have 30,000.
-pub(super) const FILES_MAX: usize = 100_000;
 /// Largest JSON file that is read into memory.
 const JSON_MAX: u64 = 16 << 20;
 

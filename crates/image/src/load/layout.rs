@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::ManifestError;
-use crate::registry::{IndexEntry, Platform};
+use crate::{
+    platform::Platform,
+    registry::{IndexEntry, ManifestError},
+};
 
 /// The platform that an archive is read for.
 #[derive(Debug, Clone)]

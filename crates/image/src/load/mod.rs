@@ -1,28 +1,32 @@
 //! Loads image archives in `docker save` format or OCI layout.
 
 mod archive;
+mod error;
 mod layout;
 
-use std::{collections::BTreeSet, io, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc};
 
-use archive::{Archive, FILES_MAX};
-use layout::{PlatformFilter, best, images, name};
 use serde::Deserialize;
 use tokio::io::AsyncRead;
 
+pub use self::error::LoadError;
+use self::{
+    archive::Archive,
+    layout::{PlatformFilter, best, images, name},
+};
 use crate::{
     blobs::TemporaryPath,
     blocking_reader::bridge,
     catalog::Descriptor,
     digest::{Digest, ImageId},
-    document::{DocumentError, ImageDocument},
-    layers::LayerError,
+    document::ImageDocument,
+    layers::{add_archive, hash_file},
+    platform::Platform,
     progress::ProgressSink,
-    record::{Names, RecordError, add_archive, hash_file, record_image},
-    reference::{ParseReferenceError, Reference},
-    registry::{IndexEntry, Manifest, ManifestError, Platform, links},
+    record::{Names, record_image},
+    reference::Reference,
+    registry::{IndexEntry, Manifest, ManifestError, links},
     store::{ImageStore, Inner, Operation},
-    unpack::TarError,
 };
 
 /// The nesting limit for indexes. Two levels are enough in practice.
@@ -44,59 +48,6 @@ impl std::fmt::Display for Loaded {
             Self::Id(id) => id.fmt(f),
         }
     }
-}
-
-/// The archive could not be loaded. Images before the faulty one stay loaded.
-#[derive(Debug, thiserror::Error)]
-pub enum LoadError {
-    #[error("failed to read the image archive")]
-    Archive(#[from] TarError),
-    #[error("failed to load the image: cannot {action}")]
-    Io {
-        action: &'static str,
-        #[source]
-        source: io::Error,
-    },
-    #[error("the image archive is larger than {limit} bytes or has more than {FILES_MAX} files")]
-    TooLarge { limit: u64 },
-    #[error(
-        "not an image archive: it has neither manifest.json nor index.json; to create an image from a root filesystem, import it"
-    )]
-    NotAnImage,
-    #[error("the archive has no image for {0}")]
-    NoPlatform(String),
-    #[error("{file} is missing from the archive")]
-    Missing { file: String },
-    #[error("{file} in the archive is malformed")]
-    Json {
-        file: String,
-        #[source]
-        source: shoal_go_json::ReadError,
-    },
-    #[error("{file} in the archive does not match its digest: the content is {actual}")]
-    WrongContent { file: String, actual: Digest },
-    #[error("load: {file}")]
-    Manifest {
-        file: String,
-        #[source]
-        source: ManifestError,
-    },
-    #[error("failed to read the image configuration {file}")]
-    Document {
-        file: String,
-        #[source]
-        source: DocumentError,
-    },
-    #[error("invalid image name {name:?} in the archive")]
-    Reference {
-        name: String,
-        #[source]
-        source: ParseReferenceError,
-    },
-    #[error("failed to load the image")]
-    Layer(#[from] LayerError),
-    #[error("failed to load the image")]
-    Record(#[from] RecordError),
 }
 
 impl ImageStore {

@@ -8,7 +8,7 @@ use std::{
 
 use reqwest::{Client, Proxy, redirect::Policy};
 
-use super::{Proxies, RegistryConfigError};
+use super::{error::RegistryConfigError, proxy::Proxies};
 use crate::tls;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);

@@ -7,12 +7,12 @@ use parking_lot::Mutex;
 use reqwest::{Client, Url};
 
 use super::{
-    Proxies, RegistryAuth, RegistryError,
+    auth::RegistryAuth,
     client::{self, ClientKind, Trust},
-    exchange::shown,
-    proxy::mask,
+    error::{RegistryConfigError, RegistryError, shown},
+    proxy::{Proxies, in_range, is_loopback, mask},
 };
-use crate::{download::unescape, reference::HUB};
+use crate::{reference::HUB, unpack::names::percent_decode};
 
 /// The host behind `docker.io`.
 const HUB_HOST: &str = "registry-1.docker.io";
@@ -50,31 +50,6 @@ impl Default for RegistryConfig {
             proxies: Proxies::from_env(),
         }
     }
-}
-
-/// The settings are invalid.
-#[derive(Debug, thiserror::Error)]
-pub enum RegistryConfigError {
-    #[error("invalid mirror {0:?}: expected http[s]://host[:port][/path]")]
-    Mirror(String),
-    #[error("invalid insecure registry {0:?}: expected host, host:port or address/bits")]
-    Insecure(String),
-    /// The message is Docker's.
-    #[error(
-        "missing key {} for client certificate {}: CA certificates must use the extension .crt",
-        .certificate.with_extension("key").display(), .certificate.display()
-    )]
-    MissingKey { certificate: PathBuf },
-    #[error("failed to read {}", .path.display())]
-    Pem {
-        path: PathBuf,
-        #[source]
-        source: rustls::pki_types::pem::Error,
-    },
-    #[error("failed to set up TLS")]
-    Tls(#[source] rustls::Error),
-    #[error("failed to set up the HTTP client")]
-    Client(#[source] reqwest::Error),
 }
 
 /// A base URL of a registry or mirror, with its HTTP clients.
@@ -129,8 +104,10 @@ fn parse_mirror(text: &str) -> Option<(Url, Option<RegistryAuth>)> {
     if !matches!(url.scheme(), "http" | "https") || url.query().is_some() {
         return None;
     }
+    let decode =
+        |text: &str| String::from_utf8_lossy(&percent_decode(text.as_bytes())).into_owned();
     let (user, password) = (url.username(), url.password().unwrap_or_default());
-    let login = (!user.is_empty()).then(|| RegistryAuth::basic(unescape(user), unescape(password)));
+    let login = (!user.is_empty()).then(|| RegistryAuth::basic(decode(user), decode(password)));
     url.set_username("").ok()?;
     url.set_password(None).ok()?;
     url.set_path(&format!("{}/", url.path().trim_end_matches('/')));
@@ -329,29 +306,6 @@ fn host_of(authority: &str) -> &str {
         return authority.split_inclusive(']').next().unwrap_or(authority);
     }
     authority.split(':').next().unwrap_or(authority)
-}
-
-pub(super) fn is_loopback(host: &str) -> bool {
-    host == "localhost"
-        || host
-            .trim_matches(['[', ']'])
-            .parse::<IpAddr>()
-            .is_ok_and(|address| address.is_loopback())
-}
-
-/// False if `bits` is longer than the address.
-pub(super) fn in_range(address: IpAddr, range: IpAddr, bits: u8) -> bool {
-    match (address, range) {
-        (IpAddr::V4(a), IpAddr::V4(r)) if bits <= 32 => {
-            let mask = u32::MAX.checked_shl(32 - u32::from(bits)).unwrap_or(0);
-            a.to_bits() & mask == r.to_bits() & mask
-        }
-        (IpAddr::V6(a), IpAddr::V6(r)) if bits <= 128 => {
-            let mask = u128::MAX.checked_shl(128 - u32::from(bits)).unwrap_or(0);
-            a.to_bits() & mask == r.to_bits() & mask
-        }
-        _ => false,
-    }
 }
 
 #[cfg(test)]

@@ -1,10 +1,13 @@
 //! Registry errors, in Docker's wording where it has one (moby `daemon/internal/distribution`).
 
+use std::path::PathBuf;
+
 use http::{Method, StatusCode};
+use reqwest::Url;
 use rustls::{CertificateError, InvalidMessage};
 use serde::Deserialize;
 
-use super::{ManifestError, RegistryConfigError};
+use super::manifest::ManifestError;
 use crate::{digest::Digest, document::DocumentError, reference::ParseReferenceError};
 
 /// A registry request failed.
@@ -79,7 +82,7 @@ pub enum RegistryError {
     #[error(transparent)]
     Config(#[from] RegistryConfigError),
     #[error("failed to create the built-in image")]
-    Builtin(#[source] Box<crate::import::ImportError>),
+    Builtin(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// The registry accepted an upload, but reported a different digest for it.
     #[error("{url}: the registry stored {actual} instead of {expected}")]
     Stored {
@@ -227,11 +230,36 @@ fn title(method: &Method) -> String {
     format!("{first}{}", rest.to_lowercase())
 }
 
+/// The settings are invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum RegistryConfigError {
+    #[error("invalid mirror {0:?}: expected http[s]://host[:port][/path]")]
+    Mirror(String),
+    #[error("invalid insecure registry {0:?}: expected host, host:port or address/bits")]
+    Insecure(String),
+    /// The message is Docker's.
+    #[error(
+        "missing key {} for client certificate {}: CA certificates must use the extension .crt",
+        .certificate.with_extension("key").display(), .certificate.display()
+    )]
+    MissingKey { certificate: PathBuf },
+    #[error("failed to read {}", .path.display())]
+    Pem {
+        path: PathBuf,
+        #[source]
+        source: rustls::pki_types::pem::Error,
+    },
+    #[error("failed to set up TLS")]
+    Tls(#[source] rustls::Error),
+    #[error("failed to set up the HTTP client")]
+    Client(#[source] reqwest::Error),
+}
+
 /// A name could not be looked up in its registry.
 #[derive(Debug, thiserror::Error)]
 pub enum ResolveError {
     #[error(transparent)]
-    Reference(ParseReferenceError),
+    Reference(#[from] ParseReferenceError),
     #[error("{0:?} is not a registry address: it needs a dot or a port")]
     Server(String),
     #[error(transparent)]
@@ -279,6 +307,11 @@ impl ErrorBody {
             None => fallback.to_owned(),
         }
     }
+}
+
+/// Formats a URL without its potentially secret parts: storage URLs often have signed queries.
+pub(super) fn shown(url: &Url) -> String {
+    format!("{}{}", url.origin().ascii_serialization(), url.path())
 }
 
 #[cfg(test)]

@@ -20,10 +20,9 @@ use reqwest::{Body, Response, Url};
 use tokio::sync::OnceCell;
 
 use super::{
-    RegistryAuth, RegistryError,
-    auth::{Challenge, TokenAnswer, TokenCache},
+    auth::{Challenge, RegistryAuth, TokenAnswer, TokenCache},
     endpoint::Endpoint,
-    error::ErrorBody,
+    error::{ErrorBody, RegistryError, shown},
     manifest::MANIFEST_MAX,
     retry::{self, ATTEMPTS, RetryAction, back_off},
 };
@@ -485,11 +484,6 @@ fn redirect(response: &Response) -> Option<Url> {
     let location = response.headers().get(header::LOCATION)?.to_str().ok()?;
     let next = response.url().join(location).ok()?;
     (is_redirect && matches!(next.scheme(), "http" | "https")).then_some(next)
-}
-
-/// Formats a URL without its potentially secret parts: storage URLs often have signed queries.
-pub(super) fn shown(url: &Url) -> String {
-    format!("{}{}", url.origin().ascii_serialization(), url.path())
 }
 
 /// Reads a document of at most `limit` bytes.

@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::Platform;
-use crate::{catalog::Descriptor, digest::Digest};
+use crate::{catalog::Descriptor, platform::Platform};
 
 pub(crate) const DOCKER_MANIFEST: &str = "application/vnd.docker.distribution.manifest.v2+json";
 pub(crate) const DOCKER_LIST: &str = "application/vnd.docker.distribution.manifest.list.v2+json";
@@ -206,20 +205,12 @@ pub(crate) fn build(config: &Descriptor, layers: &[Descriptor]) -> Vec<u8> {
     serde_json::to_vec(&manifest).expect("a JSON value prints")
 }
 
-/// A descriptor of an image configuration.
-pub(crate) fn config_descriptor(digest: Digest, size: u64) -> Descriptor {
-    Descriptor {
-        media_type: OCI_CONFIG.to_owned(),
-        digest,
-        size,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::digest::Digest;
 
     fn entry(architecture: &str, os: &str, variant: Option<&str>, marker: &str) -> IndexEntry {
         let digest = Digest::of(marker.as_bytes());

@@ -10,7 +10,6 @@ mod endpoint;
 mod error;
 mod exchange;
 mod manifest;
-mod platform;
 mod proxy;
 mod retry;
 mod search;
@@ -19,44 +18,27 @@ mod upload;
 
 use std::sync::Arc;
 
-use auth::TokenCache;
-pub use auth::{ParseAuthError, RegistryAuth};
 use bytes::Bytes;
-use client::{ClientKind, Trust};
-use endpoint::{Endpoint, Endpoints};
-pub use endpoint::{RegistryConfig, RegistryConfigError};
-pub use error::{RegistryError, ResolveError};
-use exchange::{AccessScope, Exchange};
-use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+
+use self::{
+    auth::TokenCache,
+    client::{ClientKind, Trust},
+    endpoint::{Endpoint, Endpoints},
+    exchange::{AccessScope, Exchange},
+};
+use crate::{catalog::Descriptor, digest::Digest, progress::ProgressSink, reference::Reference};
+pub use auth::{ParseAuthError, RegistryAuth};
+pub use endpoint::RegistryConfig;
+pub use error::{RegistryConfigError, RegistryError, ResolveError};
 pub use manifest::ManifestError;
 pub(crate) use manifest::{
-    IndexEntry, MANIFEST_MAX, Manifest, OCI_INDEX, OCI_MANIFEST, build, choose, config_descriptor,
-    links,
+    IndexEntry, MANIFEST_MAX, Manifest, OCI_CONFIG, OCI_INDEX, OCI_MANIFEST, build, choose, links,
 };
-use parking_lot::Mutex;
-pub(crate) use platform::host_architecture;
-pub use platform::{ParsePlatformError, Platform};
 pub use proxy::Proxies;
 pub use search::FoundRepository;
 pub(crate) use session::{Found, Resolved, Session};
 pub(crate) use upload::MountResult;
-
-use crate::{
-    catalog::Descriptor,
-    digest::Digest,
-    document::ImageDocument,
-    hello,
-    progress::ProgressSink,
-    reference::{HUB, HUB_LEGACY, ParseReferenceError, Reference},
-    store::ImageStore,
-};
-
-/// A registry's description of a reference (`GET /distribution/{name}/json`).
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DistributionInfo {
-    pub descriptor: Descriptor,
-    pub platforms: Vec<Platform>,
-}
 
 pub(crate) struct Registry {
     /// Replaced when the settings are reloaded.
@@ -80,6 +62,11 @@ impl Registry {
         })
     }
 
+    pub(crate) fn configure(&self, config: RegistryConfig) -> Result<(), RegistryConfigError> {
+        *self.endpoints.lock() = Arc::new(Endpoints::new(config)?);
+        Ok(())
+    }
+
     fn endpoints(&self) -> Arc<Endpoints> {
         Arc::clone(&self.endpoints.lock())
     }
@@ -93,7 +80,11 @@ impl Registry {
         client::build(&Trust::System, ClientKind::Pages, &self.proxies())
     }
 
-    async fn login(&self, server: &Reference, auth: RegistryAuth) -> Result<(), RegistryError> {
+    pub(crate) async fn login(
+        &self,
+        server: &Reference,
+        auth: RegistryAuth,
+    ) -> Result<(), RegistryError> {
         let purpose = AccessScope {
             repository: String::new(),
             familiar: String::new(),
@@ -110,6 +101,19 @@ impl Registry {
             .login()
         })
         .await
+    }
+
+    pub(crate) async fn search(
+        &self,
+        term: &str,
+        limit: usize,
+    ) -> Result<Vec<FoundRepository>, ResolveError> {
+        let (domain, term) = search::split(term);
+        // The appended path is a placeholder: only the host is used.
+        let server = Reference::parse(&format!("{domain}/search"))?;
+        let search =
+            |endpoint, _| search::search_at(endpoint, self.tokens.clone(), &server, term, limit);
+        Ok(https_then_http(self.own_endpoints(&server).await?, search).await?)
     }
 
     async fn own_endpoints(&self, reference: &Reference) -> Result<Vec<Endpoint>, RegistryError> {
@@ -185,7 +189,7 @@ impl Registry {
     }
 
     /// Tries the endpoints in order until one succeeds.
-    async fn ask<T, F: Future<Output = Result<T, RegistryError>>>(
+    pub(crate) async fn ask<T, F: Future<Output = Result<T, RegistryError>>>(
         &self,
         asker: RepositoryRequest<'_>,
         question: impl Fn(Session) -> F,
@@ -291,9 +295,7 @@ impl Manifests {
 
     /// Fetches the manifest or index that `reference` names, for an image or any other artifact.
     pub async fn get(&self, reference: &str) -> Result<(Descriptor, Bytes), ResolveError> {
-        let reference = Reference::parse(reference)
-            .map_err(ResolveError::Reference)?
-            .with_default_tag();
+        let reference = Reference::parse(reference)?.with_default_tag();
         let asker = RepositoryRequest {
             reference: &reference,
             auth: self.auth.clone(),
@@ -302,92 +304,5 @@ impl Manifests {
         let wanted = &reference;
         let read = |session: Session| async move { session.any(wanted).await };
         Ok(self.registry.ask(asker, read).await?)
-    }
-}
-
-impl ImageStore {
-    /// Replaces the registry settings. Running transfers keep their connections.
-    pub fn set_registries(&self, config: RegistryConfig) -> Result<(), RegistryConfigError> {
-        *self.inner.registry.endpoints.lock() = Arc::new(Endpoints::new(config)?);
-        Ok(())
-    }
-
-    /// The tags of a repository, in the registry's order.
-    pub fn tags<'a>(
-        &'a self,
-        repository: &'a str,
-        auth: Option<RegistryAuth>,
-    ) -> BoxFuture<'a, Result<Vec<String>, ResolveError>> {
-        Box::pin(async move {
-            let reference = Reference::parse(repository)
-                .map_err(|source: ParseReferenceError| ResolveError::Reference(source))?;
-            if hello::serves(&reference) {
-                return Ok(vec!["latest".to_owned()]);
-            }
-            let registry = &self.inner.registry;
-            let asker = RepositoryRequest {
-                reference: &reference,
-                auth,
-                progress: ProgressSink::none(),
-            };
-            let tags = registry.ask(asker, Session::tags).await?;
-            Ok(tags)
-        })
-    }
-
-    /// Verifies credentials with the registry that they name, or with Docker Hub if they name none.
-    pub fn login(&self, auth: RegistryAuth) -> BoxFuture<'_, Result<(), ResolveError>> {
-        Box::pin(async move {
-            let server = auth.server_address.as_str();
-            let server = server.split_once("://").map_or(server, |(_, rest)| rest);
-            let domain = match server.split('/').next() {
-                None | Some("") => HUB,
-                Some(host) => host,
-            };
-            // A host without a dot is parsed as a Docker Hub namespace. The appended path is only a
-            // placeholder.
-            let reference = Reference::parse(&format!("{domain}/login"))
-                .map_err(|source: ParseReferenceError| ResolveError::Reference(source))?;
-            if !matches!(domain, HUB | HUB_LEGACY) && reference.domain() != domain {
-                return Err(ResolveError::Server(domain.to_owned()));
-            }
-            Ok(self.inner.registry.login(&reference, auth).await?)
-        })
-    }
-
-    /// Resolves `reference` in its registry, without pulling it.
-    pub fn resolve_digest<'a>(
-        &'a self,
-        reference: &'a str,
-        auth: Option<RegistryAuth>,
-    ) -> BoxFuture<'a, Result<DistributionInfo, ResolveError>> {
-        Box::pin(async move {
-            let reference = Reference::parse(reference)
-                .map_err(|source: ParseReferenceError| ResolveError::Reference(source))?
-                .with_default_tag();
-            if hello::serves(&reference) {
-                return Ok(hello::resolve(self, &reference).await?);
-            }
-            let asker = RepositoryRequest {
-                reference: &reference,
-                auth,
-                progress: ProgressSink::none(),
-            };
-            let resolved = self.inner.registry.resolve(asker).await?;
-            let platforms = match &resolved.manifest {
-                Manifest::Index(entries) => entries
-                    .iter()
-                    .filter_map(|entry| entry.platform.clone())
-                    .collect(),
-                Manifest::Image { config, .. } => {
-                    let raw = resolved.session.small_blob(config).await?;
-                    vec![ImageDocument::parse(&raw)?.platform()]
-                }
-            };
-            Ok(DistributionInfo {
-                descriptor: resolved.descriptor,
-                platforms,
-            })
-        })
     }
 }

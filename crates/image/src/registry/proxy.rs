@@ -4,8 +4,6 @@ use std::{fmt, net::IpAddr};
 
 use reqwest::Url;
 
-use super::endpoint::{in_range, is_loopback};
-
 /// Proxy settings, in the syntax of `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`. An empty value is unset.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Proxies {
@@ -144,6 +142,29 @@ fn covers(entry: &str, host: &str, port: u16) -> bool {
     match name.strip_prefix("*.").or_else(|| name.strip_prefix('.')) {
         Some(domain) => host.ends_with(&format!(".{domain}")),
         None => host == name || host.ends_with(&format!(".{name}")),
+    }
+}
+
+pub(super) fn is_loopback(host: &str) -> bool {
+    host == "localhost"
+        || host
+            .trim_matches(['[', ']'])
+            .parse::<IpAddr>()
+            .is_ok_and(|address| address.is_loopback())
+}
+
+/// False if `bits` is longer than the address.
+pub(super) fn in_range(address: IpAddr, range: IpAddr, bits: u8) -> bool {
+    match (address, range) {
+        (IpAddr::V4(a), IpAddr::V4(r)) if bits <= 32 => {
+            let mask = u32::MAX.checked_shl(32 - u32::from(bits)).unwrap_or(0);
+            a.to_bits() & mask == r.to_bits() & mask
+        }
+        (IpAddr::V6(a), IpAddr::V6(r)) if bits <= 128 => {
+            let mask = u128::MAX.checked_shl(128 - u32::from(bits)).unwrap_or(0);
+            a.to_bits() & mask == r.to_bits() & mask
+        }
+        _ => false,
     }
 }
 

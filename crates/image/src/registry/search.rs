@@ -1,16 +1,20 @@
 //! Searches a registry with version 1 of the protocol, which Docker Hub keeps only for searches.
 
+use std::sync::Arc;
+
 use http::HeaderMap;
 use serde::Deserialize;
 
 use super::{
-    AccessScope, Endpoint, Exchange, Registry, RegistryError, ResolveError, exchange::read_body,
+    auth::TokenCache,
+    endpoint::Endpoint,
+    error::{RegistryError, shown},
+    exchange::{AccessScope, Exchange, read_body},
     manifest::MANIFEST_MAX,
 };
 use crate::{
     progress::ProgressSink,
     reference::{HUB, Reference},
-    store::ImageStore,
 };
 
 /// The host of Docker Hub's search API.
@@ -32,76 +36,45 @@ struct Answer {
     results: Vec<FoundRepository>,
 }
 
-impl ImageStore {
-    /// Searches for repositories on Docker Hub, or on another registry if the term begins with its
-    /// host.
-    pub async fn search(
-        &self,
-        term: &str,
-        limit: usize,
-    ) -> Result<Vec<FoundRepository>, ResolveError> {
-        let (domain, term) = split(term);
-        // The appended path is a placeholder: only the host is used.
-        let server = Reference::parse(&format!("{domain}/search"));
-        let server = server.map_err(ResolveError::Reference)?;
-        Ok(self.inner.registry.search(&server, term, limit).await?)
+/// Searches the registry `server` at one of its endpoints.
+pub(super) async fn search_at(
+    mut endpoint: Endpoint,
+    tokens: Arc<TokenCache>,
+    server: &Reference,
+    term: &str,
+    limit: usize,
+) -> Result<Vec<FoundRepository>, RegistryError> {
+    if server.domain() == HUB {
+        let moved = endpoint.base.set_host(Some(HUB_INDEX));
+        moved.expect("a constant host");
     }
-}
-
-impl Registry {
-    async fn search(
-        &self,
-        server: &Reference,
-        term: &str,
-        limit: usize,
-    ) -> Result<Vec<FoundRepository>, RegistryError> {
-        let endpoints = self.own_endpoints(server).await?;
-        super::https_then_http(endpoints, |endpoint, _| {
-            self.search_at(endpoint, server, term, limit)
-        })
-        .await
+    let mut url = endpoint.base.clone();
+    url.set_path("/v1/search");
+    url.query_pairs_mut()
+        .append_pair("q", term)
+        .append_pair("n", &limit.to_string());
+    let purpose = AccessScope {
+        repository: String::new(),
+        familiar: term.to_owned(),
+        pushes: false,
+        sources: Vec::new(),
+    };
+    let exchange = Exchange::new(endpoint, purpose, None, tokens, true, ProgressSink::none());
+    let response = exchange.get(&url, &HeaderMap::new()).await?;
+    let shown = shown(&url);
+    if !response.status().is_success() {
+        let missing = |_, _: &str| RegistryError::NoSearch { url: shown };
+        return Err(exchange.refusal(response, missing).await);
     }
-
-    async fn search_at(
-        &self,
-        mut endpoint: Endpoint,
-        server: &Reference,
-        term: &str,
-        limit: usize,
-    ) -> Result<Vec<FoundRepository>, RegistryError> {
-        if server.domain() == HUB {
-            let moved = endpoint.base.set_host(Some(HUB_INDEX));
-            moved.expect("a constant host");
-        }
-        let mut url = endpoint.base.clone();
-        url.set_path("/v1/search");
-        url.query_pairs_mut()
-            .append_pair("q", term)
-            .append_pair("n", &limit.to_string());
-        let purpose = AccessScope {
-            repository: String::new(),
-            familiar: term.to_owned(),
-            pushes: false,
-            sources: Vec::new(),
-        };
-        let (tokens, progress) = (self.tokens.clone(), ProgressSink::none());
-        let exchange = Exchange::new(endpoint, purpose, None, tokens, true, progress);
-        let response = exchange.get(&url, &HeaderMap::new()).await?;
-        let shown = super::exchange::shown(&url);
-        if !response.status().is_success() {
-            let missing = |_, _: &str| RegistryError::NoSearch { url: shown };
-            return Err(exchange.refusal(response, missing).await);
-        }
-        let body = read_body(response, &url, MANIFEST_MAX).await?;
-        let answer: Answer =
-            shoal_go_json::from_slice(&body).map_err(|_| RegistryError::NoSearch { url: shown })?;
-        let found = answer.results.into_iter().take(limit);
-        Ok(found.collect())
-    }
+    let body = read_body(response, &url, MANIFEST_MAX).await?;
+    let answer: Answer =
+        shoal_go_json::from_slice(&body).map_err(|_| RegistryError::NoSearch { url: shown })?;
+    let found = answer.results.into_iter().take(limit);
+    Ok(found.collect())
 }
 
 /// `host/term`, where a host has a dot or a port.
-fn split(term: &str) -> (&str, &str) {
+pub(super) fn split(term: &str) -> (&str, &str) {
     match term.split_once('/') {
         Some((host, rest)) if host.contains(['.', ':']) || host == "localhost" => (host, rest),
         _ => (HUB, term.strip_prefix("library/").unwrap_or(term)),

@@ -7,8 +7,8 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use reqwest::{Response, Url};
 
 use super::{
-    RegistryError,
-    exchange::{Exchange, read_body, shown},
+    error::{RegistryError, shown},
+    exchange::{Exchange, read_body},
     manifest::{DOCKER_LIST, DOCKER_MANIFEST, MANIFEST_MAX, Manifest, OCI_INDEX, OCI_MANIFEST},
     retry::{ATTEMPTS, back_off},
 };
@@ -132,7 +132,7 @@ impl Session {
     }
 
     /// Returns the repository's tags from all pages (distribution-spec, "Listing Tags").
-    pub(super) async fn tags(self) -> Result<Vec<String>, RegistryError> {
+    pub(crate) async fn tags(self) -> Result<Vec<String>, RegistryError> {
         #[derive(serde::Deserialize)]
         struct Page {
             tags: Vec<String>,
@@ -178,12 +178,7 @@ impl Session {
     ) -> Result<(Descriptor, Manifest, Bytes), RegistryError> {
         let (kind, raw) = self.document(named, expected, shown).await?;
         let (manifest, media_type) = Manifest::parse(kind.as_deref(), &raw)?;
-        let descriptor = Descriptor {
-            media_type,
-            digest: Digest::of(&raw),
-            size: raw.len() as u64,
-        };
-        Ok((descriptor, manifest, raw))
+        Ok((Descriptor::of(&media_type, &raw), manifest, raw))
     }
 
     /// Fetches the document that `reference` names, which need not be an image.
@@ -193,12 +188,7 @@ impl Session {
     ) -> Result<(Descriptor, Bytes), RegistryError> {
         let (named, shown) = (named(reference), reference.familiar());
         let (kind, raw) = self.document(named, reference.digest(), &shown).await?;
-        let descriptor = Descriptor {
-            media_type: kind.unwrap_or_default(),
-            digest: Digest::of(&raw),
-            size: raw.len() as u64,
-        };
-        Ok((descriptor, raw))
+        Ok((Descriptor::of(&kind.unwrap_or_default(), &raw), raw))
     }
 
     /// Fetches a manifest of any kind, and its media type if the registry sends one.

@@ -17,10 +17,10 @@ use reqwest::{Body, Response, Url};
 use tokio_util::io::ReaderStream;
 
 use super::{
-    RegistryError, Session,
-    exchange::shown,
+    error::{RegistryError, shown},
+    manifest::OCI_MANIFEST,
     retry::{ATTEMPTS, back_off},
-    session::CONTENT_DIGEST,
+    session::{CONTENT_DIGEST, Session},
 };
 use crate::{catalog::Descriptor, digest::Digest};
 
@@ -146,7 +146,7 @@ impl Session {
     ) -> Result<(), RegistryError> {
         let url = self.exchange.url(&format!("manifests/{named}"));
         let kind = HeaderValue::from_str(media_type);
-        let kind = kind.unwrap_or_else(|_| HeaderValue::from_static(super::OCI_MANIFEST));
+        let kind = kind.unwrap_or_else(|_| HeaderValue::from_static(OCI_MANIFEST));
         let headers = HeaderMap::from_iter([(header::CONTENT_TYPE, kind)]);
         let digest = Digest::of(&raw);
         let response = self.exchange.send(Method::PUT, &url, &headers, raw).await?;

@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use super::tar_reader::{Extent, TarError};
+use super::{decode::Compression, error::TarError, member::Extent};
 
 pub(super) const BLOCK: usize = 512;
 
@@ -40,8 +40,7 @@ const SPARSE_ENTRY: usize = 24;
 /// Whether the first bytes are the start of compressed data or a tar header.
 pub fn begins_an_archive(start: &[u8]) -> bool {
     let is_header = |block| Header::new(block).is_ok();
-    super::Compression::of(start) != super::Compression::None
-        || start.first_chunk().is_some_and(is_header)
+    Compression::of(start) != Compression::None || start.first_chunk().is_some_and(is_header)
 }
 
 /// A header block with a valid checksum.

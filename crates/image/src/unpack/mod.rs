@@ -12,7 +12,10 @@
 //! controls access to them.
 
 mod decode;
+mod error;
 mod header;
+mod member;
+pub(crate) mod names;
 mod root;
 mod tar_reader;
 pub(crate) mod tree;
@@ -20,33 +23,31 @@ mod xattrs;
 
 use std::{
     fs::File,
-    io::{self, Read as _, Seek as _, SeekFrom, Write as _},
+    io::{Read as _, Seek as _, SeekFrom, Write as _},
     os::fd::OwnedFd,
     path::Path,
 };
 
-use rustix::{
-    fs::{self as rfs, AtFlags, FileType, Mode, OFlags},
-    io::Errno,
+use rustix::fs::{self as rfs, AtFlags, FileType, Mode, OFlags};
+
+use self::{
+    decode::{ChunkReader, Decoded, decode},
+    error::NAMES_MAX,
+    root::{EntryPath, LayerRoot, finish, finish_special, set_opaque, set_xattr},
 };
-
-use decode::{ChunkReader, Decoded, decode};
+use crate::digest::Digest;
 pub(crate) use decode::{Compression, compress_gzip, compress_zstd};
+pub use error::{EntryProblem, TarError, UnpackError};
 pub use header::begins_an_archive;
-use root::{EntryPath, LayerRoot, finish, finish_special, set_opaque, set_xattr};
+pub use member::{Extent, Kind, Member};
 pub(crate) use root::{hides_all, is_opaque, read_xattrs};
-pub use tar_reader::{Extent, Kind, Member, TarError, TarReader};
-
-use crate::{cover, digest::Digest};
+pub use tar_reader::TarReader;
 
 const WHITEOUT: &[u8] = b".wh.";
 const WHITEOUT_META: &[u8] = b".wh..wh.";
 const WHITEOUT_OPAQUE: &[u8] = b".wh..wh..opq";
 /// Bytes copied at a time from the archive to a file.
 const COPY_BUFFER: usize = 128 * 1024;
-/// The maximum total size of the directory names held in memory while unpacking. The largest public
-/// layers need a tenth of that.
-const NAMES_MAX: usize = 64 << 20;
 /// Bytes between two checks of the free space while unpacking.
 const SPACE_CHECK_BYTES: u64 = 64 * 1024 * 1024;
 
@@ -69,79 +70,6 @@ impl Default for UnpackLimits {
             keep_free: 128 << 20,
         }
     }
-}
-
-/// A layer could not be unpacked.
-#[derive(Debug, thiserror::Error)]
-pub enum UnpackError {
-    #[error("failed to unpack layer {layer}, entry {entry:?}")]
-    Entry {
-        layer: String,
-        entry: String,
-        #[source]
-        problem: EntryProblem,
-    },
-    #[error("failed to unpack layer {layer}")]
-    Archive {
-        layer: String,
-        #[source]
-        problem: TarError,
-    },
-    #[error("failed to unpack layer {layer}: more than {limit} entries")]
-    TooManyEntries { layer: String, limit: u64 },
-    #[error("failed to unpack layer {layer}: it decompresses to more than {limit} bytes")]
-    TooLarge { layer: String, limit: u64 },
-    /// The message is Docker's.
-    #[error(
-        "layer {layer}: filesystem layer verification failed for digest {expected}: content is {actual}"
-    )]
-    WrongContent {
-        layer: String,
-        expected: Digest,
-        actual: Digest,
-    },
-    #[error("failed to unpack layer {layer}: cannot {action}")]
-    Io {
-        layer: String,
-        action: &'static str,
-        #[source]
-        source: io::Error,
-    },
-}
-
-/// An error in one entry of a layer.
-#[derive(Debug, thiserror::Error)]
-pub enum EntryProblem {
-    #[error("points outside the layer")]
-    Outside,
-    #[error("path or name is too long")]
-    PathTooLong,
-    #[error("path contains a NUL byte")]
-    ZeroByte,
-    #[error("the names of all directories are longer than {NAMES_MAX} bytes")]
-    TooManyNames,
-    #[error("is not a valid whiteout")]
-    Whiteout,
-    #[error("cannot open its parent directory")]
-    Parent(#[source] Errno),
-    #[error("hard link to {target:?}, which is not in this layer")]
-    LinkTarget {
-        target: String,
-        #[source]
-        source: Option<Errno>,
-    },
-    #[error("symbolic link target is empty or too long")]
-    SymlinkTarget,
-    #[error("file is larger than the layer size limit of {limit} bytes")]
-    TooLarge { limit: u64 },
-    #[error(
-        "no space left: less than {keep_free} bytes would stay free; free disk space, for example by removing images"
-    )]
-    NoSpace { keep_free: u64 },
-    #[error("cannot {0}")]
-    Kernel(&'static str, #[source] Errno),
-    #[error("cannot {0}")]
-    Io(&'static str, #[source] io::Error),
 }
 
 /// An unpacked layer.
@@ -307,7 +235,7 @@ impl<'a> Writer<'a> {
                 .root
                 .implied
                 .iter()
-                .map(|p| cover::to_text(p))
+                .map(|p| names::to_text(p))
                 .collect(),
         })
     }

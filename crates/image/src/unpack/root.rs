@@ -15,7 +15,7 @@ use rustix::{
     process::{Gid, Uid},
 };
 
-use super::{EntryProblem, tar_reader::Member, tree::remove_tree_at, xattrs};
+use super::{error::EntryProblem, member::Member, tree::remove_tree_at, xattrs};
 
 /// The attribute with which a directory hides its contents in lower layers
 /// (Documentation/filesystems/overlayfs.rst, "whiteouts and opaque directories").

@@ -5,83 +5,19 @@
 //! gigabytes or hours. Where parsers differ, this one follows Go's `archive/tar`, which image
 //! builders test against. Where Go fails, it follows GNU tar.
 
-use std::{
-    collections::BTreeMap,
-    io::{self, Read},
-};
+use std::io::{self, Read};
 
 use super::{
+    error::{EXTENDED_MAX, REST_MAX, TarError},
     header::{BLOCK, Header, more_sparse},
+    member::{Extent, Kind, Member, PaxRecords},
     xattrs::xattrs,
 };
 
-/// The maximum size of one extended header, as in Go's `maxSpecialFileSize`.
-const EXTENDED_MAX: u64 = 1 << 20;
 /// The maximum size of the global PAX records. `git archive` writes 50 bytes.
 const GLOBAL_MAX: usize = 64 << 10;
-/// The maximum number of bytes after the end marker. Writers pad to a full record of at most a few
-/// MiB.
-const REST_MAX: u64 = 64 << 20;
 /// The maximum number of data regions in a sparse file. A map of this size is 4 MiB.
 const EXTENTS_MAX: usize = 1 << 18;
-
-/// The stream is not a tar archive that this reader accepts.
-#[derive(Debug, thiserror::Error)]
-pub enum TarError {
-    #[error("read archive")]
-    Read(#[from] io::Error),
-    #[error("archive ends in the middle of a member")]
-    Truncated,
-    #[error("malformed header: {0}")]
-    Header(&'static str),
-    #[error("extended header of {0} bytes; at most {EXTENDED_MAX} are accepted")]
-    ExtendedTooLarge(u64),
-    #[error("malformed sparse map: {0}")]
-    Sparse(&'static str),
-    #[error("more than {} MiB of data follow the end of the archive", REST_MAX >> 20)]
-    Endless,
-}
-
-/// The type of a member.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
-    File,
-    HardLink,
-    Symlink,
-    Char,
-    Block,
-    Directory,
-    Fifo,
-}
-
-/// A region of a sparse file that holds data.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Extent {
-    pub offset: u64,
-    pub length: u64,
-}
-
-/// One member, without its data.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Member {
-    /// As in the archive, not yet checked.
-    pub path: Vec<u8>,
-    pub link: Vec<u8>,
-    pub kind: Kind,
-    pub mode: u32,
-    pub uid: u32,
-    pub gid: u32,
-    /// Seconds since the epoch and nanoseconds.
-    pub mtime: (i64, u32),
-    pub device: (u32, u32),
-    pub xattrs: Vec<(Vec<u8>, Vec<u8>)>,
-    /// Length of the file once unpacked, holes included.
-    pub size: u64,
-    /// The data regions of a sparse file. `None` if the file is not sparse.
-    pub extents: Option<Vec<Extent>>,
-}
-
-pub(super) type PaxRecords = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// Iterates over members. [`Read`] returns the data of the current member.
 pub struct TarReader<R> {

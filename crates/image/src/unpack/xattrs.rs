@@ -2,7 +2,7 @@
 
 use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
 
-use super::tar_reader::PaxRecords;
+use super::{member::PaxRecords, names::percent_decode};
 
 /// `posix_acl_xattr_header` of the kernel's include/uapi/linux/posix_acl_xattr.h.
 const ACL_VERSION: u32 = 2;
@@ -29,7 +29,7 @@ pub(super) fn xattrs(pax: &PaxRecords) -> Vec<(Vec<u8>, Vec<u8>)> {
             let value = value.strip_suffix(b"=").unwrap_or(value);
             let value = value.strip_suffix(b"=").unwrap_or(value);
             if let Ok(value) = STANDARD_NO_PAD.decode(value) {
-                add(unescape(name), value);
+                add(percent_decode(name), value);
             }
         }
     }
@@ -42,20 +42,6 @@ pub(super) fn xattrs(pax: &PaxRecords) -> Vec<(Vec<u8>, Vec<u8>)> {
         }
     }
     found
-}
-
-/// Decodes percent escapes such as `%20`.
-fn unescape(name: &[u8]) -> Vec<u8> {
-    let mut out = Vec::new();
-    let mut rest = name;
-    while let Some((&byte, after)) = rest.split_first() {
-        let code = after.get(..2).filter(|_| byte == b'%');
-        let code =
-            code.and_then(|code| u8::from_str_radix(std::str::from_utf8(code).ok()?, 16).ok());
-        out.push(code.unwrap_or(byte));
-        rest = if code.is_some() { &after[2..] } else { after };
-    }
-    out
 }
 
 /// Converts a textual ACL, `user::rwx,user:1000:r--,…`, to the kernel's format. Returns `None` if a

@@ -1,0 +1,41 @@
+//! The warnings that the checks collect.
+
+use super::rules::Rule;
+use crate::{limits::WARNINGS_MAX, parse::Lines};
+use std::{collections::BTreeMap, fmt};
+
+/// A likely mistake in a Dockerfile.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Warning {
+    pub rule: &'static Rule,
+    pub text: String,
+    pub lines: Lines,
+}
+
+impl fmt::Display for Warning {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let line = self.lines.first;
+        write!(f, "{}: {} (line {line})", self.rule.name, self.text)
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Found {
+    pub(super) warnings: Vec<Warning>,
+    /// The number of warnings per rule.
+    counts: BTreeMap<&'static str, usize>,
+}
+
+impl Found {
+    pub(super) fn add(&mut self, rule: &'static Rule, lines: Lines, text: impl Into<String>) {
+        if !self.is_full(rule) {
+            *self.counts.entry(rule.name).or_default() += 1;
+            let text = text.into();
+            self.warnings.push(Warning { rule, text, lines });
+        }
+    }
+
+    pub(super) fn is_full(&self, rule: &Rule) -> bool {
+        self.counts.get(rule.name) == Some(&WARNINGS_MAX)
+    }
+}

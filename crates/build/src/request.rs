@@ -1,0 +1,74 @@
+//! The inputs and options of a build.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use shoal_engine::{StepNetwork, blueprint::HostOptions, image::pattern::Ignored};
+use shoal_types::spec::{Resources, Ulimit};
+
+use crate::context::Contexts;
+
+/// Build arguments that every step receives without an `ARG`. They are not part of the cache key.
+pub(crate) const PROXIES: [&str; 10] = [
+    "HTTP_PROXY",
+    "http_proxy",
+    "HTTPS_PROXY",
+    "https_proxy",
+    "FTP_PROXY",
+    "ftp_proxy",
+    "NO_PROXY",
+    "no_proxy",
+    "ALL_PROXY",
+    "all_proxy",
+];
+
+/// The inputs and options of a build.
+#[derive(Debug, Clone, Default)]
+pub struct Request {
+    /// The text of the Dockerfile.
+    pub dockerfile: String,
+    /// Lines of the `.dockerignore`.
+    pub ignored: Ignored,
+    /// The name or index of a stage. Empty selects the last.
+    pub target: String,
+    pub args: BTreeMap<String, String>,
+    pub labels: BTreeMap<String, String>,
+    /// Named contexts, which take precedence over stages and images.
+    pub contexts: Contexts,
+    pub no_cache: NoCache,
+    /// Images whose steps are used as a cache.
+    pub cache_from: Vec<String>,
+    /// Pull base images even if the node has them.
+    pub pull: bool,
+    /// `os/arch[/variant]`. Empty selects the host's platform.
+    pub platform: String,
+    pub network: StepNetwork,
+    /// Lines `IP name` for `/etc/hosts`.
+    pub hosts: Vec<String>,
+    pub ulimits: Vec<Ulimit>,
+    pub limits: Resources,
+    pub host: HostOptions,
+    /// Files that steps add are no newer than `SOURCE_DATE_EPOCH`.
+    pub rewrites_times: bool,
+    /// The client permits `RUN --network=host`.
+    pub allows_host_network: bool,
+    /// Follows Docker's classic builder where it differs from BuildKit, and builds one stage at a time.
+    pub is_classic: bool,
+}
+
+impl Request {
+    /// Whether the build arguments ask to keep `.git` in a context that is a repository.
+    pub fn keeps_git_dir(&self) -> bool {
+        let value = self.args.get("BUILDKIT_CONTEXT_KEEP_GIT_DIR");
+        value.is_some_and(|value| matches!(value.as_str(), "1" | "true"))
+    }
+}
+
+/// Selects the steps that ignore the cache.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum NoCache {
+    #[default]
+    Never,
+    All,
+    /// The steps of the stages with these names.
+    Stages(BTreeSet<String>),
+}

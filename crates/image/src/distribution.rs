@@ -1,0 +1,120 @@
+//! Registry operations that transfer no layers: logins, searches, tags and digests.
+
+use crate::registry::{OCI_CONFIG, Session};
+use crate::{
+    catalog::Descriptor,
+    document::ImageDocument,
+    hello,
+    platform::Platform,
+    progress::ProgressSink,
+    reference::{HUB, HUB_LEGACY, Reference},
+    registry::{
+        FoundRepository, Manifest, RegistryAuth, RegistryConfig, RegistryConfigError,
+        RepositoryRequest, ResolveError,
+    },
+    store::ImageStore,
+};
+use futures_util::future::BoxFuture;
+
+/// A registry's description of a reference (`GET /distribution/{name}/json`).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DistributionInfo {
+    pub descriptor: Descriptor,
+    pub platforms: Vec<Platform>,
+}
+
+impl ImageStore {
+    /// Replaces the registry settings. Running transfers keep their connections.
+    pub fn set_registries(&self, config: RegistryConfig) -> Result<(), RegistryConfigError> {
+        self.inner.registry.configure(config)
+    }
+
+    /// The tags of a repository, in the registry's order.
+    pub fn tags<'a>(
+        &'a self,
+        repository: &'a str,
+        auth: Option<RegistryAuth>,
+    ) -> BoxFuture<'a, Result<Vec<String>, ResolveError>> {
+        Box::pin(async move {
+            let reference = Reference::parse(repository)?;
+            if hello::serves(&reference) {
+                return Ok(vec!["latest".to_owned()]);
+            }
+            let registry = &self.inner.registry;
+            let asker = RepositoryRequest {
+                reference: &reference,
+                auth,
+                progress: ProgressSink::none(),
+            };
+            let tags = registry.ask(asker, Session::tags).await?;
+            Ok(tags)
+        })
+    }
+
+    /// Verifies credentials with the registry that they name, or with Docker Hub if they name none.
+    pub fn login(&self, auth: RegistryAuth) -> BoxFuture<'_, Result<(), ResolveError>> {
+        Box::pin(async move {
+            let server = auth.server_address.as_str();
+            let server = server.split_once("://").map_or(server, |(_, rest)| rest);
+            let domain = match server.split('/').next() {
+                None | Some("") => HUB,
+                Some(host) => host,
+            };
+            // A host without a dot is parsed as a Docker Hub namespace. The appended path is only a
+            // placeholder.
+            let reference = Reference::parse(&format!("{domain}/login"))?;
+            if !matches!(domain, HUB | HUB_LEGACY) && reference.domain() != domain {
+                return Err(ResolveError::Server(domain.to_owned()));
+            }
+            Ok(self.inner.registry.login(&reference, auth).await?)
+        })
+    }
+
+    /// Resolves `reference` in its registry, without pulling it.
+    pub fn resolve_digest<'a>(
+        &'a self,
+        reference: &'a str,
+        auth: Option<RegistryAuth>,
+    ) -> BoxFuture<'a, Result<DistributionInfo, ResolveError>> {
+        Box::pin(async move {
+            let reference = Reference::parse(reference)?.with_default_tag();
+            if hello::serves(&reference) {
+                // The built-in image has no manifest, so the descriptor is that of its configuration.
+                let image = hello::pull(self, &reference).await?;
+                return Ok(DistributionInfo {
+                    descriptor: Descriptor::of(OCI_CONFIG, image.config.raw()),
+                    platforms: vec![image.config.platform()],
+                });
+            }
+            let asker = RepositoryRequest {
+                reference: &reference,
+                auth,
+                progress: ProgressSink::none(),
+            };
+            let resolved = self.inner.registry.resolve(asker).await?;
+            let platforms = match &resolved.manifest {
+                Manifest::Index(entries) => entries
+                    .iter()
+                    .filter_map(|entry| entry.platform.clone())
+                    .collect(),
+                Manifest::Image { config, .. } => {
+                    let raw = resolved.session.small_blob(config).await?;
+                    vec![ImageDocument::parse(&raw)?.platform()]
+                }
+            };
+            Ok(DistributionInfo {
+                descriptor: resolved.descriptor,
+                platforms,
+            })
+        })
+    }
+
+    /// Searches for repositories on Docker Hub, or on another registry if the term begins with its host.
+    pub async fn search(
+        &self,
+        term: &str,
+        limit: usize,
+    ) -> Result<Vec<FoundRepository>, ResolveError> {
+        self.inner.registry.search(term, limit).await
+    }
+}

@@ -1,0 +1,184 @@
+//! Opens the store, and repairs it after an unclean shutdown.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::Semaphore;
+
+use crate::{
+    blobs::Blobs,
+    catalog::{Catalog, Change},
+    digest::ImageId,
+    document::ImageDocument,
+    hello,
+    import::ImportError,
+    index::{Index, IndexError},
+    layers,
+    lease::Leases,
+    locks::KeyedLocks,
+    registry::{Registry, RegistryConfig, RegistryConfigError},
+    store::{ImageStore, Inner},
+    unpack::{self, UnpackLimits, tree::remove_tree},
+};
+
+/// The number of concurrent layer downloads in the store, Docker's `max-concurrent-downloads`.
+const DOWNLOADS: usize = 3;
+
+/// The settings of a store.
+#[derive(Debug, Clone)]
+pub struct ImageConfig {
+    /// Everything is below this directory, which must be on one filesystem that has xattrs.
+    pub root: PathBuf,
+    pub limits: UnpackLimits,
+    pub registry: RegistryConfig,
+    /// Flush a layer's files before its directory is renamed; see the crate's documentation.
+    /// Disable this only for tests and temporary stores.
+    pub sync_layers: bool,
+}
+
+impl ImageConfig {
+    pub fn new(root: impl Into<PathBuf>) -> Self {
+        Self {
+            root: root.into(),
+            limits: UnpackLimits::default(),
+            registry: RegistryConfig::default(),
+            sync_layers: true,
+        }
+    }
+}
+
+/// The store cannot be opened.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenError {
+    #[error("failed to {action} {path}")]
+    Io {
+        action: &'static str,
+        path: PathBuf,
+        #[source]
+        source: io::Error,
+    },
+    #[error("failed to open the image store in {root}")]
+    Index {
+        root: PathBuf,
+        #[source]
+        source: IndexError,
+    },
+    #[error("invalid registry settings")]
+    Registry(#[from] RegistryConfigError),
+    #[error("failed to create the built-in image")]
+    Hello(#[source] ImportError),
+}
+
+impl ImageStore {
+    /// Opens or creates the store in `config.root`. Deletes the leftovers of a crash, restores missing layers, and
+    /// creates the built-in image.
+    pub async fn open(config: ImageConfig) -> Result<Self, OpenError> {
+        tokio::task::spawn_blocking(move || Self::open_blocking(config))
+            .await
+            .expect("opening does not panic")
+    }
+
+    fn open_blocking(config: ImageConfig) -> Result<Self, OpenError> {
+        let ImageConfig {
+            root,
+            limits,
+            registry,
+            sync_layers,
+        } = config;
+        let io_error = |action, path: &Path, source| OpenError::Io {
+            action,
+            path: path.to_owned(),
+            source,
+        };
+        let index_error = |source| OpenError::Index {
+            root: root.clone(),
+            source,
+        };
+        let layers_dir = root.join("layers");
+        std::fs::create_dir_all(&layers_dir).map_err(|e| io_error("create", &layers_dir, e))?;
+        private(&root).map_err(|e| io_error("restrict access to", &root, e))?;
+        // First, because the index's lock keeps out a second daemon.
+        let mut index = Index::open(&root.join("index.redb")).map_err(index_error)?;
+        let contents = index.read().map_err(index_error)?;
+        let blobs = Blobs::open(&root).map_err(|e| io_error("create", &root, e))?;
+        empty_directory(blobs.temporary()).map_err(|e| io_error("empty", blobs.temporary(), e))?;
+
+        let mut catalog = Catalog::default();
+        let mut changes = vec![Change::SetNextLayer(contents.next_layer)];
+        changes.extend(contents.layers.into_iter().map(|mut layer| {
+            // Older releases stored the opaque flag only on the directory.
+            layer.opaque |= unpack::hides_all(&layers_dir.join(&layer.short));
+            Change::PutLayer(layer)
+        }));
+        let mut lost = Vec::new();
+        for record in contents.images {
+            let document = blobs
+                .read(&record.id.0)
+                .ok()
+                .filter(|raw| ImageId(crate::Digest::of(raw)) == record.id);
+            if let Some(Ok(document)) = document.map(|raw| ImageDocument::parse(&raw)) {
+                changes.push(Change::PutImage(record, document));
+            } else {
+                // Its names are dropped later, with those of other damaged images.
+                tracing::warn!(image.id = %record.id, "removing an image because its configuration is missing");
+                lost.push(Change::DropImage(record.id));
+            }
+        }
+        changes.extend(
+            contents
+                .tags
+                .into_iter()
+                .map(|(key, id)| Change::SetTag(key, id)),
+        );
+        changes.extend(
+            contents
+                .digests
+                .into_iter()
+                .map(|(key, id)| Change::SetDigest(key, id)),
+        );
+        catalog.apply(changes);
+        // This also updates the format of an older store. The daemon must start on a full disk, so a failure is left
+        // to the next write.
+        if let Err(error) = index.write(&catalog, lost) {
+            let error = &error as &dyn std::error::Error;
+            tracing::warn!(error, "failed to update the image index");
+        }
+
+        let unpackers = std::thread::available_parallelism().map_or(2, usize::from);
+        let inner = Arc::new(Inner {
+            layers_dir,
+            blobs,
+            limits,
+            sync_layers,
+            registry: Registry::new(registry)?,
+            pins: Arc::default(),
+            leases: Leases::default(),
+            layer_locks: KeyedLocks::default(),
+            downloads: Semaphore::new(DOWNLOADS),
+            unpackers: Arc::new(Semaphore::new(unpackers)),
+            catalog: RwLock::new(Arc::new(catalog)),
+            index: Mutex::new(index),
+        });
+        layers::heal(&inner).map_err(index_error)?;
+        hello::ensure(&inner).map_err(OpenError::Hello)?;
+        inner.sweep();
+        Ok(Self { inner })
+    }
+}
+
+/// Restricts the store to root, because layers contain set-id programs and untrusted names.
+fn private(root: &Path) -> io::Result<()> {
+    use std::os::unix::fs::PermissionsExt as _;
+    std::fs::set_permissions(root, std::fs::Permissions::from_mode(0o700))
+}
+
+fn empty_directory(path: &Path) -> io::Result<()> {
+    for entry in std::fs::read_dir(path)? {
+        remove_tree(&entry?.path())?;
+    }
+    Ok(())
+}

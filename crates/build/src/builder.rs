@@ -187,6 +187,8 @@ pub(crate) struct Build {
 /// A step that has started.
 pub(crate) struct Begun {
     pub(crate) id: StepId,
+    /// The index of its stage.
+    pub(crate) stage: usize,
     pub(crate) lines: Lines,
 }
 
@@ -287,9 +289,10 @@ impl Build {
             let key = key(&json!(["created", state.layers, state.settings.config()]));
             let begun = Begun {
                 id: 0,
+                stage: self.plan.target,
                 lines: self.file.stages[self.plan.target].from.lines,
             };
-            let kept = self.kept(self.plan.target, &key, Vec::new(), &begun, |_| Ok(()));
+            let kept = self.kept(&key, Vec::new(), &begun, |_| Ok(()));
             state.created = kept.await?.0.created.map(|time| time.to_string());
         }
         let epoch = self.epoch.map(|time| time.to_string());

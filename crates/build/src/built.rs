@@ -3,17 +3,16 @@
 use std::{
     fmt,
     io::{self, Write},
-    sync::Arc,
 };
 
 use shoal_engine::{
     Engine, Tree,
-    image::{BuildStore, ImageId, pattern::Ignored},
+    image::{BuildStore, ImageId},
 };
 use shoal_types::text::error_chain;
 
 use crate::{
-    copy::{self, Changes, Wish},
+    copy::{self, Changes},
     error::BuildError,
     layer::LayerWriter,
     state::State,
@@ -59,15 +58,8 @@ impl Built {
 
     /// Writes all files as one archive.
     pub fn archive(&self, out: impl Write) -> io::Result<()> {
-        let (files, nothing) = (self.files()?, Arc::new(Tree::nothing()));
-        let wish = Wish {
-            sources: &["/".to_owned()],
-            target: "/",
-            parents: false,
-            has_several: false,
-            exclude: &Ignored::default(),
-        };
-        let items = copy::select(&files, &nothing, &wish)?;
+        let (files, nothing) = (self.files()?, Tree::nothing());
+        let items = copy::select_one(&files, "/", "/")?;
         let mut archive = LayerWriter::new(out, &nothing, (0, 0), 0);
         copy::write(&files, &items, Changes::default(), &mut archive)?;
         archive.finish()?.flush()

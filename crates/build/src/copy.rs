@@ -1,5 +1,6 @@
 //! `COPY` and `ADD`: selects files, computes their digest, and writes them to a layer.
 
+use crate::path::{join, prefixes};
 use std::{
     collections::{BTreeMap, HashMap, HashSet, btree_map::Entry},
     io::{self, Write},
@@ -165,6 +166,18 @@ impl Changes {
     }
 }
 
+/// Selects one file or directory, for a destination that is empty.
+pub(crate) fn select_one(from: &Tree, source: &str, target: &str) -> io::Result<Selection> {
+    let wish = Wish {
+        sources: &[literal(source)],
+        target,
+        parents: false,
+        has_several: false,
+        exclude: &Ignored::default(),
+    };
+    select(from, &Tree::nothing(), &wish)
+}
+
 /// Finds the paths that the sources name, and their destinations in the image.
 pub(crate) fn select(from: &Tree, into: &Tree, wish: &Wish<'_>) -> io::Result<Selection> {
     let (mut items, mut bytes) = (Vec::new(), 0);
@@ -293,19 +306,6 @@ fn missing(source: &str) -> io::Error {
     io::Error::new(io::ErrorKind::NotFound, MissingSource { path, origin })
 }
 
-fn join(directory: &[u8], name: &[u8]) -> Vec<u8> {
-    let [directory, name] = [directory, name].map(|part| {
-        let start = part.iter().position(|byte| *byte != b'/');
-        &part[start.unwrap_or(part.len())..]
-    });
-    let slash: &[u8] = if directory.is_empty() || name.is_empty() {
-        b""
-    } else {
-        b"/"
-    };
-    [directory, slash, name].concat()
-}
-
 /// Returns the paths that a source names. Only a pattern can name several or none.
 pub(crate) fn names(from: &Tree, source: &str) -> io::Result<Vec<Vec<u8>>> {
     let path = clean(source);
@@ -424,10 +424,9 @@ pub(crate) fn ground(from: &Tree, items: &Selection, over: &Tree) -> io::Result<
         let real = over.resolve(&item.to)?;
         resolved.update(&real);
         resolved.update([0]);
-        for end in (1..=real.len()).filter(|end| real.get(*end).is_none_or(|byte| *byte == b'/')) {
-            if let Entry::Vacant(place) = ground.entry(real[..end].to_vec()) {
-                let status = over.status(&real[..end])?;
-                let Some(is) = status else {
+        for path in prefixes(&real) {
+            if let Entry::Vacant(place) = ground.entry(path.to_vec()) {
+                let Some(is) = over.status(path)? else {
                     break;
                 };
                 place.insert(format!("{:?} {:o} {} {}", is.kind, is.mode, is.uid, is.gid));

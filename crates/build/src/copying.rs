@@ -51,7 +51,6 @@ impl Build {
     pub(crate) async fn copy(
         &self,
         state: &mut State,
-        stage: usize,
         copy: &Copy,
         what: &str,
         begun: &Begun,
@@ -94,12 +93,12 @@ impl Build {
         });
         if let Some(key) = &by_checksum {
             let _alone = self.store.claim(key).await;
-            if let Some(image) = self.done_before(stage, key, &below, begun).await {
+            if let Some(image) = self.done_before(key, &below, begun).await {
                 state.adopt(key.clone(), &image, &describe("file", key));
                 return Ok(true);
             }
         }
-        let lent = self.sources(copy, stage, begun).await?;
+        let lent = self.sources(copy, begun).await?;
         let listed = blocking(move || placing.list(lent)).await;
         let (parts, digest) = listed.map_err(|mut error| {
             if let Some(missing) = error
@@ -118,7 +117,7 @@ impl Build {
         let key = by_checksum.unwrap_or_else(|| format!("{step}/{digest}"));
         let what = describe(kind, &key);
         let now = self.now();
-        let kept = self.kept(stage, &key, below, begun, move |out| {
+        let kept = self.kept(&key, below, begun, move |out| {
             let mut layer = LayerWriter::new(out, &over, implied, now).for_image();
             for (files, items, changes) in parts {
                 copy::write(&files, &items, changes, &mut layer)?;

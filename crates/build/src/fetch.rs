@@ -36,7 +36,6 @@ impl Build {
     pub(crate) async fn sources(
         &self,
         copy: &Copy,
-        stage: usize,
         begun: &Begun,
     ) -> Result<Vec<Part>, BuildError> {
         let (mut parts, mut plain) = (Vec::new(), Vec::new());
@@ -64,7 +63,7 @@ impl Build {
             return Ok(parts);
         }
         if let Some(from) = &copy.from {
-            let lent = self.from(from, stage, begun).await?;
+            let lent = self.from(from, begun).await?;
             parts.push((lent, plain, Changes::default()));
             return Ok(parts);
         }

@@ -120,100 +120,120 @@ async fn login(host: &str, credentials: &dyn Credentials) -> Option<String> {
     None
 }
 
-/// A repository to fetch.
-pub(crate) struct Repository<'a>(pub(crate) GitUrl<'a>);
-
-impl Repository<'_> {
-    /// Returns the files and their commit.
-    pub(crate) async fn fetch(
-        &self,
-        images: &ImageStore,
-        access: &GitAccess,
-    ) -> Result<(Bundle, String), BuildError> {
-        if self.0.reference.starts_with('-') {
+/// Fetches a repository. Returns its files and their commit.
+pub(crate) async fn fetch(
+    repository: GitUrl<'_>,
+    images: &ImageStore,
+    access: &GitAccess,
+) -> Result<(Bundle, String), BuildError> {
+    let GitUrl {
+        url,
+        reference,
+        directory,
+    } = repository;
+    if reference.starts_with('-') {
+        return Err(BuildError::request(format!(
+            "invalid reference {reference:?}"
+        )));
+    }
+    if url.contains('?') {
+        return Err(BuildError::request(
+            "a query in a git URL (?ref=) is not supported by shoal yet: write URL#REFERENCE:DIRECTORY",
+        ));
+    }
+    let checkout = Checkout::new(url, access).map_err(|error| {
+        BuildError::request(format!("failed to create a directory for git: {error}"))
+    })?;
+    let wanted = if reference.is_empty() {
+        "HEAD"
+    } else {
+        reference
+    };
+    checkout.git(&["init", "--quiet"]).await?;
+    checkout
+        .git(&["remote", "add", "--", "origin", url])
+        .await?;
+    let fetch = ["fetch", "--quiet", "--no-tags", "origin", wanted];
+    let shallow = [
+        "fetch",
+        "--quiet",
+        "--no-tags",
+        "--depth=1",
+        "origin",
+        wanted,
+    ];
+    let mut found = "FETCH_HEAD";
+    // Some servers do not support shallow fetches, and some do not serve commits by ID.
+    if checkout.git(&shallow).await.is_err() && checkout.git(&fetch).await.is_err() {
+        let all = "+refs/heads/*:refs/heads/*";
+        checkout
+            .git(&["fetch", "--quiet", "--tags", "origin", all])
+            .await?;
+        found = wanted;
+        let verify = ["rev-parse", "--verify", "--quiet", wanted];
+        if checkout.git(&verify).await.is_err() {
             return Err(BuildError::request(format!(
-                "invalid reference {:?}",
-                self.0.reference
+                "the repository has no branch, tag or commit {wanted}"
             )));
         }
-        if self.0.url.contains('?') {
-            return Err(BuildError::request(
-                "a query in a git URL (?ref=) is not supported by shoal yet: write URL#REFERENCE:DIRECTORY",
-            ));
-        }
-        let place = Checkout::new(access);
-        let place = place.map_err(|error| {
-            BuildError::request(format!("failed to create a directory for git: {error}"))
-        })?;
-        let at = &place;
-        let wanted = if self.0.reference.is_empty() {
-            "HEAD"
-        } else {
-            self.0.reference
-        };
-        self.git(access, at, &["init", "--quiet"]).await?;
-        self.git(access, at, &["remote", "add", "--", "origin", self.0.url])
-            .await?;
-        let fetch = ["fetch", "--quiet", "--no-tags", "origin", wanted];
-        let shallow = [
-            "fetch",
-            "--quiet",
-            "--no-tags",
-            "--depth=1",
-            "origin",
-            wanted,
-        ];
-        let mut found = "FETCH_HEAD";
-        // Some servers do not support shallow fetches, and some do not serve commits by ID.
-        if self.git(access, at, &shallow).await.is_err()
-            && self.git(access, at, &fetch).await.is_err()
-        {
-            let all = "+refs/heads/*:refs/heads/*";
-            self.git(access, at, &["fetch", "--quiet", "--tags", "origin", all])
-                .await?;
-            found = wanted;
-            let known = ["rev-parse", "--verify", "--quiet", wanted];
-            if self.git(access, at, &known).await.is_err() {
-                return Err(BuildError::request(format!(
-                    "the repository has no branch, tag or commit {wanted}"
-                )));
-            }
-        }
-        self.git(
-            access,
-            at,
-            &["checkout", "--quiet", "--force", "--detach", found],
-        )
+    }
+    checkout
+        .git(&["checkout", "--quiet", "--force", "--detach", found])
         .await?;
-        let modules = ["submodule", "update", "--quiet", "--init", "--recursive"];
-        if at.repository().join(".gitmodules").exists() {
-            self.git(access, at, &modules).await?;
+    if checkout.repository().join(".gitmodules").exists() {
+        checkout
+            .git(&["submodule", "update", "--quiet", "--init", "--recursive"])
+            .await?;
+    }
+    let commit = checkout.git(&["rev-parse", "HEAD"]).await?;
+    let (images, directory) = (images.clone(), directory.to_owned());
+    let keeps_history = access.keeps_history;
+    let bundle = blocking(move || {
+        let bundle = pack(&images, &checkout.repository(), &directory, keeps_history);
+        bundle.map_err(|error| BuildError::request(format!("{directory}: {error}")))
+    });
+    Ok((bundle.await?, commit.trim().to_owned()))
+}
+
+/// A temporary directory, closed to other users, for one fetch.
+struct Checkout {
+    url: String,
+    settings: Vec<(String, String)>,
+    directory: TempDir,
+    /// The socket of the client's SSH agent, and the task that serves it.
+    agent: Option<(PathBuf, JoinSet<()>)>,
+}
+
+impl Checkout {
+    fn new(url: &str, access: &GitAccess) -> io::Result<Self> {
+        let private = fs::Permissions::from_mode(0o700);
+        let mut checkout = Self {
+            url: url.to_owned(),
+            settings: access.settings.clone(),
+            directory: tempfile::Builder::new().permissions(private).tempdir()?,
+            agent: None,
+        };
+        fs::create_dir(checkout.repository())?;
+        if let Some(forwarded) = &access.agent {
+            let sockets = checkout.directory.path().join("agent");
+            let listener = agent::listen(&sockets, agent::SOCKET_MODE, None)?;
+            let serving = agent::serve(listener, forwarded.clone());
+            checkout.agent = Some((sockets.join(agent::DEFAULT), serving));
         }
-        let commit = self.git(access, at, &["rev-parse", "HEAD"]).await?;
-        let (images, directory) = (images.clone(), self.0.directory.to_owned());
-        let keeps_history = access.keeps_history;
-        let bundle = blocking(move || {
-            let bundle = pack(&images, &place.repository(), &directory, keeps_history);
-            bundle.map_err(|error| BuildError::request(format!("{directory}: {error}")))
-        });
-        Ok((bundle.await?, commit.trim().to_owned()))
+        Ok(checkout)
     }
 
-    async fn git(
-        &self,
-        access: &GitAccess,
-        at: &Checkout,
-        args: &[&str],
-    ) -> Result<String, BuildError> {
+    /// Runs git in the repository, and returns its output.
+    async fn git(&self, args: &[&str]) -> Result<String, BuildError> {
         let mut command = Command::new("git");
-        command.arg("-C").arg(at.repository()).args(SETTINGS);
+        command.arg("-C").arg(self.repository()).args(SETTINGS);
         let inherited = INHERITED.into_iter().chain(PROXIES);
         let inherited = inherited.filter_map(|name| Some((name, std::env::var_os(name)?)));
         command.env_clear().envs(inherited).envs(ISOLATION);
-        if let Some((socket, _)) = &at.agent {
+        if let Some((socket, _)) = &self.agent {
             command.env(agent::VARIABLE, socket);
         }
-        for (number, (key, value)) in access.settings.iter().enumerate() {
+        for (number, (key, value)) in self.settings.iter().enumerate() {
             command.env("GIT_CONFIG_COUNT", (number + 1).to_string());
             command.env(format!("GIT_CONFIG_KEY_{number}"), key);
             command.env(format!("GIT_CONFIG_VALUE_{number}"), value);
@@ -221,7 +241,7 @@ impl Repository<'_> {
         // Loopback addresses bypass the proxy, as for the daemon's other requests.
         if ["//127.", "//localhost", "//[::1]"]
             .iter()
-            .any(|own| self.0.url.contains(own))
+            .any(|own| self.url.contains(own))
         {
             command.args(["-c", "http.proxy="]);
         }
@@ -236,39 +256,14 @@ impl Repository<'_> {
             return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
         }
         let stderr = String::from_utf8_lossy(&output.stderr);
-        let stderr = stderr.replace(self.0.url, &without_login(self.0.url));
-        let is_ssh = self.0.url.starts_with("git@") || self.0.url.starts_with("ssh://");
-        let hint = if is_ssh && at.agent.is_none() {
+        let stderr = stderr.replace(&self.url, &without_login(&self.url));
+        let is_ssh = self.url.starts_with("git@") || self.url.starts_with("ssh://");
+        let hint = if is_ssh && self.agent.is_none() {
             " (the node's SSH keys are not used: forward your agent with --ssh default)"
         } else {
             ""
         };
         Err(BuildError::Request(stderr.trim().replace('\n', " ") + hint))
-    }
-}
-
-/// A temporary directory, closed to other users, for one fetch.
-struct Checkout {
-    directory: TempDir,
-    /// The socket of the client's SSH agent, and the task that serves it.
-    agent: Option<(PathBuf, JoinSet<()>)>,
-}
-
-impl Checkout {
-    fn new(access: &GitAccess) -> io::Result<Self> {
-        let private = fs::Permissions::from_mode(0o700);
-        let mut checkout = Self {
-            directory: tempfile::Builder::new().permissions(private).tempdir()?,
-            agent: None,
-        };
-        fs::create_dir(checkout.repository())?;
-        if let Some(forwarded) = &access.agent {
-            let sockets = checkout.directory.path().join("agent");
-            let listener = agent::listen(&sockets, agent::SOCKET_MODE, None)?;
-            let serving = agent::serve(listener, forwarded.clone());
-            checkout.agent = Some((sockets.join(agent::DEFAULT), serving));
-        }
-        Ok(checkout)
     }
 
     fn repository(&self) -> PathBuf {

@@ -1,5 +1,6 @@
 //! Writes a layer archive of files that are added on top of an image.
 
+use crate::path::prefixes;
 use std::{
     collections::{HashMap, HashSet},
     io::{self, Read, Write},
@@ -80,9 +81,7 @@ impl<'a, W: Write> LayerWriter<'a, W> {
             return Ok(real.clone());
         }
         let real = self.over.resolve(path)?;
-        let ends = (1..=real.len()).filter(|end| real.get(*end).is_none_or(|byte| *byte == b'/'));
-        for end in ends {
-            let directory = &real[..end];
+        for directory in prefixes(&real) {
             if self.written.contains(directory) {
                 continue;
             }

@@ -30,6 +30,7 @@ mod mount_source;
 mod mounts;
 mod options;
 pub mod parse;
+mod path;
 mod plan;
 mod prune;
 mod remote;

@@ -7,10 +7,10 @@ use std::{
     sync::Arc,
 };
 
-use shoal_engine::{Tree, image::pattern::Ignored, unpack_archive};
+use shoal_engine::{Tree, unpack_archive};
 
 use crate::{
-    copy::{self, Changes, Selection, Wish, literal},
+    copy::{self, Changes, Selection},
     layer::LayerWriter,
 };
 
@@ -23,14 +23,8 @@ pub(crate) struct Files {
 
 impl Files {
     pub(crate) fn list(tree: Arc<Tree>, source: &str) -> io::Result<Self> {
-        let wish = Wish {
-            has_several: false,
-            sources: &[literal(if source.is_empty() { "/" } else { source })],
-            target: "/files",
-            parents: false,
-            exclude: &Ignored::default(),
-        };
-        let mut items = copy::select(&tree, &Tree::nothing(), &wish)?;
+        let source = if source.is_empty() { "/" } else { source };
+        let mut items = copy::select_one(&tree, source, "/files")?;
         // A mounted directory keeps its own mode and owner.
         items.keep_directories();
         let digest = copy::digest(&tree, &items, Changes::default())?;

@@ -56,30 +56,19 @@ pub(crate) struct Asked {
 impl Asked {
     /// The mount's part of the step's cache key. The content of a cache or a secret is not included.
     pub(crate) fn key(&self) -> Value {
-        let Mount {
-            kind,
-            target,
-            id,
-            env,
-            uid,
-            gid,
-            mode,
-            read_only,
-            required,
-            ..
-        } = &self.mount;
-        let id = Some(id).filter(|_| !matches!(kind, MountKind::Cache(_)));
+        let mount = &self.mount;
+        let id = Some(&mount.id).filter(|_| !matches!(mount.kind, MountKind::Cache(_)));
         let files = self.files.as_ref().map(|files| &files.digest);
         json!([
-            format!("{kind:?}"),
-            target,
+            format!("{:?}", mount.kind),
+            mount.target,
             id,
-            env,
-            uid,
-            gid,
-            mode,
-            read_only,
-            required,
+            mount.env,
+            mount.uid,
+            mount.gid,
+            mount.mode,
+            mount.read_only,
+            mount.required,
             files
         ])
     }
@@ -95,16 +84,13 @@ impl Build {
         &self,
         run: &Run,
         state: &State,
-        stage: usize,
         begun: &Begun,
     ) -> Result<Vec<Arc<Asked>>, BuildError> {
         let lookup = |name: &str| state.variable(name);
         let expanded = |text: &str| self.expander.word(text, &lookup);
         let mut asked = Vec::new();
         for mount in &run.mounts {
-            let mut mount = mount
-                .expanded(&expanded)
-                .map_err(|e| begun.error(e.to_string()))?;
+            let mut mount = mount.expanded(&expanded).map_err(|e| begun.error(e))?;
             if !mount.target.is_empty() && !mount.target.starts_with('/') {
                 let directory = state.settings.text("WorkingDir");
                 mount.target = format!("{directory}/{}", mount.target);
@@ -112,7 +98,7 @@ impl Build {
             let source = [mount.source.clone()];
             let tree = match (mount.kind, &mount.from) {
                 (MountKind::Bind | MountKind::Cache(_), Some(from)) => {
-                    Some(self.from(from, stage, begun).await?)
+                    Some(self.from(from, begun).await?)
                 }
                 (MountKind::Bind, None) => Some(self.context(&source, begun).await?),
                 _ => None,

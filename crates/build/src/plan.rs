@@ -85,8 +85,8 @@ impl Plan {
                 let lookup = |name: &str| globals.get(name).cloned();
                 let default = default.as_deref().map(|text| expander.word(text, &lookup));
                 let default = default.transpose();
-                let default = default
-                    .map_err(|error| ParseError::in_lines(instruction.lines, error.to_string()))?;
+                let default =
+                    default.map_err(|error| ParseError::in_lines(instruction.lines, error))?;
                 if let Some(value) = request.args.get(name).cloned().or(default) {
                     globals.insert(name.clone(), value);
                 }

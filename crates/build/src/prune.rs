@@ -1,5 +1,6 @@
 //! Lists and prunes the build cache.
 
+use shoal_engine::image::Image;
 use std::{collections::BTreeSet, fs, io, path::Path};
 
 use rustix::fs::{FlockOperation, flock};
@@ -54,29 +55,18 @@ pub async fn cache_entries(engine: &Engine) -> Vec<CacheEntry> {
                 used: images.last_used(&step),
             });
         }
-        for entry in fs::read_dir(images.caches_dir())
-            .into_iter()
-            .flatten()
-            .flatten()
-        {
-            let changed = entry
-                .metadata()
-                .and_then(|metadata| metadata.modified())
-                .ok();
+        let caches = fs::read_dir(images.caches_dir()).into_iter().flatten();
+        for entry in caches.flatten() {
+            let changed = entry.metadata().and_then(|metadata| metadata.modified());
+            let changed = changed.ok().and_then(|at| at.try_into().ok());
+            let name = entry.file_name();
             all.push(CacheEntry {
-                id: entry
-                    .file_name()
-                    .to_string_lossy()
-                    .chars()
-                    .take(12)
-                    .collect(),
+                id: name.to_string_lossy().chars().take(12).collect(),
                 kind: CACHE,
                 // A step may be changing it.
                 bytes: size(&entry.path()).unwrap_or(0),
                 is_shared: false,
-                used: changed
-                    .and_then(|at| at.try_into().ok())
-                    .unwrap_or_default(),
+                used: changed.unwrap_or_default(),
             });
         }
         all
@@ -173,14 +163,8 @@ pub async fn prune(engine: &Engine, filter: CacheFilter) -> Result<Pruned, Build
         .partition(|step| ids.contains(step.id.short()));
     let mut needed = layers_of_images(images);
     needed.extend(left.iter().flat_map(|step| step.diff_ids().to_vec()));
-    let mut bytes = 0;
-    for step in &gone {
-        for (layer, size) in step.diff_ids().iter().zip(&step.layer_sizes) {
-            if needed.insert(layer.clone()) {
-                bytes += size;
-            }
-        }
-    }
+    let freed = gone.iter().map(|step| count_new_layers(step, &mut needed));
+    let mut bytes: u64 = freed.sum();
     let steps = gone.iter().map(|step| step.id.clone()).collect();
     let forgotten = images.forget_steps(steps).await;
     forgotten.map_err(|error| BuildError::Failed(error_chain(&error)))?;
@@ -200,9 +184,9 @@ pub async fn prune(engine: &Engine, filter: CacheFilter) -> Result<Pruned, Build
 pub(crate) async fn trim(engine: &Engine, most: u64) {
     let images = engine.images().clone();
     let all = images.clone();
-    let gone = blocking(move || surplus(usage(&all), most)).await;
+    let gone = blocking(move || surplus(&all, most)).await;
     if !gone.is_empty()
-        && let Err(error) = images.forget_steps(gone.into_iter().collect()).await
+        && let Err(error) = images.forget_steps(gone).await
     {
         tracing::warn!(
             error = error_chain(&error),
@@ -211,27 +195,21 @@ pub(crate) async fn trim(engine: &Engine, most: u64) {
     }
 }
 
-/// Returns the cached steps, newest first, with their cumulative size, not counting the layers of images.
-fn usage(images: &ImageStore) -> Vec<(ImageId, u64)> {
-    let mut needed = layers_of_images(images);
-    let mut bytes = 0;
-    let steps = images.steps().into_iter().rev();
-    steps
-        .map(|step| {
-            for (layer, size) in step.diff_ids().iter().zip(&step.layer_sizes) {
-                if needed.insert(layer.clone()) {
-                    bytes += size;
-                }
-            }
-            (step.id.clone(), bytes)
-        })
-        .collect()
+/// Returns the least recently used steps that do not fit into `most` bytes, not counting the layers of images.
+fn surplus(images: &ImageStore, most: u64) -> Vec<ImageId> {
+    let (mut counted, mut bytes) = (layers_of_images(images), 0);
+    let surplus = images.steps().into_iter().rev().filter(|step| {
+        bytes += count_new_layers(step, &mut counted);
+        bytes > most
+    });
+    surplus.map(|step| step.id.clone()).collect()
 }
 
-/// Returns the steps that do not fit into `most` bytes.
-fn surplus(usage: Vec<(ImageId, u64)>, most: u64) -> BTreeSet<ImageId> {
-    let surplus = usage.into_iter().filter(|(_, bytes)| *bytes > most);
-    surplus.map(|(step, _)| step).collect()
+/// Adds the layers of a step to `counted`, and returns the size of those that were not in it.
+fn count_new_layers(step: &Image, counted: &mut BTreeSet<Digest>) -> u64 {
+    let layers = step.diff_ids().iter().zip(&step.layer_sizes);
+    let new = layers.filter(|(layer, _)| counted.insert((*layer).clone()));
+    new.map(|(_, size)| size).sum()
 }
 
 /// Returns the free bytes on the filesystem of `directory`, which may not exist yet.

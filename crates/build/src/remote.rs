@@ -22,8 +22,9 @@ use crate::{
     copy::literal,
     definition::{IGNORE_FILE, read_ignored_for},
     error::BuildError,
-    git::{GitAccess, Repository},
+    git::{self, GitAccess},
     parse::Copy,
+    path::join,
     text::without_login,
     work::{blocking, check_cancelled},
 };
@@ -43,8 +44,8 @@ pub(crate) async fn added(
     access: &GitAccess,
 ) -> Result<(Tree, String), BuildError> {
     let wanted = copy.checksum.as_deref();
-    if let Some(repository) = GitUrl::parse(source).map(Repository) {
-        let (bundle, commit) = repository.fetch(images, access).await?;
+    if let Some(repository) = GitUrl::parse(source) {
+        let (bundle, commit) = git::fetch(repository, images, access).await?;
         if let Some(wanted) = wanted.filter(|wanted| !commit.starts_with(wanted)) {
             return Err(BuildError::request(format!(
                 "checksum mismatch: expected commit {wanted}, got {commit}"
@@ -93,12 +94,8 @@ pub async fn receive_context(
     let spool = spool.map_err(|error| {
         BuildError::Failed(format!("failed to store the build context: {error}"))
     })?;
-    match Bundle::receive(spool, archive).await {
-        Ok(bundle) => Ok(Tree::bundle(bundle)),
-        Err(error) => Err(BuildError::request(format!(
-            "Error processing tar file: {error}"
-        ))),
-    }
+    let tree = Bundle::receive(spool, archive).await.map(Tree::bundle);
+    tree.map_err(|error| BuildError::request(format!("Error processing tar file: {error}")))
 }
 
 /// Fetches all files of a remote context: a git repository, an archive, or a single Dockerfile.
@@ -108,12 +105,9 @@ pub async fn remote_files(
     dockerfile: &str,
     access: &GitAccess,
 ) -> Result<Tree, BuildError> {
-    let bundle = if let Some(repository) = GitUrl::parse(url).map(Repository) {
-        repository
-            .fetch(images, access)
-            .await
-            .map_err(context_error(url))?
-            .0
+    let bundle = if let Some(repository) = GitUrl::parse(url) {
+        let fetched = git::fetch(repository, images, access).await;
+        fetched.map_err(context_error(url))?.0
     } else if is_http(url) {
         let file = download(images, url).await.map_err(context_error(url))?;
         let (images, name) = (images.clone(), dockerfile.to_owned());
@@ -212,11 +206,7 @@ fn remove_ignored(tree: &mut Tree, ignored: &Ignored, always: &[String]) -> io::
     while let Some(directory) = open.pop() {
         for name in tree.names(&directory)? {
             check_cancelled()?;
-            let mut path = directory.clone();
-            if !path.is_empty() {
-                path.push(b'/');
-            }
-            path.extend(name);
+            let path = join(&directory, &name);
             let is_needed = always.iter().any(|file| file.as_bytes().starts_with(&path));
             let is_out = ignored.has(&path) && !is_needed;
             let status = tree.status(&path)?;

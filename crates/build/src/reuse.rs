@@ -16,12 +16,11 @@ impl Build {
     /// Returns the cached result of the step with this key on the layers `below`. The caller has claimed the key.
     pub(crate) async fn done_before(
         &self,
-        stage: usize,
         key: &str,
         below: &[Digest],
         begun: &Begun,
     ) -> Option<Arc<Image>> {
-        if !self.uses_cache(stage) {
+        if !self.uses_cache(begun.stage) {
             // Services that are built together still share their common steps.
             let kept = self.store.step(key);
             return kept.filter(|step| step.created > Some(self.began));

@@ -28,21 +28,16 @@ impl Build {
     pub(crate) async fn run(
         &self,
         state: &mut State,
-        stage: usize,
         run: &Run,
         begun: &Begun,
     ) -> Result<bool, BuildError> {
         // The plan does not cover the `ONBUILD` triggers of images.
-        let checked = check_run(
-            run,
-            &self.request,
-            &self.plan.platforms[stage],
-            &Platform::host(),
-        );
-        checked.map_err(|error| begun.error(error.to_string()))?;
+        let platform = &self.plan.platforms[begun.stage];
+        let checked = check_run(run, &self.request, platform, &Platform::host());
+        checked.map_err(|error| begun.error(error))?;
         let (words, script) = program(run, state);
         if words.is_empty() {
-            return self.note_setting(state, stage, "RUN []", begun).await;
+            return self.note_setting(state, "RUN []", begun).await;
         }
         let args = state.shown_args(self.request.is_classic);
         let what = without_login(&format!("RUN {args}{}", words.join(" ")));
@@ -53,7 +48,7 @@ impl Build {
             Some("none") => StepNetwork::None,
             _ => self.request.network.clone(),
         };
-        let asked = self.asked(run, state, stage, begun).await?;
+        let asked = self.asked(run, state, begun).await?;
         let mut inputs = json!([
             "run",
             state.layers,
@@ -81,7 +76,7 @@ impl Build {
         }
         let key = key(&inputs);
         let _alone = self.store.claim(&key).await;
-        if let Some(image) = self.done_before(stage, &key, &state.layers, begun).await {
+        if let Some(image) = self.done_before(&key, &state.layers, begun).await {
             state.adopt(key, &image, &what);
             return Ok(true);
         }

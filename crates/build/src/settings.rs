@@ -1,5 +1,6 @@
 //! The configuration of an image that is being built.
 
+use shoal_engine::image::dockerfile::port_range;
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
@@ -148,7 +149,8 @@ impl Settings {
 
     /// Adds a port or a range, and returns the number of ports. Returns `None` if `word` is neither.
     pub(crate) fn expose(&mut self, word: &str) -> Option<usize> {
-        let ports = ports(word)?;
+        // A host port has no meaning here, but Docker accepts one.
+        let ports = port_range(word.rsplit(':').next().unwrap_or(word))?;
         let count = ports.len();
         for port in ports {
             self.add("ExposedPorts", port, json!({}));
@@ -238,22 +240,6 @@ fn size_of_value(value: &Value) -> usize {
         _ => 0,
     };
     ENTRY + content
-}
-
-/// `80`, `80/udp`, `8000-8010`.
-fn ports(word: &str) -> Option<Vec<String>> {
-    // A host port has no meaning here, but Docker accepts one.
-    let word = word.rsplit(':').next().unwrap_or(word);
-    let (ports, protocol) = word.split_once('/').unwrap_or((word, "tcp"));
-    let protocol = protocol.to_ascii_lowercase();
-    if !["tcp", "udp", "sctp"].contains(&protocol.as_str()) {
-        return None;
-    }
-    let (first, last) = ports.split_once('-').unwrap_or((ports, ports));
-    let (first, last): (u16, u16) = (first.parse().ok()?, last.parse().ok()?);
-    let ports = first..=last;
-    let named = ports.map(|port| format!("{port}/{protocol}"));
-    (first > 0 && first <= last).then(|| named.collect())
 }
 
 #[cfg(test)]

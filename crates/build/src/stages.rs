@@ -85,19 +85,14 @@ impl Build {
             self.stage(base).await;
         }
         let permit = self.stages.running_steps.acquire().await;
-        let begun = self.begin(&stage.from, &places.next(&stage.from.kind));
-        let base = self.base(number, &begun).await.and_then(|state| {
+        let begun = self.begin(number, &stage.from, &places.next(&stage.from.kind));
+        let base = self.base(&begun).await.and_then(|state| {
             self.charge(state.size() + state.layers.len() * LAYER_BYTES, &begun)?;
             Ok(state)
         });
         drop(permit);
-        let mut state = match base {
-            Ok(state) => {
-                self.end(&begun, false, &state.image);
-                state
-            }
-            Err(error) => return Err(self.failed(&begun, error)),
-        };
+        let mut state = base.inspect_err(|error| self.report_failure(&begun, error))?;
+        self.end(&begun, false, &state.image);
         for text in state.settings.take_triggers() {
             let trigger = parse_one(&text).map_err(|error| BuildError::Step {
                 problem: format!("ONBUILD {}: {}", abbreviated(&text), error.problem),
@@ -135,23 +130,21 @@ impl Build {
         tokio::task::yield_now().await;
         // Acquired after the wait for other stages, which need permits themselves.
         let _permit = self.stages.running_steps.acquire().await;
-        let begun = self.begin(step, place);
-        let done = self.carry_out(state, stage, step, &begun).await;
-        match done.and_then(|is_cached| check_limits(state, &begun).map(|()| is_cached)) {
-            Ok(is_cached) => {
-                if !is_cached {
-                    self.keeps_more.store(true, Ordering::Relaxed);
-                }
-                self.end(&begun, is_cached, &state.image);
-                Ok(())
-            }
-            Err(error) => Err(self.failed(&begun, error)),
+        let begun = self.begin(stage, step, place);
+        let done = self.carry_out(state, step, &begun).await;
+        let done = done.and_then(|is_cached| check_limits(state, &begun).map(|()| is_cached));
+        let is_cached = done.inspect_err(|error| self.report_failure(&begun, error))?;
+        if !is_cached {
+            self.keeps_more.store(true, Ordering::Relaxed);
         }
+        self.end(&begun, is_cached, &state.image);
+        Ok(())
     }
 
-    fn begin(&self, step: &Instruction, place: &str) -> Begun {
+    fn begin(&self, stage: usize, step: &Instruction, place: &str) -> Begun {
         let begun = Begun {
             id: self.stages.next_step.fetch_add(1, Ordering::Relaxed),
+            stage,
             lines: step.lines,
         };
         self.client.report(Event::Started {
@@ -174,20 +167,19 @@ impl Build {
         });
     }
 
-    fn failed(&self, begun: &Begun, error: BuildError) -> BuildError {
+    fn report_failure(&self, begun: &Begun, error: &BuildError) {
         self.client.report(Event::Finished {
             step: begun.id,
             is_cached: false,
             image: "",
             error: Some(&error.to_string()),
         });
-        error
     }
 
     /// Returns the initial state of a stage.
-    async fn base(&self, number: usize, begun: &Begun) -> Result<State, BuildError> {
-        let platform = &self.plan.platforms[number];
-        let name = match &self.plan.bases[number] {
+    async fn base(&self, begun: &Begun) -> Result<State, BuildError> {
+        let platform = &self.plan.platforms[begun.stage];
+        let name = match &self.plan.bases[begun.stage] {
             Source::Scratch => return Ok(State::scratch(platform)),
             Source::Stage(stage) => return Ok(self.stage(*stage).await.inherited()),
             Source::Image(name) => name,
@@ -204,12 +196,12 @@ impl Build {
                     };
                     let mut state = State::scratch(platform);
                     let what = format!("FROM {name}");
-                    self.copy(&mut state, number, &all, &what, begun).await?;
+                    self.copy(&mut state, &all, &what, begun).await?;
                     return Ok(state);
                 }
             },
         };
-        Ok(State::of(&*self.image_for(number, name, begun).await?))
+        Ok(State::of(&*self.image_for(name, begun).await?))
     }
 }
 
@@ -223,7 +215,7 @@ fn check_limits(state: &State, begun: &Begun) -> Result<(), BuildError> {
     )
     .and_then(|()| check_count(state.layers.len(), LAYERS_MAX, "layers"))
     .and_then(|()| check_size(state.size(), SETTINGS_MAX, settings))
-    .map_err(|error| begun.error(error.to_string()))
+    .map_err(|error| begun.error(error))
 }
 
 /// Whether the instruction only changes the image's configuration.

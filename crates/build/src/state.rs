@@ -24,7 +24,7 @@ pub(crate) const STEPS_FIELD: &str = "shoal.steps";
 pub(crate) type Steps = BTreeMap<String, (Option<Digest>, jiff::Timestamp)>;
 
 /// An image that is being built. Cheap to clone, for stages that start from it.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct State {
     pub(crate) settings: Settings,
     /// The values of the `ARG`s declared so far.
@@ -79,27 +79,15 @@ impl State {
     fn new(settings: Settings, document: Map<String, Value>) -> Self {
         Self {
             settings,
-            args: BTreeMap::new(),
-            declared: Vec::new(),
-            args_size: 0,
-            later_args: BTreeSet::new(),
-            layers: Vec::new(),
-            lower: Vec::new(),
-            files: None,
             document: Arc::new(document),
             records: vec![Arc::default()],
-            image: String::new(),
-            created: None,
+            ..Self::default()
         }
     }
 
     pub(crate) fn of(image: &Image) -> Self {
-        let mut document = image
-            .config
-            .to_value()
-            .as_object()
-            .cloned()
-            .unwrap_or_default();
+        let document = image.config.to_value();
+        let mut document = document.as_object().cloned().unwrap_or_default();
         let mut field = |key: &str| document.remove(key).unwrap_or_default();
         let settings = Settings::new(field("config").as_object().cloned().unwrap_or_default());
         let record = Record {
@@ -218,6 +206,8 @@ impl State {
         let added = image.diff_ids().get(self.layers.len()).cloned();
         let is_changed = added.is_some();
         self.layers.extend(added.clone());
+        let created = image.created.unwrap_or_default();
+        let added = image.diff_ids().first().cloned();
         let created = image.created.unwrap_or_default();
         self.record().steps.insert(key, (added, created));
         self.lower.clone_from(&image.lower);

@@ -1,5 +1,6 @@
 //! Applies each instruction to its stage.
 
+use crate::path::prefixes;
 use std::{
     io::{self, BufWriter, Write},
     sync::Arc,
@@ -32,7 +33,6 @@ impl Build {
     pub(crate) async fn carry_out(
         &self,
         state: &mut State,
-        stage: usize,
         step: &Instruction,
         begun: &Begun,
     ) -> Result<bool, BuildError> {
@@ -48,19 +48,19 @@ impl Build {
                 .collect::<Result<Vec<_>, BuildError>>()
         };
         match &step.kind {
-            Kind::Run(run) => return self.run(state, stage, run, begun).await,
+            Kind::Run(run) => return self.run(state, run, begun).await,
             Kind::Copy(copy) => {
                 let in_text = |text: &str| {
                     let text = self.expander.text(text, &|name| state.variable(name));
                     text.map_err(|error| begun.error(error))
                 };
                 let copy = expand_copy(copy, &|text: &str| expanded(state, text), &in_text)?;
-                return self.copy(state, stage, &copy, &step.source, begun).await;
+                return self.copy(state, &copy, &step.source, begun).await;
             }
             Kind::Workdir(path) => {
                 let path = expanded(state, path)?;
                 state.settings.enter(&path, self.request.is_classic);
-                return self.workdir(state, stage, begun).await;
+                return self.workdir(state, begun).await;
             }
             Kind::Arg(args) => {
                 for (name, default) in args {
@@ -119,22 +119,17 @@ impl Build {
             Kind::Onbuild(text) => state.settings.add_trigger(text),
             Kind::From { .. } | Kind::Maintainer(_) => {}
         }
-        self.note_setting(state, stage, &step.source, begun).await
+        self.note_setting(state, &step.source, begun).await
     }
 
-    async fn workdir(
-        &self,
-        state: &mut State,
-        stage: usize,
-        begun: &Begun,
-    ) -> Result<bool, BuildError> {
+    async fn workdir(&self, state: &mut State, begun: &Begun) -> Result<bool, BuildError> {
         let directory = state.settings.directory();
         let what = format!("WORKDIR {}", state.settings.text("WorkingDir"));
         self.charge(what.len(), begun)?;
         let over = self.files(state, begun)?;
         let is_there = is_directory(&over, &directory);
         if is_there.map_err(|error| begun.error(format!("{}: {error}", abbreviated(&what))))? {
-            return self.note_setting(state, stage, &what, begun).await;
+            return self.note_setting(state, &what, begun).await;
         }
         let user = state.settings.text("User").to_owned();
         let owner = if user.is_empty() {
@@ -151,7 +146,7 @@ impl Build {
         ]));
         let now = self.now();
         let path = directory.trim_matches('/').to_owned();
-        let kept = self.kept(stage, &key, state.layers.clone(), begun, move |out| {
+        let kept = self.kept(&key, state.layers.clone(), begun, move |out| {
             let mut layer = LayerWriter::new(out, &over, owner, now).for_image();
             let look = Look {
                 mode: 0o755,
@@ -172,7 +167,6 @@ impl Build {
     pub(crate) async fn note_setting(
         &self,
         state: &mut State,
-        stage: usize,
         what: &str,
         begun: &Begun,
     ) -> Result<bool, BuildError> {
@@ -188,7 +182,7 @@ impl Build {
             state.shown_args(true),
             what
         ]));
-        let kept = self.kept(stage, &key, state.layers.clone(), begun, |_| Ok(()));
+        let kept = self.kept(&key, state.layers.clone(), begun, |_| Ok(()));
         let (image, is_cached) = kept.await?;
         state.adopt(key, &image, what);
         Ok(is_cached)
@@ -209,14 +203,13 @@ impl Build {
     /// Returns the cached result of a step, or else the layer that `write` produces, and whether it was cached.
     pub(crate) async fn kept(
         &self,
-        stage: usize,
         key: &str,
         below: Vec<shoal_engine::image::Digest>,
         begun: &Begun,
         write: impl FnOnce(BufWriter<&mut std::fs::File>) -> std::io::Result<()> + Send + 'static,
     ) -> Result<(Arc<Image>, bool), BuildError> {
         let _alone = self.store.claim(key).await;
-        if let Some(image) = self.done_before(stage, key, &below, begun).await {
+        if let Some(image) = self.done_before(key, &below, begun).await {
             return Ok((image, true));
         }
         let packed = self.store.keep(key, below, move |file| {
@@ -232,14 +225,15 @@ impl Build {
     /// Returns a stage's base image. A missing image may be a misspelled stage name.
     pub(crate) async fn image_for(
         &self,
-        stage: usize,
         name: &str,
         begun: &Begun,
     ) -> Result<Arc<Image>, BuildError> {
-        let found = self.image(name, &self.plan.platforms[stage], begun).await;
+        let found = self
+            .image(name, &self.plan.platforms[begun.stage], begun)
+            .await;
         found.map_err(|mut error| {
             if let BuildError::Step { problem, .. } = &mut error {
-                let earlier = self.file.stages[..stage].iter();
+                let earlier = self.file.stages[..begun.stage].iter();
                 problem.push_str(&hint(
                     name,
                     earlier.filter_map(|stage| stage.name.as_deref()),
@@ -250,19 +244,18 @@ impl Build {
     }
 
     /// Returns the files that a name in `--from` refers to.
-    pub(crate) async fn from(
-        &self,
-        name: &str,
-        stage: usize,
-        begun: &Begun,
-    ) -> Result<Arc<Tree>, BuildError> {
-        let found = source(&self.file.stages[..stage], &self.request.contexts, name);
-        let tree = match found.map_err(|error| begun.error(error.to_string()))? {
+    pub(crate) async fn from(&self, name: &str, begun: &Begun) -> Result<Arc<Tree>, BuildError> {
+        let found = source(
+            &self.file.stages[..begun.stage],
+            &self.request.contexts,
+            name,
+        );
+        let tree = match found.map_err(|error| begun.error(error))? {
             Source::Context(name) => return self.named_context(&name, begun).await,
             Source::Scratch => self.engine.tree(&[]),
             Source::Stage(stage) => self.engine.tree(&self.stage(stage).await.lower),
             Source::Image(name) => {
-                let image = self.image_for(stage, &name, begun).await?;
+                let image = self.image_for(&name, begun).await?;
                 self.engine.tree(&image.lower)
             }
         };
@@ -274,13 +267,12 @@ impl Build {
 /// Whether a directory exists or can be created.
 fn is_directory(over: &Tree, path: &str) -> io::Result<bool> {
     let real = over.resolve(path.as_bytes())?;
-    let ends = (1..=real.len()).filter(|end| real.get(*end).is_none_or(|byte| *byte == b'/'));
-    for end in ends {
-        match over.status(&real[..end])? {
+    for path in prefixes(&real) {
+        match over.status(path)? {
             None => return Ok(false),
             Some(status) if status.kind == FileType::Directory => {}
             Some(_) => {
-                let file = String::from_utf8_lossy(&real[..end]);
+                let file = String::from_utf8_lossy(path);
                 let text = format!("/{file} is not a directory");
                 return Err(io::Error::new(io::ErrorKind::NotADirectory, text));
             }

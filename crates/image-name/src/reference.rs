@@ -175,6 +175,12 @@ impl Reference {
             .map(|tag| format!("{}:{tag}", self.name()))
     }
 
+    /// Like [`Self::tag_key`], with the default tag. Returns `None` if the reference has a digest.
+    pub fn into_tag_key(self) -> Option<String> {
+        let is_tag = self.digest.is_none();
+        self.with_default_tag().tag_key().filter(|_| is_tag)
+    }
+
     /// Returns `NAME@DIGEST`, the key of a digest in the image store's index.
     pub fn digest_key(&self, digest: &Digest) -> String {
         format!("{}@{digest}", self.name())

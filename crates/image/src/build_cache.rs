@@ -68,14 +68,6 @@ impl Drop for Scratch {
     }
 }
 
-/// Returns this node's platform, such as `linux/amd64`.
-pub fn host_platform() -> String {
-    match host_architecture() {
-        (architecture, Some(variant)) => format!("linux/{architecture}/{variant}"),
-        (architecture, None) => format!("linux/{architecture}"),
-    }
-}
-
 impl ImageStore {
     /// Must be called inside a Tokio runtime.
     pub fn build_store(&self) -> BuildStore {
@@ -94,12 +86,7 @@ impl ImageStore {
     /// Creates an unlinked temporary file on the store's file system.
     pub fn spool(&self) -> io::Result<File> {
         let path = self.inner.blobs.temporary_path("spool");
-        let mut options = File::options();
-        let spool = options
-            .read(true)
-            .write(true)
-            .create_new(true)
-            .open(path.path());
+        let spool = File::create_new(path.path());
         std::fs::remove_file(path.path())?;
         spool
     }
@@ -123,13 +110,7 @@ impl ImageStore {
 
     /// Lists the cached steps, least recently used first.
     pub fn steps(&self) -> Vec<Arc<Image>> {
-        let catalog = self.inner.catalog();
-        let kept = catalog.step_ids();
-        let mut steps: Vec<_> = catalog
-            .stored_images()
-            .filter(|image| kept.contains(&image.record.id))
-            .filter_map(|image| catalog.image(&image.record.id))
-            .collect();
+        let mut steps = self.inner.catalog().images(true);
         steps.sort_by_cached_key(|step| (self.last_used(step), step.created));
         steps
     }
@@ -137,10 +118,9 @@ impl ImageStore {
     /// Removes cached steps, and deletes their layers unless an image uses them.
     pub async fn forget_steps(&self, steps: Vec<ImageId>) -> Result<(), IndexError> {
         self.blocking(move |inner| {
-            inner.update(|catalog| {
+            inner.apply(|catalog| {
                 let known = steps.iter().filter(|id| catalog.is_step(id));
-                let changes = known.flat_map(|id| forgotten(catalog, id));
-                Ok::<_, IndexError>((changes.collect(), ()))
+                known.flat_map(|id| forgotten(catalog, id)).collect()
             })?;
             inner.sweep();
             Ok(())
@@ -235,11 +215,7 @@ impl BuildStore {
                     let before = catalog.tag(&name).map(|before| forgotten(catalog, before));
                     Ok::<_, RecordError>((before.unwrap_or_default(), ()))
                 })?;
-                let names = Names {
-                    tag: Some(name),
-                    ..Names::default()
-                };
-                let id = record_image(inner, &raw, &operation.pins, names)?;
+                let id = record_image(inner, &raw, &operation.pins, Names::tag(Some(name)))?;
                 Ok::<_, CommitError>(id)
             })
             .await?;
@@ -268,9 +244,7 @@ impl BuildStore {
         names: &[String],
     ) -> Result<ImageId, AssembleError> {
         let tags = names.iter().map(|name| {
-            let reference = Reference::parse(name)?.with_default_tag();
-            let is_tag = reference.digest().is_none();
-            let tag = reference.tag_key().filter(|_| is_tag);
+            let tag = Reference::parse(name)?.into_tag_key();
             tag.ok_or(AssembleError::Digest)
         });
         let tags: Vec<String> = tags.collect::<Result<_, _>>()?;
@@ -281,11 +255,9 @@ impl BuildStore {
             .blocking(move |inner| {
                 let _no_removal = no_removal;
                 let id = record_image(inner, &configuration, &operation.pins, Names::default())?;
-                inner.update(|catalog| {
-                    let changes = tags
-                        .into_iter()
-                        .flat_map(|tag| catalog.tag_changes(&id, tag));
-                    Ok::<_, AssembleError>((changes.collect(), ()))
+                inner.apply(|catalog| {
+                    let tags = tags.into_iter();
+                    tags.flat_map(|tag| catalog.tag_changes(&id, tag)).collect()
                 })?;
                 Ok(id)
             })

@@ -235,80 +235,40 @@ impl Catalog {
     /// Resolves a full id, a reference, or a unique prefix of an id, in Docker's order.
     pub(crate) fn find(&self, name: &str) -> Result<&ImageId, LookupError> {
         let hex = name.strip_prefix("sha256:").unwrap_or(name);
-        let is_hex = |text: &str| {
-            !text.is_empty()
-                && text
-                    .bytes()
-                    .all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b))
-        };
-        let full = format!("sha256:{hex}").parse::<ImageId>();
-        if let Ok(id) = full {
-            let found = self.images.get_key_value(&id).map(|(id, _)| id);
-            return found.ok_or_else(|| LookupError::NotFound(name.to_owned()));
-        }
-        if let Ok(reference) = Reference::parse(name) {
-            let reference = reference.with_default_tag();
-            let found = match (reference.digest(), reference.tag_key()) {
-                (Some(digest), _) => self
-                    .digests
-                    .get(&reference.digest_key(digest))
-                    // Docker also accepts a repository name followed by the image's id.
-                    .or_else(|| {
-                        self.images
-                            .get_key_value(&ImageId(digest.clone()))
-                            .map(|(id, _)| id)
-                    }),
-                (None, Some(key)) => self.tags.get(&key),
-                (None, None) => None,
-            };
-            if let Some(id) = found {
-                return Ok(id);
-            }
-        }
-        if !is_hex(hex) {
-            let shown = match Reference::parse(name) {
-                Ok(reference) => reference.with_default_tag().familiar(),
-                Err(_) => name.to_owned(),
-            };
-            return Err(LookupError::NotFound(shown));
-        }
         let prefix = format!("sha256:{hex}");
+        let by_id = |id: &ImageId| self.images.get_key_value(id).map(|(id, _)| id);
+        if let Ok(id) = prefix.parse() {
+            return by_id(&id).ok_or_else(|| LookupError::NotFound(name.to_owned()));
+        }
+        let reference = Reference::parse(name).ok().map(Reference::with_default_tag);
+        let by_name = |reference: &Reference| match reference.digest() {
+            // Docker also accepts a repository name followed by the image's id.
+            Some(digest) => self
+                .digest(&reference.digest_key(digest))
+                .or_else(|| by_id(&ImageId(digest.clone()))),
+            None => self.tag(&reference.tag_key()?),
+        };
+        if let Some(id) = reference.as_ref().and_then(by_name) {
+            return Ok(id);
+        }
+        let is_hex = !hex.is_empty() && hex.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
         let mut matching = self
             .images
             .keys()
-            .filter(|id| id.as_str().starts_with(&prefix));
+            .filter(|id| is_hex && id.as_str().starts_with(&prefix));
         match (matching.next(), matching.next()) {
             (Some(id), None) => Ok(id),
             (Some(_), Some(_)) => Err(LookupError::Ambiguous(name.to_owned())),
             (None, _) => {
-                let is_id = name.starts_with("sha256:");
-                let shown = Reference::parse(name).ok().filter(|_| !is_id);
-                Err(LookupError::NotFound(shown.map_or_else(
-                    || name.to_owned(),
-                    |reference| reference.with_default_tag().familiar(),
-                )))
+                let is_id = is_hex && name.starts_with("sha256:");
+                let shown = reference
+                    .filter(|_| !is_id)
+                    .map(|reference| reference.familiar());
+                Err(LookupError::NotFound(
+                    shown.unwrap_or_else(|| name.to_owned()),
+                ))
             }
         }
-    }
-
-    /// Returns the visible layers, topmost first.
-    pub(crate) fn stack(&self, diff_ids: &[Digest]) -> Vec<Arc<LayerRecord>> {
-        let mut stack: Vec<Arc<LayerRecord>> = Vec::new();
-        let mut seen = BTreeSet::new();
-        let layers = diff_ids.iter().rev().filter_map(|id| self.layer(id));
-        let base_of = |layer: &LayerRecord| self.layer(layer.base.as_ref()?);
-        for layer in layers.flat_map(|layer| [layer].into_iter().chain(base_of(layer))) {
-            // Overlay rejects a stack that contains a directory twice. The lower of two equal layers
-            // has no effect, because the upper one shows and hides the same paths.
-            if seen.insert(Arc::as_ptr(layer)) {
-                stack.push(Arc::clone(layer));
-            }
-            // Overlay ignores the opaque attribute on a layer's root.
-            if layer.opaque {
-                break;
-            }
-        }
-        stack
     }
 
     /// Returns the public description of an image, or `None` if the image or one of its layers is
@@ -345,6 +305,16 @@ impl Catalog {
             tagged_at: Timestamp::from_nanosecond(stored.record.tagged_at.into()).ok(),
             config: document,
         }))
+    }
+
+    /// Returns either the cached build steps or all other images.
+    pub(crate) fn images(&self, are_steps: bool) -> Vec<Arc<Image>> {
+        let steps = self.step_ids();
+        let ids = self
+            .images
+            .keys()
+            .filter(|id| steps.contains(id) == are_steps);
+        ids.filter_map(|id| self.image(id)).collect()
     }
 
     /// Returns the IDs of all cached steps.
@@ -406,15 +376,9 @@ impl Catalog {
     /// Returns every blob that the catalog references.
     pub(crate) fn needed_blobs(&self) -> BTreeSet<Digest> {
         let layers = self.layers.values().map(|layer| layer.blob.digest.clone());
-        let images = self.images.values().flat_map(|image| {
-            image
-                .record
-                .manifests
-                .iter()
-                .cloned()
-                .chain([image.record.id.0.clone()])
-        });
-        layers.chain(images).collect()
+        let records = self.images.values().map(|image| &image.record);
+        let images = records.flat_map(|record| record.manifests.iter().chain([&record.id.0]));
+        layers.chain(images.cloned()).collect()
     }
 }
 

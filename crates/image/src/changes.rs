@@ -1,5 +1,9 @@
 //! Dockerfile instructions that change an image's configuration (`docker import --change`).
 
+use crate::{
+    dockerfile::{json_list, port_range},
+    pattern::clean,
+};
 use serde_json::{Map, Value, json};
 
 use crate::words::{Lookup, expand, raw_words};
@@ -131,7 +135,8 @@ fn instruction(
                 .get("WorkingDir")
                 .and_then(Value::as_str)
                 .unwrap_or("");
-            let path = join_path(before, rest);
+            let before = if rest.starts_with('/') { "" } else { before };
+            let path = format!("/{}", clean(&format!("{before}/{rest}")));
             config.insert("WorkingDir".to_owned(), json!(path));
         }
         "HEALTHCHECK" => {
@@ -155,12 +160,6 @@ fn instruction(
 /// The exec form is a JSON list of strings; anything else is given to the shell.
 fn command(rest: &str) -> Vec<String> {
     json_list(rest).unwrap_or_else(|| vec!["/bin/sh".into(), "-c".into(), rest.to_owned()])
-}
-
-fn json_list(rest: &str) -> Option<Vec<String>> {
-    rest.starts_with('[')
-        .then(|| serde_json::from_str(rest).ok())
-        .flatten()
 }
 
 fn object<'a>(config: &'a mut Map<String, Value>, key: &str) -> &'a mut Map<String, Value> {
@@ -213,40 +212,8 @@ fn words(text: &str, lookup: Lookup<'_>) -> Option<Vec<String>> {
 }
 
 fn ports(rest: &str) -> Option<Vec<String>> {
-    let mut ports = Vec::new();
-    for word in rest.split_whitespace() {
-        let (range, protocol) = word.split_once('/').unwrap_or((word, "tcp"));
-        let protocol = protocol.to_ascii_lowercase();
-        if !matches!(protocol.as_str(), "tcp" | "udp" | "sctp") {
-            return None;
-        }
-        let (first, last) = range.split_once('-').unwrap_or((range, range));
-        let (first, last): (u16, u16) = (first.parse().ok()?, last.parse().ok()?);
-        if first == 0 || last < first {
-            return None;
-        }
-        ports.extend((first..=last).map(|port| format!("{port}/{protocol}")));
-    }
-    (!ports.is_empty()).then_some(ports)
-}
-
-fn join_path(before: &str, path: &str) -> String {
-    let joined = if path.starts_with('/') {
-        path.to_owned()
-    } else {
-        format!("/{before}/{path}")
-    };
-    let mut names: Vec<&str> = Vec::new();
-    for name in joined.split('/') {
-        match name {
-            "" | "." => {}
-            ".." => {
-                names.pop();
-            }
-            name => names.push(name),
-        }
-    }
-    format!("/{}", names.join("/"))
+    let ranges: Option<Vec<_>> = rest.split_whitespace().map(port_range).collect();
+    Some(ranges?.concat()).filter(|ports| !ports.is_empty())
 }
 
 fn healthcheck(rest: &str) -> Result<Value, &'static str> {

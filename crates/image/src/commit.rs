@@ -63,14 +63,12 @@ impl ImageStore {
         write: impl FnOnce(&mut File) -> io::Result<()> + Send + 'static,
     ) -> Result<Arc<Image>, CommitError> {
         let tag = match &commit.reference {
+            Some(text) => Some(
+                Reference::parse_target(text)?
+                    .into_tag_key()
+                    .ok_or(CommitError::DigestReference)?,
+            ),
             None => None,
-            Some(text) => {
-                let reference = Reference::parse_target(text)?;
-                if reference.digest().is_some() {
-                    return Err(CommitError::DigestReference);
-                }
-                reference.with_default_tag().tag_key()
-            }
         };
         configure(&mut commit.config, &commit.changes)?;
         let parent = self.get(&commit.parent)?;
@@ -129,7 +127,8 @@ pub(crate) fn add_layer(
     let as_patch = |base| {
         let patch = File::open(&path).and_then(|archive| patch::unpack(inner, archive, base));
         patch.unwrap_or_else(|error| {
-            tracing::debug!(%error, "failed to compare layers; unpacking the whole layer");
+            let error = &error as &dyn std::error::Error;
+            tracing::debug!(error, "failed to compare layers; unpacking the whole layer");
             None
         })
     };

@@ -6,16 +6,10 @@
 //! wrong attributes gets an extra top layer, the cover, which contains only directories with the
 //! correct attributes.
 
-use std::{
-    collections::BTreeMap,
-    io::{self, Write as _},
-    os::fd::OwnedFd,
-    path::Path,
-    sync::Arc,
-};
+use std::{collections::BTreeMap, io, os::fd::OwnedFd, path::Path, sync::Arc};
 
 use rustix::{
-    fs::{self, Mode, OFlags},
+    fs::{self, Mode},
     io::Errno,
 };
 
@@ -25,13 +19,9 @@ use crate::{
     layers::{LayerError, add_archive},
     locks::PinSet,
     store::Inner,
-    unpack::{self, names::from_text},
+    unpack::{self, names::from_text, tree::DIRECTORY},
 };
 
-const DIRECTORY: OFlags = OFlags::RDONLY
-    .union(OFlags::DIRECTORY)
-    .union(OFlags::NOFOLLOW)
-    .union(OFlags::CLOEXEC);
 /// The maximum number of directories opened for one image. Only a crafted archive implies so many.
 const LOOKS_MAX: u32 = 2_000_000;
 
@@ -47,11 +37,8 @@ pub(crate) fn ensure(
     if layers.iter().all(|layer| layer.implied.is_empty()) {
         return Ok(None);
     }
-    let io_error = |source| LayerError::Io {
-        action: "compare the directories of",
-        layer: diff_ids.last().map(ToString::to_string).unwrap_or_default(),
-        source,
-    };
+    let top = diff_ids.last().map_or("", Digest::as_str);
+    let io_error = LayerError::io("compare the directories of", top);
     let wrong = Stack::open(&inner.layers_dir, &layers)
         .and_then(Stack::wrong)
         .map_err(io_error)?;
@@ -59,12 +46,8 @@ pub(crate) fn ensure(
         return Ok(None);
     }
     let spooled = inner.blobs.temporary_path("cover");
-    fs_write(spooled.path(), &archive(&wrong).map_err(io_error)?).map_err(io_error)?;
+    std::fs::write(spooled.path(), archive(&wrong).map_err(io_error)?).map_err(io_error)?;
     add_archive(inner, "of directories", spooled, None, pins, &|_| {}).map(Some)
-}
-
-fn fs_write(path: &Path, content: &[u8]) -> io::Result<()> {
-    std::fs::File::create_new(path)?.write_all(content)
 }
 
 /// The visible attributes of a directory.

@@ -1,20 +1,19 @@
 //! Registry operations that transfer no layers: logins, searches, tags and digests.
 
-use crate::registry::{OCI_CONFIG, Session};
+use futures_util::future::BoxFuture;
+
 use crate::{
     catalog::Descriptor,
     document::ImageDocument,
     hello,
     platform::Platform,
-    progress::ProgressSink,
     reference::{HUB, HUB_LEGACY, Reference},
     registry::{
-        FoundRepository, Manifest, RegistryAuth, RegistryConfig, RegistryConfigError,
-        RepositoryRequest, ResolveError,
+        FoundRepository, Manifest, OCI_CONFIG, RegistryAuth, RegistryConfig, RegistryConfigError,
+        RepositoryRequest, ResolveError, Session,
     },
     store::ImageStore,
 };
-use futures_util::future::BoxFuture;
 
 /// A registry's description of a reference (`GET /distribution/{name}/json`).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,14 +39,8 @@ impl ImageStore {
             if hello::serves(&reference) {
                 return Ok(vec!["latest".to_owned()]);
             }
-            let registry = &self.inner.registry;
-            let asker = RepositoryRequest {
-                reference: &reference,
-                auth,
-                progress: ProgressSink::none(),
-            };
-            let tags = registry.ask(asker, Session::tags).await?;
-            Ok(tags)
+            let asker = RepositoryRequest::new(&reference, auth);
+            Ok(self.inner.registry.ask(asker, Session::tags).await?)
         })
     }
 
@@ -86,12 +79,12 @@ impl ImageStore {
                     platforms: vec![image.config.platform()],
                 });
             }
-            let asker = RepositoryRequest {
-                reference: &reference,
-                auth,
-                progress: ProgressSink::none(),
-            };
-            let resolved = self.inner.registry.resolve(asker).await?;
+            let asker = RepositoryRequest::new(&reference, auth);
+            let resolved = self
+                .inner
+                .registry
+                .ask(asker, |session| session.resolve(&reference))
+                .await?;
             let platforms = match &resolved.manifest {
                 Manifest::Index(entries) => entries
                     .iter()

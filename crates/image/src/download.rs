@@ -52,13 +52,9 @@ impl ImageStore {
     pub async fn download(&self, url: &str) -> Result<Download, DownloadError> {
         let url = Url::parse(url).map_err(|error| DownloadError::Url(error.to_string()))?;
         let client = self.inner.registry.page_client()?;
+        let proxies = self.inner.registry.proxies();
         let answer = client.get(url.clone()).send().await.map_err(|source| {
-            match self
-                .inner
-                .registry
-                .proxies()
-                .shown_for(source.url().unwrap_or(&url))
-            {
+            match proxies.shown_for(source.url().unwrap_or(&url)) {
                 Some(proxy) if source.is_connect() => DownloadError::Proxy { proxy, source },
                 _ => DownloadError::Request(source),
             }

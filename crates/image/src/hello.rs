@@ -4,12 +4,12 @@
 //! The store acts as the registry for this repository. No remote registry is contacted, so the
 //! image cannot be substituted. Its digest is the image's id.
 
-use std::{fs::File, io::Write as _, sync::Arc};
+use std::sync::Arc;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::{
-    digest::Digest,
+    digest::{Digest, ImageId},
     image::Image,
     import::{ImportError, document, import_archive},
     platform::Platform,
@@ -61,10 +61,7 @@ pub(crate) fn ensure(inner: &Arc<Inner>) -> Result<(), ImportError> {
     let reference = Reference::parse(HELLO_REFERENCE)?;
     let key = reference.tag_key().expect("the reference has a tag");
     let config = config();
-    let archive = archive().map_err(|source| ImportError::Io {
-        action: "build archive",
-        source,
-    })?;
+    let archive = archive().map_err(|source| ImportError::Io("build archive", source))?;
     let expected = document(
         &Platform::host(),
         &config,
@@ -73,33 +70,26 @@ pub(crate) fn ensure(inner: &Arc<Inner>) -> Result<(), ImportError> {
         &Digest::of(&archive),
     );
     let expected = serde_json::to_vec(&expected).expect("a JSON value prints");
-    let id = crate::ImageId(Digest::of(&expected));
+    let id = ImageId(Digest::of(&expected));
 
     let catalog = inner.catalog();
     if let Some(current) = catalog.tag(&key) {
-        let is_builtin = catalog.image(current).is_some_and(|image| {
-            image
-                .config
-                .labels_of_config()
-                .is_some_and(|labels| labels.contains_key(HELLO_LABEL))
-        });
+        let image = catalog.stored(current);
+        let labels = image.and_then(|image| image.document.labels_of_config());
+        let is_builtin = labels.is_some_and(|labels| labels.contains_key(HELLO_LABEL));
         if *current == id || !is_builtin {
             return Ok(());
         }
     }
     let spooled = inner.blobs.temporary_path("hello");
-    File::create_new(spooled.path())
-        .and_then(|mut file| file.write_all(&archive))
-        .map_err(|source| ImportError::Io {
-            action: "write archive",
-            source,
-        })?;
+    std::fs::write(spooled.path(), &archive)
+        .map_err(|source| ImportError::Io("write archive", source))?;
     import_archive(inner, spooled, Some(key), |_| expected)?;
     Ok(())
 }
 
-fn config() -> serde_json::Map<String, serde_json::Value> {
-    let config = json!({
+fn config() -> Value {
+    json!({
         "Entrypoint": ["/hello"],
         "Env": [
             "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
@@ -110,12 +100,7 @@ fn config() -> serde_json::Map<String, serde_json::Value> {
         "ExposedPorts": {"80/tcp": {}},
         "Labels": {HELLO_LABEL: "hello"},
         "StopSignal": "SIGTERM",
-        "WorkingDir": "/",
-    });
-    match config {
-        serde_json::Value::Object(map) => map,
-        _ => unreachable!("written as an object above"),
-    }
+        "WorkingDir": "/"})
 }
 
 fn archive() -> std::io::Result<Vec<u8>> {

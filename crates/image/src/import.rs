@@ -1,5 +1,6 @@
 //! Creates an image from a root filesystem archive.
 
+use serde::Serialize;
 use std::{
     fs::File,
     io::{self, Read},
@@ -36,12 +37,8 @@ pub enum ImportError {
     DigestReference,
     #[error(transparent)]
     Change(#[from] ChangeError),
-    #[error("failed to import the image: cannot {action}")]
-    Io {
-        action: &'static str,
-        #[source]
-        source: io::Error,
-    },
+    #[error("failed to import the image: cannot {0}")]
+    Io(&'static str, #[source] io::Error),
     #[error("failed to import the image: the archive is larger than {limit} bytes")]
     TooLarge { limit: u64 },
     #[error(
@@ -60,18 +57,6 @@ impl ImageStore {
     pub async fn import(
         &self,
         reader: impl AsyncRead + Send + Unpin + 'static,
-        reference: Option<&str>,
-        message: &str,
-        changes: &[String],
-    ) -> Result<Arc<Image>, ImportError> {
-        self.import_for(reader, Platform::host(), reference, message, changes)
-            .await
-    }
-
-    /// As [`ImageStore::import`], for a root filesystem of the given platform.
-    pub async fn import_for(
-        &self,
-        reader: impl AsyncRead + Send + Unpin + 'static,
         platform: Platform,
         reference: Option<&str>,
         message: &str,
@@ -81,14 +66,12 @@ impl ImageStore {
             return Err(RecordError::from(DocumentError::OperatingSystem(platform.os)).into());
         }
         let tag = match reference {
+            Some(text) => Some(
+                Reference::parse_target(text)?
+                    .into_tag_key()
+                    .ok_or(ImportError::DigestReference)?,
+            ),
             None => None,
-            Some(text) => {
-                let reference = Reference::parse_target(text)?;
-                if reference.digest().is_some() {
-                    return Err(ImportError::DigestReference);
-                }
-                reference.with_default_tag().tag_key()
-            }
         };
         let mut config = Map::new();
         changes::apply(&mut config, changes)?;
@@ -121,7 +104,7 @@ impl ImageStore {
 /// Builds the configuration. The same input produces the same bytes, and therefore the same id.
 pub(crate) fn document(
     platform: &Platform,
-    config: &Map<String, Value>,
+    config: &impl Serialize,
     created: &str,
     comment: &str,
     diff_id: &Digest,
@@ -150,24 +133,13 @@ pub(crate) fn import_archive(
     let operation = Operation::new(inner);
     let diff_id = add_archive(inner, "to import", archive, None, &operation.pins, &|_| {})?;
     let raw = document(&diff_id);
-    Ok(record_image(
-        inner,
-        &raw,
-        &operation.pins,
-        Names {
-            tag,
-            ..Names::default()
-        },
-    )?)
+    Ok(record_image(inner, &raw, &operation.pins, Names::tag(tag))?)
 }
 
 fn spool(inner: &Inner, input: &mut impl Read) -> Result<TemporaryPath, ImportError> {
     let limit = inner.limits.bytes;
     let spooled = inner.blobs.temporary_path("import");
-    let io_error = |source| ImportError::Io {
-        action: "receive archive",
-        source,
-    };
+    let io_error = |source| ImportError::Io("receive archive", source);
     let mut file = File::create_new(spooled.path()).map_err(io_error)?;
     let mut start = Vec::new();
     let looked = input.take(LOOKED_AT as u64).read_to_end(&mut start);

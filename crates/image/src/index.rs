@@ -2,6 +2,7 @@
 //!
 //! Every value is a format byte followed by JSON. Configurations are stored as blobs instead.
 
+use std::collections::BTreeMap;
 use std::{
     collections::BTreeSet,
     fs::File,
@@ -49,8 +50,8 @@ pub enum IndexError {
 pub(crate) struct Contents {
     pub(crate) layers: Vec<LayerRecord>,
     pub(crate) images: Vec<ImageRecord>,
-    pub(crate) tags: Vec<(String, ImageId)>,
-    pub(crate) digests: Vec<(String, ImageId)>,
+    pub(crate) tags: BTreeMap<String, ImageId>,
+    pub(crate) digests: BTreeMap<String, ImageId>,
     pub(crate) next_layer: u64,
 }
 
@@ -155,24 +156,13 @@ impl Index {
     }
 
     pub(crate) fn read(&mut self) -> Result<Contents, IndexError> {
-        let next_layer: Vec<(String, u64)> = self.table(META)?;
+        let meta: BTreeMap<String, u64> = self.table(META)?;
         Ok(Contents {
-            layers: self
-                .table(LAYERS)?
-                .into_iter()
-                .map(|(_, layer)| layer)
-                .collect(),
-            images: self
-                .table(IMAGES)?
-                .into_iter()
-                .map(|(_, image)| image)
-                .collect(),
+            layers: self.table(LAYERS)?.into_values().collect(),
+            images: self.table(IMAGES)?.into_values().collect(),
             tags: self.table(TAGS)?,
             digests: self.table(DIGESTS)?,
-            next_layer: next_layer
-                .into_iter()
-                .find_map(|(key, next)| (key == NEXT_LAYER).then_some(next))
-                .unwrap_or(0),
+            next_layer: meta.get(NEXT_LAYER).copied().unwrap_or(0),
         })
     }
 
@@ -238,10 +228,13 @@ impl Index {
         Ok(self.database.insert(database))
     }
 
-    fn table<T: DeserializeOwned>(&mut self, table: Table) -> Result<Vec<(String, T)>, IndexError> {
+    fn table<T: DeserializeOwned>(
+        &mut self,
+        table: Table,
+    ) -> Result<BTreeMap<String, T>, IndexError> {
         let transaction = self.database()?.begin_read().map_err(wrap)?;
         let table = transaction.open_table(table).map_err(wrap)?;
-        let mut rows = Vec::new();
+        let mut rows = BTreeMap::new();
         for row in table.iter().map_err(wrap)? {
             let (key, value) = row.map_err(wrap)?;
             let key = key.value().to_owned();
@@ -252,10 +245,8 @@ impl Index {
                 Some((&FORMAT, json)) => serde_json::from_slice(json).ok(),
                 _ => None,
             };
-            match value {
-                Some(value) => rows.push((key, value)),
-                None => return Err(IndexError::Format(key)),
-            }
+            let value = value.ok_or_else(|| IndexError::Format(key.clone()))?;
+            rows.insert(key, value);
         }
         Ok(rows)
     }

@@ -1,14 +1,8 @@
 //! Layers on disk: unpacks and records them, and restores missing ones.
 
-use crate::{
-    digest::HashingWriter,
-    locks::PinSet,
-    unpack::{Compression, compress_zstd},
-};
-use std::io::{BufReader, Read, Write};
 use std::{
     fs::{DirBuilder, File},
-    io,
+    io::BufReader,
     os::unix::fs::DirBuilderExt as _,
     path::Path,
     sync::Arc,
@@ -17,10 +11,11 @@ use std::{
 use crate::{
     blobs::TemporaryPath,
     catalog::{Catalog, Change, Descriptor, LayerRecord},
-    digest::Digest,
+    digest::{Digest, HashingWriter, ImageId},
     index::IndexError,
+    locks::PinSet,
     store::Inner,
-    unpack::{Job, UnpackError, Unpacked, unpack},
+    unpack::{Compression, Job, UnpackError, Unpacked, compress_zstd, unpack},
 };
 
 /// A layer could not be added.
@@ -37,6 +32,16 @@ pub enum LayerError {
     },
     #[error("failed to record the layer")]
     Index(#[from] IndexError),
+}
+
+impl LayerError {
+    pub(crate) fn io(action: &'static str, layer: &str) -> impl Fn(io::Error) -> Self + Copy {
+        move |source| Self::Io {
+            action,
+            layer: layer.to_owned(),
+            source,
+        }
+    }
 }
 
 /// A fully unpacked layer that has not been recorded yet.
@@ -57,19 +62,14 @@ impl Inner {
         progress: &(dyn Fn(u64) + Sync),
     ) -> Result<PendingLayer, LayerError> {
         let directory = self.blobs.temporary_path("layer");
-        let io_error = |action, source| LayerError::Io {
-            action,
-            layer: name.to_owned(),
-            source,
-        };
         DirBuilder::new()
             .mode(0o755)
             .create(directory.path())
-            .map_err(|error| io_error("create the directory of", error))?;
+            .map_err(LayerError::io("create the directory of", name))?;
         // The umask must not affect the mode of a container's root directory.
         let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
         std::fs::set_permissions(directory.path(), mode)
-            .map_err(|error| io_error("create the directory of", error))?;
+            .map_err(LayerError::io("create the directory of", name))?;
         let unpacked = unpack(&Job {
             layer: name,
             archive,
@@ -79,7 +79,7 @@ impl Inner {
             progress,
         })?;
         if self.sync_layers {
-            sync_tree(directory.path()).map_err(|error| io_error("sync", error))?;
+            sync_tree(directory.path()).map_err(LayerError::io("sync", name))?;
         }
         Ok(PendingLayer {
             directory,
@@ -112,11 +112,7 @@ impl Inner {
             }
             let short = base36(number);
             let target = self.layers_dir.join(&short);
-            let io_error = |source| LayerError::Io {
-                action: "rename",
-                layer: unpacked.diff_id.to_string(),
-                source,
-            };
+            let io_error = LayerError::io("rename", unpacked.diff_id.as_str());
             // A crash between the rename and the index write leaves a directory that the next start
             // deletes.
             std::fs::rename(directory.path(), &target).map_err(io_error)?;
@@ -195,9 +191,9 @@ pub(crate) fn heal(inner: &Arc<Inner>) -> Result<(), IndexError> {
             lost.push(layer.diff_id.clone());
         }
     }
-    inner.update(|catalog| {
+    inner.apply(|catalog| {
         let mut changes: Vec<_> = lost.iter().cloned().map(Change::DropLayer).collect();
-        let intact = |id: &crate::ImageId| {
+        let intact = |id: &ImageId| {
             catalog.stored(id).is_some_and(|image| {
                 let ids = image.document.diff_ids();
                 ids.iter()
@@ -211,22 +207,18 @@ pub(crate) fn heal(inner: &Arc<Inner>) -> Result<(), IndexError> {
             }
         }
         changes.extend(catalog.dangling_names(intact));
-        Ok((changes, ()))
+        changes
     })
 }
 
 fn restore(inner: &Inner, layer: &LayerRecord) -> Result<(), LayerError> {
-    let io_error = |source| LayerError::Io {
-        action: "restore",
-        layer: layer.diff_id.to_string(),
-        source,
-    };
+    let name = layer.diff_id.as_str();
+    let io_error = LayerError::io("restore", name);
     let archive = inner
         .blobs
         .open_blob(&layer.blob.digest)
         .map_err(io_error)?;
-    let name = layer.diff_id.to_string();
-    let pending = inner.unpack_layer(&name, archive, Some(&layer.diff_id), &|_| {})?;
+    let pending = inner.unpack_layer(name, archive, Some(&layer.diff_id), &|_| {})?;
     let target = inner.layers_dir.join(&layer.short);
     std::fs::rename(pending.directory.path(), target).map_err(io_error)?;
     pending.directory.forget();
@@ -238,45 +230,27 @@ fn restore(inner: &Inner, layer: &LayerRecord) -> Result<(), LayerError> {
 fn remove_strangers(inner: &Inner, catalog: &Catalog) {
     let known: std::collections::BTreeSet<&str> =
         catalog.layers().map(|layer| layer.short.as_str()).collect();
-    let mut strangers = match std::fs::read_dir(&inner.layers_dir) {
-        Ok(entries) => entries
-            .flatten()
-            .filter(|entry| {
-                entry
-                    .file_name()
-                    .to_str()
-                    .is_none_or(|name| !known.contains(name))
-            })
-            .map(|entry| entry.path())
-            .collect(),
-        Err(_) => Vec::new(),
-    };
-    strangers.extend(
-        inner
-            .blobs
-            .list()
-            .map(|(_, strangers)| strangers)
-            .unwrap_or_default(),
-    );
-    for path in strangers {
+    let entries = std::fs::read_dir(&inner.layers_dir)
+        .into_iter()
+        .flatten()
+        .flatten();
+    let directories =
+        entries.filter(|entry| !known.contains(&*entry.file_name().to_string_lossy()));
+    let (_, files) = inner.blobs.list().unwrap_or_default();
+    for path in directories.map(|entry| entry.path()).chain(files) {
         if let Err(errno) = crate::unpack::tree::remove_tree(&path) {
             tracing::warn!(path = %path.display(), %errno, "failed to remove an unused layer directory");
         }
     }
 }
 
-fn base36(mut number: u64) -> String {
+fn base36(number: u64) -> String {
     const DIGITS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
-    let mut text = Vec::new();
-    loop {
-        text.push(DIGITS[usize::try_from(number % 36).expect("below 36")]);
-        number /= 36;
-        if number == 0 {
-            break;
-        }
+    let digit = char::from(DIGITS[(number % 36) as usize]);
+    match number / 36 {
+        0 => digit.to_string(),
+        rest => format!("{}{digit}", base36(rest)),
     }
-    text.reverse();
-    String::from_utf8(text).expect("digits are ASCII")
 }
 
 /// Stores an archive as a blob and as an unpacked layer. An archive that is not in a layer
@@ -302,15 +276,10 @@ pub(crate) fn add_unpacked_by(
     pins: &PinSet,
     unpack: &dyn Fn(File) -> Result<PendingLayer, LayerError>,
 ) -> Result<Digest, LayerError> {
-    let io_error = |action, source| LayerError::Io {
-        action,
-        layer: name.to_owned(),
-        source,
-    };
     let open = || File::open(archive.path());
     let compression = open()
         .and_then(|mut file| Compression::sniff(&mut file))
-        .map_err(|error| io_error("read", error))?;
+        .map_err(LayerError::io("read", name))?;
     let packed = inner.blobs.temporary_path("packed");
     let (unpacked, stored) = std::thread::scope(|scope| {
         let store = scope.spawn(|| {
@@ -321,12 +290,12 @@ pub(crate) fn add_unpacked_by(
             compress_zstd(&mut plain, File::create_new(packed.path())?)
         });
         let unpacked = open()
-            .map_err(|error| io_error("read", error))
+            .map_err(LayerError::io("read", name))
             .and_then(unpack);
         (unpacked, store.join().expect("packing does not panic"))
     });
     let pending = unpacked?;
-    let (digest, size) = stored.map_err(|error| io_error("compress", error))?;
+    let (digest, size) = stored.map_err(LayerError::io("compress", name))?;
     let diff_id = pending.unpacked.diff_id.clone();
     pins.add(&diff_id);
     pins.add(&digest);
@@ -342,7 +311,7 @@ pub(crate) fn add_unpacked_by(
     inner
         .blobs
         .keep(blob, &digest)
-        .map_err(|error| io_error("store", error))?;
+        .map_err(LayerError::io("store", name))?;
     let descriptor = Descriptor {
         media_type: media_type.to_owned(),
         digest,
@@ -355,15 +324,7 @@ pub(crate) fn add_unpacked_by(
 /// Digest and length of a file.
 pub(crate) fn hash_file(file: &File) -> io::Result<(Digest, u64)> {
     let mut writer = HashingWriter::new(io::sink());
-    let mut reader = file;
-    let mut buffer = vec![0; 256 * 1024];
-    loop {
-        let n = reader.read(&mut buffer)?;
-        if n == 0 {
-            break;
-        }
-        writer.write_all(&buffer[..n])?;
-    }
+    io::copy(&mut BufReader::with_capacity(256 << 10, file), &mut writer)?;
     file.sync_data()?;
     let (_, digest, size) = writer.finish();
     Ok((digest, size))

@@ -69,7 +69,7 @@ pub mod words;
 
 use shoal_image_name::{digest, reference};
 
-pub use build_cache::{AssembleError, BuildStore, Scratch, host_platform};
+pub use build_cache::{AssembleError, BuildStore, Scratch};
 pub use catalog::{Descriptor, LookupError};
 pub use changes::ChangeError;
 pub use commit::{Commit, CommitError};
@@ -87,7 +87,7 @@ pub use load::{LoadError, Loaded};
 pub use open::{ImageConfig, OpenError};
 pub use platform::{ParsePlatformError, Platform};
 pub use progress::{Progress, ProgressSink};
-pub use pull::PullError;
+pub use pull::{PullError, PullProblem};
 pub use push::{Extent, PushError, Pushed};
 pub use record::RecordError;
 pub use reference::{ParseReferenceError, Reference};
@@ -98,4 +98,4 @@ pub use registry::{
 pub use remove::{ImageUser, Removal, RemoveError, Removed};
 pub use save::SaveError;
 pub use store::{ImageStore, TagError};
-pub use unpack::{EntryProblem, TarError, UnpackError, UnpackLimits, begins_an_archive};
+pub use unpack::{TarError, UnpackError, UnpackLimits, begins_an_archive};

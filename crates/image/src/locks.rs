@@ -69,9 +69,7 @@ impl PinSet {
         *self.pins.freeze().entry(digest.clone()).or_insert(0) += 1;
         self.held.lock().push(digest.clone());
     }
-}
 
-impl PinSet {
     /// Releases all pins. More may be added afterwards.
     pub(crate) fn release(&self) {
         let mut pins = self.pins.freeze();

@@ -1,5 +1,6 @@
 //! Opens the store, and repairs it after an unclean shutdown.
 
+use crate::digest::Digest;
 use std::{
     io,
     path::{Path, PathBuf},
@@ -83,12 +84,7 @@ impl ImageStore {
     }
 
     fn open_blocking(config: ImageConfig) -> Result<Self, OpenError> {
-        let ImageConfig {
-            root,
-            limits,
-            registry,
-            sync_layers,
-        } = config;
+        let root = config.root;
         let io_error = |action, path: &Path, source| OpenError::Io {
             action,
             path: path.to_owned(),
@@ -119,7 +115,7 @@ impl ImageStore {
             let document = blobs
                 .read(&record.id.0)
                 .ok()
-                .filter(|raw| ImageId(crate::Digest::of(raw)) == record.id);
+                .filter(|raw| ImageId(Digest::of(raw)) == record.id);
             if let Some(Ok(document)) = document.map(|raw| ImageDocument::parse(&raw)) {
                 changes.push(Change::PutImage(record, document));
             } else {
@@ -128,18 +124,12 @@ impl ImageStore {
                 lost.push(Change::DropImage(record.id));
             }
         }
-        changes.extend(
-            contents
-                .tags
-                .into_iter()
-                .map(|(key, id)| Change::SetTag(key, id)),
-        );
-        changes.extend(
-            contents
-                .digests
-                .into_iter()
-                .map(|(key, id)| Change::SetDigest(key, id)),
-        );
+        for (key, id) in contents.tags {
+            changes.push(Change::SetTag(key, id));
+        }
+        for (key, id) in contents.digests {
+            changes.push(Change::SetDigest(key, id));
+        }
         catalog.apply(changes);
         // This also updates the format of an older store. The daemon must start on a full disk, so a failure is left
         // to the next write.
@@ -152,9 +142,9 @@ impl ImageStore {
         let inner = Arc::new(Inner {
             layers_dir,
             blobs,
-            limits,
-            sync_layers,
-            registry: Registry::new(registry)?,
+            limits: config.limits,
+            sync_layers: config.sync_layers,
+            registry: Registry::new(config.registry)?,
             pins: Arc::default(),
             leases: Leases::default(),
             layer_locks: KeyedLocks::default(),

@@ -1,5 +1,6 @@
 //! Progress reports of long operations, in the format of Docker's progress stream.
 
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::{fmt, sync::Arc};
 
 /// One line of progress. Docker's JSON is `{status, id, progressDetail: {current, total}}`.
@@ -14,6 +15,16 @@ pub struct Progress {
     pub total: Option<u64>,
     /// The line reports that the registry asked the client to wait.
     pub is_delay: bool,
+}
+
+impl Progress {
+    fn new(id: Option<&str>, status: impl Into<String>) -> Self {
+        Self {
+            status: status.into(),
+            id: id.map(str::to_owned),
+            ..Self::default()
+        }
+    }
 }
 
 /// Receives progress reports. Called from any thread, so it must not block: an HTTP stream should
@@ -32,47 +43,56 @@ impl ProgressSink {
     }
 
     pub(crate) fn line(&self, status: impl Into<String>) {
-        self.send(status.into(), None, None, None);
+        self.send(Progress::new(None, status));
     }
 
     pub(crate) fn delay(&self, host: &str, span: &str) {
-        if let Some(sink) = &self.0 {
-            sink(Progress {
-                status: format!("{host} is busy and asks to wait for {span}"),
-                is_delay: true,
-                ..Progress::default()
-            });
-        }
+        let status = format!("{host} is busy and asks to wait for {span}");
+        self.send(Progress {
+            is_delay: true,
+            ..Progress::new(None, status)
+        });
     }
 
     pub(crate) fn item(&self, id: &str, status: impl Into<String>) {
-        self.send(status.into(), Some(id), None, None);
+        self.send(Progress::new(Some(id), status));
     }
 
     pub(crate) fn bytes(&self, id: &str, status: &str, current: u64, total: u64) {
-        let total = (total > 0).then_some(total);
-        self.send(status.to_owned(), Some(id), Some(current), total);
+        self.send(Progress {
+            current: Some(current),
+            total: (total > 0).then_some(total),
+            ..Progress::new(Some(id), status)
+        });
     }
 
-    fn send(&self, status: String, id: Option<&str>, current: Option<u64>, total: Option<u64>) {
+    /// Returns a function that reports a byte count every `step` bytes, at the end, and after a restart.
+    pub(crate) fn counter(
+        &self,
+        id: &str,
+        status: &'static str,
+        total: u64,
+        step: u64,
+    ) -> impl Fn(u64) + Send + Sync + use<> {
+        let (sink, id, reported) = (self.clone(), id.to_owned(), AtomicU64::new(0));
+        move |current| {
+            let last = reported.load(Relaxed);
+            if current < last || current >= last + step || current == total {
+                reported.store(current, Relaxed);
+                sink.bytes(&id, status, current, total);
+            }
+        }
+    }
+
+    fn send(&self, progress: Progress) {
         if let Some(sink) = &self.0 {
-            sink(Progress {
-                status,
-                id: id.map(str::to_owned),
-                current,
-                total,
-                is_delay: false,
-            });
+            sink(progress);
         }
     }
 }
 
 impl fmt::Debug for ProgressSink {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.0.is_some() {
-            "ProgressSink(..)"
-        } else {
-            "ProgressSink(none)"
-        })
+        f.debug_struct("ProgressSink").finish_non_exhaustive()
     }
 }

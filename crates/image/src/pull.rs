@@ -11,6 +11,7 @@ use crate::{
     document::{DocumentError, ImageDocument},
     hello,
     image::Image,
+    index::IndexError,
     layers::LayerError,
     platform::Platform,
     progress::ProgressSink,
@@ -20,7 +21,7 @@ use crate::{
         Found, Manifest, ManifestError, RegistryAuth, RegistryError, RepositoryRequest, Resolved,
         Session, choose, mirror_failed,
     },
-    store::{ImageStore, Operation, TagError},
+    store::{ImageStore, Inner, Operation},
 };
 
 /// Bytes between two progress reports.
@@ -34,57 +35,41 @@ pub enum PullError {
     #[error(transparent)]
     Registry(#[from] RegistryError),
     #[error("failed to pull {reference}")]
-    Manifest {
+    Failed {
         reference: String,
-        #[source]
-        source: ManifestError,
-    },
-    #[error("failed to pull {reference}")]
-    Document {
-        reference: String,
-        #[source]
-        source: DocumentError,
-    },
-    #[error("failed to pull {reference}")]
-    Layer {
-        reference: String,
-        #[source]
-        source: LayerError,
-    },
-    #[error("failed to pull {reference}: cannot {action}")]
-    Io {
-        reference: String,
-        action: &'static str,
-        #[source]
-        source: io::Error,
-    },
-    #[error("failed to pull {reference}")]
-    Record {
-        reference: String,
-        #[source]
-        source: RecordError,
-    },
-    #[error("failed to pull {reference}")]
-    Tag {
-        reference: String,
-        #[source]
-        source: TagError,
+        source: PullProblem,
     },
 }
 
-impl PullError {
+/// The cause of a failed pull.
+#[derive(Debug, thiserror::Error)]
+pub enum PullProblem {
+    #[error(transparent)]
+    Registry(#[from] RegistryError),
+    #[error(transparent)]
+    Manifest(#[from] ManifestError),
+    #[error(transparent)]
+    Document(#[from] DocumentError),
+    #[error(transparent)]
+    Layer(#[from] LayerError),
+    #[error("cannot {0}")]
+    Io(&'static str, #[source] io::Error),
+    #[error(transparent)]
+    Record(#[from] RecordError),
+    #[error("failed to tag the image")]
+    Tag(#[source] IndexError),
+}
+
+impl PullProblem {
     /// Whether the error is local to this node, so that another endpoint would not help.
     fn is_local(&self) -> bool {
         matches!(
             self,
             Self::Registry(RegistryError::Disk { .. })
-                | Self::Io { .. }
-                | Self::Record { .. }
-                | Self::Tag { .. }
-                | Self::Layer {
-                    source: LayerError::Io { .. } | LayerError::Index(_),
-                    ..
-                }
+                | Self::Io(..)
+                | Self::Record(_)
+                | Self::Tag(_)
+                | Self::Layer(LayerError::Io { .. } | LayerError::Index(_))
         )
     }
 }
@@ -142,7 +127,13 @@ impl ImageStore {
                 sets_tag,
                 progress,
             };
-            pull.run(auth).await
+            pull.run(auth).await.map_err(|problem| match problem {
+                PullProblem::Registry(error) => error.into(),
+                source => PullError::Failed {
+                    reference: pull.shown.clone(),
+                    source,
+                },
+            })
         })
     }
 }
@@ -158,19 +149,14 @@ struct Pull {
 }
 
 impl Pull {
-    async fn run(&self, auth: Option<RegistryAuth>) -> Result<Arc<Image>, PullError> {
-        let named = self.reference.digest().map(ToString::to_string);
-        let named = named
-            .as_deref()
-            .or_else(|| self.reference.tag())
-            .unwrap_or_default();
+    async fn run(&self, auth: Option<RegistryAuth>) -> Result<Arc<Image>, PullProblem> {
+        let digest = self.reference.digest().map(Digest::as_str);
+        let named = digest.or_else(|| self.reference.tag()).unwrap_or_default();
+        let pulling = format!("Pulling from {}", self.reference.path());
         if hello::serves(&self.reference) {
             let image = hello::pull(&self.store, &self.reference).await?;
-            self.progress
-                .item(named, format!("Pulling from {}", self.reference.path()));
-            self.progress.line(format!("Digest: {}", image.id));
-            self.progress
-                .line(format!("Status: Image is up to date for {}", self.shown));
+            self.progress.item(named, &pulling);
+            self.report_done(&image.id.0, "Image is up to date");
             return Ok(image);
         }
         let registry = &self.store.inner.registry;
@@ -186,8 +172,7 @@ impl Pull {
                 .find(asker.clone(), first_mirror, &is_known)
                 .await?;
             if first_mirror == 0 {
-                self.progress
-                    .item(named, format!("Pulling from {}", self.reference.path()));
+                self.progress.item(named, &pulling);
             }
             let resolved = match found {
                 Found::New(resolved) => *resolved,
@@ -210,19 +195,19 @@ impl Pull {
     }
 
     /// Fetches the image from the endpoint that its manifest came from.
-    async fn fetch(&self, resolved: Resolved) -> Result<Arc<Image>, PullError> {
+    async fn fetch(&self, resolved: Resolved) -> Result<Arc<Image>, PullProblem> {
         let digest = resolved.descriptor.digest.clone();
         if let Some(image) = self.known(&digest).await? {
             return Ok(image);
         }
         let found = self.image_manifest(resolved).await?;
         let raw = found.session.small_blob(&found.config).await?;
-        let document = ImageDocument::parse(&raw).map_err(|source| self.document_error(source))?;
+        let document = ImageDocument::parse(&raw)?;
         let (layers, diff_ids) = (found.layers.len(), document.diff_ids().len());
         if layers != diff_ids {
-            return Err(self.manifest_error(ManifestError::LayerCount { layers, diff_ids }));
+            return Err(ManifestError::LayerCount { layers, diff_ids }.into());
         }
-        for (layer, _) in found.layers.iter().zip(document.diff_ids()) {
+        for layer in &found.layers {
             self.progress.item(layer.digest.short(), "Pulling fs layer");
         }
         let layers = found.layers.iter().zip(document.diff_ids());
@@ -231,10 +216,14 @@ impl Pull {
 
         let image = self.record(found, raw).await?;
         self.operation.left_nothing();
+        self.report_done(&digest, "Downloaded newer image");
+        Ok(image)
+    }
+
+    fn report_done(&self, digest: &Digest, status: &str) {
         self.progress.line(format!("Digest: {digest}"));
         self.progress
-            .line(format!("Status: Downloaded newer image for {}", self.shown));
-        Ok(image)
+            .line(format!("Status: {status} for {}", self.shown));
     }
 
     /// Returns the stored image for this manifest digest, if it matches the requested platform.
@@ -245,7 +234,7 @@ impl Pull {
     }
 
     /// Returns the image if its manifest is already known and all its content is present.
-    async fn known(&self, digest: &Digest) -> Result<Option<Arc<Image>>, PullError> {
+    async fn known(&self, digest: &Digest) -> Result<Option<Arc<Image>>, PullProblem> {
         let Some(mut image) = self.stored(digest) else {
             return Ok(None);
         };
@@ -258,40 +247,23 @@ impl Pull {
         {
             status = "Downloaded newer image";
             let tagged = id.clone();
-            self.store
-                .blocking(move |inner| {
-                    inner.update(|catalog| {
-                        Ok::<_, TagError>((catalog.tag_changes(&tagged, key), ()))
-                    })
-                })
-                .await
-                .map_err(|source| PullError::Tag {
-                    reference: self.shown.clone(),
-                    source,
-                })?;
+            let tag =
+                move |inner: &Arc<Inner>| inner.apply(|catalog| catalog.tag_changes(&tagged, key));
+            self.store.blocking(tag).await.map_err(PullProblem::Tag)?;
             image = self.store.inner.catalog().image(&id).unwrap_or(image);
         }
         self.operation.left_nothing();
-        self.progress.line(format!("Digest: {digest}"));
-        self.progress
-            .line(format!("Status: {status} for {}", self.shown));
+        self.report_done(digest, status);
         Ok(Some(image))
     }
 
-    async fn image_manifest(&self, resolved: Resolved) -> Result<SelectedManifest, PullError> {
-        let Resolved {
-            session,
-            descriptor,
-            manifest,
-            raw,
-        } = resolved;
-        let mut manifests = vec![raw];
-        let mut current = manifest;
+    async fn image_manifest(&self, resolved: Resolved) -> Result<SelectedManifest, PullProblem> {
+        let (session, digest) = (resolved.session, resolved.descriptor.digest);
+        let (mut current, mut manifests) = (resolved.manifest, vec![resolved.raw]);
         // An index may list other indexes. Two levels are enough in practice.
         for _ in 0..3 {
             match current {
                 Manifest::Image { config, layers } => {
-                    let digest = descriptor.digest;
                     return Ok(SelectedManifest {
                         session,
                         digest,
@@ -301,8 +273,7 @@ impl Pull {
                     });
                 }
                 Manifest::Index(entries) => {
-                    let entry = choose(&entries, &self.platform)
-                        .map_err(|source| self.manifest_error(source))?;
+                    let entry = choose(&entries, &self.platform)?;
                     let (_, next, raw) =
                         session.manifest_by_digest(&entry.descriptor.digest).await?;
                     manifests.push(raw);
@@ -310,7 +281,7 @@ impl Pull {
                 }
             }
         }
-        Err(self.manifest_error(ManifestError::Nested))
+        Err(ManifestError::Nested.into())
     }
 
     /// Downloads and unpacks a layer if needed.
@@ -319,7 +290,7 @@ impl Pull {
         session: &Session,
         blob: &Descriptor,
         diff_id: &Digest,
-    ) -> Result<(), PullError> {
+    ) -> Result<(), PullProblem> {
         let inner = &self.store.inner;
         let id = blob.digest.short();
         // Pin before the lookup, so that a sweep cannot delete the content that is found.
@@ -349,34 +320,22 @@ impl Pull {
                 // Held until unpacking ends, even if the pull is cancelled: another pull must not
                 // start on this layer, and a sweep must not delete it.
                 let _held = (guard, permit, operation);
-                let io_error = |source| LayerError::Io {
-                    action: "read",
-                    layer: blob.digest.to_string(),
-                    source,
-                };
+                let io_error = LayerError::io("read", blob.digest.as_str());
                 let archive = inner.blobs.open_blob(&blob.digest).map_err(io_error)?;
-                let told = std::sync::atomic::AtomicU64::new(0);
+                let report =
+                    progress.counter(blob.digest.short(), "Extracting", blob.size, PROGRESS_STEP);
                 let pending =
-                    inner.unpack_layer(blob.digest.as_str(), archive, Some(&diff_id), &|read| {
-                        use std::sync::atomic::Ordering::Relaxed;
-                        if read >= told.load(Relaxed) + PROGRESS_STEP || read == blob.size {
-                            told.store(read, Relaxed);
-                            progress.bytes(blob.digest.short(), "Extracting", read, blob.size);
-                        }
-                    })?;
+                    inner.unpack_layer(blob.digest.as_str(), archive, Some(&diff_id), &report)?;
                 let id = blob.digest.clone();
                 inner.record_layer(pending, blob)?;
                 progress.item(id.short(), "Pull complete");
                 Ok(())
             })
             .await
-            .map_err(|source| PullError::Layer {
-                reference: self.shown.clone(),
-                source,
-            })
+            .map_err(PullProblem::Layer)
     }
 
-    async fn download(&self, session: &Session, blob: &Descriptor) -> Result<(), PullError> {
+    async fn download(&self, session: &Session, blob: &Descriptor) -> Result<(), PullProblem> {
         let inner = &self.store.inner;
         let id = blob.digest.short();
         let _permit = inner
@@ -385,13 +344,8 @@ impl Pull {
             .await
             .expect("the semaphore is never closed");
         let temporary = inner.blobs.temporary_path("download");
-        let io_error = |action, source| PullError::Io {
-            reference: self.shown.clone(),
-            action,
-            source,
-        };
         let file = File::create_new(temporary.path())
-            .map_err(|source| io_error("create temporary file", source))?;
+            .map_err(|source| PullProblem::Io("create temporary file", source))?;
         let progress = |received| self.progress.bytes(id, "Downloading", received, blob.size);
         session
             .download(blob, file, &inner.limits, &progress)
@@ -402,12 +356,12 @@ impl Pull {
         self.store
             .blocking(move |inner| inner.blobs.keep(temporary, &digest))
             .await
-            .map_err(|source| io_error("store a layer", source))?;
+            .map_err(|source| PullProblem::Io("store a layer", source))?;
         self.progress.item(id, "Download complete");
         Ok(())
     }
 
-    async fn record(&self, found: SelectedManifest, raw: Bytes) -> Result<Arc<Image>, PullError> {
+    async fn record(&self, found: SelectedManifest, raw: Bytes) -> Result<Arc<Image>, PullProblem> {
         let operation = Arc::clone(&self.operation);
         let tag = match self.reference.digest() {
             Some(_) => None,
@@ -430,30 +384,8 @@ impl Pull {
                 };
                 record_image(inner, &raw, &operation.pins, names)
             })
-            .await
-            .map_err(|source| PullError::Record {
-                reference: self.shown.clone(),
-                source,
-            })?;
-        Ok(self
-            .store
-            .inner
-            .catalog()
-            .image(&id)
-            .expect("its layers are pinned and recorded"))
-    }
-
-    fn manifest_error(&self, source: ManifestError) -> PullError {
-        PullError::Manifest {
-            reference: self.shown.clone(),
-            source,
-        }
-    }
-
-    fn document_error(&self, source: DocumentError) -> PullError {
-        PullError::Document {
-            reference: self.shown.clone(),
-            source,
-        }
+            .await?;
+        let image = self.store.inner.catalog().image(&id);
+        Ok(image.expect("its layers are pinned and recorded"))
     }
 }

@@ -4,10 +4,7 @@ use std::{
     collections::BTreeMap,
     fs::File,
     io::{self, BufReader},
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::Arc,
 };
 
 use bytes::Bytes;
@@ -83,16 +80,6 @@ impl ImageStore {
     /// Pushes an image under one of its tags. Content that the registry already has is skipped.
     /// Dropping the future cancels the push.
     pub fn push<'a>(
-        &'a self,
-        reference: &'a str,
-        auth: Option<RegistryAuth>,
-        progress: ProgressSink,
-    ) -> BoxFuture<'a, Result<Pushed, PushError>> {
-        self.push_of(reference, Extent::Whole, auth, progress)
-    }
-
-    /// Like [`ImageStore::push`], with a choice of which platforms to push.
-    pub fn push_of<'a>(
         &'a self,
         reference: &'a str,
         extent: Extent,
@@ -181,12 +168,11 @@ pub(crate) fn pack_for_all(inner: &Inner, id: &ImageId, operation: &Operation) -
             digest,
             size,
         };
-        let changed = inner.update(|catalog| {
+        let changed = inner.apply(|catalog| {
             let layer = catalog
                 .layer(diff_id)
                 .map(|layer| LayerRecord::clone(layer));
-            let layer = layer.map(|layer| Change::PutLayer(LayerRecord { blob, ..layer }));
-            Ok::<_, IndexError>((layer.into_iter().collect(), ()))
+            Vec::from_iter(layer.map(|layer| Change::PutLayer(LayerRecord { blob, ..layer })))
         });
         changed.map_err(io::Error::other)?;
     }
@@ -348,16 +334,15 @@ impl Push<'_> {
         };
         let (inner, digest) = (Arc::clone(&self.store.inner), blob.digest.clone());
         let open = move || inner.blobs.open_blob(&digest);
-        let (sink, shown, size) = (self.progress.clone(), name.map(str::to_owned), blob.size);
-        let told = AtomicU64::new(0);
-        let progress: Arc<dyn Fn(u64) + Send + Sync> = Arc::new(move |sent| {
-            let Some(name) = &shown else { return };
-            let before = told.load(Ordering::Relaxed);
-            if sent < before || sent >= before + PROGRESS_STEP || sent == size {
-                told.store(sent, Ordering::Relaxed);
-                sink.bytes(name, "Pushing", sent, size);
+        let progress: Arc<dyn Fn(u64) + Send + Sync> = match name {
+            Some(name) => {
+                Arc::new(
+                    self.progress
+                        .counter(name, "Pushing", blob.size, PROGRESS_STEP),
+                )
             }
-        });
+            None => Arc::new(|_| {}),
+        };
         session.upload(blob, &open, place, &progress).await?;
         tell("Pushed".to_owned());
         Ok(())
@@ -455,9 +440,9 @@ impl Push<'_> {
             if let Err(source) = inner.blobs.put(&raw) {
                 return Err(PushError::Io { reference, source });
             }
-            let update = inner.update(|catalog| {
+            let update = inner.apply(|catalog| {
                 let Some(stored) = catalog.stored(&id) else {
-                    return Ok::<_, IndexError>((Vec::new(), ()));
+                    return Vec::new();
                 };
                 let mut record = stored.record.clone();
                 let mut changes = Vec::new();
@@ -468,7 +453,7 @@ impl Push<'_> {
                 if catalog.digest(&key) != Some(&id) {
                     changes.push(Change::SetDigest(key, id.clone()));
                 }
-                Ok((changes, ()))
+                changes
             });
             update.map_err(|source| PushError::Index { reference, source })
         });

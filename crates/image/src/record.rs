@@ -35,6 +35,15 @@ pub(crate) struct Names {
     pub(crate) parent: Option<ImageId>,
 }
 
+impl Names {
+    pub(crate) fn tag(tag: Option<String>) -> Self {
+        Self {
+            tag,
+            ..Self::default()
+        }
+    }
+}
+
 /// Records an image whose layers are all stored. Blocks.
 pub(crate) fn record_image(
     inner: &Inner,

@@ -6,6 +6,7 @@
 //! removed.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use crate::{
     catalog::{Catalog, Change, LookupError},
@@ -131,17 +132,14 @@ struct Plan<'a> {
 fn decide(
     catalog: &Catalog,
     name: &str,
-    Removal {
-        force,
-        keep_parents,
-    }: Removal,
+    how: Removal,
     users: &Users,
 ) -> Result<(Vec<Change>, Vec<Removed>), RemoveError> {
-    let id = catalog.find(name)?.clone();
+    let (id, force) = (catalog.find(name)?.clone(), how.force);
     let mut plan = Plan {
         catalog: catalog.clone(),
         users,
-        keep_parents,
+        keep_parents: how.keep_parents,
         changes: Vec::new(),
         removed: Vec::new(),
     };
@@ -161,11 +159,10 @@ fn decide(
         }
         plan.untag(&key);
         plan.untag_orphaned_digests(&id, &key);
-        if plan.has_names(&id) {
-            return Ok((plan.changes, plan.removed));
-        }
         // The name is always removed. The image is deleted only if it is unused.
-        plan.delete(&id, force);
+        if !plan.has_names(&id) {
+            plan.delete(&id, force);
+        }
         return Ok((plan.changes, plan.removed));
     }
     let image = || id.short().to_owned();
@@ -222,14 +219,8 @@ impl Plan<'_> {
     /// Whether the image has one tag and only digests of that repository, or one name of any kind.
     fn has_single_reference(&self, id: &ImageId) -> bool {
         let tags: Vec<&str> = self.catalog.tags_of(id).collect();
-        let mut repositories: Vec<String> = self
-            .catalog
-            .digests_of(id)
-            .chain(tags.iter().copied())
-            .map(repository)
-            .collect();
-        repositories.sort();
-        repositories.dedup();
+        let names = self.catalog.digests_of(id).chain(tags.iter().copied());
+        let repositories: BTreeSet<String> = names.map(repository).collect();
         tags.len() <= 1 && repositories.len() <= 1
     }
 

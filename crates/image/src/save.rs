@@ -43,27 +43,18 @@ impl ImageStore {
         writer: impl AsyncWrite + Send + Unpin,
     ) -> Result<(), SaveError> {
         // Resolve all names first, so that an unknown name fails before any output.
-        let operation = Operation::new(&self.inner);
-        operation.left_nothing();
         let mut wanted: BTreeMap<String, (Arc<Image>, BTreeSet<String>)> = BTreeMap::new();
         for name in names {
             let image = self.get(name)?;
-            image
-                .diff_ids()
-                .iter()
-                .chain([&image.id.0])
-                .for_each(|id| operation.pins.add(id));
-            let tags = &mut wanted
+            let (_, tags) = wanted
                 .entry(image.id.to_string())
-                .or_insert((image, BTreeSet::new()))
-                .1;
-            let reference = Reference::parse(name).ok().map(Reference::with_default_tag);
-            let key = reference
-                .filter(|r| r.digest().is_none())
-                .and_then(|r| r.tag_key());
+                .or_insert((image, BTreeSet::new()));
+            let key = Reference::parse(name)
+                .ok()
+                .and_then(Reference::into_tag_key);
             tags.extend(key.filter(|key| self.inner.catalog().tag(key).is_some()));
         }
-        self.write(operation, wanted, writer).await
+        self.write(wanted, writer).await
     }
 
     /// Writes one image to an archive under `names`, which need not be its local names.
@@ -73,23 +64,24 @@ impl ImageStore {
         names: &[String],
         writer: impl AsyncWrite + Send + Unpin,
     ) -> Result<(), SaveError> {
-        let operation = Operation::new(&self.inner);
-        operation.left_nothing();
         let image = self.get(id.as_str())?;
-        let parts = image.diff_ids().iter().chain([&image.id.0]);
-        parts.for_each(|part| operation.pins.add(part));
         let references = names.iter().filter_map(|name| Reference::parse(name).ok());
         let tags = references.filter_map(|name| name.with_default_tag().tag_key());
         let wanted = BTreeMap::from([(id.to_string(), (image, tags.collect()))]);
-        self.write(operation, wanted, writer).await
+        self.write(wanted, writer).await
     }
 
     async fn write(
         &self,
-        operation: Operation,
         wanted: BTreeMap<String, (Arc<Image>, BTreeSet<String>)>,
         mut writer: impl AsyncWrite + Send + Unpin,
     ) -> Result<(), SaveError> {
+        let operation = Operation::new(&self.inner);
+        operation.left_nothing();
+        for (image, _) in wanted.values() {
+            let parts = image.diff_ids().iter().chain([&image.id.0]);
+            parts.for_each(|part| operation.pins.add(part));
+        }
         let (sender, receiver) = tokio::sync::mpsc::channel(8);
         let work = self.blocking(move |inner| {
             for (image, _) in wanted.values() {

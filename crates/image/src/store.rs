@@ -82,13 +82,7 @@ impl ImageStore {
 
     /// All images, newest first.
     pub fn list(&self) -> Vec<Arc<Image>> {
-        let catalog = self.inner.catalog();
-        let kept = catalog.step_ids();
-        let mut images: Vec<_> = catalog
-            .stored_images()
-            .filter(|image| !kept.contains(&image.record.id))
-            .filter_map(|image| catalog.image(&image.record.id))
-            .collect();
+        let mut images = self.inner.catalog().images(false);
         // Reproducible builds share a creation time.
         images.sort_by_key(|image| std::cmp::Reverse((image.created, image.tagged_at)));
         images
@@ -96,14 +90,9 @@ impl ImageStore {
 
     /// Tags the image `source` as `target`, moving the tag if another image has it.
     pub async fn tag(&self, source: &str, target: &str) -> Result<(), TagError> {
-        let target = Reference::parse_target(target)?;
-        if target.digest().is_some() {
-            return Err(TagError::Digest);
-        }
-        let key = target
-            .with_default_tag()
-            .tag_key()
-            .expect("a default tag was added");
+        let key = Reference::parse_target(target)?
+            .into_tag_key()
+            .ok_or(TagError::Digest)?;
         let source = source.to_owned();
         self.blocking(move |inner| {
             inner.update(|catalog| {
@@ -146,6 +135,14 @@ impl Inner {
             *self.catalog.write() = Arc::new(next);
         }
         Ok(answer)
+    }
+
+    /// Like [`Self::update`], for changes that cannot be rejected and have no result.
+    pub(crate) fn apply(
+        &self,
+        decide: impl FnOnce(&Catalog) -> Vec<Change>,
+    ) -> Result<(), IndexError> {
+        self.update(|catalog| Ok((decide(catalog), ())))
     }
 
     /// Deletes unused layers and blobs. Errors are logged, and the next sweep or start tries again.

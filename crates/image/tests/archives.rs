@@ -10,8 +10,8 @@ use common::{
 };
 use serde_json::json;
 use shoal_image::{
-    Digest, HELLO_REFERENCE, ImageId, ImageStore, Loaded, LookupError, ProgressSink, Removal,
-    RemoveError, Removed,
+    Digest, HELLO_REFERENCE, ImageId, ImageStore, Loaded, LookupError, Platform, ProgressSink,
+    Removal, RemoveError, Removed,
 };
 
 fn nobody(_: &ImageId) -> Vec<shoal_image::ImageUser> {
@@ -26,14 +26,20 @@ fn text(list: &[&str]) -> Vec<String> {
 async fn what_has_no_end_and_is_no_archive_is_not_imported() {
     let t = TestStore::with(|config| config.limits.bytes = 64 << 20).await;
     for (byte, expected) in [(0, "is larger than"), (b'y', "not a tar archive")] {
-        let imported = t.store.import(tokio::io::repeat(byte), None, "", &[]);
+        let imported = t
+            .store
+            .import(tokio::io::repeat(byte), Platform::host(), None, "", &[]);
         let error = imported.await.unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     }
     t.assert_clean();
     for padded_length in [0, 10240, 20 << 20] {
         let empty = Cursor::new(vec![0; padded_length]);
-        let image = t.store.import(empty, None, "", &[]).await.unwrap();
+        let image = t
+            .store
+            .import(empty, Platform::host(), None, "", &[])
+            .await
+            .unwrap();
         assert_eq!(image.size, 0);
     }
 }
@@ -58,7 +64,13 @@ async fn a_root_filesystem_is_imported_with_changes() {
     ]);
     let image = t
         .store
-        .import(Cursor::new(archive), Some("busybox"), "", &changes)
+        .import(
+            Cursor::new(archive),
+            Platform::host(),
+            Some("busybox"),
+            "",
+            &changes,
+        )
         .await
         .unwrap();
     assert_eq!(image.repo_tags, ["busybox:latest"]);
@@ -82,14 +94,20 @@ async fn a_root_filesystem_is_imported_with_changes() {
 
     let error = t
         .store
-        .import(Cursor::new(Vec::new()), Some("A"), "", &[])
+        .import(
+            Cursor::new(Vec::new()),
+            Platform::host(),
+            Some("A"),
+            "",
+            &[],
+        )
         .await
         .unwrap_err();
     assert!(error.to_string().contains("must be lowercase"));
     let bad = text(&["RUN x"]);
     let error = t
         .store
-        .import(Cursor::new(Vec::new()), None, "", &bad)
+        .import(Cursor::new(Vec::new()), Platform::host(), None, "", &bad)
         .await
         .unwrap_err();
     assert!(
@@ -112,7 +130,7 @@ async fn an_archive_of_docker_save_is_loaded() {
     let (sink, lines) = recorder();
     let loaded = t
         .store
-        .load(Cursor::new(gzip(&archive)), sink)
+        .load(Cursor::new(gzip(&archive)), None, sink)
         .await
         .unwrap();
     assert_eq!(

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use shoal_image::{ImageId, ImageStore, ProgressSink, Removal};
+use shoal_image::{Extent, ImageId, ImageStore, ProgressSink, Removal};
 
 use crate::common::{config, gzip, image_config, listing, registry::RealRegistry};
 
@@ -26,7 +26,10 @@ async fn work(root: &Path, registry: &str) {
             let copy = format!("{registry}/copy:{n}");
             store.pull(&name, None, ProgressSink::none()).await.unwrap();
             store.tag(&name, &copy).await.unwrap();
-            store.push(&copy, None, ProgressSink::none()).await.unwrap();
+            store
+                .push(&copy, Extent::Whole, None, ProgressSink::none())
+                .await
+                .unwrap();
         }
         for image in store.list() {
             let how = Removal {

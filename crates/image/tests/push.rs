@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use serde_json::json;
-use shoal_image::{Digest, ProgressSink, PushError, RegistryAuth};
+use shoal_image::{Digest, Extent, ProgressSink, PushError, RegistryAuth};
 
 use crate::common::{
     Tar, TestStore, chain, gzip, image_config, load_layers, recorder,
@@ -27,7 +27,11 @@ async fn a_pushed_image_is_the_same_elsewhere_and_sent_once() {
         .await
         .unwrap();
     let (sink, lines) = recorder();
-    let pushed = t.store.push(&name, auth(), sink).await.unwrap();
+    let pushed = t
+        .store
+        .push(&name, Extent::Whole, auth(), sink)
+        .await
+        .unwrap();
     let said = statuses(&lines);
     assert_eq!(
         said[0],
@@ -47,21 +51,34 @@ async fn a_pushed_image_is_the_same_elsewhere_and_sent_once() {
     let copy = format!("{}/copy:2", registry.host);
     t.store.tag(&name, &copy).await.unwrap();
     let (sink, lines) = recorder();
-    let again = t.store.push(&copy, auth(), sink).await.unwrap();
+    let again = t
+        .store
+        .push(&copy, Extent::Whole, auth(), sink)
+        .await
+        .unwrap();
     assert_eq!(again.digest, pushed.digest);
     let said = statuses(&lines);
     let mounted = said.iter().filter(|line| *line == "Mounted from app");
     assert_eq!(mounted.count(), 2, "{said:?}");
     let (sink, lines) = recorder();
-    t.store.push(&copy, auth(), sink).await.unwrap();
+    t.store
+        .push(&copy, Extent::Whole, auth(), sink)
+        .await
+        .unwrap();
     let said = statuses(&lines);
     let there = said.iter().filter(|line| *line == "Layer already exists");
     assert_eq!(there.count(), 2, "{said:?}");
 
-    let refused = t.store.push(&copy, None, ProgressSink::none()).await;
+    let refused = t
+        .store
+        .push(&copy, Extent::Whole, None, ProgressSink::none())
+        .await;
     let text = chain(&refused.unwrap_err());
     assert!(text.contains("push access denied for"), "{text}");
-    let missing = t.store.push("no/such", None, ProgressSink::none()).await;
+    let missing = t
+        .store
+        .push("no/such", Extent::Whole, None, ProgressSink::none())
+        .await;
     assert!(matches!(missing, Err(PushError::NoTag(_))));
 }
 
@@ -111,7 +128,7 @@ async fn an_image_for_several_machines_is_kept_whole() {
     );
     let pushed = t
         .store
-        .push(&name, None, ProgressSink::none())
+        .push(&name, Extent::Whole, None, ProgressSink::none())
         .await
         .unwrap();
     assert_eq!(pushed.digest, Digest::of(index.as_bytes()));
@@ -123,7 +140,10 @@ async fn an_image_for_several_machines_is_kept_whole() {
     for copy in ["app:stable", "moved/app:1"] {
         let copy = format!("{}/{copy}", registry.host);
         other.store.tag(&name, &copy).await.unwrap();
-        let again = other.store.push(&copy, None, ProgressSink::none()).await;
+        let again = other
+            .store
+            .push(&copy, Extent::Whole, None, ProgressSink::none())
+            .await;
         assert_eq!(again.unwrap().digest, pushed.digest, "{copy}");
     }
     let foreign = format!("{}/moved/app:1", registry.host);
@@ -145,7 +165,10 @@ async fn a_broken_connection_costs_a_push_no_more_than_time() {
     load_layers(&t, &[layer("a", 500_000)], &name)
         .await
         .unwrap();
-    let pushed = t.store.push(&name, None, ProgressSink::none()).await;
+    let pushed = t
+        .store
+        .push(&name, Extent::Whole, None, ProgressSink::none())
+        .await;
     let pushed = pushed.unwrap();
     assert!(proxy.cut.load(Ordering::SeqCst) > 0);
     let direct = format!("{}/app@{}", registry.host, pushed.digest);
@@ -175,7 +198,10 @@ async fn a_registry_that_keeps_something_else_is_found_out() {
     let t = TestStore::new().await;
     let name = format!("{}/app:1", server.host);
     load_layers(&t, &[layer("a", 10)], &name).await.unwrap();
-    let error = t.store.push(&name, None, ProgressSink::none()).await;
+    let error = t
+        .store
+        .push(&name, Extent::Whole, None, ProgressSink::none())
+        .await;
     let text = error.unwrap_err().to_string();
     assert!(text.contains("the registry stored sha256:0000"), "{text}");
     // What the place of an upload says already stays.

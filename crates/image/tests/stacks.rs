@@ -4,7 +4,7 @@ use std::{io::Write as _, os::unix::fs::MetadataExt as _, process::Command};
 
 use proptest::prelude::*;
 use serde_json::json;
-use shoal_image::Digest;
+use shoal_image::{Digest, Platform};
 
 use crate::common::{Tar, TestStore, docker_archive, image_config, listing, load_layers};
 
@@ -119,6 +119,7 @@ async fn archives_are_read_however_they_are_packed() {
             .store
             .import(
                 std::io::Cursor::new(pack(&plain)),
+                Platform::host(),
                 Some("i:1"),
                 "by hand",
                 &[],
@@ -210,7 +211,7 @@ async fn of_a_layout_the_nodes_platform_is_loaded() {
     let other = Some("linux/arm64".parse().unwrap());
     let reader = std::io::Cursor::new(archive);
     let sink = shoal_image::ProgressSink::none();
-    t.store.load_for(reader, other, sink).await.unwrap();
+    t.store.load(reader, other, sink).await.unwrap();
     assert_eq!(of(&t), "arm64");
 }
 

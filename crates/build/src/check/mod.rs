@@ -38,12 +38,8 @@ impl Checked {
     pub fn explained(&self, name: &str, text: &str) -> String {
         let mut out = String::new();
         let mut rest = (1_u32..).zip(text.lines()).peekable();
-        for Warning {
-            rule,
-            text: found,
-            lines,
-        } in &self.warnings
-        {
+        for warning in &self.warnings {
+            let (rule, found, lines) = (warning.rule, &warning.text, &warning.lines);
             while rest
                 .next_if(|(number, _)| number + EXCERPT_CONTEXT < lines.first)
                 .is_some()
@@ -156,17 +152,16 @@ fn check_casing(text: &Text, found: &mut Found) {
 
 /// Runs the checks that need only the text of an instruction.
 fn check_statement(statement: &Statement, escape: char, found: &mut Found) {
-    let Statement {
-        word,
-        written,
-        rest,
-        lines,
-        ..
-    } = statement;
+    let (word, written, rest, lines) = (
+        &statement.word,
+        &statement.written,
+        &statement.rest,
+        &statement.lines,
+    );
     if statement.has_gap {
         let last = Lines {
             first: lines.last,
-            last: lines.last,
+            ..*lines
         };
         found.add(GAP, last, "Empty continuation line");
     }

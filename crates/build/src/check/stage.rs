@@ -15,7 +15,7 @@ use super::{
     warnings::Found,
 };
 use crate::{
-    parse::{Command, Copy, Dockerfile, Instruction, Kind, Lines, Stage},
+    parse::{Command, Dockerfile, Instruction, Kind, Lines, Stage},
     text::nearest,
 };
 
@@ -300,18 +300,10 @@ fn texts(kind: &Kind) -> Vec<&str> {
             pairs.iter().map(|(_, value)| value.as_str()).collect()
         }
         Kind::Copy(copy) => {
-            let Copy {
-                sources,
-                target,
-                chown,
-                ..
-            } = &**copy;
-            let sources = sources.iter().map(String::as_str);
+            let sources = copy.sources.iter().map(String::as_str);
             let sources = sources.filter(|source| !source.starts_with("<<"));
-            sources
-                .chain([target.as_str()])
-                .chain(chown.as_deref())
-                .collect()
+            let paths = sources.chain([copy.target.as_str()]);
+            paths.chain(copy.chown.as_deref()).collect()
         }
         Kind::Workdir(text) | Kind::User(text) | Kind::Expose(text) | Kind::StopSignal(text) => {
             vec![text]

@@ -1,5 +1,6 @@
 //! What each instruction says.
 
+use shoal_engine::image::dockerfile::json_list;
 use std::time::Duration;
 
 use shoal_engine::image::{
@@ -130,13 +131,7 @@ fn arguments(instruction: &str, rule: &'static str) -> InstructionError {
 }
 
 fn kind(statement: Statement, escape: char) -> Result<Kind, InstructionError> {
-    let Statement {
-        word,
-        rest,
-        heredocs,
-        ..
-    } = statement;
-    let word = word.as_str();
+    let (word, heredocs) = (statement.word.as_str(), statement.heredocs);
     let known: &[(&str, Takes)] = match word {
         "FROM" => &[("platform", Takes::Text)],
         "RUN" => &[
@@ -171,7 +166,7 @@ fn kind(statement: Statement, escape: char) -> Result<Kind, InstructionError> {
         ],
         _ => &[],
     };
-    let (mut options, rest) = Options::cut(&rest, escape, known)?;
+    let (mut options, rest) = Options::cut(&statement.rest, escape, known)?;
     let one = || match rest {
         "" => Err(arguments(word, "requires exactly one argument")),
         rest => Ok(rest.to_owned()),
@@ -194,7 +189,7 @@ fn kind(statement: Statement, escape: char) -> Result<Kind, InstructionError> {
         }
         "EXPOSE" => Kind::Expose(rest.to_owned()),
         "VOLUME" => {
-            let paths = json(rest).unwrap_or_else(|| blanks(rest));
+            let paths = json_list(rest).unwrap_or_else(|| blanks(rest));
             if paths.is_empty() {
                 return Err(arguments("VOLUME", "requires at least one argument"));
             }
@@ -203,7 +198,7 @@ fn kind(statement: Statement, escape: char) -> Result<Kind, InstructionError> {
             }
             Kind::Volume(paths)
         }
-        "SHELL" => match json(rest) {
+        "SHELL" => match json_list(rest) {
             Some(words) if words.is_empty() => {
                 return Err(arguments("SHELL", "requires at least one argument"));
             }
@@ -338,7 +333,7 @@ fn copy(
     rest: &str,
     heredocs: Vec<Heredoc>,
 ) -> Result<Kind, InstructionError> {
-    let mut sources = json(rest).unwrap_or_else(|| with_whole_heredocs(blanks(rest)));
+    let mut sources = json_list(rest).unwrap_or_else(|| with_whole_heredocs(blanks(rest)));
     let target = sources.pop();
     let Some(target) = target.filter(|_| !sources.is_empty()) else {
         return Err(arguments(
@@ -426,12 +421,7 @@ fn onbuild(rest: &str, heredocs: &[Heredoc]) -> Result<Kind, InstructionError> {
 
 /// The exec form is a JSON list of strings; anything else is given to the shell.
 fn command(rest: &str) -> Command {
-    json(rest).map_or_else(|| Command::Shell(rest.to_owned()), Command::Exec)
-}
-
-fn json(rest: &str) -> Option<Vec<String>> {
-    let is_list = rest.starts_with('[');
-    is_list.then(|| serde_json::from_str(rest).ok()).flatten()
+    json_list(rest).map_or_else(|| Command::Shell(rest.to_owned()), Command::Exec)
 }
 
 fn blanks(rest: &str) -> Vec<String> {

@@ -17,6 +17,8 @@ pub use self::{
     mount::{Mount, MountKind, Sharing},
 };
 
+const NO_STAGE: &str = "no build stage in current context: FROM is missing";
+
 /// A whole Dockerfile.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Dockerfile {
@@ -67,8 +69,7 @@ impl Dockerfile {
                 Some(stage) => stage.steps.push(instruction),
                 None if matches!(instruction.kind, Kind::Arg(_)) => globals.push(instruction),
                 None => {
-                    let text = "no build stage in current context: FROM is missing";
-                    return Err(ParseError::in_lines(instruction.lines, text));
+                    return Err(ParseError::in_lines(instruction.lines, NO_STAGE));
                 }
             }
         }
@@ -76,7 +77,7 @@ impl Dockerfile {
             let text = if globals.is_empty() {
                 "file with no instructions"
             } else {
-                "no build stage in current context: FROM is missing"
+                NO_STAGE
             };
             return Err(ParseError::at(0, text));
         }

@@ -22,7 +22,7 @@ const TYPED: [&str; 10] = [
 type Expand<'a> = &'a dyn Fn(&str) -> Result<String, WordError>;
 
 /// Something that a step finds beside the files of its image. Nothing of it gets into the image.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Mount {
     /// As it was written.
     text: String,
@@ -42,8 +42,9 @@ pub struct Mount {
     pub env: Option<String>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum MountKind {
+    #[default]
     Bind,
     Cache(Sharing),
     Tmpfs,
@@ -75,18 +76,7 @@ impl Mount {
     fn read(text: &str, expand: Option<Expand<'_>>) -> Result<Self, MountError> {
         let mut mount = Self {
             text: text.to_owned(),
-            kind: MountKind::Bind,
-            target: String::new(),
-            source: String::new(),
-            from: None,
-            id: String::new(),
-            read_only: None,
-            required: false,
-            mode: None,
-            uid: 0,
-            gid: 0,
-            size: 0,
-            env: None,
+            ..Self::default()
         };
         let mut sharing = None;
         for field in &csv_fields(text)? {

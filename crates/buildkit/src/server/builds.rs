@@ -24,6 +24,7 @@ use crate::{
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One build, from the first call that names it until `Control/Solve` returns.
+#[derive(Default)]
 pub(super) struct Build {
     pub(super) progress: Arc<Progress>,
     request: watch::Sender<Option<Arc<SolveRequest>>>,
@@ -133,11 +134,7 @@ impl Builds {
         all.retain(|_, build| build.strong_count() > 0);
         let build = Arc::new(Build {
             progress: Arc::new(Progress::new(reference)),
-            request: watch::Sender::default(),
-            gateway_result: watch::Sender::default(),
-            results: Mutex::default(),
-            contexts: Mutex::default(),
-            cancelled: Notify::new(),
+            ..Build::default()
         });
         all.insert(reference.to_owned(), Arc::downgrade(&build));
         build

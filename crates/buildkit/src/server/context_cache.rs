@@ -7,7 +7,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use shoal_engine::Tree;
 use tokio::time;
 
@@ -98,19 +98,14 @@ type Entries = Vec<(String, Arc<CachedContext>)>;
 pub(super) struct ContextCache(Arc<Mutex<Entries>>);
 
 impl ContextCache {
-    fn all(&self) -> MutexGuard<'_, Entries> {
-        // Each update is applied in one step under this lock.
-        self.0.lock()
-    }
-
     pub(super) fn get(&self, name: &str) -> Option<Arc<CachedContext>> {
-        let all = self.all();
+        let all = self.0.lock();
         let (_, cached) = all.iter().find(|(cached, _)| cached == name)?;
         Some(cached.clone()).filter(|cached| cached.generation < GENERATIONS_MAX)
     }
 
     pub(super) fn insert(&self, name: String, cached: Arc<CachedContext>) {
-        let mut all = self.all();
+        let mut all = self.0.lock();
         let previous = all.iter().position(|(other, _)| *other == name);
         if let Some(previous) = previous.map(|at| all.remove(at)) {
             // Freeing many files is slow, and the build need not wait for it.
@@ -126,7 +121,7 @@ impl ContextCache {
         tokio::spawn(async move {
             time::sleep(TTL).await;
             let is_expired = |other: &Arc<CachedContext>| Arc::as_ptr(other) == cached.as_ptr();
-            contexts.all().retain(|(_, other)| !is_expired(other));
+            contexts.0.lock().retain(|(_, other)| !is_expired(other));
         });
     }
 }

@@ -1,5 +1,6 @@
 //! Exports the result of a build: into the node's image store, or to the client.
 
+use crate::directory;
 use std::{collections::HashMap, io::BufWriter, os::unix::net::UnixStream, sync::Arc};
 
 use shoal_build::{Built, parse_tags};
@@ -86,12 +87,8 @@ pub(super) async fn export(
         let exporter = Exporter::parse(&exporter.kind)?;
         let step = progress.start(exporter.step_name());
         let output = || async {
-            server
-                .sessions
-                .get(&request.session)
-                .await?
-                .output(index)
-                .await
+            let session = server.sessions.get(&request.session).await?;
+            session.output(index).await
         };
         let exported = match exporter {
             Exporter::Store => store(server, &built, &tags, &step, &mut response.exporter).await,
@@ -117,11 +114,7 @@ async fn store(
     built.store(tags).await.map_err(Status::unknown)?;
     let id = built.id.to_string();
     server.events.image_stored(&id, tags);
-    let full_name = |tag: &String| {
-        let reference = Reference::parse(tag).ok()?;
-        let tag = reference.tag().unwrap_or("latest");
-        Some(format!("{}/{}:{tag}", reference.domain(), reference.path()))
-    };
+    let full_name = |tag: &String| Reference::parse(tag).ok()?.into_tag_key();
     let names: Vec<_> = tags.iter().filter_map(full_name).collect();
     // Scripts and tools parse these lines.
     step.add_status(&format!("writing image {id}"));
@@ -137,7 +130,8 @@ async fn store(
 }
 
 async fn send_directory(built: &Built, call: Call) -> Result<(), Status> {
-    send::files(call, built.files().map_err(failed("open the built files"))?).await
+    let files = built.files().map_err(failed("open the built files"))?;
+    directory::send(call, Box::new(send::Files(files))).await
 }
 
 async fn send_tar(built: Arc<Built>, call: Call) -> Result<(), Status> {

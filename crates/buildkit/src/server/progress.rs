@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use shoal_build::{Event, Lines};
 use shoal_engine::image::Digest;
 use shoal_types::text::without_error_numbers;
@@ -56,18 +56,13 @@ impl Progress {
         }
     }
 
-    fn unread(&self) -> MutexGuard<'_, Unread> {
-        // Messages are moved in and out as a whole.
-        self.unread.lock()
-    }
-
     /// Returns the next message, or `None` once the build has finished. Cancel-safe.
     pub(super) async fn next(&self) -> Option<StatusResponse> {
         loop {
             // Created first, so that no notification is missed after the check.
             let changed = self.changed.notified();
             {
-                let mut unread = self.unread();
+                let mut unread = self.unread.lock();
                 if let Some(message) = unread.messages.pop_front() {
                     unread.bytes -= log_size(&message);
                     return Some(message);
@@ -81,7 +76,7 @@ impl Progress {
     }
 
     fn send(&self, message: StatusResponse) {
-        let mut unread = self.unread();
+        let mut unread = self.unread.lock();
         unread.bytes += log_size(&message);
         unread.messages.push_back(message);
         while unread.bytes > UNREAD_MAX
@@ -97,11 +92,11 @@ impl Progress {
 
     /// Ends the progress, and reports the running steps as cancelled.
     pub(super) fn finish(&self) {
-        let running: Vec<String> = self.unread().running.keys().cloned().collect();
+        let running: Vec<String> = self.unread.lock().running.keys().cloned().collect();
         for digest in running {
             self.end(digest, false, Some("context canceled"));
         }
-        self.unread().is_finished = true;
+        self.unread.lock().is_finished = true;
         self.changed.notify_waiters();
     }
 
@@ -116,7 +111,7 @@ impl Progress {
             started: Some(Timestamp::now()),
             ..Vertex::default()
         };
-        self.unread().running.insert(digest, vertex.clone());
+        self.unread.lock().running.insert(digest, vertex.clone());
         self.send(StatusResponse {
             vertexes: vec![vertex],
             ..StatusResponse::default()
@@ -124,7 +119,7 @@ impl Progress {
     }
 
     fn end(&self, digest: String, cached: bool, error: Option<&str>) {
-        let Some(vertex) = self.unread().running.remove(&digest) else {
+        let Some(vertex) = self.unread.lock().running.remove(&digest) else {
             return;
         };
         self.send(StatusResponse {

@@ -11,15 +11,10 @@ use tokio::io::AsyncRead;
 
 use super::session::send_all;
 use crate::{
-    directory::{self, Directory},
+    directory::Directory,
     grpc::{Call, Status},
     messages::{Empty, Stat},
 };
-
-/// Lists all files, and sends those that the client requests.
-pub(super) async fn files(call: Call, tree: Tree) -> Result<(), Status> {
-    directory::send(call, Box::new(Files(tree))).await
-}
 
 /// Sends an archive, and waits until the client has stored it.
 pub(super) async fn archive(mut call: Call, archive: impl AsyncRead + Unpin) -> Result<(), Status> {
@@ -28,7 +23,8 @@ pub(super) async fn archive(mut call: Call, archive: impl AsyncRead + Unpin) -> 
     Ok(())
 }
 
-struct Files(Tree);
+/// The files of a result, as a directory that can be sent.
+pub(super) struct Files(pub(super) Tree);
 
 impl Directory for Files {
     fn list(&self, each: &mut dyn FnMut(Stat) -> io::Result<()>) -> io::Result<()> {
@@ -115,7 +111,8 @@ mod tests {
         tokio::spawn(grpc::serve(theirs, 1 << 14, handler));
         let (channel, connection) = Channel::connect(ours, 1 << 14).await.unwrap();
         tokio::spawn(connection);
-        files(channel.call("/output", Default::default()).await?, tree).await?;
+        let call = channel.call("/output", Default::default()).await?;
+        crate::directory::send(call, Box::new(Files(tree))).await?;
         Ok(received.recv().await.unwrap()?.0)
     }
 

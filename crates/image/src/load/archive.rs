@@ -63,7 +63,7 @@ impl Archive {
         inner: &Inner,
         input: &mut (impl Read + Send),
     ) -> Result<Self, LoadError> {
-        let io_error = |action| move |source| LoadError::Io { action, source };
+        let io_error = |action| move |source| LoadError::Io(action, source);
         let limit = inner.limits.bytes;
         let too_large = || LoadError::TooLarge { limit };
         let directory = inner.blobs.temporary_path("load");
@@ -138,14 +138,13 @@ impl Archive {
         self.find(name).is_some()
     }
 
+    pub(super) fn path(&self, name: &str) -> Result<&PathBuf, LoadError> {
+        self.find(name)
+            .ok_or_else(|| LoadError::Missing(name.to_owned()))
+    }
+
     pub(super) fn open(&self, name: &str) -> Result<File, LoadError> {
-        let path = self.find(name).ok_or_else(|| LoadError::Missing {
-            file: name.to_owned(),
-        })?;
-        File::open(path).map_err(|source| LoadError::Io {
-            action: "read temporary file",
-            source,
-        })
+        File::open(self.path(name)?).map_err(|source| LoadError::Io("read temporary file", source))
     }
 
     pub(super) fn read(&self, name: &str) -> Result<Vec<u8>, LoadError> {
@@ -153,10 +152,7 @@ impl Archive {
         self.open(name)?
             .take(JSON_MAX)
             .read_to_end(&mut content)
-            .map_err(|source| LoadError::Io {
-                action: "read temporary file",
-                source,
-            })?;
+            .map_err(|source| LoadError::Io("read temporary file", source))?;
         Ok(content)
     }
 }

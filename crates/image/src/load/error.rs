@@ -20,12 +20,8 @@ pub(super) const FILES_MAX: usize = 100_000;
 pub enum LoadError {
     #[error("failed to read the image archive")]
     Archive(#[from] TarError),
-    #[error("failed to load the image: cannot {action}")]
-    Io {
-        action: &'static str,
-        #[source]
-        source: io::Error,
-    },
+    #[error("failed to load the image: cannot {0}")]
+    Io(&'static str, #[source] io::Error),
     #[error("the image archive is larger than {limit} bytes or has more than {FILES_MAX} files")]
     TooLarge { limit: u64 },
     #[error(
@@ -34,34 +30,18 @@ pub enum LoadError {
     NotAnImage,
     #[error("the archive has no image for {0}")]
     NoPlatform(String),
-    #[error("{file} is missing from the archive")]
-    Missing { file: String },
-    #[error("{file} in the archive is malformed")]
-    Json {
-        file: String,
-        #[source]
-        source: shoal_go_json::ReadError,
-    },
+    #[error("{0} is missing from the archive")]
+    Missing(String),
+    #[error("{0} in the archive is malformed")]
+    Json(String, #[source] shoal_go_json::ReadError),
     #[error("{file} in the archive does not match its digest: the content is {actual}")]
     WrongContent { file: String, actual: Digest },
-    #[error("load: {file}")]
-    Manifest {
-        file: String,
-        #[source]
-        source: ManifestError,
-    },
-    #[error("failed to read the image configuration {file}")]
-    Document {
-        file: String,
-        #[source]
-        source: DocumentError,
-    },
-    #[error("invalid image name {name:?} in the archive")]
-    Reference {
-        name: String,
-        #[source]
-        source: ParseReferenceError,
-    },
+    #[error("load: {0}")]
+    Manifest(String, #[source] ManifestError),
+    #[error("failed to read the image configuration {0}")]
+    Document(String, #[source] DocumentError),
+    #[error("invalid image name {0:?} in the archive")]
+    Reference(String, #[source] ParseReferenceError),
     #[error("failed to load the image")]
     Layer(#[from] LayerError),
     #[error("failed to load the image")]

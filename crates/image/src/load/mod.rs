@@ -52,17 +52,9 @@ impl std::fmt::Display for Loaded {
 
 impl ImageStore {
     /// Loads all images of an archive in `docker save` format or OCI layout, optionally compressed.
-    /// An archive that is both is read in Docker's format.
+    /// An archive that is both is read in Docker's format. If `platform` is given, only images for that
+    /// platform are loaded.
     pub async fn load(
-        &self,
-        reader: impl AsyncRead + Send + Unpin + 'static,
-        progress: ProgressSink,
-    ) -> Result<Vec<Loaded>, LoadError> {
-        self.load_for(reader, None, progress).await
-    }
-
-    /// Like [`ImageStore::load`]. If `platform` is given, only images for that platform are loaded.
-    pub async fn load_for(
         &self,
         reader: impl AsyncRead + Send + Unpin + 'static,
         platform: Option<Platform>,
@@ -132,13 +124,8 @@ struct Loader<'a> {
 impl Loader<'_> {
     fn docker(&self) -> Result<Vec<Loaded>, LoadError> {
         let file = "manifest.json";
-        let items: Vec<DockerItem> =
-            shoal_go_json::from_slice(&self.archive.read(file)?).map_err(|source| {
-                LoadError::Json {
-                    file: file.to_owned(),
-                    source,
-                }
-            })?;
+        let items: Vec<DockerItem> = shoal_go_json::from_slice(&self.archive.read(file)?)
+            .map_err(|source| LoadError::Json(file.to_owned(), source))?;
         // Current archives are also OCI layouts, whose manifests preserve the image's digest.
         let leaves = if self.archive.has("index.json") {
             let entries = self.index("index.json").unwrap_or_default();
@@ -170,7 +157,7 @@ impl Loader<'_> {
         // An unreadable configuration is rejected later, when it is loaded.
         items.retain(|item| {
             let raw = self.archive.read(&item.config).ok();
-            let document = raw.and_then(|raw| crate::ImageDocument::parse(&raw).ok());
+            let document = raw.and_then(|raw| ImageDocument::parse(&raw).ok());
             document.is_none_or(|document| self.wanted.platform.fits(&document.platform()))
         });
         if items.is_empty() {
@@ -188,7 +175,7 @@ impl Loader<'_> {
         for entry in entries {
             let leaf = self.leaf(&entry)?;
             let config = blob_name(&leaf.config.digest);
-            self.verified(&config)?;
+            self.verified(&leaf.config.digest)?;
             let mut layers = Vec::new();
             for layer in &leaf.layers {
                 self.check(&layer.digest)?;
@@ -211,7 +198,7 @@ impl Loader<'_> {
         let mut kept = self.whole(&digest).unwrap_or_default();
         for _ in 0..=DEPTH_MAX {
             let file = blob_name(&digest);
-            let raw = self.verified(&file)?;
+            let raw = self.verified(&digest)?;
             let (manifest, _) =
                 Manifest::parse(None, &raw).map_err(|source| manifest_error(&file, source))?;
             kept.insert(digest);
@@ -241,7 +228,7 @@ impl Loader<'_> {
         let mut pending = vec![(index.clone(), 0)];
         let mut images = 0;
         while let Some((digest, depth)) = pending.pop() {
-            let links = links(&self.verified(&blob_name(&digest)).ok()?)?;
+            let links = links(&self.verified(&digest).ok()?)?;
             images += usize::from(!links.blobs.is_empty());
             for blob in links.blobs {
                 self.archive.find(&blob_name(&blob.digest))?;
@@ -267,41 +254,24 @@ impl Loader<'_> {
         }
     }
 
-    /// Reads a blob of an OCI layout and verifies it against the digest in its name.
-    fn verified(&self, file: &str) -> Result<Vec<u8>, LoadError> {
-        let raw = self.archive.read(file)?;
-        let actual = Digest::of(&raw);
-        if file == blob_name(&actual) {
-            Ok(raw)
-        } else {
-            Err(LoadError::WrongContent {
-                file: file.to_owned(),
-                actual,
-            })
-        }
+    /// Reads and verifies a blob of an OCI layout.
+    fn verified(&self, digest: &Digest) -> Result<Vec<u8>, LoadError> {
+        let raw = self.archive.read(&blob_name(digest))?;
+        check_digest(digest, Digest::of(&raw))?;
+        Ok(raw)
     }
 
     /// Verifies a blob without reading it into memory.
     fn check(&self, digest: &Digest) -> Result<(), LoadError> {
-        let file = blob_name(digest);
-        let hashed = hash_file(&self.archive.open(&file)?);
-        let (actual, _) = hashed.map_err(|source| LoadError::Io {
-            action: "read temporary file",
-            source,
-        })?;
-        if actual == *digest {
-            Ok(())
-        } else {
-            Err(LoadError::WrongContent { file, actual })
-        }
+        let hashed = hash_file(&self.archive.open(&blob_name(digest))?);
+        let (actual, _) = hashed.map_err(|source| LoadError::Io("read temporary file", source))?;
+        check_digest(digest, actual)
     }
 
     fn image(&self, item: Item<'_>) -> Result<Vec<Loaded>, LoadError> {
         let raw = self.archive.read(item.config)?;
-        let document = ImageDocument::parse(&raw).map_err(|source| LoadError::Document {
-            file: item.config.to_owned(),
-            source,
-        })?;
+        let document = ImageDocument::parse(&raw)
+            .map_err(|source| LoadError::Document(item.config.to_owned(), source))?;
         let diff_ids = document.diff_ids();
         if item.layers.len() != diff_ids.len() {
             let source = ManifestError::LayerCount {
@@ -314,10 +284,7 @@ impl Loader<'_> {
         let mut keys = Vec::new();
         for name in &item.names {
             let reference = Reference::parse(name)
-                .map_err(|source| LoadError::Reference {
-                    name: name.clone(),
-                    source,
-                })?
+                .map_err(|source| LoadError::Reference(name.clone(), source))?
                 .with_default_tag();
             keys.extend(reference.tag_key().map(|key| (key, reference.familiar())));
         }
@@ -336,11 +303,7 @@ impl Loader<'_> {
         };
         let id = record_image(self.inner, &raw, &operation.pins, first)?;
         for (key, familiar) in keys {
-            let name = Names {
-                tag: Some(key),
-                ..Names::default()
-            };
-            record_image(self.inner, &raw, &operation.pins, name)?;
+            record_image(self.inner, &raw, &operation.pins, Names::tag(Some(key)))?;
             loaded.push(Loaded::Reference(familiar));
         }
         if loaded.is_empty() {
@@ -358,23 +321,15 @@ impl Loader<'_> {
         self.check(digest)?;
         let copy = self.copy(&blob_name(digest))?;
         let kept = self.inner.blobs.keep(copy, digest);
-        kept.map_err(|source| LoadError::Io {
-            action: "store a blob",
-            source,
-        })
+        kept.map_err(|source| LoadError::Io("store a blob", source))
     }
 
     /// Creates a hard link to a file, because several images of the archive may share it.
     fn copy(&self, file: &str) -> Result<TemporaryPath, LoadError> {
-        let source = self.archive.find(file).ok_or_else(|| LoadError::Missing {
-            file: file.to_owned(),
-        })?;
+        let source = self.archive.path(file)?;
         let copy = self.inner.blobs.temporary_path("loaded");
         let linked = std::fs::hard_link(source, copy.path());
-        linked.map_err(|source| LoadError::Io {
-            action: "read temporary file",
-            source,
-        })?;
+        linked.map_err(|source| LoadError::Io("read temporary file", source))?;
         Ok(copy)
     }
 
@@ -387,25 +342,19 @@ impl Loader<'_> {
         }
         let copy = self.copy(file)?;
         let total = std::fs::metadata(copy.path()).map_or(0, |file| file.len());
-        let told = std::sync::atomic::AtomicU64::new(0);
-        let progress = |read: u64| {
-            use std::sync::atomic::Ordering::Relaxed;
-            if read == total || read >= told.load(Relaxed) + (1 << 20) {
-                told.store(read, Relaxed);
-                self.progress.bytes(id, "Loading layer", read, total);
-            }
-        };
-        let pins = &operation.pins;
-        add_archive(
-            self.inner,
-            diff_id.as_str(),
-            copy,
-            Some(diff_id),
-            pins,
-            &progress,
-        )?;
+        let progress = self.progress.counter(id, "Loading layer", total, 1 << 20);
+        let (name, pins) = (diff_id.as_str(), &operation.pins);
+        add_archive(self.inner, name, copy, Some(diff_id), pins, &progress)?;
         Ok(())
     }
+}
+
+fn check_digest(expected: &Digest, actual: Digest) -> Result<(), LoadError> {
+    if actual == *expected {
+        return Ok(());
+    }
+    let file = blob_name(expected);
+    Err(LoadError::WrongContent { file, actual })
 }
 
 fn blob_name(digest: &Digest) -> String {
@@ -413,8 +362,5 @@ fn blob_name(digest: &Digest) -> String {
 }
 
 fn manifest_error(file: &str, source: ManifestError) -> LoadError {
-    LoadError::Manifest {
-        file: file.to_owned(),
-        source,
-    }
+    LoadError::Manifest(file.to_owned(), source)
 }

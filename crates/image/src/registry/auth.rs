@@ -1,5 +1,6 @@
 //! Credentials, challenges and tokens (distribution `docs/spec/auth/token.md`, RFC 9110 §11).
 
+use crate::digest::Digest;
 use std::{
     collections::HashMap,
     fmt,
@@ -116,7 +117,7 @@ impl RegistryAuth {
             "{}\0{}\0{}",
             self.username, self.password, self.identity_token
         );
-        crate::Digest::of(all.as_bytes()).hex().to_owned()
+        Digest::of(all.as_bytes()).hex().to_owned()
     }
 }
 
@@ -171,12 +172,7 @@ impl Challenge {
             return None;
         }
         let parameters = parameters(rest);
-        let get = |key: &str| {
-            parameters
-                .iter()
-                .find(|(k, _)| k == key)
-                .map(|(_, v)| v.clone())
-        };
+        let get = |key: &str| parameters.get(key).cloned();
         Some(Self::Bearer {
             realm: get("realm")?,
             service: get("service"),
@@ -186,15 +182,16 @@ impl Challenge {
 }
 
 /// `key="value", key=value`; commas within quotes belong to the value.
-fn parameters(text: &str) -> Vec<(String, String)> {
-    let mut found = Vec::new();
+fn parameters(text: &str) -> HashMap<String, String> {
+    let mut found = HashMap::new();
     let mut rest = text.trim_start_matches([' ', ',']);
     while let Some((key, after)) = rest.split_once('=') {
         let (value, next) = match after.strip_prefix('"') {
             Some(quoted) => quoted.split_once('"').unwrap_or((quoted, "")),
             None => after.split_once(',').unwrap_or((after, "")),
         };
-        found.push((key.trim().to_ascii_lowercase(), value.trim().to_owned()));
+        let key = key.trim().to_ascii_lowercase();
+        found.entry(key).or_insert_with(|| value.trim().to_owned());
         rest = next.trim_start_matches([' ', ',']);
     }
     found

@@ -1,5 +1,6 @@
 //! HTTP clients for registries, with their trusted certificates and client certificates.
 
+use std::ffi::OsStr;
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -68,13 +69,8 @@ pub(super) fn build(
 /// Returns the files in `folder` with the extension `ending`, sorted by name.
 fn files(folder: &Path, ending: &str) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-    let mut paths: Vec<PathBuf> = entries
-        .map(|entry| entry.path())
-        .filter(|path| {
-            path.extension()
-                .is_some_and(|extension| extension == ending)
-        })
-        .collect();
+    let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
+    paths.retain(|path| path.extension() == Some(OsStr::new(ending)));
     paths.sort();
     paths
 }

@@ -56,20 +56,11 @@ pub enum RegistryError {
         received: u64,
         size: u64,
     },
-    #[error("{url}: redirect {problem}")]
-    Redirect { url: String, problem: &'static str },
-    #[error("{url}: the registry accepted the upload but returned no location")]
-    NoPlace { url: String },
-    #[error("{url}: the response is too slow")]
-    TooSlow { url: String },
+    /// The response is unusable, for the given reason.
+    #[error("{0}: {1}")]
+    Response(String, &'static str),
     #[error("{url}: token server {realm:?} must use https")]
     InsecureRealm { url: String, realm: String },
-    #[error("{url}: the token server returned no token")]
-    NoToken { url: String },
-    #[error("{url}: this registry does not support search")]
-    NoSearch { url: String },
-    #[error("{url}: the response contains no tag list")]
-    NoTags { url: String },
     /// The message is Docker's.
     #[error("filesystem layer verification failed for digest {expected}: content is {actual}")]
     WrongContent { expected: Digest, actual: Digest },

@@ -4,6 +4,7 @@
 //! origin and to the token server that its `/v2/` names, never along a redirect to another host. If
 //! that host requires a token, an anonymous one is used.
 
+use crate::reference::Reference;
 use std::{
     collections::HashMap,
     sync::{
@@ -28,13 +29,15 @@ use super::{
 };
 use crate::progress::ProgressSink;
 
+const NO_TOKEN: &str = "the token server returned no token";
+pub(super) const TOO_SLOW: &str = "the response is too slow";
 const REDIRECTS_MAX: usize = 10;
 const ERROR_BODY_MAX: u64 = 64 * 1024;
 /// The timeout for reading a document, which is at most a few megabytes.
 const DOCUMENT_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// The repository and the actions that a session needs access to.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct AccessScope {
     /// The repository within its registry; empty for the registry itself.
     pub(super) repository: String,
@@ -46,6 +49,15 @@ pub(super) struct AccessScope {
 }
 
 impl AccessScope {
+    /// Read access to the repository of `reference`.
+    pub(super) fn pull(reference: &Reference) -> Self {
+        Self {
+            repository: reference.path().to_owned(),
+            familiar: reference.familiar_name(),
+            ..Self::default()
+        }
+    }
+
     /// Returns the scopes that a token needs (distribution `docs/spec/auth/scope.md`).
     fn scopes(&self) -> Vec<String> {
         if self.repository.is_empty() {
@@ -246,17 +258,17 @@ impl Exchange {
             };
             let is_downgrade = at.scheme() == "https" && next.scheme() != "https";
             if is_downgrade && !self.endpoint.allows_http {
-                return Err(RegistryError::Redirect {
-                    url: shown(url),
-                    problem: "from https to http refused",
-                });
+                return Err(RegistryError::Response(
+                    shown(url),
+                    "redirect from https to http refused",
+                ));
             }
             at = next;
         }
-        Err(RegistryError::Redirect {
-            url: shown(url),
-            problem: "limit exceeded",
-        })
+        Err(RegistryError::Response(
+            shown(url),
+            "redirect limit exceeded",
+        ))
     }
 
     fn is_own(&self, url: &Url) -> bool {
@@ -355,8 +367,8 @@ impl Exchange {
             Challenge::Bearer { realm, service, .. } => {
                 let service = service.as_deref().unwrap_or_default();
                 let answer = self.fetch_token(realm, service, &self.scopes, auth).await?;
-                let token = answer.header().ok_or_else(|| RegistryError::NoToken {
-                    url: self.endpoint.base.to_string(),
+                let token = answer.header().ok_or_else(|| {
+                    RegistryError::Response(self.endpoint.base.to_string(), NO_TOKEN)
                 })?;
                 self.tokens.put(self.token_key(), &answer, token.clone());
                 *self.authorization.lock() = Some(token);
@@ -422,9 +434,8 @@ impl Exchange {
             return Err(self.refusal(response, |cause, _| self.denied(cause)).await);
         }
         let body = read_body(response, &url, MANIFEST_MAX).await?;
-        shoal_go_json::from_slice(&body).map_err(|_| RegistryError::NoToken {
-            url: self.endpoint.base.to_string(),
-        })
+        shoal_go_json::from_slice(&body)
+            .map_err(|_| RegistryError::Response(self.endpoint.base.to_string(), NO_TOKEN))
     }
 
     fn denied(&self, cause: String) -> RegistryError {
@@ -513,6 +524,6 @@ pub(super) async fn read_body(
     };
     match tokio::time::timeout(DOCUMENT_TIMEOUT, whole).await {
         Ok(read) => read.map(|()| body.freeze()),
-        Err(_elapsed) => Err(RegistryError::TooSlow { url: shown(url) }),
+        Err(_elapsed) => Err(RegistryError::Response(shown(url), TOO_SLOW)),
     }
 }

@@ -1,5 +1,6 @@
 //! Parses manifests and indexes, and selects the image for a platform.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
@@ -175,20 +176,14 @@ pub(crate) fn choose<'a>(
     entries: &'a [IndexEntry],
     wanted: &Platform,
 ) -> Result<&'a IndexEntry, ManifestError> {
+    let rank = |entry: &IndexEntry| match &entry.platform {
+        Some(platform) => platform.rank(wanted),
+        None => Some(0).filter(|_| !entry.is_attestation()),
+    };
     // The first of equally ranked entries wins, as the specification requires.
-    let mut best: Option<(u32, &IndexEntry)> = None;
-    for entry in entries {
-        let rank = match &entry.platform {
-            Some(platform) => platform.rank(wanted),
-            None => Some(0).filter(|_| !entry.is_attestation()),
-        };
-        if let Some(rank) = rank
-            && best.is_none_or(|(other, _)| rank > other)
-        {
-            best = Some((rank, entry));
-        }
-    }
-    best.map(|(_, entry)| entry)
+    let usable = entries.iter().filter(|entry| rank(entry).is_some());
+    usable
+        .min_by_key(|entry| Reverse(rank(entry)))
         .ok_or_else(|| ManifestError::NoPlatform {
             platform: wanted.to_string(),
         })

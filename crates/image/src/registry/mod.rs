@@ -54,6 +54,18 @@ pub(crate) struct RepositoryRequest<'a> {
     pub(crate) progress: ProgressSink,
 }
 
+impl<'a> RepositoryRequest<'a> {
+    /// Returns a request that reports no progress.
+    pub(crate) fn new(reference: &'a Reference, auth: Option<RegistryAuth>) -> Self {
+        let progress = ProgressSink::none();
+        Self {
+            reference,
+            auth,
+            progress,
+        }
+    }
+}
+
 impl Registry {
     pub(crate) fn new(config: RegistryConfig) -> Result<Self, RegistryConfigError> {
         Ok(Self {
@@ -85,20 +97,12 @@ impl Registry {
         server: &Reference,
         auth: RegistryAuth,
     ) -> Result<(), RegistryError> {
-        let purpose = AccessScope {
-            repository: String::new(),
-            familiar: String::new(),
-            pushes: false,
-            sources: Vec::new(),
-        };
         https_then_http(self.own_endpoints(server).await?, |endpoint, _| {
             // Use an empty token cache, because a cached token would not verify these credentials.
             let (auth, tokens) = (Some(auth.clone()), Arc::default());
-            let (purpose, progress) = (purpose.clone(), ProgressSink::none());
-            Session::new(Exchange::new(
-                endpoint, purpose, auth, tokens, true, progress,
-            ))
-            .login()
+            let (purpose, progress) = (AccessScope::default(), ProgressSink::none());
+            let exchange = Exchange::new(endpoint, purpose, auth, tokens, true, progress);
+            Session { exchange }.login()
         })
         .await
     }
@@ -137,15 +141,6 @@ impl Registry {
         .await
     }
 
-    /// Fetches the manifest that the reference names.
-    pub(crate) async fn resolve(
-        &self,
-        asker: RepositoryRequest<'_>,
-    ) -> Result<Resolved, RegistryError> {
-        let reference = asker.reference;
-        self.ask(asker, |session| session.resolve(reference)).await
-    }
-
     /// Returns a session that writes to the repository, and may mount blobs from `sources`.
     pub(crate) async fn pushing(
         &self,
@@ -153,16 +148,15 @@ impl Registry {
         sources: Vec<String>,
     ) -> Result<Session, RegistryError> {
         let purpose = AccessScope {
-            repository: asker.reference.path().to_owned(),
-            familiar: asker.reference.familiar_name(),
             pushes: true,
             sources,
+            ..AccessScope::pull(asker.reference)
         };
         https_then_http(self.own_endpoints(asker.reference).await?, |endpoint, _| {
             let (auth, tokens) = (asker.auth.clone(), Arc::clone(&self.tokens));
             let progress = asker.progress.clone();
             let exchange = Exchange::new(endpoint, purpose.clone(), auth, tokens, true, progress);
-            let session = Session::new(exchange);
+            let session = Session { exchange };
             async move { session.greet().await.map(|()| session) }
         })
         .await
@@ -203,27 +197,12 @@ impl Registry {
         asker: RepositoryRequest<'_>,
         question: impl Fn(Session) -> F,
     ) -> Result<T, RegistryError> {
-        let RepositoryRequest {
-            reference,
-            auth,
-            progress,
-        } = asker;
-        let purpose = AccessScope {
-            repository: reference.path().to_owned(),
-            familiar: reference.familiar_name(),
-            pushes: false,
-            sources: Vec::new(),
-        };
+        let (reference, auth) = (asker.reference, &asker.auth);
         let session = |endpoint, auth, is_last| {
-            let (purpose, tokens) = (purpose.clone(), Arc::clone(&self.tokens));
-            Session::new(Exchange::new(
-                endpoint,
-                purpose,
-                auth,
-                tokens,
-                is_last,
-                progress.clone(),
-            ))
+            let (purpose, tokens) = (AccessScope::pull(reference), Arc::clone(&self.tokens));
+            let progress = asker.progress.clone();
+            let exchange = Exchange::new(endpoint, purpose, auth, tokens, is_last, progress);
+            Session { exchange }
         };
         let mut mirrors = self.endpoints().of(reference.domain()).await?;
         let own = mirrors.split_off(mirrors.partition_point(|endpoint| endpoint.mirror.is_some()));
@@ -296,11 +275,7 @@ impl Manifests {
     /// Fetches the manifest or index that `reference` names, for an image or any other artifact.
     pub async fn get(&self, reference: &str) -> Result<(Descriptor, Bytes), ResolveError> {
         let reference = Reference::parse(reference)?.with_default_tag();
-        let asker = RepositoryRequest {
-            reference: &reference,
-            auth: self.auth.clone(),
-            progress: ProgressSink::none(),
-        };
+        let asker = RepositoryRequest::new(&reference, self.auth.clone());
         let wanted = &reference;
         let read = |session: Session| async move { session.any(wanted).await };
         Ok(self.registry.ask(asker, read).await?)

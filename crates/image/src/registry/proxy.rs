@@ -78,15 +78,11 @@ impl Proxies {
 /// Passwords stay out of logs.
 impl fmt::Debug for Proxies {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            http,
-            https,
-            no_proxy,
-        } = self.masked();
+        let masked = self.masked();
         f.debug_tuple("Proxies")
-            .field(&http)
-            .field(&https)
-            .field(&no_proxy)
+            .field(&masked.http)
+            .field(&masked.https)
+            .field(&masked.no_proxy)
             .finish()
     }
 }

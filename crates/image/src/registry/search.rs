@@ -17,6 +17,7 @@ use crate::{
     reference::{HUB, Reference},
 };
 
+const NO_SEARCH: &str = "this registry does not support search";
 /// The host of Docker Hub's search API.
 const HUB_INDEX: &str = "index.docker.io";
 
@@ -54,21 +55,19 @@ pub(super) async fn search_at(
         .append_pair("q", term)
         .append_pair("n", &limit.to_string());
     let purpose = AccessScope {
-        repository: String::new(),
         familiar: term.to_owned(),
-        pushes: false,
-        sources: Vec::new(),
+        ..AccessScope::default()
     };
     let exchange = Exchange::new(endpoint, purpose, None, tokens, true, ProgressSink::none());
     let response = exchange.get(&url, &HeaderMap::new()).await?;
     let shown = shown(&url);
     if !response.status().is_success() {
-        let missing = |_, _: &str| RegistryError::NoSearch { url: shown };
+        let missing = |_, _: &str| RegistryError::Response(shown, NO_SEARCH);
         return Err(exchange.refusal(response, missing).await);
     }
     let body = read_body(response, &url, MANIFEST_MAX).await?;
     let answer: Answer =
-        shoal_go_json::from_slice(&body).map_err(|_| RegistryError::NoSearch { url: shown })?;
+        shoal_go_json::from_slice(&body).map_err(|_| RegistryError::Response(shown, NO_SEARCH))?;
     let found = answer.results.into_iter().take(limit);
     Ok(found.collect())
 }

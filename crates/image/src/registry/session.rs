@@ -51,10 +51,6 @@ pub(crate) enum Found {
 }
 
 impl Session {
-    pub(super) fn new(exchange: Exchange) -> Self {
-        Self { exchange }
-    }
-
     /// The position of the endpoint among the mirrors; `None` for the registry itself.
     pub(crate) fn mirror(&self) -> Option<usize> {
         self.exchange.endpoint.mirror
@@ -105,7 +101,7 @@ impl Session {
     }
 
     /// Fetches the manifest that `reference` names.
-    pub(super) async fn resolve(self, reference: &Reference) -> Result<Resolved, RegistryError> {
+    pub(crate) async fn resolve(self, reference: &Reference) -> Result<Resolved, RegistryError> {
         let (descriptor, manifest, raw) = self
             .manifest(named(reference), reference.digest(), &reference.familiar())
             .await?;
@@ -150,8 +146,9 @@ impl Session {
             }
             next = next_page(&url, response.headers());
             let body = read_body(response, &url, MANIFEST_MAX).await?;
-            let page: Page = shoal_go_json::from_slice(&body)
-                .map_err(|_| RegistryError::NoTags { url: shown(&url) })?;
+            let page: Page = shoal_go_json::from_slice(&body).map_err(|_| {
+                RegistryError::Response(shown(&url), "the response contains no tag list")
+            })?;
             let before = tags.len();
             tags.extend(page.tags);
             if tags.len() == before || tags.len() > TAGS_MAX {
@@ -395,12 +392,8 @@ fn named(reference: &Reference) -> &str {
 /// Returns the `Accept` headers for the supported manifest types.
 fn manifest_headers() -> HeaderMap {
     let kinds = [DOCKER_MANIFEST, DOCKER_LIST, OCI_MANIFEST, OCI_INDEX];
-    let kinds = kinds.map(|kind| (header::ACCEPT, HeaderValue::from_static(kind)));
-    let mut headers = HeaderMap::new();
-    for (name, kind) in kinds {
-        headers.append(name, kind);
-    }
-    headers
+    let headers = kinds.map(|kind| (header::ACCEPT, HeaderValue::from_static(kind)));
+    HeaderMap::from_iter(headers)
 }
 
 /// Returns the URL of the next page from the `Link` header (RFC 8288), if it is on the same

@@ -1,5 +1,6 @@
 //! Uploads to one repository of a registry (OCI distribution-spec, "Push").
 
+use super::exchange::TOO_SLOW;
 use std::{
     fs::File,
     io::{self, Seek as _, SeekFrom},
@@ -197,7 +198,7 @@ impl Session {
         // Cancel-safe: an aborted upload is resumed from the registry's offset.
         tokio::select! {
             answer = request => answer.map_err(|source| self.exchange.endpoint.failure(Method::PUT, place, source)),
-            () = stalled(&sent, blob.size) => Err(RegistryError::TooSlow { url: shown(place) }),
+            () = stalled(&sent, blob.size) => Err(RegistryError::Response(shown(place), TOO_SLOW)),
         }
     }
 
@@ -227,8 +228,11 @@ impl Session {
         let base = &self.exchange.endpoint.base;
         let location = response.headers().get(header::LOCATION);
         let place = location.and_then(|value| response.url().join(value.to_str().ok()?).ok());
-        let mut place = place.ok_or_else(|| RegistryError::NoPlace {
-            url: shown(response.url()),
+        let mut place = place.ok_or_else(|| {
+            RegistryError::Response(
+                shown(response.url()),
+                "the registry accepted the upload but returned no location",
+            )
         })?;
         if base.scheme() == "https"
             && place.scheme() == "http"

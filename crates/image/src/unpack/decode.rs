@@ -215,14 +215,7 @@ impl Read for Counted<'_> {
 pub(crate) fn compress_zstd(input: &mut impl Read, output: File) -> io::Result<(Digest, u64)> {
     let mut encoder = zstd::stream::write::Encoder::new(HashingWriter::new(output), ZSTD_LEVEL)?;
     encoder.include_checksum(true)?;
-    let mut buffer = vec![0; CHUNK];
-    loop {
-        let n = fill(input, &mut buffer)?;
-        if n == 0 {
-            break;
-        }
-        encoder.write_all(&buffer[..n])?;
-    }
+    io::copy(&mut BufReader::with_capacity(CHUNK, input), &mut encoder)?;
     let (file, digest, size) = encoder.finish()?.finish();
     file.sync_data()?;
     Ok((digest, size))

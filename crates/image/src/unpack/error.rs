@@ -15,45 +15,33 @@ pub(super) const REST_MAX: u64 = 64 << 20;
 
 /// A layer could not be unpacked.
 #[derive(Debug, thiserror::Error)]
-pub enum UnpackError {
-    #[error("failed to unpack layer {layer}, entry {entry:?}")]
-    Entry {
-        layer: String,
-        entry: String,
-        #[source]
-        problem: EntryProblem,
-    },
-    #[error("failed to unpack layer {layer}")]
-    Archive {
-        layer: String,
-        #[source]
-        problem: TarError,
-    },
-    #[error("failed to unpack layer {layer}: more than {limit} entries")]
-    TooManyEntries { layer: String, limit: u64 },
-    #[error("failed to unpack layer {layer}: it decompresses to more than {limit} bytes")]
-    TooLarge { layer: String, limit: u64 },
+#[error("failed to unpack layer {layer}")]
+pub struct UnpackError {
+    pub(super) layer: String,
+    pub(super) source: LayerProblem,
+}
+
+/// The reason why a layer could not be unpacked.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum LayerProblem {
+    #[error("entry {0:?}")]
+    Entry(String, #[source] EntryProblem),
+    #[error(transparent)]
+    Archive(#[from] TarError),
+    #[error("more than {0} entries")]
+    TooManyEntries(u64),
+    #[error("it decompresses to more than {0} bytes")]
+    TooLarge(u64),
     /// The message is Docker's.
-    #[error(
-        "layer {layer}: filesystem layer verification failed for digest {expected}: content is {actual}"
-    )]
-    WrongContent {
-        layer: String,
-        expected: Digest,
-        actual: Digest,
-    },
-    #[error("failed to unpack layer {layer}: cannot {action}")]
-    Io {
-        layer: String,
-        action: &'static str,
-        #[source]
-        source: io::Error,
-    },
+    #[error("filesystem layer verification failed for digest {expected}: content is {actual}")]
+    WrongContent { expected: Digest, actual: Digest },
+    #[error("cannot {0}")]
+    Io(&'static str, #[source] io::Error),
 }
 
 /// An error in one entry of a layer.
 #[derive(Debug, thiserror::Error)]
-pub enum EntryProblem {
+pub(crate) enum EntryProblem {
     #[error("points outside the layer")]
     Outside,
     #[error("path or name is too long")]

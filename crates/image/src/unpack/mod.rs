@@ -21,6 +21,8 @@ mod tar_reader;
 pub(crate) mod tree;
 mod xattrs;
 
+use self::error::EntryProblem;
+use self::error::LayerProblem;
 use std::{
     fs::File,
     io::{Read as _, Seek as _, SeekFrom, Write as _},
@@ -37,7 +39,7 @@ use self::{
 };
 use crate::digest::Digest;
 pub(crate) use decode::{Compression, compress_gzip, compress_zstd};
-pub use error::{EntryProblem, TarError, UnpackError};
+pub use error::{TarError, UnpackError};
 pub use header::begins_an_archive;
 pub use member::{Extent, Kind, Member};
 pub(crate) use root::{hides_all, is_opaque, read_xattrs};
@@ -101,17 +103,19 @@ pub(crate) struct Job<'a> {
 
 /// Unpacks and verifies; returns once the whole archive was read.
 pub(crate) fn unpack(job: &Job<'_>) -> Result<Unpacked, UnpackError> {
-    let io_error = |action, source| UnpackError::Io {
+    decode_and_write(job).map_err(|source| UnpackError {
         layer: job.layer.to_owned(),
-        action,
         source,
-    };
+    })
+}
+
+fn decode_and_write(job: &Job<'_>) -> Result<Unpacked, LayerProblem> {
     let mut archive = job
         .archive
         .try_clone()
-        .map_err(|error| io_error("open archive", error))?;
-    let compression =
-        Compression::sniff(&mut archive).map_err(|error| io_error("read archive", error))?;
+        .map_err(|error| LayerProblem::Io("open archive", error))?;
+    let compression = Compression::sniff(&mut archive)
+        .map_err(|error| LayerProblem::Io("read archive", error))?;
     let (chunks, feed) = decode::channel();
     std::thread::scope(|scope| {
         let decoder = std::thread::Builder::new()
@@ -119,23 +123,19 @@ pub(crate) fn unpack(job: &Job<'_>) -> Result<Unpacked, UnpackError> {
             .spawn_scoped(scope, move || {
                 decode(archive, compression, job.limits.bytes, &feed, job.progress)
             })
-            .map_err(|error| io_error("start decoder", error))?;
+            .map_err(|error| LayerProblem::Io("start decoder", error))?;
         // On failure the reader is dropped here, which ends the decoder too.
         let written = Writer::new(job).and_then(|writer| writer.run(chunks));
         let outcome = decoder.join().expect("the decoder does not panic");
         match outcome {
             // The writer saw only a truncated stream, so the decoder's error takes precedence.
-            Ok(Decoded::TooLarge) => Err(UnpackError::TooLarge {
-                layer: job.layer.to_owned(),
-                limit: job.limits.bytes,
-            }),
-            Err(error) => Err(io_error("decompress the archive", error)),
+            Ok(Decoded::TooLarge) => Err(LayerProblem::TooLarge(job.limits.bytes)),
+            Err(error) => Err(LayerProblem::Io("decompress the archive", error)),
             Ok(Decoded::Abandoned) => Err(written.expect_err("the unpacker stopped reading")),
             Ok(Decoded::Whole(actual)) => {
                 let written = written?;
                 match job.expected {
-                    Some(expected) if *expected != actual => Err(UnpackError::WrongContent {
-                        layer: job.layer.to_owned(),
+                    Some(expected) if *expected != actual => Err(LayerProblem::WrongContent {
                         expected: expected.clone(),
                         actual,
                     }),
@@ -172,12 +172,9 @@ struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    fn new(job: &'a Job<'a>) -> Result<Self, UnpackError> {
-        let root = LayerRoot::open(job.target).map_err(|errno| UnpackError::Io {
-            layer: job.layer.to_owned(),
-            action: "open target",
-            source: errno.into(),
-        })?;
+    fn new(job: &'a Job<'a>) -> Result<Self, LayerProblem> {
+        let root = LayerRoot::open(job.target)
+            .map_err(|errno| LayerProblem::Io("open target", errno.into()))?;
         Ok(Self {
             job,
             root,
@@ -191,52 +188,26 @@ impl<'a> Writer<'a> {
     }
 
     /// Unpacks all members. The digest is left to the decoder.
-    fn run(mut self, chunks: ChunkReader) -> Result<Unpacked, UnpackError> {
-        let layer = || self.job.layer.to_owned();
+    fn run(mut self, chunks: ChunkReader) -> Result<Unpacked, LayerProblem> {
         let mut tar = TarReader::new(chunks);
         let mut entries = 0;
-        loop {
-            let member = match tar.next() {
-                Ok(Some(member)) => member,
-                Ok(None) => break,
-                Err(problem) => {
-                    return Err(UnpackError::Archive {
-                        layer: layer(),
-                        problem,
-                    });
-                }
-            };
+        while let Some(member) = tar.next()? {
             entries += 1;
             if entries > self.job.limits.entries {
-                let limit = self.job.limits.entries;
-                return Err(UnpackError::TooManyEntries {
-                    layer: self.job.layer.to_owned(),
-                    limit,
-                });
+                return Err(LayerProblem::TooManyEntries(self.job.limits.entries));
             }
             let path = String::from_utf8_lossy(&member.path).into_owned();
             self.entry(member, &mut tar)
-                .map_err(|problem| UnpackError::Entry {
-                    layer: self.job.layer.to_owned(),
-                    entry: path,
-                    problem,
-                })?;
+                .map_err(|problem| LayerProblem::Entry(path, problem))?;
         }
         self.finish_directories();
-        tar.drain().map_err(|problem| UnpackError::Archive {
-            layer: self.job.layer.to_owned(),
-            problem,
-        })?;
+        tar.drain()?;
+        let implied = self.root.implied.iter().map(|path| names::to_text(path));
         Ok(Unpacked {
             diff_id: Digest::of(b""),
             size: self.size,
             opaque: self.root.is_opaque(),
-            implied: self
-                .root
-                .implied
-                .iter()
-                .map(|p| names::to_text(p))
-                .collect(),
+            implied: implied.collect(),
         })
     }
 

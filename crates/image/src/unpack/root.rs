@@ -4,6 +4,7 @@
 //! starts at the layer's root, `..` stops there, a loop is `ELOOP`. The last component of a path
 //! is never followed: it is a checked name in an open directory.
 
+use super::tree::DIRECTORY;
 use std::{
     collections::BTreeSet,
     os::fd::{AsFd as _, AsRawFd as _, OwnedFd},
@@ -23,10 +24,6 @@ const OPAQUE: &str = "trusted.overlay.opaque";
 /// The maximum path length: `PATH_MAX` without the terminating NUL.
 const PATH_LENGTH_MAX: usize = 4095;
 const NAME_LENGTH_MAX: usize = 255;
-const DIRECTORY: OFlags = OFlags::RDONLY
-    .union(OFlags::DIRECTORY)
-    .union(OFlags::NOFOLLOW)
-    .union(OFlags::CLOEXEC);
 /// Docker's mode for directories that the archive omits and no lower layer has.
 const IMPLIED_MODE: Mode = Mode::from_raw_mode(0o755);
 /// The maximum number of implied directories that are recorded. No builder omits so many.
@@ -102,7 +99,7 @@ impl LayerRoot {
                 .try_clone()
                 .map_err(|error| EntryProblem::Io("open directory", error));
         }
-        let directory = match self.resolve(names) {
+        let directory = match self.existing_directory(names) {
             Ok(directory) => directory,
             Err(Errno::NOENT | Errno::NOTDIR) => self.make_directories(names)?,
             Err(errno) => return Err(EntryProblem::Parent(errno)),
@@ -112,11 +109,6 @@ impl LayerRoot {
             .map_err(|error| EntryProblem::Io("open directory", error))?;
         self.last = Some((names.to_vec(), copy));
         Ok(directory)
-    }
-
-    /// Opens an existing directory.
-    pub(crate) fn existing_directory(&self, names: &[Vec<u8>]) -> Result<OwnedFd, Errno> {
-        self.resolve(names)
     }
 
     /// Opens a directory, without following a link in the last component.
@@ -130,9 +122,9 @@ impl LayerRoot {
     }
 
     fn make_directories(&mut self, names: &[Vec<u8>]) -> Result<OwnedFd, EntryProblem> {
-        let mut at = self.resolve(&[]).map_err(EntryProblem::Parent)?;
+        let mut at = self.existing_directory(&[]).map_err(EntryProblem::Parent)?;
         for depth in 0..names.len() {
-            at = match self.resolve(&names[..=depth]) {
+            at = match self.existing_directory(&names[..=depth]) {
                 Ok(next) => next,
                 Err(Errno::NOENT | Errno::NOTDIR) => {
                     let name = names[depth].as_slice();
@@ -164,7 +156,8 @@ impl LayerRoot {
         Ok(at)
     }
 
-    fn resolve(&self, names: &[Vec<u8>]) -> Result<OwnedFd, Errno> {
+    /// Opens an existing directory.
+    pub(crate) fn existing_directory(&self, names: &[Vec<u8>]) -> Result<OwnedFd, Errno> {
         let path = if names.is_empty() {
             b".".to_vec()
         } else {
@@ -264,12 +257,9 @@ pub(crate) fn set_opaque(directory: &OwnedFd) -> Result<(), EntryProblem> {
 
 /// Sets owner, mode, attributes and time of an open file or directory.
 pub(crate) fn finish(file: &OwnedFd, member: &Member) -> Result<(), EntryProblem> {
-    fs::fchown(
-        file,
-        Some(Uid::from_raw(member.uid)),
-        Some(Gid::from_raw(member.gid)),
-    )
-    .map_err(|errno| EntryProblem::Kernel("set owner", errno))?;
+    let (uid, gid) = (Uid::from_raw(member.uid), Gid::from_raw(member.gid));
+    fs::fchown(file, Some(uid), Some(gid))
+        .map_err(|errno| EntryProblem::Kernel("set owner", errno))?;
     // After the owner: chown(2) clears set-id bits and file capabilities.
     fs::fchmod(file, Mode::from_raw_mode(member.mode))
         .map_err(|errno| EntryProblem::Kernel("set mode", errno))?;

@@ -11,7 +11,8 @@ use rustix::{
     io::Errno,
 };
 
-const DIRECTORY: OFlags = OFlags::RDONLY
+/// The flags that open a directory without following a link.
+pub(crate) const DIRECTORY: OFlags = OFlags::RDONLY
     .union(OFlags::DIRECTORY)
     .union(OFlags::NOFOLLOW)
     .union(OFlags::CLOEXEC);
@@ -85,12 +86,9 @@ fn empty(directory: &OwnedFd, up: Option<&OwnedFd>, moved: &mut u64) -> Result<(
 }
 
 fn subdirectories(directory: &OwnedFd) -> Result<Vec<std::ffi::CString>, Errno> {
-    let all = entries(directory)?;
-    Ok(all
-        .into_iter()
-        .filter(|(_, kind)| *kind == FileType::Directory)
-        .map(|(n, _)| n)
-        .collect())
+    let all = entries(directory)?.into_iter();
+    let directories = all.filter(|(_, kind)| *kind == FileType::Directory);
+    Ok(directories.map(|(name, _)| name).collect())
 }
 
 fn entries(directory: &OwnedFd) -> Result<Vec<(std::ffi::CString, FileType)>, Errno> {

@@ -57,7 +57,7 @@ impl TestStore {
 
     pub(crate) async fn load(&self, archive: Vec<u8>) -> Result<Vec<Loaded>, LoadError> {
         self.store
-            .load(Cursor::new(archive), ProgressSink::none())
+            .load(Cursor::new(archive), None, ProgressSink::none())
             .await
     }
 }
@@ -192,7 +192,7 @@ pub(crate) async fn load_layers(
 ) -> Result<Arc<Image>, LoadError> {
     let plain: Vec<&[u8]> = layers.iter().map(Vec::as_slice).collect();
     let archive = docker_archive(&image_config(&plain), layers, &[tag]);
-    store.load(archive).await?;
+    store.load(archive, None).await?;
     Ok(store.store.get(tag).unwrap())
 }
 

@@ -112,7 +112,7 @@ async fn import(backend: Backend, query: &Query, body: Body) -> ApiResult<Respon
         let imported = backend
             .engine
             .images()
-            .import_for(archive, platform, name, &message, &changes)
+            .import(archive, platform, name, &message, &changes)
             .await;
         let image = imported.map_err(|error| ApiError::bad_request(error_chain(&error)))?;
         let id = image.id.to_string();
@@ -139,11 +139,7 @@ pub(crate) async fn load(backend: Backend, query: Query, body: Body) -> ApiResul
     };
     let archive = reader(body);
     let work = async move {
-        let loaded = backend
-            .engine
-            .images()
-            .load_for(archive, platform, sink)
-            .await;
+        let loaded = backend.engine.images().load(archive, platform, sink).await;
         let loaded: Vec<String> = match loaded {
             Ok(loaded) => loaded.iter().map(ToString::to_string).collect(),
             // Docker sends status 200 before it reads the archive.
@@ -296,7 +292,7 @@ pub(crate) async fn push(
         let mut last = Vec::new();
         for reference in references {
             let pushed = images
-                .push_of(&reference, extent, auth.clone(), sink.clone())
+                .push(&reference, extent, auth.clone(), sink.clone())
                 .await;
             let pushed = pushed.map_err(|error| push_error(&error))?;
             let familiar = familiar(&reference);

@@ -19,10 +19,12 @@ use tokio::sync::{
 };
 
 use crate::{
+    blocking::blocking,
     built::Built,
-    check::{self, Checked},
+    check::{Checked, check},
     client::{Client, Credentials, Event, StepId},
     context::{Context, named, replace_stages},
+    context_paths::ContextPaths,
     error::BuildError,
     git::GitAccess,
     limits::PARALLEL_STEPS,
@@ -32,8 +34,6 @@ use crate::{
     remote,
     request::{PROXIES, Request},
     state::{State, Steps, key},
-    used::Used,
-    work::blocking,
 };
 
 /// The build argument that sets the image's creation time, in seconds since the epoch.
@@ -43,7 +43,7 @@ const EPOCH: &str = "SOURCE_DATE_EPOCH";
 const PARTIAL_FETCHES_MAX: usize = 32;
 
 /// The size limit of the build cache, in bytes.
-const KEPT_MAX: u64 = 20 << 30;
+const CACHE_MAX: u64 = 20 << 30;
 
 /// Checks the Dockerfile of a request, using the images on this node.
 pub async fn check_for(engine: &Engine, request: Arc<Request>) -> Result<Checked, BuildError> {
@@ -73,11 +73,11 @@ pub async fn build(
     credentials: Arc<dyn Credentials>,
 ) -> Result<Built, BuildError> {
     let request = Arc::new(request);
-    let asked = request.clone();
+    let for_planning = request.clone();
     let planned = blocking(move || {
-        let mut file = Dockerfile::parse(&asked.dockerfile)?;
-        replace_stages(&mut file, &asked.contexts);
-        let plan = Plan::new(&file, &asked, &Platform::host())?;
+        let mut file = Dockerfile::parse(&for_planning.dockerfile)?;
+        replace_stages(&mut file, &for_planning.contexts);
+        let plan = Plan::new(&file, &for_planning, &Platform::host())?;
         Ok::<_, BuildError>((file, plan))
     });
     let (file, plan) = planned.await?;
@@ -91,17 +91,17 @@ pub async fn build(
         store: engine.images().build_store(),
         stages,
         expander: Expander::new(file.escape),
-        used: Used::by(
+        used: ContextPaths::by(
             plan.needed()
                 .iter()
                 .flat_map(|stage| &file.stages[*stage].steps),
         ),
-        began: jiff::Timestamp::now(),
+        started_at: jiff::Timestamp::now(),
         epoch: epoch(&request.args)?,
         context: Mutex::default(),
         contexts: Mutex::default(),
         imported: OnceCell::new(),
-        keeps_more: AtomicBool::new(false),
+        cache_grew: AtomicBool::new(false),
         request,
         client,
         credentials,
@@ -116,10 +116,10 @@ pub async fn build(
     let state = state?;
     let (state, configuration) = build.finish(&state).await?;
     let Build {
-        store, keeps_more, ..
+        store, cache_grew, ..
     } = build;
-    if keeps_more.into_inner() {
-        trim(engine, KEPT_MAX).await;
+    if cache_grew.into_inner() {
+        trim(engine, CACHE_MAX).await;
     }
     Ok(Built {
         id: ImageId(Digest::of(&configuration)),
@@ -170,22 +170,22 @@ pub(crate) struct Build {
     pub(crate) stages: Stages,
     pub(crate) expander: Expander,
     /// The paths of the context that the Dockerfile is known to read.
-    used: Used,
-    pub(crate) began: jiff::Timestamp,
+    used: ContextPaths,
+    pub(crate) started_at: jiff::Timestamp,
     /// The time of `SOURCE_DATE_EPOCH`.
     pub(crate) epoch: Option<jiff::Timestamp>,
     /// The parts of the context that were fetched.
-    context: Mutex<Vec<(Used, Arc<Tree>)>>,
+    context: Mutex<Vec<(ContextPaths, Arc<Tree>)>>,
     /// The named contexts that were fetched.
     contexts: Mutex<BTreeMap<String, Arc<Tree>>>,
     /// The steps of the `--cache-from` images, loaded on the first cache miss.
     pub(crate) imported: OnceCell<Steps>,
     /// The build has added to the cache.
-    pub(crate) keeps_more: AtomicBool,
+    pub(crate) cache_grew: AtomicBool,
 }
 
 /// A step that has started.
-pub(crate) struct Begun {
+pub(crate) struct ActiveStep {
     pub(crate) id: StepId,
     /// The index of its stage.
     pub(crate) stage: usize,
@@ -197,16 +197,16 @@ impl Build {
     pub(crate) async fn context(
         &self,
         sources: &[String],
-        begun: &Begun,
+        active: &ActiveStep,
     ) -> Result<Arc<Tree>, BuildError> {
-        let mut wanted = Used::of(sources);
+        let mut wanted = ContextPaths::of(sources);
         // The lock is held during the fetch, so that nothing is fetched twice.
         let mut fetched = self.context.lock().await;
         if let Some((_, files)) = fetched.iter().find(|(part, _)| part.covers(&wanted)) {
             return Ok(files.clone());
         }
         if fetched.len() >= PARTIAL_FETCHES_MAX {
-            wanted = Used::all();
+            wanted = ContextPaths::all();
         } else if self.used.covers(&wanted) {
             wanted.clone_from(&self.used);
         }
@@ -216,18 +216,18 @@ impl Build {
             .as_ref()
             .is_ok_and(|files| wanted.may_be_missing(files))
         {
-            wanted = Used::all();
+            wanted = ContextPaths::all();
             files = self.client.context(&[], ignored).await;
         }
-        let files = files.map_err(|problem| begun.error(problem))?;
+        let files = files.map_err(|problem| active.error(problem))?;
         fetched.push((wanted, files.clone()));
         Ok(files)
     }
 
     /// Counts text that a step generates or copies against the limit of the build.
-    pub(crate) fn charge(&self, bytes: usize, begun: &Begun) -> Result<(), BuildError> {
+    pub(crate) fn charge(&self, bytes: usize, active: &ActiveStep) -> Result<(), BuildError> {
         let charged = self.expander.charge(bytes);
-        charged.map_err(|error| begun.error(error))
+        charged.map_err(|error| active.error(error))
     }
 
     /// The modification time of generated files, in seconds since the epoch.
@@ -245,7 +245,7 @@ impl Build {
     pub(crate) async fn named_context(
         &self,
         name: &str,
-        begun: &Begun,
+        active: &ActiveStep,
     ) -> Result<Arc<Tree>, BuildError> {
         // The lock is held during the fetch, so that nothing is fetched twice.
         let mut known = self.contexts.lock().await;
@@ -256,7 +256,7 @@ impl Build {
         let files = match &self.request.contexts[name] {
             Context::Image(image) if image == "scratch" => Ok(Arc::new(Tree::nothing())),
             Context::Image(image) => {
-                let image = self.image(image, &self.plan.platform, begun).await?;
+                let image = self.image(image, &self.plan.platform, active).await?;
                 let files = self.engine.tree(&image.lower);
                 files.map(Arc::new).map_err(BuildError::request)
             }
@@ -270,7 +270,7 @@ impl Build {
             }
             Context::Client => self.client.named_context(name).await,
         };
-        let files = files.map_err(|error| begun.error(error))?;
+        let files = files.map_err(|error| active.error(error))?;
         known.insert(name.to_owned(), files.clone());
         Ok(files)
     }
@@ -287,12 +287,12 @@ impl Build {
         if state.created.is_none() && self.epoch.is_none() {
             // No step has dated the image. The time is cached, so that the same build returns the same ID.
             let key = key(&json!(["created", state.layers, state.settings.config()]));
-            let begun = Begun {
+            let active = ActiveStep {
                 id: 0,
                 stage: self.plan.target,
                 lines: self.file.stages[self.plan.target].from.lines,
             };
-            let kept = self.kept(&key, Vec::new(), &begun, |_| Ok(()));
+            let kept = self.cached_or_write(&key, Vec::new(), &active, |_| Ok(()));
             state.created = kept.await?.0.created.map(|time| time.to_string());
         }
         let epoch = self.epoch.map(|time| time.to_string());
@@ -306,7 +306,7 @@ impl Build {
     }
 }
 
-impl Begun {
+impl ActiveStep {
     pub(crate) fn error(&self, problem: impl ToString) -> BuildError {
         BuildError::Step {
             problem: problem.to_string(),

@@ -12,7 +12,7 @@ use shoal_engine::{
 use shoal_types::text::error_chain;
 
 use crate::{
-    copy::{self, Changes},
+    copy::{self, Overrides},
     error::BuildError,
     layer::LayerWriter,
     state::State,
@@ -61,7 +61,7 @@ impl Built {
         let (files, nothing) = (self.files()?, Tree::nothing());
         let items = copy::select_one(&files, "/", "/")?;
         let mut archive = LayerWriter::new(out, &nothing, (0, 0), 0);
-        copy::write(&files, &items, Changes::default(), &mut archive)?;
+        copy::write(&files, &items, Overrides::default(), &mut archive)?;
         archive.finish()?.flush()
     }
 }

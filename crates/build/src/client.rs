@@ -76,7 +76,7 @@ pub enum Event<'a> {
         /// The instruction, such as `RUN make`.
         source: &'a str,
         /// The stage, if there are several, and the position in it, such as `build 2/4`.
-        place: &'a str,
+        position: &'a str,
         /// The step only changes the image's configuration.
         is_setting: bool,
         lines: Lines,

@@ -1,6 +1,5 @@
 //! `COPY` and `ADD`: selects files, computes their digest, and writes them to a layer.
 
-use crate::path::{join, prefixes};
 use std::{
     collections::{BTreeMap, HashMap, HashSet, btree_map::Entry},
     io::{self, Write},
@@ -15,10 +14,11 @@ use shoal_engine::{
 };
 
 use crate::{
+    blocking::check_cancelled,
     chmod::chmod,
-    layer::{LayerWriter, Look},
+    layer::{LayerWriter, Metadata},
     limits::{FILE_LIST_MAX, LINKED_MATCHES_MAX, check_count, check_size},
-    work::check_cancelled,
+    path::{join, prefixes},
 };
 
 /// One file or directory to copy.
@@ -140,7 +140,7 @@ impl Selection {
 
 /// The arguments of an instruction, with variables expanded.
 #[derive(Debug, Clone)]
-pub(crate) struct Wish<'a> {
+pub(crate) struct CopyArgs<'a> {
     pub(crate) sources: &'a [String],
     /// An absolute path in the image. A trailing slash makes it a directory.
     pub(crate) target: &'a str,
@@ -152,38 +152,42 @@ pub(crate) struct Wish<'a> {
 
 /// Overrides for the metadata of copied files. `None` keeps the source's value.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Changes {
+pub(crate) struct Overrides {
     pub(crate) owner: Option<(u32, u32)>,
     /// `--chmod` does not apply, as for files from archives.
     pub(crate) keeps_modes: bool,
 }
 
-impl Changes {
-    fn apply(self, status: &FileStatus) -> Look {
-        let look = Look::of(status);
-        let (uid, gid) = self.owner.unwrap_or((look.uid, look.gid));
-        Look { uid, gid, ..look }
+impl Overrides {
+    fn apply(self, status: &FileStatus) -> Metadata {
+        let metadata = Metadata::of(status);
+        let (uid, gid) = self.owner.unwrap_or((metadata.uid, metadata.gid));
+        Metadata {
+            uid,
+            gid,
+            ..metadata
+        }
     }
 }
 
 /// Selects one file or directory, for a destination that is empty.
 pub(crate) fn select_one(from: &Tree, source: &str, target: &str) -> io::Result<Selection> {
-    let wish = Wish {
+    let args = CopyArgs {
         sources: &[literal(source)],
         target,
         parents: false,
         has_several: false,
         exclude: &Ignored::default(),
     };
-    select(from, &Tree::nothing(), &wish)
+    select(from, &Tree::nothing(), &args)
 }
 
 /// Finds the paths that the sources name, and their destinations in the image.
-pub(crate) fn select(from: &Tree, into: &Tree, wish: &Wish<'_>) -> io::Result<Selection> {
+pub(crate) fn select(from: &Tree, into: &Tree, args: &CopyArgs<'_>) -> io::Result<Selection> {
     let (mut items, mut bytes) = (Vec::new(), 0);
-    let target = clean(wish.target);
+    let target = clean(args.target);
     let mut named = Vec::new();
-    for source in wish.sources {
+    for source in args.sources {
         for name in names(from, source)? {
             bytes += size_of::<Item>() + 2 * name.len() + target.len();
             check_size(bytes, FILE_LIST_MAX, "the paths of the sources")
@@ -191,11 +195,11 @@ pub(crate) fn select(from: &Tree, into: &Tree, wish: &Wish<'_>) -> io::Result<Se
             named.push((source, name));
         }
     }
-    let is_directory = wish.parents
-        || wish.has_several
+    let is_directory = args.parents
+        || args.has_several
         || named.len() > 1
-        || wish.target.ends_with('/')
-        || wish.target.ends_with("/.")
+        || args.target.ends_with('/')
+        || args.target.ends_with("/.")
         || into
             .status(&into.resolve(target.as_bytes())?)?
             .is_some_and(|status| status.kind == FileType::Directory);
@@ -217,7 +221,7 @@ pub(crate) fn select(from: &Tree, into: &Tree, wish: &Wish<'_>) -> io::Result<Se
         let kept = &name[pivot.min(name.len())..];
         let last = name.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
         let is_top = status.kind == FileType::Directory;
-        let to = if wish.parents {
+        let to = if args.parents {
             join(target.as_bytes(), kept)
         } else if is_top {
             target.clone().into_bytes()
@@ -228,16 +232,16 @@ pub(crate) fn select(from: &Tree, into: &Tree, wish: &Wish<'_>) -> io::Result<Se
             into.resolve(target.as_bytes())?
         };
         // Exclusions apply to the contents of a named directory, and to the matches of a pattern.
-        let shown = if wish.parents {
+        let shown = if args.parents {
             join(b"", kept)
         } else {
             last.to_vec()
         };
-        let is_kept_whole = is_top && (is_literal || wish.exclude.may_keep_below(&shown));
-        if !is_kept_whole && wish.exclude.has(&shown) {
+        let is_kept_whole = is_top && (is_literal || args.exclude.may_keep_below(&shown));
+        if !is_kept_whole && args.exclude.has(&shown) {
             continue;
         }
-        if wish.parents {
+        if args.parents {
             // Directories that the image lacks get their metadata from the source.
             let start = name.len() - kept.len();
             for end in (start + 1..=name.len())
@@ -267,12 +271,12 @@ pub(crate) fn select(from: &Tree, into: &Tree, wish: &Wish<'_>) -> io::Result<Se
             status,
             is_top,
         };
-        let above = if wish.parents { &shown[..] } else { b"" };
+        let above = if args.parents { &shown[..] } else { b"" };
         items.push((top, Some(above.to_vec())));
     }
     Ok(Selection {
         named: items,
-        exclude: wish.exclude.clone(),
+        exclude: args.exclude.clone(),
         mode: None,
         latest: None,
     })
@@ -373,20 +377,20 @@ fn below(
 }
 
 /// Returns a digest of the files that ignores modification times. An equal digest means that a layer can be reused.
-pub(crate) fn digest(from: &Tree, items: &Selection, changes: Changes) -> io::Result<String> {
+pub(crate) fn digest(from: &Tree, items: &Selection, overrides: Overrides) -> io::Result<String> {
     let mut all = Sha256::new();
     let mut put = |bytes: &[u8]| {
         all.update((bytes.len() as u64).to_le_bytes());
         all.update(bytes);
     };
     items.each(from, |item| {
-        let look = changes.apply(&item.status);
+        let metadata = overrides.apply(&item.status);
         put(&item.to);
         let numbers = [
             item.status.kind.as_raw_mode(),
-            look.mode,
-            look.uid,
-            look.gid,
+            metadata.mode,
+            metadata.uid,
+            metadata.gid,
             item.is_top.into(),
         ];
         put(numbers.map(u32::to_le_bytes).as_flattened());
@@ -417,24 +421,28 @@ pub(crate) fn digest(from: &Tree, items: &Selection, changes: Changes) -> io::Re
     Ok(hex::encode(all.finalize()))
 }
 
-/// Returns a digest of what the image has at the destinations. The layer fits every image with an equal digest.
-pub(crate) fn ground(from: &Tree, items: &Selection, over: &Tree) -> io::Result<String> {
-    let (mut ground, mut resolved) = (BTreeMap::new(), Sha256::new());
+/// Returns a digest of the image's existing entries at the destinations. The layer is valid for every image with an equal digest.
+pub(crate) fn destination_digest(
+    from: &Tree,
+    items: &Selection,
+    over: &Tree,
+) -> io::Result<String> {
+    let (mut existing, mut resolved) = (BTreeMap::new(), Sha256::new());
     items.each(from, |item| {
         let real = over.resolve(&item.to)?;
         resolved.update(&real);
         resolved.update([0]);
         for path in prefixes(&real) {
-            if let Entry::Vacant(place) = ground.entry(path.to_vec()) {
+            if let Entry::Vacant(entry) = existing.entry(path.to_vec()) {
                 let Some(is) = over.status(path)? else {
                     break;
                 };
-                place.insert(format!("{:?} {:o} {} {}", is.kind, is.mode, is.uid, is.gid));
+                entry.insert(format!("{:?} {:o} {} {}", is.kind, is.mode, is.uid, is.gid));
             }
         }
         Ok(())
     })?;
-    resolved.update(format!("{ground:?}"));
+    resolved.update(format!("{existing:?}"));
     Ok(hex::encode(resolved.finalize()))
 }
 
@@ -455,32 +463,32 @@ impl Write for HashWriter<'_> {
 pub(crate) fn write(
     from: &Tree,
     items: &Selection,
-    changes: Changes,
+    overrides: Overrides,
     layer: &mut LayerWriter<'_, impl Write>,
 ) -> io::Result<()> {
     let mut links: HashMap<(u64, u64), Vec<u8>> = HashMap::new();
     items.each(from, |item| {
-        let look = changes.apply(&item.status);
+        let metadata = overrides.apply(&item.status);
         match item.status.kind {
             // An existing directory is unchanged, and a new one gets only the contents of the source.
             FileType::Directory if item.is_top => {
                 layer.enter(&item.to)?;
             }
-            FileType::Directory => layer.directory(&item.to, look)?,
+            FileType::Directory => layer.directory(&item.to, metadata)?,
             FileType::RegularFile => {
                 if let Some(first) = links.get(&item.status.inode) {
-                    return layer.hard_link(&item.to, look, first);
+                    return layer.hard_link(&item.to, metadata, first);
                 }
                 let file = from.open(&item.from)?;
                 let attributes = file.attributes()?;
-                let real = layer.file(&item.to, look, item.status.size, &attributes, file)?;
+                let real = layer.file(&item.to, metadata, item.status.size, &attributes, file)?;
                 if item.status.names > 1 {
                     links.insert(item.status.inode, real);
                 }
             }
-            FileType::Symlink => layer.link(&item.to, look, &from.target(&item.from)?)?,
+            FileType::Symlink => layer.link(&item.to, metadata, &from.target(&item.from)?)?,
             FileType::Socket | FileType::Unknown => {}
-            _ => layer.node(&item.to, &item.status, look)?,
+            _ => layer.node(&item.to, &item.status, metadata)?,
         }
         Ok(())
     })

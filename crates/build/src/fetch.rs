@@ -2,29 +2,26 @@
 
 use std::{io, sync::Arc};
 
-use shoal_engine::{
-    Bundle, NewFile, Tree,
-    image::{archive::plain, dockerfile::is_remote},
-};
+use shoal_engine::{Bundle, NewFile, Tree, image::dockerfile::is_remote};
 
 use crate::{
-    builder::{Begun, Build},
-    copy::{self, Changes},
-    copying::Part,
+    blocking::blocking,
+    builder::{ActiveStep, Build},
+    copy::{self, Overrides},
+    copy_step::Part,
     error::BuildError,
     git::GitAccess,
     parse::Copy,
     remote::{self, is_archive},
     text::without_login,
-    work::blocking,
 };
 
 /// Files from the context are owned by root.
-const OF_ROOT: Changes = Changes {
+const OWNED_BY_ROOT: Overrides = Overrides {
     owner: Some((0, 0)),
     keeps_modes: false,
 };
-const OF_ARCHIVE: Changes = Changes {
+const FROM_ARCHIVE: Overrides = Overrides {
     owner: None,
     keeps_modes: true,
 };
@@ -36,7 +33,7 @@ impl Build {
     pub(crate) async fn sources(
         &self,
         copy: &Copy,
-        begun: &Begun,
+        active: &ActiveStep,
     ) -> Result<Vec<Part>, BuildError> {
         let (mut parts, mut plain) = (Vec::new(), Vec::new());
         for source in &copy.sources {
@@ -45,16 +42,16 @@ impl Build {
                 .iter()
                 .find(|heredoc| is_heredoc(source, &heredoc.name));
             if let Some(heredoc) = heredoc {
-                self.charge(heredoc.content.len(), begun)?;
-                let part = self.written(&heredoc.name, &heredoc.content);
-                parts.push(part.map_err(|error| begun.error(error))?);
+                self.charge(heredoc.content.len(), active)?;
+                let part = self.heredoc_file(&heredoc.name, &heredoc.content);
+                parts.push(part.map_err(|error| active.error(error))?);
             } else if copy.add && is_remote(source) {
                 let access = GitAccess::new(&self.credentials, source, copy.keep_git_dir).await;
                 let added = remote::added(self.engine.images(), copy, source, &access).await;
                 let (tree, name) = added.map_err(|problem| {
-                    begun.error(without_login(&format!("ADD {source}: {problem}")))
+                    active.error(without_login(&format!("ADD {source}: {problem}")))
                 })?;
-                parts.push((Arc::new(tree), vec![name], OF_ROOT));
+                parts.push((Arc::new(tree), vec![name], OWNED_BY_ROOT));
             } else {
                 plain.push(source.clone());
             }
@@ -63,16 +60,16 @@ impl Build {
             return Ok(parts);
         }
         if let Some(from) = &copy.from {
-            let lent = self.from(from, begun).await?;
-            parts.push((lent, plain, Changes::default()));
+            let files = self.from(from, active).await?;
+            parts.push((files, plain, Overrides::default()));
             return Ok(parts);
         }
-        let context = self.context(&plain, begun).await?;
+        let context = self.context(&plain, active).await?;
         if copy.add && copy.unpack != Some(false) {
             let mut left = Vec::new();
             for source in plain {
                 let unpacked = self.unpacked(context.clone(), &source).await;
-                match unpacked.map_err(|error| begun.error(format!("ADD failed: {error}")))? {
+                match unpacked.map_err(|error| active.error(format!("ADD failed: {error}")))? {
                     Some(archives) => parts.extend(archives),
                     None => left.push(source),
                 }
@@ -80,23 +77,23 @@ impl Build {
             plain = left;
         }
         if !plain.is_empty() {
-            parts.push((context, plain, OF_ROOT));
+            parts.push((context, plain, OWNED_BY_ROOT));
         }
         Ok(parts)
     }
 
     /// Creates the file of a here-document.
-    fn written(&self, name: &str, content: &str) -> io::Result<Part> {
+    fn heredoc_file(&self, name: &str, content: &str) -> io::Result<Part> {
         let mut bundle = Bundle::new(self.engine.images().spool()?);
-        let look = NewFile {
+        let metadata = NewFile {
             mode: HEREDOC_MODE,
             modified: self.now(),
             ..NewFile::default()
         };
-        let file = bundle.add_file(name.as_bytes(), look)?;
+        let file = bundle.add_file(name.as_bytes(), metadata)?;
         bundle.append(file, content.as_bytes())?;
         let tree = Arc::new(Tree::bundle(bundle));
-        Ok((tree, vec![name.to_owned()], Changes::default()))
+        Ok((tree, vec![name.to_owned()], Overrides::default()))
     }
 
     /// Returns the files that a source names, with archives unpacked, or `None` if it names no archive.
@@ -110,15 +107,17 @@ impl Build {
                 // A directory cannot be opened.
                 if !open().map_or(Ok(false), is_archive)? {
                     let source = copy::literal(&String::from_utf8_lossy(&name));
-                    parts.push((tree.clone(), vec![source], OF_ROOT));
+                    parts.push((tree.clone(), vec![source], OWNED_BY_ROOT));
                     continue;
                 }
                 let mut bundle = Bundle::new(images.spool()?);
                 bundle.add_archive(open()?)?;
                 let files = Arc::new(Tree::bundle(bundle));
-                parts.push((files, vec![".".to_owned()], OF_ARCHIVE));
+                parts.push((files, vec![".".to_owned()], FROM_ARCHIVE));
             }
-            let has_archive = parts.iter().any(|(.., changes)| *changes == OF_ARCHIVE);
+            let has_archive = parts
+                .iter()
+                .any(|(.., overrides)| *overrides == FROM_ARCHIVE);
             Ok(has_archive.then_some(parts))
         })
         .await

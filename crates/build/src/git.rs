@@ -19,11 +19,11 @@ use tokio::{process::Command, task::JoinSet};
 
 use crate::{
     agent::{self, Agent},
+    blocking::blocking,
     client::Credentials,
     error::BuildError,
     request::PROXIES,
     text::without_login,
-    work::blocking,
 };
 
 /// Times out a transfer below 1000 bytes per second for 30 seconds, and prevents a repository from running code or reading local files.
@@ -141,7 +141,7 @@ pub(crate) async fn fetch(
             "a query in a git URL (?ref=) is not supported by shoal yet: write URL#REFERENCE:DIRECTORY",
         ));
     }
-    let checkout = Checkout::new(url, access).map_err(|error| {
+    let repo = Checkout::new(url, access).map_err(|error| {
         BuildError::request(format!("failed to create a directory for git: {error}"))
     })?;
     let wanted = if reference.is_empty() {
@@ -149,10 +149,8 @@ pub(crate) async fn fetch(
     } else {
         reference
     };
-    checkout.git(&["init", "--quiet"]).await?;
-    checkout
-        .git(&["remote", "add", "--", "origin", url])
-        .await?;
+    repo.git(&["init", "--quiet"]).await?;
+    repo.git(&["remote", "add", "--", "origin", url]).await?;
     let fetch = ["fetch", "--quiet", "--no-tags", "origin", wanted];
     let shallow = [
         "fetch",
@@ -164,32 +162,29 @@ pub(crate) async fn fetch(
     ];
     let mut found = "FETCH_HEAD";
     // Some servers do not support shallow fetches, and some do not serve commits by ID.
-    if checkout.git(&shallow).await.is_err() && checkout.git(&fetch).await.is_err() {
+    if repo.git(&shallow).await.is_err() && repo.git(&fetch).await.is_err() {
         let all = "+refs/heads/*:refs/heads/*";
-        checkout
-            .git(&["fetch", "--quiet", "--tags", "origin", all])
+        repo.git(&["fetch", "--quiet", "--tags", "origin", all])
             .await?;
         found = wanted;
         let verify = ["rev-parse", "--verify", "--quiet", wanted];
-        if checkout.git(&verify).await.is_err() {
+        if repo.git(&verify).await.is_err() {
             return Err(BuildError::request(format!(
                 "the repository has no branch, tag or commit {wanted}"
             )));
         }
     }
-    checkout
-        .git(&["checkout", "--quiet", "--force", "--detach", found])
+    repo.git(&["checkout", "--quiet", "--force", "--detach", found])
         .await?;
-    if checkout.repository().join(".gitmodules").exists() {
-        checkout
-            .git(&["submodule", "update", "--quiet", "--init", "--recursive"])
+    if repo.repository().join(".gitmodules").exists() {
+        repo.git(&["submodule", "update", "--quiet", "--init", "--recursive"])
             .await?;
     }
-    let commit = checkout.git(&["rev-parse", "HEAD"]).await?;
+    let commit = repo.git(&["rev-parse", "HEAD"]).await?;
     let (images, directory) = (images.clone(), directory.to_owned());
     let keeps_history = access.keeps_history;
     let bundle = blocking(move || {
-        let bundle = pack(&images, &checkout.repository(), &directory, keeps_history);
+        let bundle = pack(&images, &repo.repository(), &directory, keeps_history);
         bundle.map_err(|error| BuildError::request(format!("{directory}: {error}")))
     });
     Ok((bundle.await?, commit.trim().to_owned()))
@@ -248,7 +243,7 @@ impl Checkout {
         command.args(args).stdin(Stdio::null()).kill_on_drop(true);
         let output = command.output().await.map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => BuildError::request(
-                "git repositories need git, which is not installed on this node",
+                "failed to fetch the repository: git is not installed on this node",
             ),
             _ => BuildError::request(format!("failed to run git: {error}")),
         })?;
@@ -273,16 +268,18 @@ impl Checkout {
 
 fn pack(
     images: &ImageStore,
-    place: &Path,
+    repository: &Path,
     directory: &str,
     keeps_history: bool,
 ) -> io::Result<Bundle> {
-    let place = place.canonicalize()?;
+    let repository = repository.canonicalize()?;
     if !keeps_history {
-        fs::remove_dir_all(place.join(".git"))?;
+        fs::remove_dir_all(repository.join(".git"))?;
     }
-    let root = place.join(directory.trim_matches('/')).canonicalize()?;
-    if !root.starts_with(&place) {
+    let root = repository
+        .join(directory.trim_matches('/'))
+        .canonicalize()?;
+    if !root.starts_with(&repository) {
         return Err(io::ErrorKind::NotFound.into());
     }
     let mut archive = tar::Builder::new(io::BufWriter::new(images.spool()?));

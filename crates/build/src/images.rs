@@ -7,7 +7,7 @@ use shoal_engine::image::{Image, Platform, ProgressSink, Reference};
 use shoal_types::text::error_chain;
 
 use crate::{
-    builder::{Begun, Build},
+    builder::{ActiveStep, Build},
     client::Event,
     error::BuildError,
     state::key,
@@ -19,7 +19,7 @@ impl Build {
         &self,
         name: &str,
         platform: &Platform,
-        begun: &Begun,
+        active: &ActiveStep,
     ) -> Result<Arc<Image>, BuildError> {
         let images = self.engine.images();
         let local = images.get(name).ok();
@@ -30,10 +30,10 @@ impl Build {
             return Ok(image);
         }
         let reference = Reference::parse(name).map_err(|error| {
-            begun.error(format!("failed to parse stage name {name:?}: {error}"))
+            active.error(format!("failed to parse stage name {name:?}: {error}"))
         })?;
         let auth = self.credentials.registry_login(reference.domain()).await;
-        let (client, step) = (self.client.clone(), begun.id);
+        let (client, step) = (self.client.clone(), active.id);
         let progress = ProgressSink::new(move |line| {
             client.report(Event::Progress {
                 step,
@@ -53,14 +53,14 @@ impl Build {
         let pulled = images.pull_for_build(name, platform.clone(), sets_tag, auth, progress);
         let image = pulled
             .await
-            .map_err(|error| begun.error(error_chain(&error)))?;
+            .map_err(|error| active.error(error_chain(&error)))?;
         let held = self.store.hold(&image);
         let held =
-            held.ok_or_else(|| begun.error(format!("image {name} was removed during the pull")))?;
+            held.ok_or_else(|| active.error(format!("image {name} was removed during the pull")))?;
         let marker = marker(&held);
         if sets_tag && self.store.step(&marker).is_none() {
             let kept = self.store.keep(&marker, Vec::new(), |_| Ok(())).await;
-            kept.map_err(|error| begun.error(error_chain(&error)))?;
+            kept.map_err(|error| active.error(error_chain(&error)))?;
         }
         Ok(held)
     }

@@ -1,6 +1,5 @@
 //! Writes a layer archive of files that are added on top of an image.
 
-use crate::path::prefixes;
 use std::{
     collections::{HashMap, HashSet},
     io::{self, Read, Write},
@@ -10,12 +9,14 @@ use rustix::fs::FileType;
 use shoal_engine::{FileStatus, Tree};
 use tar::{EntryType, Header};
 
+use crate::path::prefixes;
+
 /// The mode of directories that have no entry of their own.
 const IMPLIED_MODE: u32 = 0o755;
 
 /// The owner, mode and time of a file.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Look {
+pub(crate) struct Metadata {
     pub(crate) mode: u32,
     pub(crate) uid: u32,
     pub(crate) gid: u32,
@@ -23,7 +24,7 @@ pub(crate) struct Look {
     pub(crate) modified: i64,
 }
 
-impl Look {
+impl Metadata {
     pub(crate) fn of(status: &FileStatus) -> Self {
         Self {
             mode: status.mode,
@@ -41,7 +42,7 @@ pub(crate) struct LayerWriter<'a, W: Write> {
     entered: HashMap<Vec<u8>, Vec<u8>>,
     written: HashSet<Vec<u8>>,
     /// The metadata of directories that do not exist yet.
-    implied: Look,
+    implied: Metadata,
     /// The archive becomes a layer, in which some names are reserved.
     is_for_image: bool,
 }
@@ -53,7 +54,7 @@ impl<'a, W: Write> LayerWriter<'a, W> {
             over,
             entered: HashMap::new(),
             written: HashSet::new(),
-            implied: Look {
+            implied: Metadata {
                 mode: IMPLIED_MODE,
                 uid: implied.0,
                 gid: implied.1,
@@ -63,7 +64,7 @@ impl<'a, W: Write> LayerWriter<'a, W> {
         }
     }
 
-    /// Refuses names that an image cannot hold.
+    /// Rejects file names that are reserved in image layers.
     pub(crate) fn for_image(self) -> Self {
         Self {
             is_for_image: true,
@@ -86,27 +87,27 @@ impl<'a, W: Write> LayerWriter<'a, W> {
                 continue;
             }
             // The archive's directory replaces the one below it, so it must keep that directory's metadata.
-            let look = match self.over.status(directory)? {
-                Some(status) if status.kind == FileType::Directory => Look::of(&status),
-                Some(_) => return Err(in_the_way(directory, "is not a directory")),
+            let metadata = match self.over.status(directory)? {
+                Some(status) if status.kind == FileType::Directory => Metadata::of(&status),
+                Some(_) => return Err(cannot_copy(directory, "is not a directory")),
                 None => self.implied,
             };
-            self.write_directory(directory, look)?;
+            self.write_directory(directory, metadata)?;
         }
         self.entered.insert(path.to_vec(), real.clone());
         Ok(real)
     }
 
     /// Creates a directory or changes its metadata. A link to a directory is followed.
-    pub(crate) fn directory(&mut self, path: &[u8], look: Look) -> io::Result<()> {
-        let real = self.place(path)?;
+    pub(crate) fn directory(&mut self, path: &[u8], metadata: Metadata) -> io::Result<()> {
+        let real = self.resolve_entry(path)?;
         match self.over.status(&real)?.map(|status| status.kind) {
             Some(FileType::Symlink) => self.enter(path).map(|_| ()),
             Some(FileType::Directory) | None => {
                 self.entered.insert(path.to_vec(), real.clone());
-                self.write_directory(&real, look)
+                self.write_directory(&real, metadata)
             }
-            Some(_) => Err(in_the_way(&real, "is not a directory")),
+            Some(_) => Err(cannot_copy(&real, "is not a directory")),
         }
     }
 
@@ -114,45 +115,55 @@ impl<'a, W: Write> LayerWriter<'a, W> {
     pub(crate) fn file(
         &mut self,
         path: &[u8],
-        look: Look,
+        metadata: Metadata,
         size: u64,
         attributes: &[(String, Vec<u8>)],
         content: impl Read,
     ) -> io::Result<Vec<u8>> {
         let real = self.leaf(path)?;
-        let mut header = header(look, EntryType::Regular);
+        let mut header = header(metadata, EntryType::Regular);
         header.set_size(size);
         self.append(header, &real, b"", attributes, content.take(size))?;
         Ok(real)
     }
 
-    /// Writes a hard link to a file of this layer. Other engines give the file the `look` of its last link.
+    /// Writes a hard link to a file of this layer. Other engines give the file the `metadata` of its last link.
     pub(crate) fn hard_link(
         &mut self,
         path: &[u8],
-        look: Look,
+        metadata: Metadata,
         real_target: &[u8],
     ) -> io::Result<()> {
         let real = self.leaf(path)?;
-        let header = header(look, EntryType::Link);
+        let header = header(metadata, EntryType::Link);
         self.append(header, &real, real_target, &[], io::empty())
     }
 
-    pub(crate) fn link(&mut self, path: &[u8], look: Look, target: &[u8]) -> io::Result<()> {
+    pub(crate) fn link(
+        &mut self,
+        path: &[u8],
+        metadata: Metadata,
+        target: &[u8],
+    ) -> io::Result<()> {
         let real = self.leaf(path)?;
-        let header = header(look, EntryType::Symlink);
+        let header = header(metadata, EntryType::Symlink);
         self.append(header, &real, target, &[], io::empty())
     }
 
     /// Writes a device or a pipe.
-    pub(crate) fn node(&mut self, path: &[u8], status: &FileStatus, look: Look) -> io::Result<()> {
+    pub(crate) fn node(
+        &mut self,
+        path: &[u8],
+        status: &FileStatus,
+        metadata: Metadata,
+    ) -> io::Result<()> {
         let real = self.leaf(path)?;
         let kind = match status.kind {
             FileType::BlockDevice => EntryType::Block,
             FileType::CharacterDevice => EntryType::Char,
             _ => EntryType::Fifo,
         };
-        let mut header = header(look, kind);
+        let mut header = header(metadata, kind);
         header.set_device_major(status.device.0)?;
         header.set_device_minor(status.device.1)?;
         self.append(header, &real, b"", &[], io::empty())
@@ -160,15 +171,15 @@ impl<'a, W: Write> LayerWriter<'a, W> {
 
     /// Resolves the destination of an entry that is not a directory.
     fn leaf(&mut self, path: &[u8]) -> io::Result<Vec<u8>> {
-        let real = self.place(path)?;
+        let real = self.resolve_entry(path)?;
         let there = self.over.status(&real)?.map(|status| status.kind);
         if there == Some(FileType::Directory) {
-            return Err(in_the_way(&real, "is a directory"));
+            return Err(cannot_copy(&real, "is a directory"));
         }
         Ok(real)
     }
 
-    fn place(&mut self, path: &[u8]) -> io::Result<Vec<u8>> {
+    fn resolve_entry(&mut self, path: &[u8]) -> io::Result<Vec<u8>> {
         let slash = path.iter().rposition(|byte| *byte == b'/');
         let (above, name) = match slash {
             Some(slash) => (&path[..slash], &path[slash + 1..]),
@@ -182,9 +193,9 @@ impl<'a, W: Write> LayerWriter<'a, W> {
         Ok(real)
     }
 
-    fn write_directory(&mut self, real: &[u8], look: Look) -> io::Result<()> {
+    fn write_directory(&mut self, real: &[u8], metadata: Metadata) -> io::Result<()> {
         self.written.insert(real.to_vec());
-        let header = header(look, EntryType::Directory);
+        let header = header(metadata, EntryType::Directory);
         let name = [real, b"/"].concat();
         self.append(header, &name, b"", &[], io::empty())
     }
@@ -229,26 +240,26 @@ fn check_name(path: &[u8]) -> io::Result<()> {
     if names.any(|name| name.starts_with(b".wh.")) {
         let problem =
             "has a name that begins with .wh., which an image cannot hold; rename or exclude it";
-        return Err(in_the_way(path, problem));
+        return Err(cannot_copy(path, problem));
     }
     Ok(())
 }
 
-fn in_the_way(path: &[u8], what: &str) -> io::Error {
+fn cannot_copy(path: &[u8], problem: &str) -> io::Error {
     let path = String::from_utf8_lossy(path);
     io::Error::new(
         io::ErrorKind::InvalidInput,
-        format!("cannot copy to /{path}: it {what}"),
+        format!("cannot copy to /{path}: it {problem}"),
     )
 }
 
-fn header(look: Look, kind: EntryType) -> Header {
+fn header(metadata: Metadata, kind: EntryType) -> Header {
     let mut header = Header::new_ustar();
     header.set_entry_type(kind);
-    header.set_mode(look.mode);
-    header.set_uid(look.uid.into());
-    header.set_gid(look.gid.into());
-    header.set_mtime(u64::try_from(look.modified).unwrap_or(0));
+    header.set_mode(metadata.mode);
+    header.set_uid(metadata.uid.into());
+    header.set_gid(metadata.gid.into());
+    header.set_mtime(u64::try_from(metadata.modified).unwrap_or(0));
     header.set_size(0);
     header
 }

@@ -10,15 +10,17 @@
 //! The crate does not use HTTP or gRPC. It reaches the client through [`Client`] and [`Credentials`].
 
 mod agent;
+mod blocking;
 mod builder;
 mod built;
-mod caches;
+mod cache_mounts;
 mod check;
 mod chmod;
 mod client;
 mod context;
+mod context_paths;
 mod copy;
-mod copying;
+mod copy_step;
 mod definition;
 mod error;
 mod fetch;
@@ -35,16 +37,14 @@ mod plan;
 mod prune;
 mod remote;
 mod request;
-mod reuse;
 mod run;
 mod settings;
 mod stages;
 mod state;
+mod step_cache;
 mod steps;
 mod text;
 mod units;
-mod used;
-mod work;
 
 pub use shoal_engine::image::pattern;
 

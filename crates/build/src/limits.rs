@@ -25,7 +25,7 @@ pub(crate) const FILE_LIST_MAX: usize = 256 << 20;
 /// Warnings reported for each check.
 pub(crate) const WARNINGS_MAX: usize = 50;
 
-/// The things that exceed a limit, and the limit.
+/// A limit was exceeded. Holds the name of the limited items, and the limit.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LimitError {
     #[error("too many {0}: the limit is {1}")]

@@ -20,13 +20,13 @@ use tokio::task::JoinSet;
 
 use crate::{
     agent,
-    builder::{Begun, Build},
-    caches,
+    blocking::blocking,
+    builder::{ActiveStep, Build},
+    cache_mounts,
     error::BuildError,
-    mount_source::Files,
+    mount_source::MountFiles,
     parse::{Command, Heredoc, Mount, MountKind, Run},
     state::State,
-    work::blocking,
 };
 
 /// The directory in which a step finds its script.
@@ -36,7 +36,7 @@ const SECRET_MODE: u32 = 0o400;
 
 /// The mounts of a step, which last until this is dropped.
 #[derive(Default)]
-pub(crate) struct Mounted {
+pub(crate) struct PreparedMounts {
     pub(crate) points: Vec<MountPoint>,
     pub(crate) files: Vec<ContainerFile>,
     pub(crate) env: Vec<(String, String)>,
@@ -48,12 +48,12 @@ pub(crate) struct Mounted {
 }
 
 /// A mount with its variables expanded and its files listed.
-pub(crate) struct Asked {
+pub(crate) struct ResolvedMount {
     mount: Mount,
-    files: Option<Files>,
+    files: Option<MountFiles>,
 }
 
-impl Asked {
+impl ResolvedMount {
     /// The mount's part of the step's cache key. The content of a cache or a secret is not included.
     pub(crate) fn key(&self) -> Value {
         let mount = &self.mount;
@@ -74,23 +74,23 @@ impl Asked {
     }
 
     fn cache_name(&self) -> String {
-        caches::name(&self.mount, self.files.as_ref())
+        cache_mounts::name(&self.mount, self.files.as_ref())
     }
 }
 
 impl Build {
     /// Resolves the mounts of a step. Nothing is copied or locked yet, because the step may be cached.
-    pub(crate) async fn asked(
+    pub(crate) async fn resolve_mounts(
         &self,
         run: &Run,
         state: &State,
-        begun: &Begun,
-    ) -> Result<Vec<Arc<Asked>>, BuildError> {
+        active: &ActiveStep,
+    ) -> Result<Vec<Arc<ResolvedMount>>, BuildError> {
         let lookup = |name: &str| state.variable(name);
         let expanded = |text: &str| self.expander.word(text, &lookup);
-        let mut asked = Vec::new();
+        let mut resolved = Vec::new();
         for mount in &run.mounts {
-            let mut mount = mount.expanded(&expanded).map_err(|e| begun.error(e))?;
+            let mut mount = mount.expanded(&expanded).map_err(|e| active.error(e))?;
             if !mount.target.is_empty() && !mount.target.starts_with('/') {
                 let directory = state.settings.text("WorkingDir");
                 mount.target = format!("{directory}/{}", mount.target);
@@ -98,36 +98,36 @@ impl Build {
             let source = [mount.source.clone()];
             let tree = match (mount.kind, &mount.from) {
                 (MountKind::Bind | MountKind::Cache(_), Some(from)) => {
-                    Some(self.from(from, begun).await?)
+                    Some(self.from(from, active).await?)
                 }
-                (MountKind::Bind, None) => Some(self.context(&source, begun).await?),
+                (MountKind::Bind, None) => Some(self.context(&source, active).await?),
                 _ => None,
             };
-            let files = blocking(move || tree.map(|tree| Files::list(tree, &source[0]))).await;
+            let files = blocking(move || tree.map(|tree| MountFiles::list(tree, &source[0]))).await;
             let files = files
                 .transpose()
-                .map_err(|error| unreadable(&mount, &error, begun))?;
-            asked.push(Arc::new(Asked { mount, files }));
+                .map_err(|error| unreadable(&mount, &error, active))?;
+            resolved.push(Arc::new(ResolvedMount { mount, files }));
         }
-        Ok(asked)
+        Ok(resolved)
     }
 
     pub(crate) async fn mounts(
         &self,
         run: &Run,
-        asked: &[Arc<Asked>],
-        begun: &Begun,
-    ) -> Result<Mounted, BuildError> {
-        let mut mounted = Mounted::default();
-        let caches = self.caches(&mut mounted, asked).await;
+        resolved: &[Arc<ResolvedMount>],
+        active: &ActiveStep,
+    ) -> Result<PreparedMounts, BuildError> {
+        let mut mounted = PreparedMounts::default();
+        let caches = self.caches(&mut mounted, resolved).await;
         let caches = caches
-            .map_err(|error| begun.error(format!("failed to open a cache mount: {error}")))?;
-        for one in asked {
+            .map_err(|error| active.error(format!("failed to open a cache mount: {error}")))?;
+        for one in resolved {
             let mount = &one.mount;
             match mount.kind {
                 MountKind::Bind => {
                     let bound = self.bind(&mut mounted, one).await;
-                    bound.map_err(|error| unreadable(mount, &error, begun))?;
+                    bound.map_err(|error| unreadable(mount, &error, active))?;
                 }
                 MountKind::Cache(_) => {
                     let directory = &caches[&one.cache_name()];
@@ -140,12 +140,12 @@ impl Build {
                         let mode = fs::Permissions::from_mode(0o1777);
                         fs::set_permissions(scratch.path(), mode)
                     });
-                    made.map_err(|error| begun.error(error))?;
+                    made.map_err(|error| active.error(error))?;
                     mounted.add(scratch.path(), &mount.target, false);
                     mounted.scratch.push(scratch);
                 }
-                MountKind::Secret => self.secret(&mut mounted, mount, begun).await?,
-                MountKind::Ssh => self.agent(&mut mounted, mount, begun).await?,
+                MountKind::Secret => self.secret(&mut mounted, mount, active).await?,
+                MountKind::Ssh => self.agent(&mut mounted, mount, active).await?,
             }
         }
         if let (Command::Shell(_), [script]) = (&run.command, &run.heredocs[..])
@@ -156,7 +156,7 @@ impl Build {
             let made = fs::create_dir(scratch.path())
                 .and_then(|()| fs::write(&path, &script.content))
                 .and_then(|()| fs::set_permissions(&path, fs::Permissions::from_mode(0o755)));
-            made.map_err(|error| begun.error(error))?;
+            made.map_err(|error| active.error(error))?;
             mounted.add(scratch.path(), SCRIPTS, true);
             mounted.scratch.push(scratch);
         }
@@ -169,9 +169,9 @@ impl Build {
 
     async fn agent(
         &self,
-        mounted: &mut Mounted,
+        mounted: &mut PreparedMounts,
         mount: &Mount,
-        begun: &Begun,
+        active: &ActiveStep,
     ) -> Result<(), BuildError> {
         let id = if mount.id.is_empty() {
             agent::DEFAULT
@@ -180,7 +180,7 @@ impl Build {
         };
         if let Err(problem) = self.credentials.check_agent(id).await {
             if mount.required {
-                return Err(begun.error(problem));
+                return Err(active.error(problem));
             }
             return Ok(());
         }
@@ -193,7 +193,7 @@ impl Build {
         let mode = mount.mode.unwrap_or(agent::SOCKET_MODE);
         let listener = agent::listen(scratch.path(), mode, Some((mount.uid, mount.gid)));
         let listener =
-            listener.map_err(|error| begun.error(format!("--mount=type=ssh: {error}")))?;
+            listener.map_err(|error| active.error(format!("--mount=type=ssh: {error}")))?;
         mounted.add(&scratch.path().join(agent::DEFAULT), &target, false);
         mounted.scratch.push(scratch);
         if mounted.agents.is_empty() {
@@ -208,17 +208,17 @@ impl Build {
 
     async fn secret(
         &self,
-        mounted: &mut Mounted,
+        mounted: &mut PreparedMounts,
         mount: &Mount,
-        begun: &Begun,
+        active: &ActiveStep,
     ) -> Result<(), BuildError> {
         let found = self.credentials.secret(&mount.id).await;
-        let Some(data) = found.map_err(|error| begun.error(error))? else {
+        let Some(data) = found.map_err(|error| active.error(error))? else {
             if mount.required {
                 let id = &mount.id;
                 let text =
                     format!("secret {id}: not found; pass it with --secret id={id},src=FILE");
-                return Err(begun.error(text));
+                return Err(active.error(text));
             }
             return Ok(());
         };
@@ -247,11 +247,11 @@ impl Build {
     /// Opens each cache once, in name order, so that steps cannot deadlock on the locks.
     async fn caches(
         &self,
-        mounted: &mut Mounted,
-        asked: &[Arc<Asked>],
+        mounted: &mut PreparedMounts,
+        resolved: &[Arc<ResolvedMount>],
     ) -> io::Result<BTreeMap<String, PathBuf>> {
         let mut wanted = BTreeMap::new();
-        for one in asked {
+        for one in resolved {
             if let MountKind::Cache(sharing) = one.mount.kind {
                 wanted
                     .entry(one.cache_name())
@@ -261,7 +261,7 @@ impl Build {
         let mut opened = BTreeMap::new();
         for (name, (one, sharing)) in wanted {
             let images = self.engine.images().clone();
-            let open = move || caches::open(&images, &one.mount, sharing, one.files.as_ref());
+            let open = move || cache_mounts::open(&images, &one.mount, sharing, one.files.as_ref());
             let (directory, lock) = blocking(open).await?;
             mounted.locks.push(lock);
             opened.insert(name, directory);
@@ -270,28 +270,32 @@ impl Build {
     }
 
     /// Mounts a copy of the files. Writes are discarded after the step.
-    async fn bind(&self, mounted: &mut Mounted, asked: &Arc<Asked>) -> io::Result<()> {
-        let (scratch, one) = (self.engine.images().scratch(), asked.clone());
+    async fn bind(
+        &self,
+        mounted: &mut PreparedMounts,
+        resolved: &Arc<ResolvedMount>,
+    ) -> io::Result<()> {
+        let (scratch, one) = (self.engine.images().scratch(), resolved.clone());
         let copied = blocking(move || {
-            let files = one.files.as_ref().expect("a bind has files");
+            let files = one.files.as_ref().expect("a bind mount has source files");
             files.write(scratch.path()).map(|path| (scratch, path))
         });
         let (scratch, path) = copied.await?;
         mounted.add(
             &path,
-            &asked.mount.target,
-            asked.mount.read_only != Some(false),
+            &resolved.mount.target,
+            resolved.mount.read_only != Some(false),
         );
         mounted.scratch.push(scratch);
         Ok(())
     }
 }
 
-fn unreadable(mount: &Mount, error: &io::Error, begun: &Begun) -> BuildError {
-    begun.error(format!("--mount source={}: {error}", mount.source))
+fn unreadable(mount: &Mount, error: &io::Error, active: &ActiveStep) -> BuildError {
+    active.error(format!("--mount source={}: {error}", mount.source))
 }
 
-impl Mounted {
+impl PreparedMounts {
     pub(crate) fn add(&mut self, source: &Path, target: &str, read_only: bool) {
         self.points.push(MountPoint {
             source: MountSource::Bind(Bind {

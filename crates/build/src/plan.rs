@@ -1,4 +1,4 @@
-//! Which stages a build needs, and what each begins with.
+//! Determines the stages that a build needs, and the base of each.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,13 +17,13 @@ use crate::{
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PlanError {
     #[error(
-        "RUN needs a machine that is {platform}, and this node is {machine}: build on such a node, or run it in a stage that begins with FROM --platform=$BUILDPLATFORM"
+        "RUN needs a {platform} node, but this node is {machine}: build on a matching node, or move the RUN to a stage that begins with FROM --platform=$BUILDPLATFORM"
     )]
     ForeignPlatform { platform: String, machine: String },
     #[error("network.host is not allowed: to permit RUN --network=host, build with {flags}")]
     HostNetwork { flags: &'static str },
     #[error(
-        "building for several platforms at once ({0}) is not supported by shoal yet: build for one after the other"
+        "building for several platforms at once ({0}) is not supported by shoal yet: build each platform separately"
     )]
     SeveralPlatforms(String),
     #[error("{0}: shoal builds images for linux only")]
@@ -37,28 +37,28 @@ pub(crate) enum PlanError {
 /// The target of a name in `FROM`, `--from` or a mount.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Source {
-    /// Nothing at all.
+    /// The empty image.
     Scratch,
-    /// By number.
+    /// The index of a stage.
     Stage(usize),
-    /// By the name that the request has for it.
+    /// The name of a context in the request.
     Context(String),
     Image(String),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Plan {
-    /// The stage that is asked for.
+    /// The index of the target stage.
     pub(crate) target: usize,
-    /// What each stage begins with.
+    /// The base of each stage.
     pub(crate) bases: Vec<Source>,
-    /// The stages that each one names.
+    /// The stages that each stage depends on.
     pub(crate) needs: Vec<BTreeSet<usize>>,
-    /// Values of the `ARG`s before the first stage, for stages that name them again.
+    /// Values of the `ARG`s before the first stage, for stages that redeclare them.
     pub(crate) globals: BTreeMap<String, String>,
-    /// What the image is to run on.
+    /// The platform of the resulting image.
     pub(crate) platform: Platform,
-    /// What the programs of each stage run on.
+    /// The platform of each stage.
     pub(crate) platforms: Vec<Platform>,
 }
 
@@ -73,7 +73,7 @@ impl Plan {
             text => read_platform(text).map_err(|error| BuildError::Request(error.to_string()))?,
         };
         let expander = Expander::new(file.escape);
-        let mut globals = given(&platform, machine);
+        let mut globals = platform_args(&platform, machine);
         let target = find_target(&file.stages, &request.target)?;
         let name = file.stages[target].name.as_deref().unwrap_or("default");
         globals.insert("TARGETSTAGE".to_owned(), name.to_owned());
@@ -96,12 +96,12 @@ impl Plan {
         let mut platforms: Vec<Platform> = Vec::new();
         for (number, stage) in file.stages.iter().enumerate() {
             let lookup = |name: &str| globals.get(name).cloned();
-            let wrong = |text: String| ParseError::in_lines(stage.from.lines, text);
+            let parse_error = |text: String| ParseError::in_lines(stage.from.lines, text);
             let image = expander.word(&stage.image, &lookup);
-            let image = image.map_err(|error| wrong(error.to_string()))?;
+            let image = image.map_err(|error| parse_error(error.to_string()))?;
             if image.is_empty() {
                 let text = format!("base name ({}) should not be blank", stage.image);
-                return Err(wrong(text).into());
+                return Err(parse_error(text).into());
             }
             let before = &file.stages[..number];
             let base = match (
@@ -116,11 +116,11 @@ impl Plan {
             let own = stage.platform.as_deref().unwrap_or_default();
             let own = expander
                 .word(own, &lookup)
-                .map_err(|error| wrong(error.to_string()))?;
+                .map_err(|error| parse_error(error.to_string()))?;
             platforms.push(match (own.as_str(), &base) {
                 ("", Source::Stage(base)) => platforms[*base].clone(),
                 ("", _) => platform.clone(),
-                (own, _) => read_platform(own).map_err(|error| wrong(error.to_string()))?,
+                (own, _) => read_platform(own).map_err(|error| parse_error(error.to_string()))?,
             });
             let mut named = BTreeSet::new();
             if let Source::Stage(base) = base {
@@ -220,8 +220,8 @@ fn read_platform(text: &str) -> Result<Platform, PlanError> {
     Ok(platform)
 }
 
-/// What every Dockerfile may ask of the platforms.
-fn given(target: &Platform, machine: &Platform) -> BTreeMap<String, String> {
+/// Returns the predefined arguments, such as `TARGETARCH`.
+fn platform_args(target: &Platform, machine: &Platform) -> BTreeMap<String, String> {
     let sides = [("TARGET", target), ("BUILD", machine)];
     let of_side = |(side, platform): (&str, &Platform)| {
         let variant = platform.variant.clone().unwrap_or_default();
@@ -235,7 +235,7 @@ fn given(target: &Platform, machine: &Platform) -> BTreeMap<String, String> {
     sides.into_iter().flat_map(of_side).collect()
 }
 
-/// The names that a step has after `from=`.
+/// Returns the `from` values of a step.
 pub(crate) fn sources(kind: &Kind) -> Vec<&str> {
     match kind {
         Kind::Copy(copy) => copy.from.as_deref().into_iter().collect(),
@@ -248,7 +248,7 @@ pub(crate) fn sources(kind: &Kind) -> Vec<&str> {
     }
 }
 
-/// What `--from` names, for a stage that comes after `before`.
+/// Resolves a `--from` value. `before` holds the earlier stages.
 pub(crate) fn source(
     before: &[Stage],
     contexts: &Contexts,
@@ -268,7 +268,7 @@ pub(crate) fn source(
     }
 }
 
-/// The last one of that name.
+/// Returns the index of the last stage with this name.
 fn stage_named(stages: &[Stage], name: &str) -> Option<usize> {
     let name = name.to_ascii_lowercase();
     stages
@@ -342,7 +342,7 @@ mod tests {
             (
                 "FROM --platform=arm64 a AS b\nFROM b\nRUN c",
                 "",
-                "RUN needs a machine that is linux/arm64",
+                "RUN needs a linux/arm64 node",
             ),
             (
                 "FROM a",

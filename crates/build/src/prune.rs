@@ -1,16 +1,15 @@
 //! Lists and prunes the build cache.
 
-use shoal_engine::image::Image;
 use std::{collections::BTreeSet, fs, io, path::Path};
 
 use rustix::fs::{FlockOperation, flock};
 use shoal_engine::{
     Engine,
-    image::{Digest, ImageId, ImageStore, Scratch},
+    image::{Digest, Image, ImageId, ImageStore, Scratch},
 };
 use shoal_types::text::error_chain;
 
-use crate::{error::BuildError, work::blocking};
+use crate::{blocking::blocking, error::BuildError};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Pruned {
@@ -107,7 +106,7 @@ pub struct SpaceLimits {
 
 impl SpaceLimits {
     /// Returns how many of the `used` bytes may remain on a disk with `free` bytes.
-    fn stays(self, used: u64, free: u64) -> u64 {
+    fn allowed(self, used: u64, free: u64) -> u64 {
         let most = match self.max_used {
             // Only the shortfall of free space is removed.
             0 if self.min_free > 0 => used,
@@ -132,15 +131,15 @@ impl CacheFilter {
     }
 
     /// Returns the IDs of the entries to remove from a disk with `free` bytes.
-    fn among(&self, mut kept: Vec<CacheEntry>, free: u64) -> Vec<String> {
+    fn select(&self, mut kept: Vec<CacheEntry>, free: u64) -> Vec<String> {
         let own = |one: &CacheEntry| if one.is_shared { 0 } else { one.bytes };
-        let stays = self.space.stays(kept.iter().map(own).sum(), free);
+        let allowed = self.space.allowed(kept.iter().map(own).sum(), free);
         kept.sort_by_key(|one| one.used);
         let mut newer = 0;
         let gone = kept.into_iter().rev().filter(|one| {
             newer += own(one);
             (self.all || !one.is_shared)
-                && (self.space == SpaceLimits::default() || newer > stays)
+                && (self.space == SpaceLimits::default() || newer > allowed)
                 && self.matches(one)
         });
         gone.map(|one| one.id).collect()
@@ -155,7 +154,7 @@ pub async fn prune(engine: &Engine, filter: CacheFilter) -> Result<Pruned, Build
         BuildError::Failed(format!("failed to read the free disk space: {error}"))
     })?;
     let mut chosen = cache_entries(engine).await;
-    let ids = BTreeSet::from_iter(filter.among(chosen.clone(), free));
+    let ids = BTreeSet::from_iter(filter.select(chosen.clone(), free));
     chosen.retain(|one| ids.contains(&one.id));
     let (gone, left): (Vec<_>, Vec<_>) = images
         .steps()
@@ -251,7 +250,7 @@ fn size(directory: &Path) -> io::Result<u64> {
     while let Some(directory) = open.pop() {
         for entry in fs::read_dir(directory)? {
             let entry = entry?;
-            // Of a link itself, not of what it points to.
+            // Symbolic links are not followed.
             let metadata = entry.metadata()?;
             if metadata.is_dir() {
                 open.push(entry.path());
@@ -274,7 +273,7 @@ mod tests {
             max_used,
             min_free,
         };
-        for (room, stays) in [
+        for (room, allowed) in [
             (room(0, 0, 0), 0),
             (room(30, 0, 0), 30),
             (room(0, 60, 0), 60),
@@ -288,7 +287,7 @@ mod tests {
             (room(30, 60, 90), 30),
             (room(0, 0, 500), 0),
         ] {
-            assert_eq!(room.stays(100, 10), stays, "{room:?}");
+            assert_eq!(room.allowed(100, 10), allowed, "{room:?}");
         }
     }
 
@@ -305,7 +304,7 @@ mod tests {
                     used: at(used),
                 }
             });
-            filter.among(all.into(), 0).concat()
+            filter.select(all.into(), 0).concat()
         };
         let room = SpaceLimits {
             reserved: 15,

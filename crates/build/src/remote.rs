@@ -19,6 +19,7 @@ use shoal_types::text::error_chain;
 use tokio::io::AsyncRead;
 
 use crate::{
+    blocking::{blocking, check_cancelled},
     copy::literal,
     definition::{IGNORE_FILE, read_ignored_for},
     error::BuildError,
@@ -26,7 +27,6 @@ use crate::{
     parse::Copy,
     path::join,
     text::without_login,
-    work::{blocking, check_cancelled},
 };
 
 /// The mode of a downloaded file, as in Docker: a secret that is added by mistake is not readable by other users.

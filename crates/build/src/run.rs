@@ -7,10 +7,10 @@ use shoal_engine::{EngineError, Ran, Step, StepNetwork, image::Platform};
 use shoal_types::{spec::ContainerSpec, text::error_chain};
 
 use crate::{
-    builder::{Begun, Build},
+    builder::{ActiveStep, Build},
     client::Event,
     error::BuildError,
-    mounts::{Mounted, SCRIPTS, script_name},
+    mounts::{PreparedMounts, SCRIPTS, script_name},
     parse::{Command, Run, with_heredocs},
     plan::check_run,
     request::PROXIES,
@@ -29,26 +29,26 @@ impl Build {
         &self,
         state: &mut State,
         run: &Run,
-        begun: &Begun,
+        active: &ActiveStep,
     ) -> Result<bool, BuildError> {
         // The plan does not cover the `ONBUILD` triggers of images.
-        let platform = &self.plan.platforms[begun.stage];
+        let platform = &self.plan.platforms[active.stage];
         let checked = check_run(run, &self.request, platform, &Platform::host());
-        checked.map_err(|error| begun.error(error))?;
+        checked.map_err(|error| active.error(error))?;
         let (words, script) = program(run, state);
         if words.is_empty() {
-            return self.note_setting(state, "RUN []", begun).await;
+            return self.record_setting(state, "RUN []", active).await;
         }
         let args = state.shown_args(self.request.is_classic);
-        let what = without_login(&format!("RUN {args}{}", words.join(" ")));
-        self.charge(what.len(), begun)?;
+        let created_by = without_login(&format!("RUN {args}{}", words.join(" ")));
+        self.charge(created_by.len(), active)?;
         let mut env = state.environment();
         let network = match run.network.as_deref() {
             Some("host") => StepNetwork::Host,
             Some("none") => StepNetwork::None,
             _ => self.request.network.clone(),
         };
-        let asked = self.asked(run, state, begun).await?;
+        let resolved = self.resolve_mounts(run, state, active).await?;
         let mut inputs = json!([
             "run",
             state.layers,
@@ -57,7 +57,7 @@ impl Build {
             env,
             state.settings.text("User"),
             state.settings.text("WorkingDir"),
-            asked.iter().map(|one| one.key()).collect::<Vec<_>>(),
+            resolved.iter().map(|one| one.key()).collect::<Vec<_>>(),
             format!("{network:?}"),
             self.request.hosts,
             self.latest(),
@@ -76,8 +76,8 @@ impl Build {
         }
         let key = key(&inputs);
         let _alone = self.store.claim(&key).await;
-        if let Some(image) = self.done_before(&key, &state.layers, begun).await {
-            state.adopt(key, &image, &what);
+        if let Some(image) = self.cached_step(&key, &state.layers, active).await {
+            state.adopt(key, &image, &created_by);
             return Ok(true);
         }
         // Proxy variables affect how a step reaches the network, not its result.
@@ -89,11 +89,11 @@ impl Build {
                 env.entry(name.to_owned()).or_insert_with(|| value.clone());
             }
         }
-        let mounted = self.mounts(run, &asked, begun).await?;
+        let mounted = self.mounts(run, &resolved, active).await?;
         env.extend(mounted.env.clone());
-        let stubs = self.stubs(state, &mounted, begun)?;
+        let stubs = self.stubs(state, &mounted, active)?;
         let ran = self
-            .start(state, &words, env, network, &mounted, begun)
+            .start(state, &words, env, network, &mounted, active)
             .await?;
         let latest = self.latest();
         let kept = self.store.keep(&key, state.layers.clone(), move |file| {
@@ -101,8 +101,8 @@ impl Build {
         });
         let image = kept
             .await
-            .map_err(|error| begun.error(error_chain(&error)))?;
-        state.adopt(key, &image, &what);
+            .map_err(|error| active.error(error_chain(&error)))?;
+        state.adopt(key, &image, &created_by);
         Ok(false)
     }
 
@@ -110,18 +110,18 @@ impl Build {
     fn stubs(
         &self,
         state: &mut State,
-        mounted: &Mounted,
-        begun: &Begun,
+        mounted: &PreparedMounts,
+        active: &ActiveStep,
     ) -> Result<Vec<Vec<u8>>, BuildError> {
-        let over = self.files(state, begun)?;
+        let over = self.files(state, active)?;
         let mut stubs = Vec::new();
         let points = mounted.points.iter().map(|point| point.target.as_path());
         let files = mounted.files.iter().map(|file| Path::new(&file.target));
         for target in points.chain(files) {
             let real = over.resolve(target.as_os_str().as_bytes());
-            let mut real = real.map_err(|error| begun.error(error))?;
+            let mut real = real.map_err(|error| active.error(error))?;
             while !real.is_empty() {
-                let there = over.status(&real).map_err(|error| begun.error(error))?;
+                let there = over.status(&real).map_err(|error| active.error(error))?;
                 if there.is_some() {
                     break;
                 }
@@ -140,8 +140,8 @@ impl Build {
         words: &[String],
         env: BTreeMap<String, String>,
         network: StepNetwork,
-        mounted: &Mounted,
-        begun: &Begun,
+        mounted: &PreparedMounts,
+        active: &ActiveStep,
     ) -> Result<Ran, BuildError> {
         let mut spec = ContainerSpec::new("");
         spec.command = words.to_vec();
@@ -172,7 +172,7 @@ impl Build {
         };
         let output = |stream: u8, bytes: &[u8]| {
             self.client.report(Event::Output {
-                step: begun.id,
+                step: active.id,
                 stream,
                 bytes,
             });
@@ -181,7 +181,7 @@ impl Build {
         let failed = |code| BuildError::Command {
             command: command.clone(),
             code,
-            lines: begun.lines,
+            lines: active.lines,
         };
         match Box::pin(self.engine.run_step(step, &output)).await {
             Ok(ran) if ran.code == 0 => Ok(ran),
@@ -194,7 +194,7 @@ impl Build {
                 output(2, format!("{message}\n").as_bytes());
                 Err(failed(code))
             }
-            Err(error) => Err(begun.error(error)),
+            Err(error) => Err(active.error(error)),
         }
     }
 }

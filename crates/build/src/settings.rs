@@ -1,10 +1,9 @@
 //! The configuration of an image that is being built.
 
-use shoal_engine::image::dockerfile::port_range;
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
-use shoal_engine::image::pattern::clean;
+use shoal_engine::image::{dockerfile::port_range, pattern::clean};
 
 use crate::parse::{Command, Healthcheck};
 

@@ -13,7 +13,7 @@ use shoal_engine::image::words::abbreviated;
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use crate::{
-    builder::{Begun, Build},
+    builder::{ActiveStep, Build},
     client::Event,
     context::Context,
     error::BuildError,
@@ -80,19 +80,19 @@ impl Build {
 
     async fn build_stage(&self, number: usize) -> Result<State, BuildError> {
         let stage = &self.file.stages[number];
-        let mut places = Places::new(self, number);
+        let mut counter = StepCounter::new(self, number);
         if let Source::Stage(base) = self.plan.bases[number] {
             self.stage(base).await;
         }
         let permit = self.stages.running_steps.acquire().await;
-        let begun = self.begin(number, &stage.from, &places.next(&stage.from.kind));
-        let base = self.base(&begun).await.and_then(|state| {
-            self.charge(state.size() + state.layers.len() * LAYER_BYTES, &begun)?;
+        let active = self.begin(number, &stage.from, &counter.next(&stage.from.kind));
+        let base = self.base(&active).await.and_then(|state| {
+            self.charge(state.size() + state.layers.len() * LAYER_BYTES, &active)?;
             Ok(state)
         });
         drop(permit);
-        let mut state = base.inspect_err(|error| self.report_failure(&begun, error))?;
-        self.end(&begun, false, &state.image);
+        let mut state = base.inspect_err(|error| self.report_failure(&active, error))?;
+        self.end(&active, false, &state.image);
         for text in state.settings.take_triggers() {
             let trigger = parse_one(&text).map_err(|error| BuildError::Step {
                 problem: format!("ONBUILD {}: {}", abbreviated(&text), error.problem),
@@ -102,11 +102,11 @@ impl Build {
                 lines: stage.from.lines,
                 ..trigger
             };
-            self.step(&mut state, number, &trigger, &places.next(&trigger.kind))
+            self.step(&mut state, number, &trigger, &counter.next(&trigger.kind))
                 .await?;
         }
         for step in &stage.steps {
-            self.step(&mut state, number, step, &places.next(&step.kind))
+            self.step(&mut state, number, step, &counter.next(&step.kind))
                 .await?;
         }
         Ok(state)
@@ -117,7 +117,7 @@ impl Build {
         state: &mut State,
         stage: usize,
         step: &Instruction,
-        place: &str,
+        position: &str,
     ) -> Result<(), BuildError> {
         // A step is shown once the stages that it reads are done.
         for name in sources(&step.kind) {
@@ -130,46 +130,46 @@ impl Build {
         tokio::task::yield_now().await;
         // Acquired after the wait for other stages, which need permits themselves.
         let _permit = self.stages.running_steps.acquire().await;
-        let begun = self.begin(stage, step, place);
-        let done = self.carry_out(state, step, &begun).await;
-        let done = done.and_then(|is_cached| check_limits(state, &begun).map(|()| is_cached));
-        let is_cached = done.inspect_err(|error| self.report_failure(&begun, error))?;
+        let active = self.begin(stage, step, position);
+        let done = self.execute(state, step, &active).await;
+        let done = done.and_then(|is_cached| check_limits(state, &active).map(|()| is_cached));
+        let is_cached = done.inspect_err(|error| self.report_failure(&active, error))?;
         if !is_cached {
-            self.keeps_more.store(true, Ordering::Relaxed);
+            self.cache_grew.store(true, Ordering::Relaxed);
         }
-        self.end(&begun, is_cached, &state.image);
+        self.end(&active, is_cached, &state.image);
         Ok(())
     }
 
-    fn begin(&self, stage: usize, step: &Instruction, place: &str) -> Begun {
-        let begun = Begun {
+    fn begin(&self, stage: usize, step: &Instruction, position: &str) -> ActiveStep {
+        let active = ActiveStep {
             id: self.stages.next_step.fetch_add(1, Ordering::Relaxed),
             stage,
             lines: step.lines,
         };
         self.client.report(Event::Started {
-            step: begun.id,
+            step: active.id,
             total: self.stages.total,
             source: &step.source,
-            place,
+            position,
             is_setting: is_setting(&step.kind),
             lines: step.lines,
         });
-        begun
+        active
     }
 
-    fn end(&self, begun: &Begun, is_cached: bool, image: &str) {
+    fn end(&self, active: &ActiveStep, is_cached: bool, image: &str) {
         self.client.report(Event::Finished {
-            step: begun.id,
+            step: active.id,
             is_cached,
             image,
             error: None,
         });
     }
 
-    fn report_failure(&self, begun: &Begun, error: &BuildError) {
+    fn report_failure(&self, active: &ActiveStep, error: &BuildError) {
         self.client.report(Event::Finished {
-            step: begun.id,
+            step: active.id,
             is_cached: false,
             image: "",
             error: Some(&error.to_string()),
@@ -177,9 +177,9 @@ impl Build {
     }
 
     /// Returns the initial state of a stage.
-    async fn base(&self, begun: &Begun) -> Result<State, BuildError> {
-        let platform = &self.plan.platforms[begun.stage];
-        let name = match &self.plan.bases[begun.stage] {
+    async fn base(&self, active: &ActiveStep) -> Result<State, BuildError> {
+        let platform = &self.plan.platforms[active.stage];
+        let name = match &self.plan.bases[active.stage] {
             Source::Scratch => return Ok(State::scratch(platform)),
             Source::Stage(stage) => return Ok(self.stage(*stage).await.inherited()),
             Source::Image(name) => name,
@@ -195,27 +195,27 @@ impl Build {
                         ..Copy::default()
                     };
                     let mut state = State::scratch(platform);
-                    let what = format!("FROM {name}");
-                    self.copy(&mut state, &all, &what, begun).await?;
+                    let created_by = format!("FROM {name}");
+                    self.copy(&mut state, &all, &created_by, active).await?;
                     return Ok(state);
                 }
             },
         };
-        Ok(State::of(&*self.image_for(name, begun).await?))
+        Ok(State::of(&*self.image_for(name, active).await?))
     }
 }
 
 /// Checks the limits that a step may have exceeded.
-fn check_limits(state: &State, begun: &Begun) -> Result<(), BuildError> {
+fn check_limits(state: &State, active: &ActiveStep) -> Result<(), BuildError> {
     let settings = "the variables, labels and other settings of the stage";
     check_count(
-        begun.id as usize,
+        active.id as usize,
         INSTRUCTIONS_MAX,
         "steps, including ONBUILD triggers",
     )
     .and_then(|()| check_count(state.layers.len(), LAYERS_MAX, "layers"))
     .and_then(|()| check_size(state.size(), SETTINGS_MAX, settings))
-    .map_err(|error| begun.error(error))
+    .map_err(|error| active.error(error))
 }
 
 /// Whether the instruction only changes the image's configuration.
@@ -227,13 +227,13 @@ fn is_setting(kind: &Kind) -> bool {
 }
 
 /// Formats the position of a stage's steps, such as `build 2/4`.
-struct Places {
+struct StepCounter {
     stage: String,
     count: usize,
     at: usize,
 }
 
-impl Places {
+impl StepCounter {
     fn new(build: &Build, number: usize) -> Self {
         let stages = &build.file.stages;
         let stage = &stages[number];

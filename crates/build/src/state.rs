@@ -61,7 +61,7 @@ struct Record {
 impl State {
     pub(crate) fn scratch(platform: &Platform) -> Self {
         let mut document = json!({"architecture": platform.architecture, "os": platform.os});
-        // As the node itself is called, which needs none.
+        // The variant is omitted for the host's own platform.
         if let Some(variant) = platform
             .variant
             .as_ref()
@@ -196,45 +196,39 @@ impl State {
     }
 
     /// Records a step that only changed the configuration.
-    pub(crate) fn note(&mut self, what: &str) {
-        self.remember(what, true);
+    pub(crate) fn note(&mut self, created_by: &str) {
+        self.add_history(created_by, true);
     }
 
     /// Continues with the files that a step produced.
-    pub(crate) fn adopt(&mut self, key: String, image: &Image, what: &str) {
+    pub(crate) fn adopt(&mut self, key: String, image: &Image, created_by: &str) {
         self.image = image.id.to_string();
         let added = image.diff_ids().get(self.layers.len()).cloned();
         let is_changed = added.is_some();
         self.layers.extend(added.clone());
         let created = image.created.unwrap_or_default();
-        let added = image.diff_ids().first().cloned();
-        let created = image.created.unwrap_or_default();
         self.record().steps.insert(key, (added, created));
         self.lower.clone_from(&image.lower);
         self.created = image.created.map(|created| created.to_string());
-        self.remember(what, !is_changed);
+        self.add_history(created_by, !is_changed);
     }
 
     /// Adds a layer that was built independently of the ones below.
-    pub(crate) fn lay(&mut self, key: String, image: &Image, what: &str) {
+    pub(crate) fn add_linked_layer(&mut self, key: String, image: &Image, created_by: &str) {
         self.image.clear();
-        self.record().steps.insert(
-            key,
-            (
-                image.diff_ids().first().cloned(),
-                image.created.unwrap_or_default(),
-            ),
-        );
+        let added = image.diff_ids().first().cloned();
+        let created = image.created.unwrap_or_default();
+        self.record().steps.insert(key, (added, created));
         self.layers.extend(image.diff_ids().iter().cloned());
         // Overlayfs rejects a repeated directory. Keeping only the upper one gives the same files.
         self.lower.retain(|name| !image.lower.contains(name));
         self.lower.splice(0..0, image.lower.iter().cloned());
         self.created = image.created.map(|created| created.to_string());
-        self.remember(what, image.lower.is_empty());
+        self.add_history(created_by, image.lower.is_empty());
     }
 
-    fn remember(&mut self, what: &str, is_empty: bool) {
-        let mut step = json!({"created_by": what, "comment": "shoal"});
+    fn add_history(&mut self, created_by: &str, is_empty: bool) {
+        let mut step = json!({"created_by": created_by, "comment": "shoal"});
         if let Some(created) = &self.created {
             step["created"] = json!(created);
         }
@@ -281,7 +275,7 @@ impl State {
         if let Some(author) = author {
             document.insert("author".to_owned(), json!(author));
         }
-        serde_json::to_vec(&document).expect("a JSON value prints")
+        serde_json::to_vec(&document).expect("a JSON value is serializable")
     }
 }
 

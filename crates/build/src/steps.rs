@@ -1,6 +1,5 @@
 //! Applies each instruction to its stage.
 
-use crate::path::prefixes;
 use std::{
     io::{self, BufWriter, Write},
     sync::Arc,
@@ -16,10 +15,11 @@ use shoal_engine::{
 use shoal_types::text::error_chain;
 
 use crate::{
-    builder::{Begun, Build},
+    builder::{ActiveStep, Build},
     error::BuildError,
-    layer::{LayerWriter, Look},
+    layer::{LayerWriter, Metadata},
     parse::{Copy, Instruction, Kind},
+    path::prefixes,
     plan::{Source, source},
     state::{State, key},
     text::hint,
@@ -30,15 +30,15 @@ const PORT_BYTES: usize = 100;
 
 impl Build {
     /// Runs one instruction. Returns whether it was cached.
-    pub(crate) async fn carry_out(
+    pub(crate) async fn execute(
         &self,
         state: &mut State,
         step: &Instruction,
-        begun: &Begun,
+        active: &ActiveStep,
     ) -> Result<bool, BuildError> {
         let expanded = |state: &State, text: &str| {
             let word = self.expander.word(text, &|name| state.variable(name));
-            word.map_err(|error| begun.error(error))
+            word.map_err(|error| active.error(error))
         };
         // All pairs of one instruction see the variables as they were before it.
         let expanded_pairs = |state: &State, pairs: &[(String, String)]| {
@@ -48,19 +48,19 @@ impl Build {
                 .collect::<Result<Vec<_>, BuildError>>()
         };
         match &step.kind {
-            Kind::Run(run) => return self.run(state, run, begun).await,
+            Kind::Run(run) => return self.run(state, run, active).await,
             Kind::Copy(copy) => {
                 let in_text = |text: &str| {
                     let text = self.expander.text(text, &|name| state.variable(name));
-                    text.map_err(|error| begun.error(error))
+                    text.map_err(|error| active.error(error))
                 };
                 let copy = expand_copy(copy, &|text: &str| expanded(state, text), &in_text)?;
-                return self.copy(state, &copy, &step.source, begun).await;
+                return self.copy(state, &copy, &step.source, active).await;
             }
             Kind::Workdir(path) => {
                 let path = expanded(state, path)?;
                 state.settings.enter(&path, self.request.is_classic);
-                return self.workdir(state, begun).await;
+                return self.workdir(state, active).await;
             }
             Kind::Arg(args) => {
                 for (name, default) in args {
@@ -70,7 +70,7 @@ impl Build {
                         (None, Some(default)) => Some(expanded(state, default)?),
                         (None, None) => self.plan.globals.get(name).cloned(),
                     };
-                    self.charge(value.as_ref().map_or(0, String::len), begun)?;
+                    self.charge(value.as_ref().map_or(0, String::len), active)?;
                     state.set_arg(name, value, !self.request.is_classic);
                 }
             }
@@ -92,17 +92,17 @@ impl Build {
             Kind::Entrypoint(command) => state.settings.set_entrypoint(command),
             Kind::Expose(words) => {
                 let words = self.expander.list(words, &|name| state.variable(name));
-                for word in words.map_err(|error| begun.error(error))? {
+                for word in words.map_err(|error| active.error(error))? {
                     let count = state.settings.expose(&word);
-                    let invalid = || begun.error(format!("invalid containerPort: {word}"));
-                    self.charge(count.ok_or_else(invalid)? * PORT_BYTES, begun)?;
+                    let invalid = || active.error(format!("invalid containerPort: {word}"));
+                    self.charge(count.ok_or_else(invalid)? * PORT_BYTES, active)?;
                 }
             }
             Kind::Volume(paths) => {
                 for path in paths {
                     let path = expanded(state, path)?;
                     if path.trim().is_empty() {
-                        return Err(begun.error("VOLUME specified can not be an empty string"));
+                        return Err(active.error("VOLUME specified can not be an empty string"));
                     }
                     state.settings.add_volume(path);
                 }
@@ -110,7 +110,7 @@ impl Build {
             Kind::StopSignal(name) => {
                 let name = expanded(state, name)?;
                 if signal::number(&name).is_none() {
-                    return Err(begun.error(format!("invalid signal: {name}")));
+                    return Err(active.error(format!("invalid signal: {name}")));
                 }
                 state.settings.set("StopSignal", json!(name));
             }
@@ -119,23 +119,23 @@ impl Build {
             Kind::Onbuild(text) => state.settings.add_trigger(text),
             Kind::From { .. } | Kind::Maintainer(_) => {}
         }
-        self.note_setting(state, &step.source, begun).await
+        self.record_setting(state, &step.source, active).await
     }
 
-    async fn workdir(&self, state: &mut State, begun: &Begun) -> Result<bool, BuildError> {
+    async fn workdir(&self, state: &mut State, active: &ActiveStep) -> Result<bool, BuildError> {
         let directory = state.settings.directory();
-        let what = format!("WORKDIR {}", state.settings.text("WorkingDir"));
-        self.charge(what.len(), begun)?;
-        let over = self.files(state, begun)?;
-        let is_there = is_directory(&over, &directory);
-        if is_there.map_err(|error| begun.error(format!("{}: {error}", abbreviated(&what))))? {
-            return self.note_setting(state, &what, begun).await;
+        let created_by = format!("WORKDIR {}", state.settings.text("WorkingDir"));
+        self.charge(created_by.len(), active)?;
+        let over = self.files(state, active)?;
+        let exists = is_directory(&over, &directory);
+        if exists.map_err(|error| active.error(format!("{}: {error}", abbreviated(&created_by))))? {
+            return self.record_setting(state, &created_by, active).await;
         }
         let user = state.settings.text("User").to_owned();
         let owner = if user.is_empty() {
             (0, 0)
         } else {
-            owner(&over, &user, begun)?
+            owner(&over, &user, active)?
         };
         let key = key(&json!([
             "workdir",
@@ -146,32 +146,32 @@ impl Build {
         ]));
         let now = self.now();
         let path = directory.trim_matches('/').to_owned();
-        let kept = self.kept(&key, state.layers.clone(), begun, move |out| {
+        let kept = self.cached_or_write(&key, state.layers.clone(), active, move |out| {
             let mut layer = LayerWriter::new(out, &over, owner, now).for_image();
-            let look = Look {
+            let metadata = Metadata {
                 mode: 0o755,
                 uid: owner.0,
                 gid: owner.1,
                 modified: now,
             };
-            layer.directory(path.as_bytes(), look)?;
+            layer.directory(path.as_bytes(), metadata)?;
             layer.finish()?.flush()
         });
         let (image, is_cached) = kept.await?;
-        state.adopt(key, &image, &what);
+        state.adopt(key, &image, &created_by);
         Ok(is_cached)
     }
 
     /// Records a step that changes no file, and returns whether it was cached. In the classic builder such a step has an ID and a
     /// time of its own.
-    pub(crate) async fn note_setting(
+    pub(crate) async fn record_setting(
         &self,
         state: &mut State,
-        what: &str,
-        begun: &Begun,
+        created_by: &str,
+        active: &ActiveStep,
     ) -> Result<bool, BuildError> {
         if !self.request.is_classic {
-            state.note(what);
+            state.note(created_by);
             return Ok(true);
         }
         let key = key(&json!([
@@ -180,36 +180,40 @@ impl Build {
             state.created,
             state.settings.config(),
             state.shown_args(true),
-            what
+            created_by
         ]));
-        let kept = self.kept(&key, state.layers.clone(), begun, |_| Ok(()));
+        let kept = self.cached_or_write(&key, state.layers.clone(), active, |_| Ok(()));
         let (image, is_cached) = kept.await?;
-        state.adopt(key, &image, what);
+        state.adopt(key, &image, created_by);
         Ok(is_cached)
     }
 
     /// Returns the current files of a stage.
-    pub(crate) fn files(&self, state: &mut State, begun: &Begun) -> Result<Arc<Tree>, BuildError> {
+    pub(crate) fn files(
+        &self,
+        state: &mut State,
+        active: &ActiveStep,
+    ) -> Result<Arc<Tree>, BuildError> {
         let tree = match state.files.take().and_then(Arc::into_inner) {
             Some(earlier) => self.engine.tree_after(earlier, &state.lower),
             None => self.engine.tree(&state.lower),
         };
         let tree = tree.map_err(|error| {
-            begun.error(format!("failed to open the files of the image: {error}"))
+            active.error(format!("failed to open the files of the image: {error}"))
         })?;
         Ok(state.files.insert(Arc::new(tree)).clone())
     }
 
     /// Returns the cached result of a step, or else the layer that `write` produces, and whether it was cached.
-    pub(crate) async fn kept(
+    pub(crate) async fn cached_or_write(
         &self,
         key: &str,
         below: Vec<shoal_engine::image::Digest>,
-        begun: &Begun,
+        active: &ActiveStep,
         write: impl FnOnce(BufWriter<&mut std::fs::File>) -> std::io::Result<()> + Send + 'static,
     ) -> Result<(Arc<Image>, bool), BuildError> {
         let _alone = self.store.claim(key).await;
-        if let Some(image) = self.done_before(key, &below, begun).await {
+        if let Some(image) = self.cached_step(key, &below, active).await {
             return Ok((image, true));
         }
         let packed = self.store.keep(key, below, move |file| {
@@ -217,8 +221,8 @@ impl Build {
         });
         match packed.await {
             Ok(image) => Ok((image, false)),
-            Err(CommitError::Pack(error)) => Err(begun.error(error)),
-            Err(error) => Err(begun.error(error_chain(&error))),
+            Err(CommitError::Pack(error)) => Err(active.error(error)),
+            Err(error) => Err(active.error(error_chain(&error))),
         }
     }
 
@@ -226,40 +230,38 @@ impl Build {
     pub(crate) async fn image_for(
         &self,
         name: &str,
-        begun: &Begun,
+        active: &ActiveStep,
     ) -> Result<Arc<Image>, BuildError> {
-        let found = self
-            .image(name, &self.plan.platforms[begun.stage], begun)
-            .await;
+        let platform = &self.plan.platforms[active.stage];
+        let found = self.image(name, platform, active).await;
         found.map_err(|mut error| {
             if let BuildError::Step { problem, .. } = &mut error {
-                let earlier = self.file.stages[..begun.stage].iter();
-                problem.push_str(&hint(
-                    name,
-                    earlier.filter_map(|stage| stage.name.as_deref()),
-                ));
+                let earlier = self.file.stages[..active.stage].iter();
+                let names = earlier.filter_map(|stage| stage.name.as_deref());
+                problem.push_str(&hint(name, names));
             }
             error
         })
     }
 
     /// Returns the files that a name in `--from` refers to.
-    pub(crate) async fn from(&self, name: &str, begun: &Begun) -> Result<Arc<Tree>, BuildError> {
-        let found = source(
-            &self.file.stages[..begun.stage],
-            &self.request.contexts,
-            name,
-        );
-        let tree = match found.map_err(|error| begun.error(error))? {
-            Source::Context(name) => return self.named_context(&name, begun).await,
+    pub(crate) async fn from(
+        &self,
+        name: &str,
+        active: &ActiveStep,
+    ) -> Result<Arc<Tree>, BuildError> {
+        let earlier = &self.file.stages[..active.stage];
+        let found = source(earlier, &self.request.contexts, name);
+        let tree = match found.map_err(|error| active.error(error))? {
+            Source::Context(name) => return self.named_context(&name, active).await,
             Source::Scratch => self.engine.tree(&[]),
             Source::Stage(stage) => self.engine.tree(&self.stage(stage).await.lower),
             Source::Image(name) => {
-                let image = self.image_for(&name, begun).await?;
+                let image = self.image_for(&name, active).await?;
                 self.engine.tree(&image.lower)
             }
         };
-        let tree = tree.map_err(|error| begun.error(error))?;
+        let tree = tree.map_err(|error| active.error(error))?;
         Ok(Arc::new(tree))
     }
 }
@@ -282,9 +284,13 @@ fn is_directory(over: &Tree, path: &str) -> io::Result<bool> {
 }
 
 /// Resolves `user[:group]` to IDs.
-pub(crate) fn owner(over: &Tree, user: &str, begun: &Begun) -> Result<(u32, u32), BuildError> {
+pub(crate) fn owner(
+    over: &Tree,
+    user: &str,
+    active: &ActiveStep,
+) -> Result<(u32, u32), BuildError> {
     let unknown = || {
-        begun.error(format!(
+        active.error(format!(
             "unable to find user {user}: no matching entries in passwd file"
         ))
     };

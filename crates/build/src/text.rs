@@ -13,12 +13,12 @@ pub fn without_login(text: &str) -> String {
     shown
 }
 
-/// What follows an error about a word that may be misspelt, or nothing.
+/// Returns a "did you mean" suffix for an error message, or an empty string.
 pub(crate) fn hint<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> String {
     nearest(word, known).map_or_else(String::new, |word| format!(" (did you mean {word}?)"))
 }
 
-/// The word that was probably meant.
+/// Returns the known word that is most similar to `word`, if any is close.
 pub(crate) fn nearest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let lower = word.to_ascii_lowercase();
     let distance = |other: &str| strsim::osa_distance(&lower, &other.to_ascii_lowercase());
@@ -26,7 +26,7 @@ pub(crate) fn nearest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> O
     let is_close = |other: &&str| word.len() <= 128 && other.len().abs_diff(word.len()) <= 2;
     let candidates = known.take(1000).filter(is_close);
     let all = candidates.map(|other| (distance(other), other));
-    // As many letters as that may be wrong, and most of the word is right.
+    // Allow at most two edits, which must affect less than half of the word.
     let near = all.filter(|(distance, _)| *distance <= 2 && distance * 2 < word.len());
     near.min().map(|(_, other)| other)
 }

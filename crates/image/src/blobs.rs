@@ -55,9 +55,9 @@ impl Blobs {
     }
 
     /// Returns a new path below `tmp/`, which is deleted when the guard is dropped.
-    pub(crate) fn temporary_path(&self, purpose: &str) -> TemporaryPath {
+    pub(crate) fn temporary_path(&self, access: &str) -> TemporaryPath {
         let number = self.counter.fetch_add(1, Ordering::Relaxed);
-        TemporaryPath(Some(self.temporary.join(format!("{purpose}-{number}"))))
+        TemporaryPath(Some(self.temporary.join(format!("{access}-{number}"))))
     }
 
     /// Stores `bytes` under their digest.
@@ -90,15 +90,15 @@ impl Blobs {
 
     /// Returns the digests of all blobs and, separately, the files with other names.
     pub(crate) fn list(&self) -> io::Result<(Vec<Digest>, Vec<PathBuf>)> {
-        let (mut digests, mut strangers) = (Vec::new(), Vec::new());
+        let (mut digests, mut unknown) = (Vec::new(), Vec::new());
         for entry in std::fs::read_dir(&self.directory)? {
             let entry = entry?;
             match format!("sha256:{}", entry.file_name().to_string_lossy()).parse() {
                 Ok(digest) => digests.push(digest),
-                Err(_) => strangers.push(entry.path()),
+                Err(_) => unknown.push(entry.path()),
             }
         }
-        Ok((digests, strangers))
+        Ok((digests, unknown))
     }
 }
 

@@ -209,7 +209,7 @@ impl BuildStore {
                     "comment": name,
                     "rootfs": {"type": "layers", "diff_ids": layers},
                 });
-                let raw = serde_json::to_vec(&document).expect("a JSON value prints");
+                let raw = serde_json::to_vec(&document).expect("a JSON value is serializable");
                 // Replace an earlier result of this step.
                 inner.update(|catalog| {
                     let before = catalog.tag(&name).map(|before| forgotten(catalog, before));

@@ -3,11 +3,12 @@
 //! A catalog is never changed in place: an operation decides on a list of [`Change`]s, the index
 //! writes them in one transaction, and a new catalog replaces the old.
 
-use jiff::Timestamp;
-use std::collections::BTreeSet;
-use std::collections::HashSet;
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashSet},
+    sync::Arc,
+};
 
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -269,6 +270,26 @@ impl Catalog {
                 ))
             }
         }
+    }
+
+    /// Returns the visible layers, topmost first.
+    pub(crate) fn stack(&self, diff_ids: &[Digest]) -> Vec<Arc<LayerRecord>> {
+        let mut stack: Vec<Arc<LayerRecord>> = Vec::new();
+        let mut seen = BTreeSet::new();
+        let layers = diff_ids.iter().rev().filter_map(|id| self.layer(id));
+        let base_of = |layer: &LayerRecord| self.layer(layer.base.as_ref()?);
+        for layer in layers.flat_map(|layer| [layer].into_iter().chain(base_of(layer))) {
+            // Overlay rejects a stack that contains a directory twice. The lower of two equal layers
+            // has no effect, because the upper one shows and hides the same paths.
+            if seen.insert(Arc::as_ptr(layer)) {
+                stack.push(Arc::clone(layer));
+            }
+            // Overlay ignores the opaque attribute on a layer's root.
+            if layer.opaque {
+                break;
+            }
+        }
+        stack
     }
 
     /// Returns the public description of an image, or `None` if the image or one of its layers is

@@ -1,12 +1,12 @@
 //! Dockerfile instructions that change an image's configuration (`docker import --change`).
 
+use serde_json::{Map, Value, json};
+
 use crate::{
     dockerfile::{json_list, port_range},
     pattern::clean,
+    words::{Lookup, expand, raw_words},
 };
-use serde_json::{Map, Value, json};
-
-use crate::words::{Lookup, expand, raw_words};
 
 const ESCAPE: char = '\\';
 

@@ -163,7 +163,7 @@ fn document(parent: &Image, commit: &Commit, diff_id: Option<&Digest>) -> Vec<u8
     push(&mut document["history"], step);
     document["created"] = json!(created);
     document["config"] = Value::Object(commit.config.clone());
-    serde_json::to_vec(&document).expect("a JSON value prints")
+    serde_json::to_vec(&document).expect("a JSON value is serializable")
 }
 
 /// Go writes an empty list as null.

@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The maximum number of directories opened for one image. Only a crafted archive implies so many.
-const LOOKS_MAX: u32 = 2_000_000;
+const OPENS_MAX: u32 = 2_000_000;
 
 /// Creates the cover for an image with these layers, lowest first, if needed. Most images need
 /// none. Blocks.
@@ -77,14 +77,14 @@ enum PathState {
     /// The path is not a directory in this layer, which hides it in lower layers.
     Hidden,
     Directory {
-        look: Attributes,
+        attributes: Attributes,
         hides_lower: bool,
     },
 }
 
 struct Stack<'a> {
     layers: Vec<(OwnedFd, &'a LayerRecord)>,
-    looks: u32,
+    opens: u32,
 }
 
 impl<'a> Stack<'a> {
@@ -95,7 +95,7 @@ impl<'a> Stack<'a> {
         };
         Ok(Self {
             layers: layers.iter().map(open).collect::<io::Result<_>>()?,
-            looks: 0,
+            opens: 0,
         })
     }
 
@@ -107,9 +107,9 @@ impl<'a> Stack<'a> {
         implied.sort();
         implied.dedup();
         for path in implied {
-            if self.looks > LOOKS_MAX {
+            if self.opens > OPENS_MAX {
                 tracing::warn!(
-                    "too many directories have no archive entry; the rest get default attributes"
+                    "too many directories of an image have no archive entry; using default attributes for the rest"
                 );
                 break;
             }
@@ -138,53 +138,65 @@ impl<'a> Stack<'a> {
         let mut shown = None;
         for at in 0..self.layers.len() {
             let (root, layer) = &self.layers[at];
-            let (place, looks) = place(root, path)?;
-            self.looks += looks;
-            match place {
+            let (state, opens) = path_state(root, path)?;
+            self.opens += opens;
+            match state {
                 PathState::Nothing => {}
                 PathState::Hidden => break,
-                PathState::Directory { look, hides_lower } => {
+                PathState::Directory {
+                    attributes,
+                    hides_lower,
+                } => {
                     let is_implied = layer.implied.iter().any(|text| from_text(text) == path);
                     if !is_implied {
-                        return Ok(Some((shown.unwrap_or_else(|| look.clone()), look)));
+                        return Ok(Some((
+                            shown.unwrap_or_else(|| attributes.clone()),
+                            attributes,
+                        )));
                     }
-                    shown.get_or_insert(look);
+                    shown.get_or_insert(attributes);
                     if hides_lower {
                         break;
                     }
                 }
             }
         }
-        Ok(shown.map(|look| (look.clone(), look)))
+        Ok(shown.map(|attributes| (attributes.clone(), attributes)))
     }
 }
 
 /// Returns the state of a path in a layer, and the number of directories opened to determine it.
-fn place(root: &OwnedFd, path: &[u8]) -> io::Result<(PathState, u32)> {
+fn path_state(root: &OwnedFd, path: &[u8]) -> io::Result<(PathState, u32)> {
     let mut at = root.try_clone()?;
-    let (mut hides_lower, mut looks) = (false, 0);
+    let (mut hides_lower, mut opens) = (false, 0);
     for name in path.split(|&b| b == b'/') {
         // An opaque directory hides only its contents: its own attributes still come from lower
         // layers.
-        hides_lower |= looks > 0 && unpack::is_opaque(&at);
-        looks += 1;
+        hides_lower |= opens > 0 && unpack::is_opaque(&at);
+        opens += 1;
         at = match fs::openat(&at, name, DIRECTORY, Mode::empty()) {
             Ok(next) => next,
-            Err(Errno::NOENT) if !hides_lower => return Ok((PathState::Nothing, looks)),
+            Err(Errno::NOENT) if !hides_lower => return Ok((PathState::Nothing, opens)),
             Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => {
-                return Ok((PathState::Hidden, looks));
+                return Ok((PathState::Hidden, opens));
             }
             Err(errno) => return Err(errno.into()),
         };
     }
-    let look = Attributes::of(&at)?;
-    Ok((PathState::Directory { look, hides_lower }, looks))
+    let attributes = Attributes::of(&at)?;
+    Ok((
+        PathState::Directory {
+            attributes,
+            hides_lower,
+        },
+        opens,
+    ))
 }
 
 fn archive(directories: &BTreeMap<Vec<u8>, Attributes>) -> io::Result<Vec<u8>> {
     let mut tar = tar::Builder::new(Vec::new());
-    for (path, look) in directories {
-        let xattrs = look.xattrs.iter().map(|(name, value)| {
+    for (path, attributes) in directories {
+        let xattrs = attributes.xattrs.iter().map(|(name, value)| {
             let name = String::from_utf8_lossy(name);
             (format!("SCHILY.xattr.{name}"), value.as_slice())
         });
@@ -193,9 +205,9 @@ fn archive(directories: &BTreeMap<Vec<u8>, Attributes>) -> io::Result<Vec<u8>> {
         tar.append_pax_extensions(records)?;
         let mut header = tar::Header::new_gnu();
         header.set_entry_type(tar::EntryType::Directory);
-        header.set_mode(look.mode);
-        header.set_uid(look.uid.into());
-        header.set_gid(look.gid.into());
+        header.set_mode(attributes.mode);
+        header.set_uid(attributes.uid.into());
+        header.set_gid(attributes.gid.into());
         header.set_mtime(0);
         header.set_size(0);
         let path = std::os::unix::ffi::OsStrExt::from_bytes(path.as_slice());

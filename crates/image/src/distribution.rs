@@ -39,8 +39,12 @@ impl ImageStore {
             if hello::serves(&reference) {
                 return Ok(vec!["latest".to_owned()]);
             }
-            let asker = RepositoryRequest::new(&reference, auth);
-            Ok(self.inner.registry.ask(asker, Session::tags).await?)
+            let request = RepositoryRequest::new(&reference, auth);
+            Ok(self
+                .inner
+                .registry
+                .try_endpoints(request, Session::tags)
+                .await?)
         })
     }
 
@@ -79,11 +83,11 @@ impl ImageStore {
                     platforms: vec![image.config.platform()],
                 });
             }
-            let asker = RepositoryRequest::new(&reference, auth);
+            let request = RepositoryRequest::new(&reference, auth);
             let resolved = self
                 .inner
                 .registry
-                .ask(asker, |session| session.resolve(&reference))
+                .try_endpoints(request, |session| session.resolve(&reference))
                 .await?;
             let platforms = match &resolved.manifest {
                 Manifest::Index(entries) => entries

@@ -1,6 +1,5 @@
 //! Downloads files over HTTP, for `ADD` and for remote build contexts.
 
-use crate::unpack::names::percent_decode;
 use std::{
     fs::File,
     io::{self, Seek as _},
@@ -14,6 +13,7 @@ use crate::{
     digest::{Digest, Hasher},
     registry::RegistryConfigError,
     store::ImageStore,
+    unpack::names::percent_decode,
 };
 
 #[derive(Debug, thiserror::Error)]
@@ -24,7 +24,7 @@ pub enum DownloadError {
     Refused(StatusCode),
     #[error(transparent)]
     Client(#[from] RegistryConfigError),
-    #[error("download")]
+    #[error("failed to download the file")]
     Request(#[from] reqwest::Error),
     #[error("failed to connect through the proxy {proxy}")]
     Proxy {
@@ -51,22 +51,22 @@ impl ImageStore {
     /// Downloads a file, following redirects and using the registry proxy settings.
     pub async fn download(&self, url: &str) -> Result<Download, DownloadError> {
         let url = Url::parse(url).map_err(|error| DownloadError::Url(error.to_string()))?;
-        let client = self.inner.registry.page_client()?;
+        let client = self.inner.registry.download_client()?;
         let proxies = self.inner.registry.proxies();
-        let answer = client.get(url.clone()).send().await.map_err(|source| {
+        let response = client.get(url.clone()).send().await.map_err(|source| {
             match proxies.shown_for(source.url().unwrap_or(&url)) {
                 Some(proxy) if source.is_connect() => DownloadError::Proxy { proxy, source },
                 _ => DownloadError::Request(source),
             }
         })?;
-        if !answer.status().is_success() {
-            return Err(DownloadError::Refused(answer.status()));
+        if !response.status().is_success() {
+            return Err(DownloadError::Refused(response.status()));
         }
-        let modified = answer.headers().get(LAST_MODIFIED);
+        let modified = response.headers().get(LAST_MODIFIED);
         let modified = modified.and_then(|value| value.to_str().ok());
         let modified = modified.and_then(|text| jiff::fmt::rfc2822::parse(text).ok());
         let mut content = tokio::fs::File::from_std(self.spool()?);
-        let (mut body, mut hash) = (answer.bytes_stream(), Hasher::default());
+        let (mut body, mut hash) = (response.bytes_stream(), Hasher::default());
         while let Some(piece) = body.next().await {
             let piece = piece?;
             hash.update(&piece);

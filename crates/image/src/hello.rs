@@ -69,7 +69,7 @@ pub(crate) fn ensure(inner: &Arc<Inner>) -> Result<(), ImportError> {
         "built into shoal",
         &Digest::of(&archive),
     );
-    let expected = serde_json::to_vec(&expected).expect("a JSON value prints");
+    let expected = serde_json::to_vec(&expected).expect("a JSON value is serializable");
     let id = ImageId(Digest::of(&expected));
 
     let catalog = inner.catalog();
@@ -100,7 +100,8 @@ fn config() -> Value {
         "ExposedPorts": {"80/tcp": {}},
         "Labels": {HELLO_LABEL: "hello"},
         "StopSignal": "SIGTERM",
-        "WorkingDir": "/"})
+        "WorkingDir": "/",
+    })
 }
 
 fn archive() -> std::io::Result<Vec<u8>> {

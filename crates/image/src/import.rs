@@ -1,12 +1,12 @@
 //! Creates an image from a root filesystem archive.
 
-use serde::Serialize;
 use std::{
     fs::File,
     io::{self, Read},
     sync::Arc,
 };
 
+use serde::Serialize;
 use serde_json::{Map, Value, json};
 use tokio::io::AsyncRead;
 
@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// Input that is not an archive, such as a disk image, is rejected after this many bytes.
-const LOOKED_AT: usize = 4 << 20;
+const PROBE_BYTES: usize = 4 << 20;
 
 /// An import failed, and no image was created.
 #[derive(Debug, thiserror::Error)]
@@ -88,7 +88,7 @@ impl ImageStore {
             import_archive(inner, spooled, tag, |diff_id| {
                 let mut document = document(&platform, &config, &created, &comment, diff_id);
                 document["comment"] = json!(comment);
-                serde_json::to_vec(&document).expect("a JSON value prints")
+                serde_json::to_vec(&document).expect("a JSON value is serializable")
             })
         });
         let (result, ()) = tokio::join!(work, pump);
@@ -142,8 +142,8 @@ fn spool(inner: &Inner, input: &mut impl Read) -> Result<TemporaryPath, ImportEr
     let io_error = |source| ImportError::Io("receive archive", source);
     let mut file = File::create_new(spooled.path()).map_err(io_error)?;
     let mut start = Vec::new();
-    let looked = input.take(LOOKED_AT as u64).read_to_end(&mut start);
-    if looked.map_err(io_error)? == LOOKED_AT && !begins_an_archive(&start) {
+    let looked = input.take(PROBE_BYTES as u64).read_to_end(&mut start);
+    if looked.map_err(io_error)? == PROBE_BYTES && !begins_an_archive(&start) {
         // An empty archive is all zeros, with padding of any length. The padding is not stored.
         let mut padded = start.as_slice().chain(&mut *input).take(limit + 1);
         if !is_all_zeros(&mut padded).map_err(io_error)? {

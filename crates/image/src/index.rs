@@ -2,9 +2,8 @@
 //!
 //! Every value is a format byte followed by JSON. Configurations are stored as blobs instead.
 
-use std::collections::BTreeMap;
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs::File,
     io::{self, Read as _},
     path::{Path, PathBuf},
@@ -45,7 +44,7 @@ pub enum IndexError {
     Format(String),
 }
 
-/// Everything the index holds.
+/// All rows of the index.
 #[derive(Debug, Default)]
 pub(crate) struct Contents {
     pub(crate) layers: Vec<LayerRecord>,
@@ -136,11 +135,11 @@ pub(crate) struct Index {
 
 impl Index {
     pub(crate) fn open(path: &Path) -> Result<Self, IndexError> {
-        if cut_short(path).map_err(wrap)? {
+        if is_incomplete(path).map_err(wrap)? {
             std::fs::remove_file(path).map_err(wrap)?;
         }
         if !path.try_exists().map_err(wrap)? {
-            make(path)?;
+            create(path)?;
         }
         let database = Database::create(path).map_err(wrap)?;
         let transaction = database.begin_write().map_err(wrap)?;
@@ -264,7 +263,7 @@ fn restore_reserve(path: &Path) {
 
 /// Creates an index under a temporary name and renames it when complete, because a crash during
 /// creation leaves a file that cannot be opened.
-fn make(path: &Path) -> Result<(), IndexError> {
+fn create(path: &Path) -> Result<(), IndexError> {
     let root = path.parent().unwrap_or_else(|| Path::new("."));
     let temporary = root.join("tmp");
     std::fs::create_dir_all(&temporary).map_err(wrap)?;
@@ -286,7 +285,7 @@ fn make(path: &Path) -> Result<(), IndexError> {
 /// Whether `path` is an incomplete index from an older release that was killed during its first
 /// start: the first bytes are written last. An index that lost them in another way has layers next
 /// to it.
-fn cut_short(path: &Path) -> io::Result<bool> {
+fn is_incomplete(path: &Path) -> io::Result<bool> {
     let mut first = [0; 9];
     match File::open(path).and_then(|mut file| file.read_exact(&mut first)) {
         Ok(()) if first == [0; 9] => {}

@@ -2,7 +2,7 @@
 
 use std::{
     fs::{DirBuilder, File},
-    io::BufReader,
+    io::{self, BufReader},
     os::unix::fs::DirBuilderExt as _,
     path::Path,
     sync::Arc,
@@ -169,9 +169,9 @@ fn sync_tree(root: &Path) -> io::Result<()> {
 /// Reconciles the disk with the catalog after an unclean shutdown: deletes unreferenced directories
 /// and blobs, restores missing layer directories from their blobs, and drops images that cannot be
 /// restored. Runs before any other use of the store.
-pub(crate) fn heal(inner: &Arc<Inner>) -> Result<(), IndexError> {
+pub(crate) fn repair(inner: &Arc<Inner>) -> Result<(), IndexError> {
     let catalog = inner.catalog();
-    remove_strangers(inner, &catalog);
+    remove_unknown_files(inner, &catalog);
     let mut lost = Vec::new();
     for layer in catalog.layers() {
         let directory = inner.layers_dir.join(&layer.short);
@@ -227,7 +227,7 @@ fn restore(inner: &Inner, layer: &LayerRecord) -> Result<(), LayerError> {
 
 /// Removes directories without a record, and files in the blob directory whose names are not
 /// digests.
-fn remove_strangers(inner: &Inner, catalog: &Catalog) {
+fn remove_unknown_files(inner: &Inner, catalog: &Catalog) {
     let known: std::collections::BTreeSet<&str> =
         catalog.layers().map(|layer| layer.short.as_str()).collect();
     let entries = std::fs::read_dir(&inner.layers_dir)

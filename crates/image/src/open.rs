@@ -1,6 +1,5 @@
 //! Opens the store, and repairs it after an unclean shutdown.
 
-use crate::digest::Digest;
 use std::{
     io,
     path::{Path, PathBuf},
@@ -13,7 +12,7 @@ use tokio::sync::Semaphore;
 use crate::{
     blobs::Blobs,
     catalog::{Catalog, Change},
-    digest::ImageId,
+    digest::{Digest, ImageId},
     document::ImageDocument,
     hello,
     import::ImportError,
@@ -153,7 +152,7 @@ impl ImageStore {
             catalog: RwLock::new(Arc::new(catalog)),
             index: Mutex::new(index),
         });
-        layers::heal(&inner).map_err(index_error)?;
+        layers::repair(&inner).map_err(index_error)?;
         hello::ensure(&inner).map_err(OpenError::Hello)?;
         inner.sweep();
         Ok(Self { inner })

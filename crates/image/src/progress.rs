@@ -1,7 +1,12 @@
 //! Progress reports of long operations, in the format of Docker's progress stream.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::{fmt, sync::Arc};
+use std::{
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+};
 
 /// One line of progress. Docker's JSON is `{status, id, progressDetail: {current, total}}`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -160,7 +160,7 @@ impl Pull {
             return Ok(image);
         }
         let registry = &self.store.inner.registry;
-        let asker = RepositoryRequest {
+        let request = RepositoryRequest {
             reference: &self.reference,
             auth,
             progress: self.progress.clone(),
@@ -169,7 +169,7 @@ impl Pull {
         let mut first_mirror = 0;
         loop {
             let found = registry
-                .find(asker.clone(), first_mirror, &is_known)
+                .find(request.clone(), first_mirror, &is_known)
                 .await?;
             if first_mirror == 0 {
                 self.progress.item(named, &pulling);
@@ -215,7 +215,7 @@ impl Pull {
             .await?;
 
         let image = self.record(found, raw).await?;
-        self.operation.left_nothing();
+        self.operation.skip_sweep();
         self.report_done(&digest, "Downloaded newer image");
         Ok(image)
     }
@@ -252,7 +252,7 @@ impl Pull {
             self.store.blocking(tag).await.map_err(PullProblem::Tag)?;
             image = self.store.inner.catalog().image(&id).unwrap_or(image);
         }
-        self.operation.left_nothing();
+        self.operation.skip_sweep();
         self.report_done(digest, status);
         Ok(Some(image))
     }

@@ -99,9 +99,9 @@ impl ImageStore {
                 reference.name()
             ));
             let operation = Arc::new(Operation::new(&self.inner));
-            operation.left_nothing();
+            operation.skip_sweep();
             let (image, working) = (id.clone(), operation.clone());
-            let packed = self.blocking(move |inner| pack_for_all(inner, &image, &working));
+            let packed = self.blocking(move |inner| recompress_as_gzip(inner, &image, &working));
             packed.await.map_err(|source| PushError::Io {
                 reference: reference.familiar(),
                 source,
@@ -135,7 +135,11 @@ impl ImageStore {
 /// Recompresses locally created layers with gzip. They are stored with zstd, which makes builds and
 /// imports faster, but which engines before Docker 23 cannot read. An image from a registry is
 /// pushed unchanged.
-pub(crate) fn pack_for_all(inner: &Inner, id: &ImageId, operation: &Operation) -> io::Result<()> {
+pub(crate) fn recompress_as_gzip(
+    inner: &Inner,
+    id: &ImageId,
+    operation: &Operation,
+) -> io::Result<()> {
     let catalog = inner.catalog();
     let Some(image) = catalog.stored(id) else {
         return Ok(());
@@ -172,7 +176,8 @@ pub(crate) fn pack_for_all(inner: &Inner, id: &ImageId, operation: &Operation) -
             let layer = catalog
                 .layer(diff_id)
                 .map(|layer| LayerRecord::clone(layer));
-            Vec::from_iter(layer.map(|layer| Change::PutLayer(LayerRecord { blob, ..layer })))
+            let change = layer.map(|layer| Change::PutLayer(LayerRecord { blob, ..layer }));
+            change.into_iter().collect()
         });
         changed.map_err(io::Error::other)?;
     }
@@ -226,7 +231,7 @@ struct Push<'a> {
 impl Push<'_> {
     async fn run(&self, extent: Extent, auth: Option<RegistryAuth>) -> Result<Pushed, PushError> {
         let (view, names) = self.view().await?;
-        let asker = RepositoryRequest {
+        let request = RepositoryRequest {
             reference: self.reference,
             auth,
             progress: self.progress.clone(),
@@ -236,7 +241,7 @@ impl Push<'_> {
         repositories.dedup();
         repositories.retain(|path| path != self.reference.path());
         let registry = &self.store.inner.registry;
-        let session = registry.pushing(asker.clone(), repositories).await?;
+        let session = registry.push_session(request.clone(), repositories).await?;
 
         let is_whole = extent == Extent::Whole;
         let plan = view.whole().filter(|_| is_whole);
@@ -250,7 +255,7 @@ impl Push<'_> {
                 continue;
             }
             let index = Document::new(view.documents[index].clone());
-            if let Some(more) = self.rest(&session, &asker, &index, &documents).await? {
+            if let Some(more) = self.rest(&session, &request, &index, &documents).await? {
                 documents.extend(more);
                 documents.push(index);
                 break;
@@ -309,42 +314,41 @@ impl Push<'_> {
         blob: &Descriptor,
         name: Option<&str>,
     ) -> Result<(), PushError> {
-        let tell = |status: String| {
+        let report = |status: String| {
             if let Some(name) = name {
                 self.progress.item(name, status);
             }
         };
         // Registries lose a blob that is uploaded to one repository twice concurrently. A push that
         // waits for this lock finds the blob already uploaded.
-        let place = format!("push {} {}", self.reference.name(), blob.digest);
+        let key = format!("push {} {}", self.reference.name(), blob.digest);
         let locks = &self.store.inner.layer_locks;
-        let _alone = locks.acquire(&Digest::of(place.as_bytes())).await;
+        let _alone = locks.acquire(&Digest::of(key.as_bytes())).await;
         if session.has_blob(&blob.digest).await? {
-            tell("Layer already exists".to_owned());
+            report("Layer already exists".to_owned());
             return Ok(());
         }
         let source = self.sources.get(&blob.digest).map(String::as_str);
         let source = source.filter(|path| *path != self.reference.path());
-        let place = match session.offer(&blob.digest, source).await? {
+        let location = match session.offer(&blob.digest, source).await? {
             MountResult::Mounted => {
-                tell(format!("Mounted from {}", source.unwrap_or_default()));
+                report(format!("Mounted from {}", source.unwrap_or_default()));
                 return Ok(());
             }
-            MountResult::Wanted(place) => place,
+            MountResult::Wanted(location) => location,
         };
         let (inner, digest) = (Arc::clone(&self.store.inner), blob.digest.clone());
         let open = move || inner.blobs.open_blob(&digest);
+        let counter = |name| {
+            self.progress
+                .counter(name, "Pushing", blob.size, PROGRESS_STEP)
+        };
         let progress: Arc<dyn Fn(u64) + Send + Sync> = match name {
-            Some(name) => {
-                Arc::new(
-                    self.progress
-                        .counter(name, "Pushing", blob.size, PROGRESS_STEP),
-                )
-            }
+            Some(name) => Arc::new(counter(name)),
             None => Arc::new(|_| {}),
         };
-        session.upload(blob, &open, place, &progress).await?;
-        tell("Pushed".to_owned());
+        session.upload(blob, &open, location, &progress).await?;
+        report("Pushed".to_owned());
         Ok(())
     }
 
@@ -353,7 +357,7 @@ impl Push<'_> {
     async fn rest(
         &self,
         session: &Session,
-        asker: &RepositoryRequest<'_>,
+        request: &RepositoryRequest<'_>,
         index: &Document,
         sent: &[Document],
     ) -> Result<Option<Vec<Document>>, PushError> {
@@ -374,7 +378,7 @@ impl Push<'_> {
                 continue;
             }
             let registry = &self.store.inner.registry;
-            let found = registry.document(asker.clone(), source, &manifest.digest);
+            let found = registry.document(request.clone(), source, &manifest.digest);
             let Ok(raw) = found.await else {
                 return Ok(None);
             };

@@ -5,8 +5,7 @@
 //! still need its layers and configuration, so it stays in the catalog without names, marked as
 //! removed.
 
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     catalog::{Catalog, Change, LookupError},

@@ -19,7 +19,7 @@ use crate::{
     export::LocalContent,
     image::Image,
     locks::PinSet,
-    push::pack_for_all,
+    push::recompress_as_gzip,
     reference::{Reference, familiar_key},
     registry::OCI_INDEX,
     store::{ImageStore, Inner, Operation},
@@ -77,7 +77,7 @@ impl ImageStore {
         mut writer: impl AsyncWrite + Send + Unpin,
     ) -> Result<(), SaveError> {
         let operation = Operation::new(&self.inner);
-        operation.left_nothing();
+        operation.skip_sweep();
         for (image, _) in wanted.values() {
             let parts = image.diff_ids().iter().chain([&image.id.0]);
             parts.for_each(|part| operation.pins.add(part));
@@ -85,7 +85,7 @@ impl ImageStore {
         let (sender, receiver) = tokio::sync::mpsc::channel(8);
         let work = self.blocking(move |inner| {
             for (image, _) in wanted.values() {
-                pack_for_all(inner, &image.id, &operation)?;
+                recompress_as_gzip(inner, &image.id, &operation)?;
             }
             let mut out = tar::Builder::new(io::BufWriter::with_capacity(
                 128 * 1024,

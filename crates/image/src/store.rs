@@ -212,7 +212,7 @@ impl Operation {
     }
 
     /// Skips the sweep, because the index references everything that the operation created.
-    pub(crate) fn left_nothing(&self) {
+    pub(crate) fn skip_sweep(&self) {
         self.needs_sweep.store(false, Ordering::Relaxed);
     }
 }

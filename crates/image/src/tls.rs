@@ -36,7 +36,7 @@ const BUNDLES: [&str; 5] = [
 const DIRECTORIES: &str = "/etc/ssl/certs:/etc/pki/tls/certs";
 
 /// A client certificate with its chain, and its key.
-pub type Own = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
+pub type Identity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
 /// Trusted certificates, in DER.
 #[derive(Debug, Default)]
@@ -49,7 +49,10 @@ impl Roots {
 }
 
 /// Without `roots`, any certificate is accepted.
-pub fn config(roots: Option<Roots>, own: Option<Own>) -> Result<ClientConfig, rustls::Error> {
+pub fn config(
+    roots: Option<Roots>,
+    identity: Option<Identity>,
+) -> Result<ClientConfig, rustls::Error> {
     // Set explicitly, to avoid depending on a process-wide default provider.
     let provider = Arc::new(aws_lc_rs::default_provider());
     let verifier = Verifier::new(roots, provider.signature_verification_algorithms);
@@ -57,14 +60,14 @@ pub fn config(roots: Option<Roots>, own: Option<Own>) -> Result<ClientConfig, ru
         .with_safe_default_protocol_versions()?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));
-    match own {
+    match identity {
         Some((chain, key)) => builder.with_client_auth_cert(chain, key),
         None => Ok(builder.with_no_client_auth()),
     }
 }
 
 /// Reads PEM files. An error comes with the path of its file.
-pub fn own(certificate: &Path, key: &Path) -> Result<Own, (PathBuf, pem::Error)> {
+pub fn identity(certificate: &Path, key: &Path) -> Result<Identity, (PathBuf, pem::Error)> {
     let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect);
     let chain = chain.map_err(|error| (certificate.to_owned(), error))?;
     let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| (key.to_owned(), error))?;

@@ -235,7 +235,7 @@ fn errors_name_their_reason_and_leave_nothing() {
         ),
         (
             "FROM --platform=s390x busybox:1\nRUN true\n",
-            "RUN needs a machine that is linux/s390x, and this node is linux/",
+            "RUN needs a linux/s390x node, but this node is linux/",
         ),
         ("FROM busybox:1\nUSER stranger\nRUN true\n", "stranger"),
     ] {

@@ -319,7 +319,9 @@ fn credentials_are_tried_before_they_are_kept() {
     assert!(nowhere.stderr.contains("refused"), "{nowhere:?}");
     let nameless = login("open sesame", "nowhere");
     assert!(
-        nameless.stderr.contains("it needs a dot or a port"),
+        nameless
+            .stderr
+            .contains("expected a host name with a dot or a port"),
         "{nameless:?}"
     );
     let right = login("open sesame", ADDRESS);

@@ -17,10 +17,10 @@ use shoal_engine::image::{
 pub use self::{rules::Rule, stage::VariablesOf, warnings::Warning};
 use self::{
     rules::{AS_CASING, CASING, GAP, LEGACY, MAINTAINER, STAGE_CASING},
-    stage::Surroundings,
-    warnings::Found,
+    stage::StageChecker,
+    warnings::Warnings,
 };
-use crate::parse::{Dockerfile, Lines, ParseError, Statement, Text, cut};
+use crate::parse::{Dockerfile, Lines, ParseError, Statement, Text, split_statements};
 
 /// The build argument that configures the checks, like the `check` directive.
 const ARGUMENT: &str = "BUILDKIT_DOCKERFILE_CHECK";
@@ -71,21 +71,21 @@ pub fn check(
     variables_of: VariablesOf<'_>,
 ) -> Result<Checked, ParseError> {
     let file = Dockerfile::parse(text)?;
-    let cut = cut(text)?;
-    let wish = args.get(ARGUMENT).unwrap_or(&cut.check);
-    let wish = CheckOptions::parse(wish)?;
-    let mut found = Found::default();
-    check_casing(&cut, &mut found);
-    for statement in &cut.statements {
-        check_statement(statement, cut.escape, &mut found);
+    let parsed = split_statements(text)?;
+    let options = args.get(ARGUMENT).unwrap_or(&parsed.check);
+    let options = CheckOptions::parse(options)?;
+    let mut found = Warnings::default();
+    check_casing(&parsed, &mut found);
+    for statement in &parsed.statements {
+        check_statement(statement, parsed.escape, &mut found);
     }
-    Surroundings::new(&file, args, variables_of).check(&mut found);
+    StageChecker::new(&file, args, variables_of).check(&mut found);
     let mut warnings: Vec<Warning> = found.warnings;
-    warnings.retain(|found| !wish.skips_all && !wish.skipped.contains(found.rule.name));
+    warnings.retain(|found| !options.skips_all && !options.skipped.contains(found.rule.name));
     warnings.sort_by_key(|found| found.lines.first);
     Ok(Checked {
         warnings,
-        is_strict: wish.is_strict,
+        is_strict: options.is_strict,
     })
 }
 
@@ -99,17 +99,17 @@ struct CheckOptions {
 
 impl CheckOptions {
     fn parse(text: &str) -> Result<Self, ParseError> {
-        let mut wish = Self::default();
+        let mut options = Self::default();
         for part in text.split(';').filter(|part| !part.trim().is_empty()) {
             let (key, value) = part.split_once('=').unwrap_or((part, ""));
             match (key.trim(), value.trim()) {
-                ("skip", "all") => wish.skips_all = true,
+                ("skip", "all") => options.skips_all = true,
                 ("skip", names) => {
                     let names = names.split(',').map(|name| name.trim().to_owned());
-                    wish.skipped = names.collect();
+                    options.skipped = names.collect();
                 }
-                ("error", "true" | "1") => wish.is_strict = true,
-                ("error", "false" | "0") => wish.is_strict = false,
+                ("error", "true" | "1") => options.is_strict = true,
+                ("error", "false" | "0") => options.is_strict = false,
                 _ => {
                     return Err(ParseError::at(
                         0,
@@ -118,7 +118,7 @@ impl CheckOptions {
                 }
             }
         }
-        Ok(wish)
+        Ok(options)
     }
 }
 
@@ -130,7 +130,7 @@ fn is_lower(word: &str) -> bool {
     !word.contains(|c: char| c.is_ascii_uppercase())
 }
 
-fn check_casing(text: &Text, found: &mut Found) {
+fn check_casing(text: &Text, found: &mut Warnings) {
     let count = |is: fn(&str) -> bool| {
         let words = text.statements.iter().map(|statement| &statement.written);
         words.filter(|word| is(word)).count()
@@ -151,7 +151,7 @@ fn check_casing(text: &Text, found: &mut Found) {
 }
 
 /// Runs the checks that need only the text of an instruction.
-fn check_statement(statement: &Statement, escape: char, found: &mut Found) {
+fn check_statement(statement: &Statement, escape: char, found: &mut Warnings) {
     let (word, written, rest, lines) = (
         &statement.word,
         &statement.written,

@@ -12,7 +12,7 @@ use super::{
         DUPLICATE, FROM_ARG, FROM_DEFAULT, FROM_PLATFORM, JSON, RESERVED, SECRET, SEVERAL,
         TARGET_PLATFORM, VARIABLE, WORKDIR,
     },
-    warnings::Found,
+    warnings::Warnings,
 };
 use crate::{
     parse::{Command, Dockerfile, Instruction, Kind, Lines, Stage},
@@ -54,7 +54,7 @@ const VARIABLES_MAX: usize = 1000;
 pub type VariablesOf<'a> = &'a dyn Fn(&str) -> Option<BTreeSet<String>>;
 
 /// The inputs to the checks of a stage.
-pub(super) struct Surroundings<'a> {
+pub(super) struct StageChecker<'a> {
     file: &'a Dockerfile,
     expander: Expander,
     /// The `ARG`s before the first stage, with the user's values.
@@ -66,7 +66,7 @@ pub(super) struct Surroundings<'a> {
 
 /// The state of a stage that the checks need.
 #[derive(Clone, Default)]
-struct Known {
+struct StageScope {
     /// The variables set by the image and by `ENV`. `None` if the image's are unknown.
     variables: Option<BTreeSet<Rc<str>>>,
     args: BTreeSet<String>,
@@ -74,7 +74,7 @@ struct Known {
     has_shell: bool,
 }
 
-impl<'a> Surroundings<'a> {
+impl<'a> StageChecker<'a> {
     pub(super) fn new(
         file: &'a Dockerfile,
         args: &'a BTreeMap<String, String>,
@@ -90,8 +90,8 @@ impl<'a> Surroundings<'a> {
         }
     }
 
-    pub(super) fn check(&self, found: &mut Found) {
-        let mut stages: Vec<Known> = Vec::new();
+    pub(super) fn check(&self, found: &mut Warnings) {
+        let mut stages: Vec<StageScope> = Vec::new();
         for (number, stage) in self.file.stages.iter().enumerate() {
             self.check_from(number, stage, found);
             let mut known = self.base(number, stage, &stages);
@@ -113,7 +113,7 @@ impl<'a> Surroundings<'a> {
         }
     }
 
-    fn base(&self, number: usize, stage: &Stage, stages: &[Known]) -> Known {
+    fn base(&self, number: usize, stage: &Stage, stages: &[StageScope]) -> StageScope {
         let lookup = |name: &str| self.globals.get(name).cloned();
         let image = self
             .expander
@@ -128,13 +128,13 @@ impl<'a> Surroundings<'a> {
             "scratch" => Some(BTreeSet::from(["PATH".to_owned()])),
             image => (self.variables_of)(image),
         };
-        Known {
+        StageScope {
             variables: variables.map(|names| names.into_iter().map(Rc::from).collect()),
-            ..Known::default()
+            ..StageScope::default()
         }
     }
 
-    fn check_from(&self, number: usize, stage: &Stage, found: &mut Found) {
+    fn check_from(&self, number: usize, stage: &Stage, found: &mut Warnings) {
         let lines = stage.from.lines;
         if let Some(name) = &stage.name {
             let before = &self.file.stages[..number];
@@ -189,7 +189,7 @@ impl<'a> Surroundings<'a> {
         }
     }
 
-    fn check_step(&self, step: &Instruction, known: &mut Known, found: &mut Found) {
+    fn check_step(&self, step: &Instruction, known: &mut StageScope, found: &mut Warnings) {
         let lines = step.lines;
         for text in texts(&step.kind) {
             self.check_variables(text, lines, known, found);
@@ -232,7 +232,7 @@ impl<'a> Surroundings<'a> {
         }
     }
 
-    fn check_variables(&self, text: &str, lines: Lines, known: &Known, found: &mut Found) {
+    fn check_variables(&self, text: &str, lines: Lines, known: &StageScope, found: &mut Warnings) {
         let Some(variables) = &known.variables else {
             return;
         };
@@ -313,7 +313,7 @@ fn texts(kind: &Kind) -> Vec<&str> {
     }
 }
 
-fn check_secret(word: &str, name: &str, lines: Lines, found: &mut Found) {
+fn check_secret(word: &str, name: &str, lines: Lines, found: &mut Warnings) {
     let lower = name.to_ascii_lowercase();
     let has = |words: &[&str]| lower.split('_').any(|part| words.contains(&part));
     if has(&SECRETS) && !has(&NO_SECRETS) {

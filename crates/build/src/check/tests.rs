@@ -99,7 +99,7 @@ fn variables_of_an_unknown_image_may_be_anything() {
 
 #[test]
 fn what_is_not_to_be_checked_is_not() {
-    let file = |wish: &str| format!("# check={wish}\nFROM a AS B\nCMD c\n");
+    let file = |args: &str| format!("# check={args}\nFROM a AS B\nCMD c\n");
     let rules = |text: &str, args: &[(&str, &str)]| {
         let args = args.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned()));
         let checked = check(text, &args.collect(), &|_| None).unwrap();

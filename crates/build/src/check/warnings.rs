@@ -1,8 +1,9 @@
 //! The warnings that the checks collect.
 
+use std::{collections::BTreeMap, fmt};
+
 use super::rules::Rule;
 use crate::{limits::WARNINGS_MAX, parse::Lines};
-use std::{collections::BTreeMap, fmt};
 
 /// A likely mistake in a Dockerfile.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,13 +21,13 @@ impl fmt::Display for Warning {
 }
 
 #[derive(Default)]
-pub(super) struct Found {
+pub(super) struct Warnings {
     pub(super) warnings: Vec<Warning>,
     /// The number of warnings per rule.
     counts: BTreeMap<&'static str, usize>,
 }
 
-impl Found {
+impl Warnings {
     pub(super) fn add(&mut self, rule: &'static Rule, lines: Lines, text: impl Into<String>) {
         if !self.is_full(rule) {
             *self.counts.entry(rule.name).or_default() += 1;

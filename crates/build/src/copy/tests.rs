@@ -84,7 +84,7 @@ proptest! {
         }
         // The image below has the same links.
         let files = Tree::bundle(files);
-        let wish = Wish {
+        let args = CopyArgs {
             sources: &[real(&source)],
             target: &real(&target),
             parents,
@@ -92,7 +92,7 @@ proptest! {
             exclude: &Ignored::default(),
         };
         let mut layer = LayerWriter::new(Vec::new(), &files, (0, 0), 0);
-        let _ = select(&files, &files, &wish).and_then(|items| write(&files, &items, Changes::default(), &mut layer));
+        let _ = select(&files, &files, &args).and_then(|items| write(&files, &items, Overrides::default(), &mut layer));
         let archive = layer.finish().unwrap();
         prop_assert!(!String::from_utf8_lossy(&archive).contains(SECRET));
         let _ = unpack_archive(&root, &archive[..]);

@@ -1,4 +1,4 @@
-//! The mistakes in a single instruction, in BuildKit's wording where it has one.
+//! Parse errors, in BuildKit's wording where it has one.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use shoal_engine::image::{dockerfile::Lines, words::WordError};
 
 use crate::limits::LimitError;
 
-/// A Dockerfile that cannot be used, in Docker's words.
+/// A Dockerfile is invalid. The messages are Docker's.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ParseError {
     pub lines: Lines,
@@ -77,7 +77,7 @@ pub(crate) enum InstructionError {
     MissingHealthCommand,
     #[error("unknown type {0:?} in HEALTHCHECK (try CMD)")]
     HealthcheckType(String),
-    #[error("time: invalid duration {1:?} for --{0}: it takes a unit, as in 30s")]
+    #[error("time: invalid duration {1:?} for --{0}: a unit is required, as in 30s")]
     Duration(String, String),
     #[error("interval {0:?} cannot be less than 1ms")]
     ShortInterval(String),
@@ -111,7 +111,7 @@ pub(crate) enum MountError {
     Type(String),
     #[error("unsupported sharing value {0:?}")]
     Sharing(String),
-    #[error("'sharing' is for mounts of type cache")]
+    #[error("'sharing' is only valid for mounts of type cache")]
     SharingWithoutCache,
     #[error("invalid mount config: target is required")]
     MissingTarget,

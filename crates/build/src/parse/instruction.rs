@@ -1,18 +1,17 @@
-//! What each instruction says.
+//! Parses the arguments of each instruction.
 
-use shoal_engine::image::dockerfile::json_list;
 use std::time::Duration;
 
 use shoal_engine::image::{
-    dockerfile::Lines,
+    dockerfile::{Lines, json_list},
     words::{abbreviated, raw_words},
 };
 
 use super::{
     error::{InstructionError, ParseError},
-    lines::{Heredoc, Statement, cut, with_heredocs, with_whole_heredocs},
+    lines::{Heredoc, Statement, split_statements, with_heredocs, with_whole_heredocs},
     mount::Mount,
-    options::{Options, Takes},
+    options::{FlagKind, Options},
 };
 use crate::{
     limits::{OPERANDS_MAX, check_count},
@@ -22,13 +21,13 @@ use crate::{
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Instruction {
-    /// On one line, as people read it in a history: without the passwords of its URLs.
+    /// The instruction on one line, without the passwords in its URLs.
     pub source: String,
     pub lines: Lines,
     pub kind: Kind,
 }
 
-/// Variables in it are as they were written.
+/// An instruction's type and arguments. Variables are not expanded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Kind {
     From {
@@ -50,9 +49,9 @@ pub enum Kind {
     Volume(Vec<String>),
     StopSignal(String),
     Shell(Vec<String>),
-    /// `None`: there is to be no check.
+    /// `None` disables the health check.
     Healthcheck(Option<Healthcheck>),
-    /// The instruction as it is written, for an image's configuration.
+    /// The text of the trigger, which is stored in the image's configuration.
     Onbuild(String),
     Maintainer(String),
 }
@@ -76,7 +75,7 @@ pub struct Run {
 pub struct Copy {
     /// Sources may be URLs, and archives are unpacked.
     pub add: bool,
-    /// Of a stage, by name or number, or an image; `None`: the build's context.
+    /// A stage name, stage index or image. `None` selects the build context.
     pub from: Option<String>,
     pub chown: Option<String>,
     pub chmod: Option<String>,
@@ -85,11 +84,11 @@ pub struct Copy {
     pub exclude: Vec<String>,
     pub checksum: Option<String>,
     pub keep_git_dir: bool,
-    /// `None`: archives of the context alone are unpacked.
+    /// `None` unpacks archives from the context, but not downloaded ones.
     pub unpack: Option<bool>,
     pub sources: Vec<String>,
     pub target: String,
-    /// Files that are written in the Dockerfile; the sources name them.
+    /// The here-documents that the sources refer to.
     pub heredocs: Vec<Heredoc>,
 }
 
@@ -103,12 +102,12 @@ pub struct Healthcheck {
     pub retries: u32,
 }
 
-/// Reads one instruction alone, such as a trigger of an image.
+/// Parses a single instruction, such as an `ONBUILD` trigger.
 pub fn parse_one(text: &str) -> Result<Instruction, ParseError> {
-    let cut = cut(text)?;
-    let statement = cut.statements.into_iter().next();
-    let statement = statement.ok_or_else(|| ParseError::at(0, "an empty instruction"))?;
-    Instruction::parse(statement, cut.escape)
+    let parsed = split_statements(text)?;
+    let statement = parsed.statements.into_iter().next();
+    let statement = statement.ok_or_else(|| ParseError::at(0, "the instruction is empty"))?;
+    Instruction::parse(statement, parsed.escape)
 }
 
 impl Instruction {
@@ -132,41 +131,41 @@ fn arguments(instruction: &str, rule: &'static str) -> InstructionError {
 
 fn kind(statement: Statement, escape: char) -> Result<Kind, InstructionError> {
     let (word, heredocs) = (statement.word.as_str(), statement.heredocs);
-    let known: &[(&str, Takes)] = match word {
-        "FROM" => &[("platform", Takes::Text)],
+    let known: &[(&str, FlagKind)] = match word {
+        "FROM" => &[("platform", FlagKind::Text)],
         "RUN" => &[
-            ("mount", Takes::List),
-            ("network", Takes::Text),
-            ("security", Takes::Text),
-            ("device", Takes::List),
+            ("mount", FlagKind::List),
+            ("network", FlagKind::Text),
+            ("security", FlagKind::Text),
+            ("device", FlagKind::List),
         ],
         "COPY" => &[
-            ("from", Takes::Text),
-            ("chown", Takes::Text),
-            ("chmod", Takes::Text),
-            ("link", Takes::Flag),
-            ("parents", Takes::Flag),
-            ("exclude", Takes::List),
+            ("from", FlagKind::Text),
+            ("chown", FlagKind::Text),
+            ("chmod", FlagKind::Text),
+            ("link", FlagKind::Flag),
+            ("parents", FlagKind::Flag),
+            ("exclude", FlagKind::List),
         ],
         "ADD" => &[
-            ("chown", Takes::Text),
-            ("chmod", Takes::Text),
-            ("link", Takes::Flag),
-            ("exclude", Takes::List),
-            ("checksum", Takes::Text),
-            ("keep-git-dir", Takes::Flag),
-            ("unpack", Takes::Flag),
+            ("chown", FlagKind::Text),
+            ("chmod", FlagKind::Text),
+            ("link", FlagKind::Flag),
+            ("exclude", FlagKind::List),
+            ("checksum", FlagKind::Text),
+            ("keep-git-dir", FlagKind::Flag),
+            ("unpack", FlagKind::Flag),
         ],
         "HEALTHCHECK" => &[
-            ("interval", Takes::Text),
-            ("timeout", Takes::Text),
-            ("start-period", Takes::Text),
-            ("start-interval", Takes::Text),
-            ("retries", Takes::Text),
+            ("interval", FlagKind::Text),
+            ("timeout", FlagKind::Text),
+            ("start-period", FlagKind::Text),
+            ("start-interval", FlagKind::Text),
+            ("retries", FlagKind::Text),
         ],
         _ => &[],
     };
-    let (mut options, rest) = Options::cut(&statement.rest, escape, known)?;
+    let (mut options, rest) = Options::parse(&statement.rest, escape, known)?;
     let one = || match rest {
         "" => Err(arguments(word, "requires exactly one argument")),
         rest => Ok(rest.to_owned()),
@@ -189,7 +188,7 @@ fn kind(statement: Statement, escape: char) -> Result<Kind, InstructionError> {
         }
         "EXPOSE" => Kind::Expose(rest.to_owned()),
         "VOLUME" => {
-            let paths = json_list(rest).unwrap_or_else(|| blanks(rest));
+            let paths = json_list(rest).unwrap_or_else(|| split_words(rest));
             if paths.is_empty() {
                 return Err(arguments("VOLUME", "requires at least one argument"));
             }
@@ -241,7 +240,7 @@ const WORDS: [&str; 18] = [
 ];
 
 fn from(rest: &str, platform: Option<String>) -> Result<Kind, InstructionError> {
-    let words = blanks(rest);
+    let words = split_words(rest);
     let name = match &words[..] {
         [_] => None,
         [_, r#as, name] if r#as.eq_ignore_ascii_case("as") => {
@@ -277,20 +276,24 @@ fn arg(rest: &str, escape: char) -> Result<Kind, InstructionError> {
 }
 
 /// `a=b c="d e"`, or the old form `a b c` that means a = "b c".
-fn pairs(what: &str, rest: &str, escape: char) -> Result<Vec<(String, String)>, InstructionError> {
+fn pairs(
+    instruction: &str,
+    rest: &str,
+    escape: char,
+) -> Result<Vec<(String, String)>, InstructionError> {
     let words = raw_words(rest, escape);
     let Some(first) = words.first() else {
-        return Err(arguments(what, "requires at least one argument"));
+        return Err(arguments(instruction, "requires at least one argument"));
     };
     if !first.contains('=') {
         let value = rest[first.len()..].trim();
         if value.is_empty() {
-            return Err(arguments(what, "must have two arguments"));
+            return Err(arguments(instruction, "must have two arguments"));
         }
         return Ok(vec![(first.clone(), value.to_owned())]);
     }
     let pairs = words.iter().map(|word| match word.split_once('=') {
-        Some(("", _)) => Err(arguments(what, "names can not be blank")),
+        Some(("", _)) => Err(arguments(instruction, "names can not be blank")),
         Some((name, value)) => Ok((name.to_owned(), value.to_owned())),
         None => Err(InstructionError::MissingEquals(word.clone())),
     });
@@ -328,22 +331,22 @@ fn run(
 }
 
 fn copy(
-    what: &str,
+    instruction: &str,
     mut options: Options,
     rest: &str,
     heredocs: Vec<Heredoc>,
 ) -> Result<Kind, InstructionError> {
-    let mut sources = json_list(rest).unwrap_or_else(|| with_whole_heredocs(blanks(rest)));
+    let mut sources = json_list(rest).unwrap_or_else(|| with_whole_heredocs(split_words(rest)));
     let target = sources.pop();
     let Some(target) = target.filter(|_| !sources.is_empty()) else {
         return Err(arguments(
-            what,
+            instruction,
             "requires at least two arguments, but only one was provided. Destination could not be determined",
         ));
     };
     check_count(sources.len(), OPERANDS_MAX, "sources")?;
     Ok(Kind::Copy(Box::new(Copy {
-        add: what == "ADD",
+        add: instruction == "ADD",
         from: options.text("from"),
         chown: options.text("chown"),
         chmod: options.text("chmod"),
@@ -412,7 +415,7 @@ fn onbuild(rest: &str, heredocs: &[Heredoc]) -> Result<Kind, InstructionError> {
         }
         _ => {
             let text = with_heredocs(rest, heredocs);
-            // Errors belong to who writes it, not to who uses the image.
+            // Parse the trigger now, so that its author sees the error rather than the image's users.
             parse_one(&text).map_err(|error| InstructionError::Trigger(error.problem))?;
             Ok(Kind::Onbuild(text))
         }
@@ -424,6 +427,6 @@ fn command(rest: &str) -> Command {
     json_list(rest).map_or_else(|| Command::Shell(rest.to_owned()), Command::Exec)
 }
 
-fn blanks(rest: &str) -> Vec<String> {
+fn split_words(rest: &str) -> Vec<String> {
     rest.split_whitespace().map(str::to_owned).collect()
 }

@@ -1,4 +1,4 @@
-//! A Dockerfile cut into instructions: directives, continued lines, comments and here-documents.
+//! Splits a Dockerfile into instructions, handling directives, continued lines, comments and here-documents.
 
 use shoal_engine::image::{dockerfile::Lines, words::raw_words};
 
@@ -10,24 +10,24 @@ use crate::limits::{
 /// One instruction as it is written.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Statement {
-    /// In capitals.
+    /// The keyword in upper case.
     pub(crate) word: String,
-    /// The same as it is written.
+    /// The keyword in its original case.
     pub(crate) written: String,
-    /// What follows it, on one line.
+    /// The arguments, joined into one line.
     pub(crate) rest: String,
     pub(crate) lines: Lines,
     pub(crate) heredocs: Vec<Heredoc>,
-    /// An empty line is between continued ones.
+    /// The instruction contains an empty continuation line.
     pub(crate) has_gap: bool,
 }
 
 /// Text that follows an instruction: `<<EOF`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Heredoc {
-    /// The word that ends it.
+    /// The delimiter.
     pub name: String,
-    /// Variables in it are replaced, since its name was not quoted.
+    /// Whether variables are expanded, which is the case if the delimiter is unquoted.
     pub expand: bool,
     pub content: String,
 }
@@ -36,14 +36,14 @@ pub struct Heredoc {
 pub(crate) struct Text {
     pub(crate) statements: Vec<Statement>,
     pub(crate) escape: char,
-    /// Of the directive `syntax`, with its line.
+    /// The line number and value of the `syntax` directive.
     pub(crate) syntax: Option<(u32, String)>,
-    /// Of the directive `check`.
+    /// The value of the `check` directive.
     pub(crate) check: String,
 }
 
-/// Cuts `text`; every instruction gets the numbers of its lines.
-pub(crate) fn cut(text: &str) -> Result<Text, ParseError> {
+/// Splits `text` into instructions, and records their line numbers.
+pub(crate) fn split_statements(text: &str) -> Result<Text, ParseError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut lines = (1..).zip(text.split_inclusive('\n')).peekable();
     let (mut escape, mut syntax, mut check) = ('\\', None, String::new());
@@ -80,23 +80,23 @@ pub(crate) fn cut(text: &str) -> Result<Text, ParseError> {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        let (part, mut goes_on) = continued(line, escape);
+        let (part, mut continues) = continued(line, escape);
         let (mut whole, mut last) = (part.to_owned(), first);
         let mut has_gap = false;
-        while goes_on {
+        while continues {
             let Some((number, line)) = lines.next() else {
                 break;
             };
             last = number;
             let trimmed = line.trim();
-            // Neither ends a continued line.
+            // Empty lines and comments do not end a continuation.
             if trimmed.is_empty() || trimmed.starts_with('#') {
                 has_gap |= trimmed.is_empty();
                 continue;
             }
             let (part, more) = continued(line, escape);
             whole.push_str(part);
-            goes_on = more;
+            continues = more;
         }
         let whole = whole.trim();
         if whole.is_empty() {
@@ -110,16 +110,16 @@ pub(crate) fn cut(text: &str) -> Result<Text, ParseError> {
         let (written, word) = (word.to_owned(), word.to_ascii_uppercase());
         let mut heredocs = Vec::new();
         if can_have_heredocs(&word, rest) {
-            let begun = heredocs_of(rest, escape);
-            check_count(begun.len(), OPERANDS_MAX, "here-documents").map_err(exceeded)?;
-            for (name, expand, chomp) in begun {
+            let openers = heredocs_of(rest, escape);
+            check_count(openers.len(), OPERANDS_MAX, "here-documents").map_err(exceeded)?;
+            for (name, expand, strips_tabs) in openers {
                 let mut content = String::new();
                 loop {
                     let Some((number, line)) = lines.next() else {
                         return Err(ParseError::at(first, "unterminated heredoc"));
                     };
                     last = number;
-                    let line = if chomp {
+                    let line = if strips_tabs {
                         line.trim_start_matches('\t')
                     } else {
                         line
@@ -153,7 +153,7 @@ pub(crate) fn cut(text: &str) -> Result<Text, ParseError> {
     })
 }
 
-/// `# key=value`, with a key that we know; anything else is a comment and ends them.
+/// Parses a `# key=value` directive. A line with an unknown key is a comment, and ends the directives.
 fn directive(line: &str) -> Option<(String, &str)> {
     let (key, value) = line.trim().strip_prefix('#')?.split_once('=')?;
     let key = key.trim().to_ascii_lowercase();
@@ -161,7 +161,7 @@ fn directive(line: &str) -> Option<(String, &str)> {
     is_known.then_some((key, value.trim()))
 }
 
-/// The line without its end, and whether the next one belongs to it. A doubled escape is no continuation.
+/// Strips the line ending, and returns whether the line is continued. A doubled escape character does not continue it.
 fn continued(line: &str, escape: char) -> (&str, bool) {
     let line = line.trim_end_matches(['\n', '\r']);
     match line.trim_end_matches([' ', '\t']).strip_suffix(escape) {
@@ -187,13 +187,13 @@ pub(crate) fn with_heredocs(line: &str, heredocs: &[Heredoc]) -> String {
     text
 }
 
-/// The here-documents that a line begins: name, whether variables are replaced, and whether leading tabs go.
+/// Returns the here-documents that a line opens: the delimiter, whether to expand variables, and whether to strip leading tabs.
 fn heredocs_of(rest: &str, escape: char) -> Vec<(String, bool, bool)> {
     let words = with_whole_heredocs(raw_words(rest, escape));
     words.iter().filter_map(|word| heredoc(word)).collect()
 }
 
-/// Makes one word of `<< EOF`. In the shell's arithmetic, `<<` is a shift.
+/// Joins `<< EOF` into one word, except in shell arithmetic, where `<<` is a shift.
 pub(crate) fn with_whole_heredocs(words: Vec<String>) -> Vec<String> {
     let (mut whole, mut is_arithmetic) = (Vec::<String>::new(), false);
     for word in words {
@@ -214,7 +214,7 @@ pub(crate) fn with_whole_heredocs(words: Vec<String>) -> Vec<String> {
 pub(crate) fn heredoc(word: &str) -> Option<(String, bool, bool)> {
     let word = word.trim_start_matches(|c: char| c.is_ascii_digit());
     let rest = word.strip_prefix("<<")?;
-    let (rest, chomp) = match rest.strip_prefix('-') {
+    let (rest, strips_tabs) = match rest.strip_prefix('-') {
         Some(rest) => (rest, true),
         None => (rest, false),
     };
@@ -223,7 +223,7 @@ pub(crate) fn heredoc(word: &str) -> Option<(String, bool, bool)> {
         .filter(|c| !matches!(c, '"' | '\'' | '\\'))
         .collect();
     let is_name = !name.is_empty() && !rest.contains('<');
-    is_name.then(|| (name.clone(), name == rest, chomp))
+    is_name.then(|| (name.clone(), name == rest, strips_tabs))
 }
 
 #[cfg(test)]
@@ -231,8 +231,9 @@ mod tests {
     use super::*;
 
     fn of(text: &str) -> Vec<(String, String, u32, u32)> {
-        let cut = cut(text).unwrap().statements.into_iter();
-        cut.map(|s| (s.word, s.rest, s.lines.first, s.lines.last))
+        let parsed = split_statements(text).unwrap().statements.into_iter();
+        parsed
+            .map(|s| (s.word, s.rest, s.lines.first, s.lines.last))
             .collect()
     }
 
@@ -255,11 +256,15 @@ mod tests {
 
     #[test]
     fn directives_come_first() {
-        let text = cut("# syntax = docker/dockerfile:1\n#escape=`\nRUN a `\n b\\\n").unwrap();
+        let text =
+            split_statements("# syntax = docker/dockerfile:1\n#escape=`\nRUN a `\n b\\\n").unwrap();
         assert_eq!(text.syntax, Some((1, "docker/dockerfile:1".to_owned())));
         assert_eq!(text.statements[0].rest, "a  b\\");
-        assert_eq!(cut("# x\n# escape=`\nRUN a").unwrap().escape, '\\');
-        let error = cut("# escape=\\\n# escape=`\n").unwrap_err();
+        assert_eq!(
+            split_statements("# x\n# escape=`\nRUN a").unwrap().escape,
+            '\\'
+        );
+        let error = split_statements("# escape=\\\n# escape=`\n").unwrap_err();
         assert_eq!(
             error.to_string(),
             "dockerfile parse error on line 2: only one escape parser directive can be used"
@@ -270,7 +275,7 @@ mod tests {
     fn heredocs_end_with_their_names() {
         let text =
             "RUN <<EOF cat 3<<-'B'\na\nEOF \nEOF\n\t# b\n\tB\nUSER x\nRUN \"<<no\"\nENV <<a\n";
-        let text = cut(text).unwrap().statements;
+        let text = split_statements(text).unwrap().statements;
         assert_eq!(text.len(), 4);
         let [a, b] = &text[0].heredocs[..] else {
             panic!("{text:?}")
@@ -278,7 +283,9 @@ mod tests {
         assert_eq!((a.content.as_str(), a.expand), ("a\nEOF \n", true));
         assert_eq!((b.content.as_str(), b.expand), ("# b\n", false));
         assert_eq!((text[0].lines.last, text[1].lines.first), (6, 7));
-        let error = cut("FROM a\nRUN <<X\na").unwrap_err().to_string();
+        let error = split_statements("FROM a\nRUN <<X\na")
+            .unwrap_err()
+            .to_string();
         assert_eq!(
             error,
             "dockerfile parse error on line 2: unterminated heredoc"

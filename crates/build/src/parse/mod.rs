@@ -1,4 +1,4 @@
-//! Dockerfiles: text in, instructions out. Nothing is resolved, and variables stay as they are written.
+//! The Dockerfile parser. It does not resolve names or expand variables.
 
 mod error;
 mod instruction;
@@ -9,7 +9,7 @@ mod options;
 use crate::limits::{STAGES_MAX, check_count};
 pub use shoal_engine::image::dockerfile::Lines;
 
-pub(crate) use self::lines::{Statement, Text, cut, with_heredocs};
+pub(crate) use self::lines::{Statement, Text, split_statements, with_heredocs};
 pub use self::{
     error::ParseError,
     instruction::{Command, Copy, Healthcheck, Instruction, Kind, Run, parse_one},
@@ -32,7 +32,7 @@ pub struct Dockerfile {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stage {
     pub image: String,
-    /// In small letters; `None`: it has its number only.
+    /// In lower case. `None` if the stage has no name.
     pub name: Option<String>,
     pub platform: Option<String>,
     pub from: Instruction,
@@ -41,13 +41,13 @@ pub struct Stage {
 
 impl Dockerfile {
     pub fn parse(text: &str) -> Result<Self, ParseError> {
-        let cut = lines::cut(text)?;
-        if let Some((line, syntax)) = &cut.syntax {
+        let parsed = lines::split_statements(text)?;
+        if let Some((line, syntax)) = &parsed.syntax {
             check_syntax(*line, syntax)?;
         }
         let (mut globals, mut stages) = (Vec::new(), Vec::<Stage>::new());
-        for statement in cut.statements {
-            let instruction = Instruction::parse(statement, cut.escape)?;
+        for statement in parsed.statements {
+            let instruction = Instruction::parse(statement, parsed.escape)?;
             if let Kind::From {
                 image,
                 name,
@@ -82,7 +82,7 @@ impl Dockerfile {
             return Err(ParseError::at(0, text));
         }
         Ok(Self {
-            escape: cut.escape,
+            escape: parsed.escape,
             globals,
             stages,
         })
@@ -101,7 +101,7 @@ fn check_syntax(line: u32, syntax: &str) -> Result<(), ParseError> {
         return Ok(());
     }
     let text = format!(
-        "syntax {syntax} is another program that reads the file, and shoal runs none: remove the line to use Docker's own language"
+        "the custom Dockerfile frontend {syntax} is not supported by shoal: remove the syntax directive to use the standard Dockerfile syntax"
     );
     Err(ParseError::at(line, text))
 }

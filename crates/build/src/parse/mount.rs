@@ -21,10 +21,10 @@ const TYPED: [&str; 10] = [
 
 type Expand<'a> = &'a dyn Fn(&str) -> Result<String, WordError>;
 
-/// Something that a step finds beside the files of its image. Nothing of it gets into the image.
+/// A mount of a `RUN` step. Its content does not become part of the image.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Mount {
-    /// As it was written.
+    /// The original text of the flag.
     text: String,
     pub kind: MountKind,
     pub target: String,
@@ -36,9 +36,9 @@ pub struct Mount {
     pub mode: Option<u32>,
     pub uid: u32,
     pub gid: u32,
-    /// Bytes of a tmpfs; 0: as many as the kernel gives.
+    /// The size of a tmpfs in bytes. 0 selects the kernel's default.
     pub size: u64,
-    /// The variable that a secret is in, instead of a file.
+    /// The environment variable that receives a secret.
     pub env: Option<String>,
 }
 
@@ -58,12 +58,12 @@ pub enum Sharing {
     Shared,
     /// One step at a time.
     Locked,
-    /// A second user gets an empty one.
+    /// A concurrent step gets a separate cache.
     Private,
 }
 
 impl Mount {
-    /// Numbers and switches that are variables have their defaults until [`Self::expanded`].
+    /// Numeric and boolean options that contain variables keep their defaults until [`Self::expanded`].
     pub(super) fn parse(text: &str) -> Result<Self, MountError> {
         Self::read(text, None)
     }
@@ -156,7 +156,7 @@ impl Mount {
             return Err(MountError::MissingTarget);
         }
         if mount.kind == MountKind::Secret && mount.id.is_empty() {
-            // As in Docker, the last name of its path.
+            // As in Docker, the ID defaults to the last component of the path.
             let path = if mount.source.is_empty() {
                 &mount.target
             } else {

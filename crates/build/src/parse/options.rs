@@ -1,14 +1,16 @@
 //! The options at the beginning of an instruction: `--from=x`.
 
-use crate::text::hint;
 use std::collections::BTreeMap;
 
 use super::error::InstructionError;
-use crate::limits::{OPERANDS_MAX, check_count};
+use crate::{
+    limits::{OPERANDS_MAX, check_count},
+    text::hint,
+};
 
-/// What an instruction knows.
+/// The type of a flag's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Takes {
+pub(super) enum FlagKind {
     Text,
     Flag,
     /// It may be given several times.
@@ -19,11 +21,11 @@ pub(super) enum Takes {
 pub(super) struct Options(BTreeMap<String, Vec<String>>);
 
 impl Options {
-    /// Cuts them off the rest of a line.
-    pub(super) fn cut<'a>(
+    /// Parses the leading flags, and returns them with the rest of the line.
+    pub(super) fn parse<'a>(
         rest: &'a str,
         escape: char,
-        known: &[(&str, Takes)],
+        known: &[(&str, FlagKind)],
     ) -> Result<(Self, &'a str), InstructionError> {
         let mut options = Self::default();
         let mut rest = rest.trim_start();
@@ -39,14 +41,14 @@ impl Options {
             };
             let found = known.iter().find(|(known, _)| *known == name);
             let hint = || hint(name, known.iter().map(|(known, _)| *known));
-            let takes = found
+            let kind = found
                 .ok_or_else(|| InstructionError::UnknownFlag(name.to_owned(), hint()))?
                 .1;
-            let value = match (takes, value) {
-                (Takes::Flag, None) => "true",
-                (Takes::Flag, Some(value)) if value.eq_ignore_ascii_case("true") => "true",
-                (Takes::Flag, Some(value)) if value.eq_ignore_ascii_case("false") => "false",
-                (Takes::Flag, Some(value)) => {
+            let value = match (kind, value) {
+                (FlagKind::Flag, None) => "true",
+                (FlagKind::Flag, Some(value)) if value.eq_ignore_ascii_case("true") => "true",
+                (FlagKind::Flag, Some(value)) if value.eq_ignore_ascii_case("false") => "false",
+                (FlagKind::Flag, Some(value)) => {
                     return Err(InstructionError::NotBoolean(
                         name.to_owned(),
                         value.to_owned(),
@@ -56,7 +58,7 @@ impl Options {
                 (_, Some(value)) => value,
             };
             let values = options.0.entry(name.to_owned()).or_default();
-            if !values.is_empty() && takes != Takes::List {
+            if !values.is_empty() && kind != FlagKind::List {
                 return Err(InstructionError::DuplicateFlag(name.to_owned()));
             }
             values.push(value.to_owned());
@@ -78,7 +80,7 @@ impl Options {
     }
 }
 
-/// The first word without its quotes, and where it ends.
+/// Returns the first word without its quotes, and the offset of its end.
 fn word(text: &str, escape: char) -> (String, usize) {
     let (mut word, mut quote) = (String::new(), None);
     let mut chars = text.char_indices();

@@ -156,7 +156,9 @@ fn errors_name_the_line() {
     }
     let error = Dockerfile::parse("# syntax=me/mine\nFROM a").unwrap_err();
     assert!(
-        error.to_string().contains("line 1: syntax me/mine"),
+        error
+            .to_string()
+            .contains("line 1: the custom Dockerfile frontend me/mine"),
         "{error}"
     );
     Dockerfile::parse("# syntax=docker.io/docker/dockerfile:1.7-labs\nFROM a").unwrap();

@@ -1,6 +1,5 @@
 //! Exports the result of a build: into the node's image store, or to the client.
 
-use crate::directory;
 use std::{collections::HashMap, io::BufWriter, os::unix::net::UnixStream, sync::Arc};
 
 use shoal_build::{Built, parse_tags};
@@ -14,6 +13,7 @@ use super::{
     state::Server,
 };
 use crate::{
+    directory,
     grpc::{Call, Status},
     messages::{BuildResult, SolveRequest, SolveResponse},
 };
@@ -68,7 +68,7 @@ pub(super) async fn export(
     let caches = request.cache.iter().flat_map(|cache| &cache.exports);
     for cache in caches.filter(|cache| cache.kind != "inline") {
         let warning = format!(
-            "WARNING: no cache of type {} is written; name the image itself in --cache-from",
+            "WARNING: exporting a cache of type {} is not supported; pass the built image to --cache-from instead",
             cache.kind
         );
         progress.start(&warning).finish(Ok(()))?;

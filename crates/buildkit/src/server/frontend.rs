@@ -185,7 +185,8 @@ fn parse_options(server: &Server, request: &FrontendRequest) -> Result<Options, 
         options.request.contexts.insert(name, Context::Built(built));
     }
     if request.inputs.contains_key("context") && options.remote.is_empty() {
-        let feature = "bake from a URL with a context in a subdirectory (clone it first)";
+        let feature =
+            "running bake from a URL with a context in a subdirectory (clone the repository first)";
         return Err(Status::unsupported(feature));
     }
     Ok(options)

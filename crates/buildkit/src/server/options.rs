@@ -60,7 +60,7 @@ impl Options {
             if let Some(name) = key.strip_prefix("build-arg:") {
                 if name == "BUILDKIT_SYNTAX" && !is_own_syntax(value) {
                     return Err(Status::unsupported(format!(
-                        "another syntax of Dockerfiles ({value})"
+                        "the custom Dockerfile frontend {value}"
                     )));
                 }
                 request.args.insert(name.to_owned(), value.clone());
@@ -151,7 +151,9 @@ impl Options {
                 "requestid" if value == LINT_REQUEST => parsed.is_lint = true,
                 "requestid" => return Err(Status::unsupported(format!("{value} (--call)"))),
                 "cgroup-parent" if value.is_empty() => {}
-                "cgroup-parent" => return Err(Status::unsupported("a cgroup parent of builds")),
+                "cgroup-parent" => {
+                    return Err(Status::unsupported("setting a cgroup parent for builds"));
+                }
                 _ if IGNORED_PREFIXES.iter().any(|start| key.starts_with(start)) => {}
                 _ => parsed.unknown.push(key.clone()),
             }

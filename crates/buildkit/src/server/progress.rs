@@ -148,12 +148,12 @@ impl Progress {
             Event::Started {
                 step,
                 source,
-                place,
+                position,
                 is_setting,
                 ..
             } => {
                 if !is_setting {
-                    self.begin(self.digest("step", step), format!("[{place}] {source}"));
+                    self.begin(self.digest("step", step), format!("[{position}] {source}"));
                 }
             }
             Event::Finished {

@@ -71,7 +71,7 @@ impl Sessions {
 
 pub(super) fn no_session() -> Status {
     Status::invalid(
-        "the build names no session, and needs one to exchange files with the client: open one with POST /session",
+        "the build has no session, which is required to exchange files with the client: open one with POST /session",
     )
 }
 

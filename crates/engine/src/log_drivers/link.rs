@@ -134,7 +134,7 @@ fn config(files: &LogTls) -> io::Result<tokio_rustls::rustls::ClientConfig> {
         }
     };
     let own = files.own.as_ref();
-    let own = own.map(|(certificate, key)| tls::own(certificate, key));
+    let own = own.map(|(certificate, key)| tls::identity(certificate, key));
     let own = own
         .transpose()
         .map_err(|(path, error)| io::Error::other(format!("{}: {error}", path.display())))?;

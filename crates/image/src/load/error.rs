@@ -3,13 +3,8 @@
 use std::io;
 
 use crate::{
-    digest::Digest,
-    document::DocumentError,
-    layers::LayerError,
-    record::RecordError,
-    reference::{ParseReferenceError, Reference},
-    registry::{Manifest, ManifestError},
-    unpack::TarError,
+    digest::Digest, document::DocumentError, layers::LayerError, record::RecordError,
+    reference::ParseReferenceError, registry::ManifestError, unpack::TarError,
 };
 
 /// The maximum number of files in an archive. A hundred images of a hundred layers have 30,000.
@@ -36,7 +31,7 @@ pub enum LoadError {
     Json(String, #[source] shoal_go_json::ReadError),
     #[error("{file} in the archive does not match its digest: the content is {actual}")]
     WrongContent { file: String, actual: Digest },
-    #[error("load: {0}")]
+    #[error("failed to load {0}")]
     Manifest(String, #[source] ManifestError),
     #[error("failed to read the image configuration {0}")]
     Document(String, #[source] DocumentError),

@@ -1,6 +1,5 @@
 //! Credentials, challenges and tokens (distribution `docs/spec/auth/token.md`, RFC 9110 §11).
 
-use crate::digest::Digest;
 use std::{
     collections::HashMap,
     fmt,
@@ -17,6 +16,8 @@ use base64::{
 use http::{HeaderMap, HeaderValue, header};
 use parking_lot::Mutex;
 use serde::Deserialize;
+
+use crate::digest::Digest;
 
 /// Go clients send base64 with or without padding.
 const URL_SAFE: GeneralPurpose = GeneralPurpose::new(
@@ -200,14 +201,14 @@ fn parameters(text: &str) -> HashMap<String, String> {
 /// The response of a token server. Docker's uses `token` and OAuth's `access_token`. Some servers
 /// send both and leave one empty.
 #[derive(Deserialize)]
-pub(super) struct TokenAnswer {
+pub(super) struct TokenResponse {
     token: Option<String>,
     access_token: Option<String>,
     /// Seconds, as a number or a string.
     expires_in: Option<serde_json::Value>,
 }
 
-impl TokenAnswer {
+impl TokenResponse {
     pub(super) fn header(&self) -> Option<HeaderValue> {
         let mut tokens = [&self.token, &self.access_token].into_iter().flatten();
         let token = tokens.find(|token| !token.is_empty())?;
@@ -215,11 +216,11 @@ impl TokenAnswer {
     }
 
     fn lifetime(&self) -> Duration {
-        let said = self.expires_in.as_ref().and_then(|value| {
+        let stated = self.expires_in.as_ref().and_then(|value| {
             let text = value.as_str().and_then(|text| text.parse().ok());
             value.as_u64().or(text)
         });
-        said.map_or(TOKEN_LIFETIME, Duration::from_secs)
+        stated.map_or(TOKEN_LIFETIME, Duration::from_secs)
     }
 }
 
@@ -234,7 +235,7 @@ impl TokenCache {
         (Instant::now() + TOKEN_MARGIN < *until).then(|| token.clone())
     }
 
-    pub(super) fn put(&self, key: [String; 3], answer: &TokenAnswer, token: HeaderValue) {
+    pub(super) fn put(&self, key: [String; 3], answer: &TokenResponse, token: HeaderValue) {
         let now = Instant::now();
         let until = now + answer.lifetime().min(MAX_TOKEN_LIFETIME);
         let mut map = self.0.lock();
@@ -281,7 +282,7 @@ mod tests {
     #[test]
     fn a_token_said_to_live_for_ever_is_kept_for_a_while() {
         let json = format!(r#"{{"token":"t","expires_in":{}}}"#, u64::MAX);
-        let answer: TokenAnswer = serde_json::from_str(&json).unwrap();
+        let answer: TokenResponse = serde_json::from_str(&json).unwrap();
         let cache = TokenCache::default();
         let token = answer.header().unwrap();
         cache.put(<[String; 3]>::default(), &answer, token.clone());
@@ -295,11 +296,11 @@ mod tests {
             r#"{"token":"t","access_token":"","expires_in":300}"#,
             r#"{"access_token":"t","expires_in":300}"#,
         ] {
-            let answer: TokenAnswer = serde_json::from_str(answer).unwrap();
+            let answer: TokenResponse = serde_json::from_str(answer).unwrap();
             assert_eq!(answer.header().unwrap(), "Bearer t");
             assert_eq!(answer.lifetime(), Duration::from_mins(5));
         }
-        let empty: TokenAnswer = serde_json::from_str(r#"{"token":""}"#).unwrap();
+        let empty: TokenResponse = serde_json::from_str(r#"{"token":""}"#).unwrap();
         assert_eq!(empty.header(), None);
     }
 

@@ -214,7 +214,7 @@ impl Endpoints {
             // An explicit port is kept. Without one, HTTP uses port 80.
             plain
                 .set_scheme("http")
-                .expect("both schemes are of the web");
+                .expect("http and https are interchangeable");
             endpoints.push(self.endpoint(plain, &host, insecure, None)?);
         }
         Ok(endpoints)
@@ -227,15 +227,15 @@ impl Endpoints {
         insecure: bool,
         mirror: Option<usize>,
     ) -> Result<Endpoint, RegistryConfigError> {
-        let folder = self
+        let directory = self
             .certs_dir
             .as_ref()
             .map(|dir| dir.join(host))
             .filter(|dir| dir.is_dir());
         let trust = if insecure {
-            Trust::Nobody
+            Trust::Unverified
         } else {
-            folder.map_or(Trust::System, Trust::Folder)
+            directory.map_or(Trust::System, Trust::Directory)
         };
         Ok(Endpoint {
             base,
@@ -248,16 +248,16 @@ impl Endpoints {
         })
     }
 
-    fn client(&self, trust: &Trust, purpose: ClientKind) -> Result<Client, RegistryConfigError> {
+    fn client(&self, trust: &Trust, kind: ClientKind) -> Result<Client, RegistryConfigError> {
         // Not cached, so that changes to the directory apply without a restart, as in Docker.
-        if matches!(trust, Trust::Folder(_)) {
-            return client::build(trust, purpose, &self.proxies);
+        if matches!(trust, Trust::Directory(_)) {
+            return client::build(trust, kind, &self.proxies);
         }
-        let key = (trust.clone(), purpose);
+        let key = (trust.clone(), kind);
         if let Some(client) = self.clients.lock().get(&key) {
             return Ok(client.clone());
         }
-        let client = client::build(trust, purpose, &self.proxies)?;
+        let client = client::build(trust, kind, &self.proxies)?;
         self.clients.lock().insert(key, client.clone());
         Ok(client)
     }

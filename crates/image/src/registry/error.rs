@@ -163,7 +163,7 @@ fn connection_message(
     let host = url.split('/').nth(2).unwrap_or("HOST");
     let tls = cause
         .downcast_ref()
-        .and_then(|tls| tls_trouble(tls, host, how_to_allow));
+        .and_then(|tls| tls_message(tls, host, how_to_allow));
     let cause = tls.unwrap_or_else(|| cause.to_string());
     // Users search for Go's term `proxyconnect`.
     let through =
@@ -191,7 +191,7 @@ fn held<'a>(
 }
 
 /// Describes a TLS error. The message begins with Go's wording, which users search for.
-fn tls_trouble(error: &rustls::Error, host: &str, how_to_allow: Option<&str>) -> Option<String> {
+fn tls_message(error: &rustls::Error, host: &str, how_to_allow: Option<&str>) -> Option<String> {
     let for_daemon = format!("start the daemon with --insecure-registry {host}");
     let allow = how_to_allow.unwrap_or(&for_daemon);
     Some(match error {
@@ -251,7 +251,7 @@ pub enum RegistryConfigError {
 pub enum ResolveError {
     #[error(transparent)]
     Reference(#[from] ParseReferenceError),
-    #[error("{0:?} is not a registry address: it needs a dot or a port")]
+    #[error("{0:?} is not a registry address: expected a host name with a dot or a port")]
     Server(String),
     #[error(transparent)]
     Registry(#[from] RegistryError),

@@ -4,7 +4,6 @@
 //! origin and to the token server that its `/v2/` names, never along a redirect to another host. If
 //! that host requires a token, an anonymous one is used.
 
-use crate::reference::Reference;
 use std::{
     collections::HashMap,
     sync::{
@@ -21,13 +20,13 @@ use reqwest::{Body, Response, Url};
 use tokio::sync::OnceCell;
 
 use super::{
-    auth::{Challenge, RegistryAuth, TokenAnswer, TokenCache},
+    auth::{Challenge, RegistryAuth, TokenCache, TokenResponse},
     endpoint::Endpoint,
     error::{ErrorBody, RegistryError, shown},
     manifest::MANIFEST_MAX,
     retry::{self, ATTEMPTS, RetryAction, back_off},
 };
-use crate::progress::ProgressSink;
+use crate::{progress::ProgressSink, reference::Reference};
 
 const NO_TOKEN: &str = "the token server returned no token";
 pub(super) const TOO_SLOW: &str = "the response is too slow";
@@ -75,7 +74,7 @@ impl AccessScope {
 /// Sends requests with one access scope to one endpoint.
 pub(super) struct Exchange {
     pub(super) endpoint: Endpoint,
-    pub(super) purpose: AccessScope,
+    pub(super) access: AccessScope,
     scopes: Vec<String>,
     auth: Option<RegistryAuth>,
     tokens: Arc<TokenCache>,
@@ -96,7 +95,7 @@ pub(super) struct Exchange {
 impl Exchange {
     pub(super) fn new(
         endpoint: Endpoint,
-        purpose: AccessScope,
+        access: AccessScope,
         auth: Option<RegistryAuth>,
         tokens: Arc<TokenCache>,
         is_last: bool,
@@ -104,9 +103,9 @@ impl Exchange {
     ) -> Self {
         let authorization = auth.as_ref().and_then(RegistryAuth::registry_token_header);
         Self {
-            scopes: purpose.scopes(),
+            scopes: access.scopes(),
             endpoint,
-            purpose,
+            access,
             auth,
             tokens,
             authorization: Mutex::new(authorization),
@@ -121,7 +120,7 @@ impl Exchange {
     /// Returns the URL of a path in the repository.
     pub(super) fn url(&self, rest: &str) -> Url {
         self.endpoint
-            .api(&format!("{}/{rest}", self.purpose.repository))
+            .api(&format!("{}/{rest}", self.access.repository))
     }
 
     pub(super) async fn get(
@@ -212,8 +211,7 @@ impl Exchange {
             }
             RetryAction::Wait(wait) => {
                 let host = self.endpoint.base.host_str().unwrap_or_default();
-                let spoken = retry::spoken(wait);
-                self.progress.delay(host, &spoken);
+                self.progress.delay(host, &retry::format_duration(wait));
                 tokio::time::sleep(wait).await;
                 true
             }
@@ -294,7 +292,7 @@ impl Exchange {
         }
         let challenge = self
             .challenge
-            .get_or_try_init(|| self.ask_challenge(refused));
+            .get_or_try_init(|| self.fetch_challenge(refused));
         if let Some(challenge) = challenge.await? {
             return self.answer(challenge, self.auth.as_ref()).await;
         }
@@ -303,13 +301,13 @@ impl Exchange {
         let Some(challenge) = Challenge::of(refused.headers()) else {
             return Ok(false);
         };
-        let is_at_home = match &challenge {
+        let is_same_origin = match &challenge {
             Challenge::Basic => true,
             Challenge::Bearer { realm, .. } => {
                 Url::parse(realm).is_ok_and(|realm| self.is_own(&realm))
             }
         };
-        let auth = self.auth.as_ref().filter(|_| is_at_home);
+        let auth = self.auth.as_ref().filter(|_| is_same_origin);
         self.answer(&challenge, auth).await
     }
 
@@ -339,7 +337,10 @@ impl Exchange {
     }
 
     /// Returns the registry's own challenge, or `None` if it allows anonymous access.
-    async fn ask_challenge(&self, refused: &Response) -> Result<Option<Challenge>, RegistryError> {
+    async fn fetch_challenge(
+        &self,
+        refused: &Response,
+    ) -> Result<Option<Challenge>, RegistryError> {
         let url = self.endpoint.api("");
         if *refused.url() == url {
             return Ok(Challenge::of(refused.headers()));
@@ -383,7 +384,7 @@ impl Exchange {
         service: &str,
         scopes: &[String],
         auth: Option<&RegistryAuth>,
-    ) -> Result<TokenAnswer, RegistryError> {
+    ) -> Result<TokenResponse, RegistryError> {
         let insecure = || RegistryError::InsecureRealm {
             url: self.endpoint.base.to_string(),
             realm: realm.to_owned(),
@@ -440,8 +441,8 @@ impl Exchange {
 
     fn denied(&self, cause: String) -> RegistryError {
         RegistryError::Denied {
-            action: if self.purpose.pushes { "push" } else { "pull" },
-            repository: self.purpose.familiar.clone(),
+            action: if self.access.pushes { "push" } else { "pull" },
+            repository: self.access.familiar.clone(),
             cause,
         }
     }
@@ -475,7 +476,7 @@ impl Exchange {
             StatusCode::TOO_MANY_REQUESTS => RegistryError::TooManyRequests {
                 cause: match again {
                     Some(wait) if !wait.is_zero() => {
-                        format!("{cause}; try again in {}", retry::spoken(wait))
+                        format!("{cause}; try again in {}", retry::format_duration(wait))
                     }
                     _ => cause,
                 },

@@ -1,7 +1,6 @@
 //! Parses manifests and indexes, and selects the image for a platform.
 
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -110,7 +109,7 @@ impl Manifest {
         if wire.schema_version == 1 || wire.fs_layers.is_some() {
             return Err(ManifestError::Schema1);
         }
-        let said = wire
+        let stated = wire
             .media_type
             .as_deref()
             .or(header)
@@ -123,7 +122,7 @@ impl Manifest {
                 if !CONFIGS.contains(&config.media_type.as_str()) {
                     return Err(ManifestError::MediaType(config.media_type));
                 }
-                let kind = if said == DOCKER_MANIFEST {
+                let kind = if stated == DOCKER_MANIFEST {
                     DOCKER_MANIFEST
                 } else {
                     OCI_MANIFEST
@@ -131,7 +130,7 @@ impl Manifest {
                 Ok((Self::Image { config, layers }, kind.to_owned()))
             }
             (None, None, Some(entries)) => {
-                let kind = if said == DOCKER_LIST {
+                let kind = if stated == DOCKER_LIST {
                     DOCKER_LIST
                 } else {
                     OCI_INDEX
@@ -140,7 +139,7 @@ impl Manifest {
                 let entries = entries.into_iter().filter_map(IndexEntry::parse);
                 Ok((Self::Index(entries.collect()), kind.to_owned()))
             }
-            _ => Err(ManifestError::MediaType(said)),
+            _ => Err(ManifestError::MediaType(stated)),
         }
     }
 }
@@ -197,7 +196,7 @@ pub(crate) fn build(config: &Descriptor, layers: &[Descriptor]) -> Vec<u8> {
         "config": config,
         "layers": layers,
     });
-    serde_json::to_vec(&manifest).expect("a JSON value prints")
+    serde_json::to_vec(&manifest).expect("a JSON value is serializable")
 }
 
 #[cfg(test)]

@@ -21,13 +21,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use self::{
-    auth::TokenCache,
-    client::{ClientKind, Trust},
-    endpoint::{Endpoint, Endpoints},
-    exchange::{AccessScope, Exchange},
-};
-use crate::{catalog::Descriptor, digest::Digest, progress::ProgressSink, reference::Reference};
 pub use auth::{ParseAuthError, RegistryAuth};
 pub use endpoint::RegistryConfig;
 pub use error::{RegistryConfigError, RegistryError, ResolveError};
@@ -39,6 +32,14 @@ pub use proxy::Proxies;
 pub use search::FoundRepository;
 pub(crate) use session::{Found, Resolved, Session};
 pub(crate) use upload::MountResult;
+
+use self::{
+    auth::TokenCache,
+    client::{ClientKind, Trust},
+    endpoint::{Endpoint, Endpoints},
+    exchange::{AccessScope, Exchange},
+};
+use crate::{catalog::Descriptor, digest::Digest, progress::ProgressSink, reference::Reference};
 
 pub(crate) struct Registry {
     /// Replaced when the settings are reloaded.
@@ -88,8 +89,8 @@ impl Registry {
     }
 
     /// A client for any URL, which follows redirects.
-    pub(crate) fn page_client(&self) -> Result<reqwest::Client, RegistryConfigError> {
-        client::build(&Trust::System, ClientKind::Pages, &self.proxies())
+    pub(crate) fn download_client(&self) -> Result<reqwest::Client, RegistryConfigError> {
+        client::build(&Trust::System, ClientKind::Downloads, &self.proxies())
     }
 
     pub(crate) async fn login(
@@ -100,8 +101,8 @@ impl Registry {
         https_then_http(self.own_endpoints(server).await?, |endpoint, _| {
             // Use an empty token cache, because a cached token would not verify these credentials.
             let (auth, tokens) = (Some(auth.clone()), Arc::default());
-            let (purpose, progress) = (AccessScope::default(), ProgressSink::none());
-            let exchange = Exchange::new(endpoint, purpose, auth, tokens, true, progress);
+            let (access, progress) = (AccessScope::default(), ProgressSink::none());
+            let exchange = Exchange::new(endpoint, access, auth, tokens, true, progress);
             Session { exchange }.login()
         })
         .await
@@ -130,34 +131,35 @@ impl Registry {
     /// The returned session is bound to that endpoint. Mirrors before `first_mirror` are skipped.
     pub(crate) async fn find(
         &self,
-        asker: RepositoryRequest<'_>,
+        request: RepositoryRequest<'_>,
         first_mirror: usize,
         known: &(dyn Fn(&Digest) -> bool + Sync),
     ) -> Result<Found, RegistryError> {
-        let reference = asker.reference;
-        self.ask_from(first_mirror, asker, |session| {
+        let reference = request.reference;
+        self.try_endpoints_from(first_mirror, request, |session| {
             session.find(reference, known)
         })
         .await
     }
 
     /// Returns a session that writes to the repository, and may mount blobs from `sources`.
-    pub(crate) async fn pushing(
+    pub(crate) async fn push_session(
         &self,
-        asker: RepositoryRequest<'_>,
+        request: RepositoryRequest<'_>,
         sources: Vec<String>,
     ) -> Result<Session, RegistryError> {
-        let purpose = AccessScope {
+        let access = AccessScope {
             pushes: true,
             sources,
-            ..AccessScope::pull(asker.reference)
+            ..AccessScope::pull(request.reference)
         };
-        https_then_http(self.own_endpoints(asker.reference).await?, |endpoint, _| {
-            let (auth, tokens) = (asker.auth.clone(), Arc::clone(&self.tokens));
-            let progress = asker.progress.clone();
-            let exchange = Exchange::new(endpoint, purpose.clone(), auth, tokens, true, progress);
+        let endpoints = self.own_endpoints(request.reference).await?;
+        https_then_http(endpoints, |endpoint, _| {
+            let (auth, tokens) = (request.auth.clone(), Arc::clone(&self.tokens));
+            let progress = request.progress.clone();
+            let exchange = Exchange::new(endpoint, access.clone(), auth, tokens, true, progress);
             let session = Session { exchange };
-            async move { session.greet().await.map(|()| session) }
+            async move { session.ping().await.map(|()| session) }
         })
         .await
     }
@@ -165,50 +167,50 @@ impl Registry {
     /// Fetches a manifest of any kind from another repository of the same registry.
     pub(crate) async fn document(
         &self,
-        asker: RepositoryRequest<'_>,
+        request: RepositoryRequest<'_>,
         repository: &str,
         digest: &Digest,
     ) -> Result<Bytes, RegistryError> {
-        let name = format!("{}/{repository}@{digest}", asker.reference.domain());
-        let reference = Reference::parse(&name).expect("both parts are of references");
-        let asker = RepositoryRequest {
+        let name = format!("{}/{repository}@{digest}", request.reference.domain());
+        let reference = Reference::parse(&name).expect("both parts come from parsed references");
+        let request = RepositoryRequest {
             reference: &reference,
-            ..asker
+            ..request
         };
         let read = |session: Session| {
             let name = &name;
             async move { session.document(digest.as_str(), Some(digest), name).await }
         };
-        self.ask(asker, read).await.map(|(_, raw)| raw)
+        self.try_endpoints(request, read).await.map(|(_, raw)| raw)
     }
 
     /// Tries the endpoints in order until one succeeds.
-    pub(crate) async fn ask<T, F: Future<Output = Result<T, RegistryError>>>(
+    pub(crate) async fn try_endpoints<T, F: Future<Output = Result<T, RegistryError>>>(
         &self,
-        asker: RepositoryRequest<'_>,
-        question: impl Fn(Session) -> F,
+        request: RepositoryRequest<'_>,
+        operation: impl Fn(Session) -> F,
     ) -> Result<T, RegistryError> {
-        self.ask_from(0, asker, question).await
+        self.try_endpoints_from(0, request, operation).await
     }
 
-    async fn ask_from<T, F: Future<Output = Result<T, RegistryError>>>(
+    async fn try_endpoints_from<T, F: Future<Output = Result<T, RegistryError>>>(
         &self,
         first_mirror: usize,
-        asker: RepositoryRequest<'_>,
-        question: impl Fn(Session) -> F,
+        request: RepositoryRequest<'_>,
+        operation: impl Fn(Session) -> F,
     ) -> Result<T, RegistryError> {
-        let (reference, auth) = (asker.reference, &asker.auth);
+        let (reference, auth) = (request.reference, &request.auth);
         let session = |endpoint, auth, is_last| {
-            let (purpose, tokens) = (AccessScope::pull(reference), Arc::clone(&self.tokens));
-            let progress = asker.progress.clone();
-            let exchange = Exchange::new(endpoint, purpose, auth, tokens, is_last, progress);
+            let (access, tokens) = (AccessScope::pull(reference), Arc::clone(&self.tokens));
+            let progress = request.progress.clone();
+            let exchange = Exchange::new(endpoint, access, auth, tokens, is_last, progress);
             Session { exchange }
         };
         let mut mirrors = self.endpoints().of(reference.domain()).await?;
         let own = mirrors.split_off(mirrors.partition_point(|endpoint| endpoint.mirror.is_some()));
         for mirror in mirrors.into_iter().skip(first_mirror) {
             let open = |auth| session(mirror.clone(), auth, false);
-            let mut answer = question(open(mirror.login.clone())).await;
+            let mut answer = operation(open(mirror.login.clone())).await;
             // Docker logs in to a mirror with the credentials for Docker Hub. A mirror is a third
             // party, so it receives them only if it requires a login for all access.
             if matches!(answer, Err(RegistryError::Denied { .. }))
@@ -220,7 +222,7 @@ impl Registry {
                     Err(RegistryError::Unauthorized { .. })
                 )
             {
-                answer = question(open(auth.clone())).await;
+                answer = operation(open(auth.clone())).await;
             }
             match answer {
                 Ok(answer) => return Ok(answer),
@@ -228,7 +230,7 @@ impl Registry {
             }
         }
         https_then_http(own, |endpoint, is_last| {
-            question(session(endpoint, auth.clone(), is_last))
+            operation(session(endpoint, auth.clone(), is_last))
         })
         .await
     }
@@ -275,9 +277,9 @@ impl Manifests {
     /// Fetches the manifest or index that `reference` names, for an image or any other artifact.
     pub async fn get(&self, reference: &str) -> Result<(Descriptor, Bytes), ResolveError> {
         let reference = Reference::parse(reference)?.with_default_tag();
-        let asker = RepositoryRequest::new(&reference, self.auth.clone());
+        let request = RepositoryRequest::new(&reference, self.auth.clone());
         let wanted = &reference;
         let read = |session: Session| async move { session.any(wanted).await };
-        Ok(self.registry.ask(asker, read).await?)
+        Ok(self.registry.try_endpoints(request, read).await?)
     }
 }

@@ -25,10 +25,10 @@ pub(super) enum RetryAction {
 /// Decides after `attempt` earlier attempts. `asked` is the server's `Retry-After`.
 pub(super) fn next(status: StatusCode, asked: Option<Duration>, attempt: u32) -> RetryAction {
     let is_busy = status == StatusCode::TOO_MANY_REQUESTS;
-    let stumbled = status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED
+    let is_temporary = status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED
         || status == StatusCode::REQUEST_TIMEOUT;
     match asked {
-        _ if !is_busy && !stumbled || attempt + 1 >= ATTEMPTS => RetryAction::Take,
+        _ if !is_busy && !is_temporary || attempt + 1 >= ATTEMPTS => RetryAction::Take,
         Some(wait) if wait > WAIT_MAX => RetryAction::Take,
         Some(wait) => RetryAction::Wait(wait.max(BACKOFF_FIRST)),
         None => RetryAction::BackOff,
@@ -56,7 +56,7 @@ pub(super) async fn back_off(attempt: u32) {
 }
 
 /// Formats a duration: `40s`, `2m`, `1h 5m`.
-pub(super) fn spoken(span: Duration) -> String {
+pub(super) fn format_duration(span: Duration) -> String {
     let seconds = span.as_secs().max(1);
     match (seconds / 3600, seconds % 3600 / 60, seconds % 60) {
         (0, 0, seconds) => format!("{seconds}s"),
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn spans_are_said_shortly() {
-        let said = |seconds| spoken(Duration::from_secs(seconds));
+        let said = |seconds| format_duration(Duration::from_secs(seconds));
         assert_eq!(
             [0, 40, 120, 125, 3600, 3900, 90_000].map(said),
             ["1s", "40s", "2m", "2m 5s", "1h", "1h 5m", "25h"]

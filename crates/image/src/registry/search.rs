@@ -54,11 +54,11 @@ pub(super) async fn search_at(
     url.query_pairs_mut()
         .append_pair("q", term)
         .append_pair("n", &limit.to_string());
-    let purpose = AccessScope {
+    let access = AccessScope {
         familiar: term.to_owned(),
         ..AccessScope::default()
     };
-    let exchange = Exchange::new(endpoint, purpose, None, tokens, true, ProgressSink::none());
+    let exchange = Exchange::new(endpoint, access, None, tokens, true, ProgressSink::none());
     let response = exchange.get(&url, &HeaderMap::new()).await?;
     let shown = shown(&url);
     if !response.status().is_success() {

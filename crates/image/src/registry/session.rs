@@ -139,7 +139,7 @@ impl Session {
             let response = self.exchange.get(&url, &HeaderMap::new()).await?;
             if !response.status().is_success() {
                 let unknown = |cause, _: &str| RegistryError::NameUnknown {
-                    repository: self.exchange.purpose.familiar.clone(),
+                    repository: self.exchange.access.familiar.clone(),
                     cause,
                 };
                 return Err(self.exchange.refusal(response, unknown).await);
@@ -163,7 +163,7 @@ impl Session {
         &self,
         digest: &Digest,
     ) -> Result<(Descriptor, Manifest, Bytes), RegistryError> {
-        let shown = format!("{}@{digest}", self.exchange.purpose.familiar);
+        let shown = format!("{}@{digest}", self.exchange.access.familiar);
         self.manifest(digest.as_str(), Some(digest), &shown).await
     }
 
@@ -202,7 +202,7 @@ impl Session {
                 .exchange
                 .refusal(response, |cause, code| match code {
                     "NAME_UNKNOWN" => RegistryError::NameUnknown {
-                        repository: self.exchange.purpose.familiar.clone(),
+                        repository: self.exchange.access.familiar.clone(),
                         cause,
                     },
                     _ => RegistryError::ManifestUnknown {
@@ -317,7 +317,7 @@ impl Session {
         progress: &(dyn Fn(u64) + Sync),
     ) -> Result<(), RegistryError> {
         let mut received = 0_u64;
-        let mut told = 0_u64;
+        let mut reported = 0_u64;
         let mut failures = 0;
         while received < blob.size {
             let mut headers = HeaderMap::new();
@@ -349,8 +349,8 @@ impl Session {
                     // The writer failed, and returns the cause.
                     return Ok(());
                 }
-                if received - told >= PROGRESS_STEP || received == blob.size {
-                    told = received;
+                if received - reported >= PROGRESS_STEP || received == blob.size {
+                    reported = received;
                     progress(received);
                 }
             }

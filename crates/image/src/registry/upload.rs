@@ -1,6 +1,5 @@
 //! Uploads to one repository of a registry (OCI distribution-spec, "Push").
 
-use super::exchange::TOO_SLOW;
 use std::{
     fs::File,
     io::{self, Seek as _, SeekFrom},
@@ -19,6 +18,7 @@ use tokio_util::io::ReaderStream;
 
 use super::{
     error::{RegistryError, shown},
+    exchange::TOO_SLOW,
     manifest::OCI_MANIFEST,
     retry::{ATTEMPTS, back_off},
     session::{CONTENT_DIGEST, Session},
@@ -44,7 +44,7 @@ pub(crate) enum MountResult {
 
 impl Session {
     /// Checks that the registry responds, and obtains a token.
-    pub(super) async fn greet(&self) -> Result<(), RegistryError> {
+    pub(super) async fn ping(&self) -> Result<(), RegistryError> {
         let url = self.exchange.endpoint.api("");
         // The status is ignored, because the next request reports any error more precisely.
         self.exchange.get(&url, &HeaderMap::new()).await.map(drop)
@@ -81,7 +81,7 @@ impl Session {
             .await?;
         match response.status() {
             StatusCode::CREATED if from.is_some() => Ok(MountResult::Mounted),
-            status if status.is_success() => self.place(&response).map(MountResult::Wanted),
+            status if status.is_success() => self.location(&response).map(MountResult::Wanted),
             _ => Err(self.upload_refusal(response).await),
         }
     }
@@ -92,15 +92,16 @@ impl Session {
         &self,
         blob: &Descriptor,
         open: &(dyn Fn() -> io::Result<File> + Sync),
-        place: UploadLocation,
+        mut location: UploadLocation,
         progress: &Arc<dyn Fn(u64) + Send + Sync>,
     ) -> Result<(), RegistryError> {
-        let mut place = place;
         let mut offset = 0;
         let mut attempt = 0;
         let mut has_authorized = false;
         loop {
-            let sent = self.send_rest(blob, open, &place, offset, progress).await;
+            let sent = self
+                .send_rest(blob, open, &location, offset, progress)
+                .await;
             let failure = match sent {
                 Ok(response) if response.status().is_success() => {
                     return check_stored(&response, &blob.digest);
@@ -133,7 +134,7 @@ impl Session {
                 tracing::debug!(digest = %blob.digest, "blob upload interrupted; resuming");
                 back_off(attempt).await;
             }
-            (place, offset) = self.resume(blob, place).await?;
+            (location, offset) = self.resume(blob, location).await?;
         }
     }
 
@@ -162,26 +163,26 @@ impl Session {
         &self,
         blob: &Descriptor,
         open: &(dyn Fn() -> io::Result<File> + Sync),
-        UploadLocation(place): &UploadLocation,
+        UploadLocation(location): &UploadLocation,
         offset: u64,
         progress: &Arc<dyn Fn(u64) + Send + Sync>,
     ) -> Result<Response, RegistryError> {
         let disk = |source| RegistryError::Disk {
-            url: shown(place),
+            url: shown(location),
             source,
         };
         let mut file = open().map_err(disk)?;
         file.seek(SeekFrom::Start(offset)).map_err(disk)?;
         let sent = Arc::new(AtomicU64::new(offset));
-        let (count, tell) = (Arc::clone(&sent), Arc::clone(progress));
+        let (count, report) = (Arc::clone(&sent), Arc::clone(progress));
         let pieces = ReaderStream::with_capacity(tokio::fs::File::from_std(file), CHUNK);
         let pieces = pieces.inspect(move |piece| {
             if let Ok(piece) = piece {
                 let before = count.fetch_add(piece.len() as u64, Ordering::Relaxed);
-                tell(before + piece.len() as u64);
+                report(before + piece.len() as u64);
             }
         });
-        let mut url = place.clone();
+        let mut url = location.clone();
         url.query_pairs_mut()
             .append_pair("digest", blob.digest.as_str());
         let mut headers = HeaderMap::new();
@@ -197,8 +198,8 @@ impl Session {
         let request = self.exchange.stream(Method::PUT, &url, headers, body);
         // Cancel-safe: an aborted upload is resumed from the registry's offset.
         tokio::select! {
-            answer = request => answer.map_err(|source| self.exchange.endpoint.failure(Method::PUT, place, source)),
-            () = stalled(&sent, blob.size) => Err(RegistryError::Response(shown(place), TOO_SLOW)),
+            answer = request => answer.map_err(|source| self.exchange.endpoint.failure(Method::PUT, location, source)),
+            () = stalled(&sent, blob.size) => Err(RegistryError::Response(shown(location), TOO_SLOW)),
         }
     }
 
@@ -206,47 +207,47 @@ impl Session {
     async fn resume(
         &self,
         blob: &Descriptor,
-        UploadLocation(place): UploadLocation,
+        UploadLocation(location): UploadLocation,
     ) -> Result<(UploadLocation, u64), RegistryError> {
-        let answer = self.exchange.get(&place, &HeaderMap::new()).await;
+        let answer = self.exchange.get(&location, &HeaderMap::new()).await;
         if let Ok(response) = answer
             && response.status() == StatusCode::NO_CONTENT
             && let Some(next) = received(&response).filter(|next| *next < blob.size)
         {
-            let place = self.place(&response).unwrap_or(UploadLocation(place));
-            return Ok((place, next));
+            let location = self.location(&response).unwrap_or(UploadLocation(location));
+            return Ok((location, next));
         }
         match self.offer(&blob.digest, None).await? {
-            MountResult::Wanted(place) => Ok((place, 0)),
-            MountResult::Mounted => unreachable!("nothing was named to mount from"),
+            MountResult::Wanted(location) => Ok((location, 0)),
+            MountResult::Mounted => unreachable!("no mount was requested"),
         }
     }
 
     /// Returns the upload location from a response. Registries behind a proxy often report HTTP
     /// although they are reached over HTTPS.
-    fn place(&self, response: &Response) -> Result<UploadLocation, RegistryError> {
+    fn location(&self, response: &Response) -> Result<UploadLocation, RegistryError> {
         let base = &self.exchange.endpoint.base;
         let location = response.headers().get(header::LOCATION);
-        let place = location.and_then(|value| response.url().join(value.to_str().ok()?).ok());
-        let mut place = place.ok_or_else(|| {
+        let location = location.and_then(|value| response.url().join(value.to_str().ok()?).ok());
+        let mut location = location.ok_or_else(|| {
             RegistryError::Response(
                 shown(response.url()),
                 "the registry accepted the upload but returned no location",
             )
         })?;
         if base.scheme() == "https"
-            && place.scheme() == "http"
-            && (place.host(), place.port()) == (base.host(), base.port())
+            && location.scheme() == "http"
+            && (location.host(), location.port()) == (base.host(), base.port())
         {
-            place
+            location
                 .set_scheme("https")
-                .expect("both schemes are of the web");
+                .expect("http and https are interchangeable");
         }
-        Ok(UploadLocation(place))
+        Ok(UploadLocation(location))
     }
 
     async fn upload_refusal(&self, response: Response) -> RegistryError {
-        let repository = self.exchange.purpose.familiar.clone();
+        let repository = self.exchange.access.familiar.clone();
         let unknown = |cause, _: &str| RegistryError::NameUnknown { repository, cause };
         self.exchange.refusal(response, unknown).await
     }
@@ -254,9 +255,9 @@ impl Session {
 
 /// Checks that the digest reported by the registry matches `expected`.
 fn check_stored(response: &Response, expected: &Digest) -> Result<(), RegistryError> {
-    let said = response.headers().get(CONTENT_DIGEST);
-    let said = said.and_then(|value| value.to_str().ok());
-    match said {
+    let stated = response.headers().get(CONTENT_DIGEST);
+    let stated = stated.and_then(|value| value.to_str().ok());
+    match stated {
         Some(actual) if actual.starts_with("sha256:") && actual != expected.as_str() => {
             Err(RegistryError::Stored {
                 url: shown(response.url()),

@@ -224,13 +224,13 @@ pub(crate) fn compress_zstd(input: &mut impl Read, output: File) -> io::Result<(
 /// Like `compress_zstd`, but with gzip, which every engine reads. Pieces are compressed in
 /// parallel, because concatenated gzip members form one archive (RFC 1952).
 pub(crate) fn compress_gzip(input: &mut impl Read, output: File) -> io::Result<(Digest, u64)> {
-    let processors = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let processors = processors.min(GZIP_THREADS);
+    let threads = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+    let threads = threads.min(GZIP_THREADS);
     let mut output = HashingWriter::new(output);
     let mut is_last = false;
     while !is_last {
         let mut pieces = Vec::new();
-        while !is_last && pieces.len() < processors {
+        while !is_last && pieces.len() < threads {
             let mut piece = vec![0; GZIP_PIECE];
             let length = fill(input, &mut piece)?;
             is_last = length < piece.len();

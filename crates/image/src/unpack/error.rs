@@ -1,8 +1,10 @@
 //! The errors of reading and unpacking archives, and the limits that they report.
 
-use crate::digest::Digest;
-use rustix::io::Errno;
 use std::io;
+
+use rustix::io::Errno;
+
+use crate::digest::Digest;
 
 /// The maximum total size of the directory names held in memory while unpacking. The largest public
 /// layers need a tenth of that.
@@ -48,7 +50,7 @@ pub(crate) enum EntryProblem {
     PathTooLong,
     #[error("path contains a NUL byte")]
     ZeroByte,
-    #[error("the names of all directories are longer than {NAMES_MAX} bytes")]
+    #[error("the total length of the directory names exceeds {NAMES_MAX} bytes")]
     TooManyNames,
     #[error("is not a valid whiteout")]
     Whiteout,
@@ -77,13 +79,13 @@ pub(crate) enum EntryProblem {
 /// The stream is not a tar archive that this reader accepts.
 #[derive(Debug, thiserror::Error)]
 pub enum TarError {
-    #[error("read archive")]
+    #[error("failed to read the archive")]
     Read(#[from] io::Error),
     #[error("archive ends in the middle of a member")]
     Truncated,
     #[error("malformed header: {0}")]
     Header(&'static str),
-    #[error("extended header of {0} bytes; at most {EXTENDED_MAX} are accepted")]
+    #[error("an extended header has {0} bytes; the limit is {EXTENDED_MAX}")]
     ExtendedTooLarge(u64),
     #[error("malformed sparse map: {0}")]
     Sparse(&'static str),

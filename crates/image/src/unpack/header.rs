@@ -49,7 +49,7 @@ pub(super) struct Header([u8; BLOCK]);
 impl Header {
     pub(super) fn new(block: &[u8; BLOCK]) -> Result<Self, TarError> {
         let header = Self(*block);
-        let said = header.number(CHECKSUM);
+        let stated = header.number(CHECKSUM);
         // Simple loops over the whole block, so that the compiler can vectorise them.
         let mut summed = *block;
         summed[CHECKSUM].fill(b' ');
@@ -57,7 +57,7 @@ impl Header {
         let negative: u32 = summed.iter().map(|byte| u32::from(*byte >> 7)).sum();
         let unsigned = i64::from(unsigned);
         let signed = unsigned - 256 * i64::from(negative);
-        if said == Some(unsigned) || said == Some(signed) {
+        if stated == Some(unsigned) || stated == Some(signed) {
             return Ok(header);
         }
         Err(TarError::Header(

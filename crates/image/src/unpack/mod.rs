@@ -21,8 +21,6 @@ mod tar_reader;
 pub(crate) mod tree;
 mod xattrs;
 
-use self::error::EntryProblem;
-use self::error::LayerProblem;
 use std::{
     fs::File,
     io::{Read as _, Seek as _, SeekFrom, Write as _},
@@ -34,7 +32,7 @@ use rustix::fs::{self as rfs, AtFlags, FileType, Mode, OFlags};
 
 use self::{
     decode::{ChunkReader, Decoded, decode},
-    error::NAMES_MAX,
+    error::{EntryProblem, LayerProblem, NAMES_MAX},
     root::{EntryPath, LayerRoot, finish, finish_special, set_opaque, set_xattr},
 };
 use crate::digest::Digest;

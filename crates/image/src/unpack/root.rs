@@ -4,7 +4,6 @@
 //! starts at the layer's root, `..` stops there, a loop is `ELOOP`. The last component of a path
 //! is never followed: it is a checked name in an open directory.
 
-use super::tree::DIRECTORY;
 use std::{
     collections::BTreeSet,
     os::fd::{AsFd as _, AsRawFd as _, OwnedFd},
@@ -16,7 +15,12 @@ use rustix::{
     process::{Gid, Uid},
 };
 
-use super::{error::EntryProblem, member::Member, tree::remove_tree_at, xattrs};
+use super::{
+    error::EntryProblem,
+    member::Member,
+    tree::{DIRECTORY, remove_tree_at},
+    xattrs,
+};
 
 /// The attribute with which a directory hides its contents in lower layers
 /// (Documentation/filesystems/overlayfs.rst, "whiteouts and opaque directories").

@@ -86,7 +86,7 @@ impl<R: Read> TarReader<R> {
                             .iter()
                             .map(|(key, value)| key.len() + value.len());
                         if sizes.sum::<usize>() > GLOBAL_MAX {
-                            return Err(TarError::Header("global PAX records beyond 64 KiB"));
+                            return Err(TarError::Header("global PAX records exceed 64 KiB"));
                         }
                     } else {
                         local = records;
@@ -412,8 +412,8 @@ fn decimal(text: &[u8]) -> Option<u64> {
 /// PAX times are decimal fractions of seconds, and may lie before the epoch.
 fn mtime(header: &Header, pax: &PaxRecords) -> Result<(i64, u32), TarError> {
     const BAD: TarError = TarError::Header("modification time");
-    let said = pax.get(b"mtime".as_slice());
-    let Some(value) = said.filter(|value| !value.is_empty()) else {
+    let stated = pax.get(b"mtime".as_slice());
+    let Some(value) = stated.filter(|value| !value.is_empty()) else {
         return Ok((header.mtime().ok_or(BAD)?, 0));
     };
     let text = std::str::from_utf8(value).map_err(|_| BAD)?;
@@ -451,7 +451,7 @@ fn owner(pax: &PaxRecords, key: &str, header: Option<i64>) -> Result<u32, TarErr
     u32::try_from(id)
         .ok()
         .or_else(negative)
-        .ok_or(TarError::Header("owner beyond 32 bits"))
+        .ok_or(TarError::Header("owner ID does not fit in 32 bits"))
 }
 
 fn pairs(numbers: &[u64]) -> Result<Vec<Extent>, TarError> {

@@ -192,7 +192,7 @@ pub(crate) async fn load_layers(
 ) -> Result<Arc<Image>, LoadError> {
     let plain: Vec<&[u8]> = layers.iter().map(Vec::as_slice).collect();
     let archive = docker_archive(&image_config(&plain), layers, &[tag]);
-    store.load(archive, None).await?;
+    store.load(archive).await?;
     Ok(store.store.get(tag).unwrap())
 }
 

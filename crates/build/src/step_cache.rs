@@ -6,7 +6,7 @@ use serde_json::Value;
 use shoal_engine::image::{Digest, Image};
 
 use crate::{
-    builder::{Begun, Build},
+    builder::{ActiveStep, Build},
     client::Event,
     request::NoCache,
     state::{STEPS_FIELD, Steps},
@@ -14,25 +14,25 @@ use crate::{
 
 impl Build {
     /// Returns the cached result of the step with this key on the layers `below`. The caller has claimed the key.
-    pub(crate) async fn done_before(
+    pub(crate) async fn cached_step(
         &self,
         key: &str,
         below: &[Digest],
-        begun: &Begun,
+        active: &ActiveStep,
     ) -> Option<Arc<Image>> {
-        if !self.uses_cache(begun.stage) {
+        if !self.uses_cache(active.stage) {
             // Services that are built together still share their common steps.
             let kept = self.store.step(key);
-            return kept.filter(|step| step.created > Some(self.began));
+            return kept.filter(|step| step.created > Some(self.started_at));
         }
         // The classic builder trusts only the images that `--cache-from` names.
         let is_restricted = self.request.is_classic && !self.request.cache_from.is_empty();
         let kept = self.store.step(key);
-        let is_trusted = |step: &Arc<Image>| !is_restricted || step.created > Some(self.began);
+        let is_trusted = |step: &Arc<Image>| !is_restricted || step.created > Some(self.started_at);
         if let Some(kept) = kept.filter(is_trusted) {
             return Some(kept);
         }
-        let imported = self.imported.get_or_init(|| self.import(begun)).await;
+        let imported = self.imported.get_or_init(|| self.import(active)).await;
         let (layer, created) = imported.get(key)?;
         let layers = below.iter().chain(layer).cloned().collect();
         self.store
@@ -53,7 +53,7 @@ impl Build {
     }
 
     /// A missing image is not an error: the first build of a pipeline has none.
-    async fn import(&self, begun: &Begun) -> Steps {
+    async fn import(&self, active: &ActiveStep) -> Steps {
         let mut all = Steps::new();
         for name in &self.request.cache_from {
             let name = name
@@ -64,12 +64,12 @@ impl Build {
             let own = self.engine.images().get(name).ok();
             let found = match own.and_then(|image| self.store.hold(&image)) {
                 Some(image) => Ok(image),
-                None => self.image(name, &self.plan.platform, begun).await,
+                None => self.image(name, &self.plan.platform, active).await,
             };
             match found {
                 Ok(image) => all.extend(steps_of(&image).unwrap_or_default()),
                 Err(error) => self.client.report(Event::Output {
-                    step: begun.id,
+                    step: active.id,
                     stream: 1,
                     bytes: format!("failed to import the cache from {name}: {error}\n").as_bytes(),
                 }),

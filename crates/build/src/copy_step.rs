@@ -14,25 +14,25 @@ use shoal_engine::{
 };
 
 use crate::{
-    builder::{Begun, Build},
+    blocking::blocking,
+    builder::{ActiveStep, Build},
     chmod::chmod,
-    copy::{self, Changes, MissingSource, Selection, Wish},
+    copy::{self, CopyArgs, MissingSource, Overrides, Selection},
     error::BuildError,
     layer::LayerWriter,
     parse::Copy,
     state::{State, key},
     steps::owner,
-    work::blocking,
 };
 
 /// The files from one origin: their tree, the source patterns, and the default metadata.
-pub(crate) type Part = (Arc<Tree>, Vec<String>, Changes);
+pub(crate) type Part = (Arc<Tree>, Vec<String>, Overrides);
 
 /// A [`Part`] with its sources resolved to files.
-type Listed = (Arc<Tree>, Selection, Changes);
+type Listed = (Arc<Tree>, Selection, Overrides);
 
 /// The destination of the files, and their metadata.
-struct Placing {
+struct Destination {
     into: Arc<Tree>,
     target: String,
     owner: Option<(u32, u32)>,
@@ -52,23 +52,26 @@ impl Build {
         &self,
         state: &mut State,
         copy: &Copy,
-        what: &str,
-        begun: &Begun,
+        history_entry: &str,
+        active: &ActiveStep,
     ) -> Result<bool, BuildError> {
-        let placing = self.placing(state, copy, begun)?;
+        let destination = self.destination(state, copy, active)?;
         let below = if copy.link {
             Vec::new()
         } else {
             state.layers.clone()
         };
-        let (over, implied) = (placing.into.clone(), placing.owner.unwrap_or((0, 0)));
-        let times = (self.epoch, placing.latest);
+        let (over, implied) = (
+            destination.into.clone(),
+            destination.owner.unwrap_or((0, 0)),
+        );
+        let times = (self.epoch, destination.latest);
         // The sources are left out: the same files give the same layer, however they are named.
         let step = key(&json!([
             if copy.add { "add" } else { "copy" },
             below,
             copy.link,
-            placing.target,
+            destination.target,
             implied,
             times
         ]));
@@ -76,7 +79,7 @@ impl Build {
             if self.request.is_classic {
                 by_content(copy, kind, key)
             } else {
-                what.to_owned()
+                history_entry.to_owned()
             }
         };
         // A checksum identifies the download, so a cached step need not fetch it.
@@ -84,8 +87,8 @@ impl Build {
             let how = json!([
                 sum,
                 copy.sources,
-                placing.owner,
-                placing.mode,
+                destination.owner,
+                destination.mode,
                 copy.unpack,
                 copy.exclude
             ]);
@@ -93,13 +96,13 @@ impl Build {
         });
         if let Some(key) = &by_checksum {
             let _alone = self.store.claim(key).await;
-            if let Some(image) = self.done_before(key, &below, begun).await {
+            if let Some(image) = self.cached_step(key, &below, active).await {
                 state.adopt(key.clone(), &image, &describe("file", key));
                 return Ok(true);
             }
         }
-        let lent = self.sources(copy, begun).await?;
-        let listed = blocking(move || placing.list(lent)).await;
+        let sources = self.sources(copy, active).await?;
+        let listed = blocking(move || destination.list(sources)).await;
         let (parts, digest) = listed.map_err(|mut error| {
             if let Some(missing) = error
                 .get_mut()
@@ -107,7 +110,7 @@ impl Build {
             {
                 missing.origin.clone_from(&copy.from);
             }
-            failed(copy, &error.to_string(), begun)
+            failed(copy, &error.to_string(), active)
         })?;
         let kind = if by_checksum.is_some() {
             "file"
@@ -115,40 +118,40 @@ impl Build {
             kind_of(&parts)
         };
         let key = by_checksum.unwrap_or_else(|| format!("{step}/{digest}"));
-        let what = describe(kind, &key);
+        let history_entry = describe(kind, &key);
         let now = self.now();
-        let kept = self.kept(&key, below, begun, move |out| {
+        let kept = self.cached_or_write(&key, below, active, move |out| {
             let mut layer = LayerWriter::new(out, &over, implied, now).for_image();
-            for (files, items, changes) in parts {
-                copy::write(&files, &items, changes, &mut layer)?;
+            for (files, items, overrides) in parts {
+                copy::write(&files, &items, overrides, &mut layer)?;
             }
             layer.finish()?.flush()
         });
         let (image, is_cached) = kept.await?;
         if copy.link {
-            state.lay(key, &image, &what);
+            state.add_linked_layer(key, &image, &history_entry);
         } else {
-            state.adopt(key, &image, &what);
+            state.adopt(key, &image, &history_entry);
         }
         Ok(is_cached)
     }
 
-    fn placing(
+    fn destination(
         &self,
         state: &mut State,
         copy: &Copy,
-        begun: &Begun,
-    ) -> Result<Placing, BuildError> {
-        let into = self.files(state, begun)?;
+        active: &ActiveStep,
+    ) -> Result<Destination, BuildError> {
+        let into = self.files(state, active)?;
         let user = copy.chown.as_ref().filter(|user| !user.is_empty());
-        let owner = user.map(|user| owner(&into, user, begun)).transpose()?;
+        let owner = user.map(|user| owner(&into, user, active)).transpose()?;
         let mode = copy.chmod.clone().filter(|mode| !mode.is_empty());
         if mode
             .as_ref()
             .is_some_and(|mode| chmod(mode, 0, false).is_none())
         {
             let text = "--chmod must be an octal or symbolic mode, such as 755 or u=rwX,go=rX";
-            return Err(failed(copy, text, begun));
+            return Err(failed(copy, text, active));
         }
         let directory = state.settings.text("WorkingDir");
         let target = match copy.target.as_str() {
@@ -157,12 +160,12 @@ impl Build {
             target => format!("{directory}/{target}"),
         };
         let exclude = Ignored::of(copy.exclude.iter().map(String::as_str));
-        Ok(Placing {
+        Ok(Destination {
             into,
             target,
             owner,
             mode,
-            exclude: exclude.map_err(|error| failed(copy, &error.to_string(), begun))?,
+            exclude: exclude.map_err(|error| failed(copy, &error.to_string(), active))?,
             parents: copy.parents,
             has_several: copy.sources.len() > 1,
             is_linked: copy.link,
@@ -171,30 +174,30 @@ impl Build {
     }
 }
 
-impl Placing {
+impl Destination {
     /// Returns the files and their digest. Blocks.
-    fn list(&self, lent: Vec<Part>) -> io::Result<(Vec<Listed>, String)> {
+    fn list(&self, sources: Vec<Part>) -> io::Result<(Vec<Listed>, String)> {
         let (mut parts, mut all) = (Vec::new(), Sha256::new());
-        for (files, sources, changes) in lent {
-            let owner = self.owner.or(changes.owner);
-            let changes = Changes { owner, ..changes };
-            let wish = Wish {
+        for (files, sources, overrides) in sources {
+            let owner = self.owner.or(overrides.owner);
+            let overrides = Overrides { owner, ..overrides };
+            let args = CopyArgs {
                 sources: &sources,
                 target: &self.target,
                 parents: self.parents,
                 has_several: self.has_several,
                 exclude: &self.exclude,
             };
-            let mut items = copy::select(&files, &self.into, &wish)?;
-            if let Some(mode) = self.mode.as_ref().filter(|_| !changes.keeps_modes) {
+            let mut items = copy::select(&files, &self.into, &args)?;
+            if let Some(mode) = self.mode.as_ref().filter(|_| !overrides.keeps_modes) {
                 items.set_mode(mode, &self.into)?;
             }
             items.latest = self.latest;
-            all.update(copy::digest(&files, &items, changes)?);
+            all.update(copy::digest(&files, &items, overrides)?);
             if self.is_linked {
-                all.update(copy::ground(&files, &items, &self.into)?);
+                all.update(copy::destination_digest(&files, &items, &self.into)?);
             }
-            parts.push((files, items, changes));
+            parts.push((files, items, overrides));
         }
         Ok((parts, hex::encode(all.finalize())))
     }
@@ -225,7 +228,7 @@ fn checksum(copy: &Copy) -> Option<&str> {
     sum.filter(|sum| is_download && sum.starts_with("sha256:") && !copy.link)
 }
 
-fn failed(copy: &Copy, problem: &str, begun: &Begun) -> BuildError {
+fn failed(copy: &Copy, problem: &str, active: &ActiveStep) -> BuildError {
     let name = if copy.add { "ADD" } else { "COPY" };
-    begun.error(format!("{name} failed: {problem}"))
+    active.error(format!("{name} failed: {problem}"))
 }

@@ -15,7 +15,7 @@ use serde_json::json;
 use shoal_engine::image::{ImageStore, pattern::clean};
 
 use crate::{
-    mount_source::Files,
+    mount_source::MountFiles,
     parse::{Mount, Sharing},
     state::key,
 };
@@ -23,7 +23,7 @@ use crate::{
 const MODE: u32 = 0o755;
 
 /// The directory's name. It depends on the owner and the initial files, because a user could not write to root's cache.
-pub(crate) fn name(mount: &Mount, seed: Option<&Files>) -> String {
+pub(crate) fn name(mount: &Mount, seed: Option<&MountFiles>) -> String {
     let id = if mount.id.is_empty() {
         format!("/{}", clean(&mount.target))
     } else {
@@ -38,7 +38,7 @@ pub(crate) fn open(
     images: &ImageStore,
     mount: &Mount,
     sharing: Sharing,
-    seed: Option<&Files>,
+    seed: Option<&MountFiles>,
 ) -> io::Result<(PathBuf, File)> {
     let (caches, name) = (images.caches_dir(), name(mount, seed));
     fs::create_dir_all(&caches)?;
@@ -52,7 +52,7 @@ pub(crate) fn open(
         let directory = caches.join(format!("{name}-{number}"));
         let opened = match File::open(&directory) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                make(images, &directory, mount, seed)?;
+                create(images, &directory, mount, seed)?;
                 continue;
             }
             opened => opened?,
@@ -75,24 +75,29 @@ pub(crate) fn open(
 }
 
 /// A cache is renamed into place once it is complete.
-fn make(images: &ImageStore, name: &Path, mount: &Mount, seed: Option<&Files>) -> io::Result<()> {
+fn create(
+    images: &ImageStore,
+    name: &Path,
+    mount: &Mount,
+    seed: Option<&MountFiles>,
+) -> io::Result<()> {
     let scratch = images.scratch();
-    let made = match seed {
+    let directory = match seed {
         Some(files) => files.write(scratch.path())?,
         None => scratch.path().to_owned(),
     };
-    if made.is_file() {
+    if directory.is_file() {
         return Err(io::Error::other(
             "the source of a cache mount must be a directory",
         ));
     }
-    fs::create_dir_all(&made)?;
-    chown(&made, Some(mount.uid), Some(mount.gid))?;
+    fs::create_dir_all(&directory)?;
+    chown(&directory, Some(mount.uid), Some(mount.gid))?;
     fs::set_permissions(
-        &made,
+        &directory,
         fs::Permissions::from_mode(mount.mode.unwrap_or(MODE)),
     )?;
-    match renameat_with(CWD, &made, CWD, name, RenameFlags::NOREPLACE) {
+    match renameat_with(CWD, &directory, CWD, name, RenameFlags::NOREPLACE) {
         // Another step created it first.
         Err(Errno::EXIST) => Ok(()),
         named => Ok(named?),

@@ -14,9 +14,9 @@ const PATHS_MAX: usize = 64;
 
 /// Paths and patterns, each including its descendants. The empty path is the whole context.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Used(BTreeSet<String>);
+pub(crate) struct ContextPaths(BTreeSet<String>);
 
-impl Used {
+impl ContextPaths {
     /// Skips sources with variables, whose values are unknown until their step runs.
     pub(crate) fn by<'a>(steps: impl Iterator<Item = &'a Instruction>) -> Self {
         let mut sources = Vec::new();
@@ -36,7 +36,7 @@ impl Used {
     }
 
     pub(crate) fn of<'a>(sources: impl IntoIterator<Item = &'a String>) -> Self {
-        let paths: BTreeSet<String> = sources.into_iter().map(|s| to_ask_for(s)).collect();
+        let paths: BTreeSet<String> = sources.into_iter().map(|s| requested_path(s)).collect();
         if paths.len() > PATHS_MAX || paths.contains("") {
             return Self::all();
         }
@@ -71,7 +71,7 @@ impl Used {
 
 /// Returns the source if all clients interpret it the same way, and otherwise the whole context. Clients differ in their
 /// patterns, and follow links only in the paths that they are given.
-fn to_ask_for(source: &str) -> String {
+fn requested_path(source: &str) -> String {
     let path = clean(source);
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "._-@/*".contains(letter);
     let above = path.rsplit_once('/').map_or("", |(above, _)| above);
@@ -86,9 +86,9 @@ mod tests {
     use super::*;
     use crate::parse::Dockerfile;
 
-    fn used(steps: &str) -> Used {
+    fn used(steps: &str) -> ContextPaths {
         let file = Dockerfile::parse(&format!("FROM x\n{steps}\n")).unwrap();
-        Used::by(file.stages[0].steps.iter())
+        ContextPaths::by(file.stages[0].steps.iter())
     }
 
     #[test]

@@ -192,14 +192,15 @@ pub struct ImageUse {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeUse {
     pub name: String,
-    /// Created without a name, for this container or one that it borrows from. `rm --volumes` of its last user removes it.
+    /// Created without a name, for this container or one named by `--volumes-from`. Removing its last user with `rm --volumes`
+    /// removes it too.
     pub anonymous: bool,
     pub no_copy: bool,
     /// The volume's labels, if this mount creates it.
     pub labels: BTreeMap<String, String>,
     /// The volume's driver options, if this mount creates it.
     pub options: BTreeMap<String, String>,
-    /// The relative path to mount. Empty mounts the whole image.
+    /// The relative path to mount. Empty mounts the whole volume.
     #[serde(default)]
     pub subpath: String,
 }
@@ -239,6 +240,10 @@ impl Blueprint {
             MountSource::Volume(volume) => Some(volume),
             MountSource::Bind(_) | MountSource::Tmpfs(_) | MountSource::Image(_) => None,
         })
+    }
+
+    pub(crate) fn anonymous_volumes(&self) -> impl Iterator<Item = &VolumeUse> {
+        self.volumes().filter(|volume| volume.anonymous)
     }
 
     /// Returns the names or ids of the images that the container mounts.

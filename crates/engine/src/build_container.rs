@@ -8,7 +8,6 @@ use shoal_runtime::{ContainerFile, CreateRequest, ExitStatus, Keep, Phase, Start
 use shoal_types::{
     ContainerId,
     spec::{ContainerSpec, LogDriver, Resources},
-    text::error_chain,
 };
 use tokio::{io::AsyncReadExt, runtime::Handle};
 use tracing::warn;
@@ -151,8 +150,7 @@ impl Engine {
             network,
             keeps_layer: false,
         };
-        let node = tools.node_context(&blueprint).await;
-        let node = node.map_err(|error| EngineError::Failed(error.into_text()))?;
+        let node = tools.node_context(&blueprint).await?;
         let image = ImageDefaults {
             layers_dir: tools.images.layers_dir().to_owned(),
             lower: step.lower,
@@ -166,11 +164,10 @@ impl Engine {
             context,
             step.files,
         );
-        let request = request.map_err(|error| EngineError::Invalid(error_chain(&error)))?;
         let mut worker = Worker {
             container: Container::unlisted(self, id),
             blueprint: &blueprint,
-            request: Some(request),
+            request: Some(request.map_err(EngineError::invalid)?),
             endpoints: &guard.endpoints,
             output,
             result: Err(EngineError::NotFound(id.to_string())),
@@ -195,8 +192,7 @@ impl Engine {
             StepNetwork::None => return Ok((NetworkMode::None, RunContext::default())),
             StepNetwork::Container(name) => {
                 let other = self.entry(&name)?.id;
-                let process = self.inner.process_of(other, "network").await;
-                let process = process.map_err(|error| EngineError::Failed(error.into_text()))?;
+                let process = self.inner.process_of(other, "network").await?;
                 let mut context = RunContext::default();
                 context.joins.network = Some((process, self.inner.etc_of(other)));
                 return Ok((NetworkMode::Of(other), context));
@@ -222,13 +218,7 @@ impl Engine {
             mac: None,
             interface: None,
         });
-        if let Some(error) = networks.apply().await.first() {
-            // The step may not need the network.
-            warn!(
-                error = error_chain(error),
-                "failed to configure some of the node's networks"
-            );
-        }
+        networks.apply_or_warn().await;
         let context = RunContext {
             addresses: vec![addr.into()],
             gateway: Some(bridge.gateway),

@@ -66,11 +66,8 @@ impl Engine {
                 self.inner.networks.check(network, addr, entry.id)?;
             }
         }
-        let (mut next, asked, name) = (
-            membership(&id, 0, wish),
-            wish.request.clone(),
-            network.clone(),
-        );
+        let mut next = membership(&id, 0, wish);
+        let (asked, name) = (wish.request.clone(), network.clone());
         let links = self.find_links(&wish.links, std::slice::from_ref(&next))?;
         let engine = self.clone();
         let changed = self.inner.change(&entry, move |desired| {

@@ -60,13 +60,8 @@ impl Engine {
             if key == Key::IdPrefix && found.len() > 1 {
                 return Err(EngineError::Ambiguous(reference.to_owned()));
             }
-            let rank = |c: &Snapshot| {
-                (
-                    !c.is_managed,
-                    c.status() == Status::Running,
-                    c.desired.created,
-                )
-            };
+            let is_running = |c: &Snapshot| c.status() == Status::Running;
+            let rank = |c: &Snapshot| (!c.is_managed, is_running(c), c.desired.created);
             if let Some(best) = found.into_iter().max_by_key(rank) {
                 return Ok(best);
             }
@@ -83,11 +78,8 @@ impl Engine {
     /// Returns the status of every container. This is cheaper than listing them.
     pub async fn statuses(&self) -> Result<Vec<Status>, EngineError> {
         let rows = self.inner.containers().all();
-        let observed = self.observe(rows).await?;
-        Ok(observed
-            .iter()
-            .map(|(_, observed)| observed.status)
-            .collect())
+        let observed = self.observe(rows).await?.into_iter();
+        Ok(observed.map(|(_, observed)| observed.status).collect())
     }
 
     /// Finds a standalone container by ID, name or unique ID prefix.
@@ -121,18 +113,16 @@ impl Engine {
             let done = tokio::spawn(owner.execute(command)).await;
             return done.map_err(EngineError::failed)?;
         }
-        let id = id.as_str();
+        let entry = self.entry(id.as_str())?;
         match command {
-            Command::Start => self.start(id).await,
-            Command::Stop { signal, timeout } => self.stop(id, signal.as_deref(), timeout).await,
-            Command::Restart { signal, timeout } => {
-                self.restart(id, signal.as_deref(), timeout).await
-            }
-            Command::Kill { signal } => self.kill(id, &signal).await,
-            Command::Pause => self.pause(id).await,
-            Command::Unpause => self.unpause(id).await,
-            Command::Remove { force, volumes } => self.remove(id, force, volumes).await,
-            Command::Update(update) => self.update(id, *update).await,
+            Command::Start => self.start(entry).await,
+            Command::Stop { signal, timeout } => self.stop(entry, signal, timeout).await,
+            Command::Restart { signal, timeout } => self.restart(entry, signal, timeout).await,
+            Command::Kill { signal } => self.kill(entry, &signal).await,
+            Command::Pause => self.pause(entry).await,
+            Command::Unpause => self.unpause(entry).await,
+            Command::Remove { force, volumes } => self.remove(entry, force, volumes).await,
+            Command::Update(update) => self.update(entry, *update).await,
         }
     }
 
@@ -161,7 +151,10 @@ impl Engine {
                 continue;
             }
             let size = self.layer_size(entry.id).await.unwrap_or(0);
-            if self.remove(entry.id.as_str(), false, false).await.is_ok() {
+            // The container may have been removed while it was measured.
+            if let Ok(current) = self.entry(entry.id.as_str())
+                && self.remove(current, false, false).await.is_ok()
+            {
                 removed.push(entry.id);
                 bytes += size;
             }

@@ -7,10 +7,9 @@ pub(crate) mod request;
 use std::{collections::BTreeSet, path::PathBuf, sync::Arc};
 
 use shoal_image::Image;
-use shoal_types::spec::MountKind;
 use shoal_types::{
     ContainerId,
-    spec::{ContainerSpec, Protocol},
+    spec::{ContainerSpec, MountKind, Protocol},
     text::error_chain,
 };
 
@@ -25,6 +24,7 @@ use crate::{
     },
     engine::{Engine, Inner},
     error::EngineError,
+    image_config::image_config,
     names,
     network::{error::NetworkError, scope::Scope},
     spawn::blocking,
@@ -97,8 +97,9 @@ impl Engine {
         }
         let reserved = if new.name.is_empty() {
             loop {
-                let taken =
-                    |name: &str| self.entry(name).is_ok() || self.inner.reserved().contains(name);
+                let taken = |name: &str| {
+                    self.entry(name).is_ok() || self.inner.reserved.lock().contains(name)
+                };
                 // A concurrent request may have taken the name.
                 if let Ok(reserved) = self.reserve(&names::free(taken)) {
                     break reserved;
@@ -133,7 +134,7 @@ impl Engine {
             made.map(|_| id)
         };
         let id = blocking(make).await?;
-        if let Err(error) = self.fill_volumes(id, &image).await {
+        if let Err(error) = self.populate(id, &image, false).await {
             // The start tries again and reports the error.
             tracing::warn!(container.id = %id, %error, "failed to fill volumes from the image");
         }
@@ -150,7 +151,7 @@ impl Engine {
     ) -> Result<Desired, EngineError> {
         let defaults = ImageDefaults::of(image, PathBuf::new());
         let command = new.entrypoint.apply(&mut new.spec, &defaults);
-        command.map_err(|error| EngineError::Invalid(error.to_string()))?;
+        command.map_err(EngineError::invalid)?;
         let mounts = self.mounts(&mut new, image)?;
         self.resolve_joins(&mut new).await?;
         let mut host = new.host.clone();
@@ -163,7 +164,11 @@ impl Engine {
             OWN[0].clone_into(&mut host.runtime);
         }
         let (network, networks) = self.memberships(&new.network).await?;
-        let ports = ports(&new, image);
+        let mut ports = ports(&new, image);
+        if network != NetworkMode::Own {
+            // Ports can be published only from a private network namespace.
+            ports.clear();
+        }
         let mut links = new.links.clone();
         if let NetworkChoice::Own(wishes) = &new.network {
             links.extend(wishes.iter().flat_map(|wish| wish.links.clone()));
@@ -193,30 +198,18 @@ impl Engine {
             created: clock::now(),
             image_id: image.id.to_string(),
             networks,
-            // Ports can be published only from a private network namespace.
-            ports: if network == NetworkMode::Own {
-                ports
-            } else {
-                Vec::new()
-            },
+            ports,
             links,
             restart: new.restart,
             auto_remove: new.auto_remove,
             request: new.request,
-            goal: {
-                let stopped = GoalState::Stopped {
-                    signal: None,
-                    grace: None,
-                };
-                Goal::new(stopped, 0, self.inner.boot().to_owned())
-            },
+            goal: Goal::new(GoalState::STOPPED, 0, self.inner.boot.clone()),
         };
-        make::check(&desired.blueprint)
-            .map_err(|error| EngineError::Invalid(error_chain(&error)))?;
+        make::check(&desired.blueprint).map_err(EngineError::invalid)?;
         self.inner.tools.check_binds(&desired.blueprint)?;
         apparmor::check(&desired.blueprint)?;
         let found = defaults.runtimes.find(&desired.blueprint.host.runtime);
-        let other = found.map_err(|error| EngineError::Invalid(error.to_string()))?;
+        let other = found.map_err(EngineError::invalid)?;
         if other.is_some() && desired.blueprint.spec.init == Some(true) {
             let name = &desired.blueprint.host.runtime;
             let text = format!(
@@ -225,7 +218,7 @@ impl Engine {
             return Err(EngineError::Invalid(text));
         }
         cdi::check(&desired.blueprint.host.cdi, &defaults.cdi_dirs)
-            .map_err(|error| EngineError::Invalid(error.to_string()))?;
+            .map_err(EngineError::invalid)?;
         Ok(desired)
     }
 
@@ -255,12 +248,7 @@ impl Engine {
                 memberships.push(membership(&wish.network, number, wish));
                 continue;
             }
-            let network = if wish.network == crate::network::BRIDGE {
-                self.inner.networks.bridge().await?
-            } else {
-                let found = self.inner.networks.find(&wish.network);
-                found.ok_or_else(|| NetworkError::NotFound(wish.network.clone()))?
-            };
+            let network = self.network(&wish.network).await?;
             // An address that is in use now may be free by the start.
             if let Some(addr) = wish.addr.filter(|addr| !network.subnet.contains(*addr)) {
                 let (network, addr) = (network.name.clone(), addr.into());
@@ -297,9 +285,8 @@ fn ports(new: &NewContainer, image: &Image) -> Vec<PortBinding> {
     if !new.publish_all {
         return ports;
     }
-    let config = image.config.oci().config().clone().unwrap_or_default();
-    let of_image = config.exposed_ports().clone().unwrap_or_default();
-    let of_image = of_image.iter().filter_map(|text| exposed(text));
+    let of_image = image_config(Some(image)).exposed_ports().iter().flatten();
+    let of_image = of_image.filter_map(|text| exposed(text));
     let mut known: BTreeSet<_> = ports.iter().map(|p| (p.target, p.protocol)).collect();
     for (target, protocol) in new.exposed.iter().copied().chain(of_image) {
         if known.insert((target, protocol)) {
@@ -324,15 +311,10 @@ pub fn exposed(text: &str) -> Option<(u16, Protocol)> {
 }
 
 fn volume_error(name: &str, error: VolumeError) -> EngineError {
-    match error {
-        VolumeError::TooShort
-        | VolumeError::TooLong { .. }
-        | VolumeError::Name { .. }
-        | VolumeError::Options(_) => {
-            EngineError::Invalid(format!("create {name}: {}", error_chain(&error)))
-        }
-        other => EngineError::failed(other),
+    if error.is_invalid() {
+        return EngineError::Invalid(format!("create {name}: {}", error_chain(&error)));
     }
+    EngineError::failed(error)
 }
 
 #[cfg(test)]

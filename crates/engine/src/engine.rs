@@ -120,12 +120,4 @@ impl Inner {
     pub(crate) fn containers(&self) -> MutexGuard<'_, Table<Row>> {
         self.containers.lock()
     }
-
-    pub(crate) fn reserved(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.reserved.lock()
-    }
-
-    pub(crate) fn boot(&self) -> &str {
-        &self.boot
-    }
 }

@@ -2,7 +2,7 @@
 
 use shoal_types::text::error_chain;
 
-use crate::network::error::NetworkError;
+use crate::{container::error::StepError, network::error::NetworkError};
 
 /// The messages are Docker's wherever Docker has an equivalent.
 #[derive(Debug, thiserror::Error)]
@@ -46,5 +46,15 @@ pub enum EngineError {
 impl EngineError {
     pub(crate) fn failed(error: impl std::error::Error) -> Self {
         Self::Failed(error_chain(&error))
+    }
+
+    pub(crate) fn invalid(error: impl std::error::Error) -> Self {
+        Self::Invalid(error_chain(&error))
+    }
+}
+
+impl From<StepError> for EngineError {
+    fn from(error: StepError) -> Self {
+        Self::Failed(error.into_text())
     }
 }

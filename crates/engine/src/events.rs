@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use shoal_types::{ContainerId, Timestamp};
 use tokio::{sync::mpsc, time::Instant};
 
-use crate::container::health::HealthStatus;
+use crate::{clock, container::health::HealthStatus};
 
 /// The capacity of the event queue. Further events are dropped.
 const CAPACITY: usize = 4096;
@@ -147,17 +147,22 @@ impl Events {
         let _ = self.sender.try_send(event);
     }
 
+    /// Emits an event with the current time.
+    pub(crate) fn emit_now(&self, subject: impl Into<Arc<Subject>>, kind: EventKind) {
+        let (at, subject) = (clock::now(), subject.into());
+        self.emit(Event { at, subject, kind });
+    }
+
     pub(crate) fn sender(&self) -> mpsc::Sender<Event> {
         self.sender.clone()
     }
 
     /// Returns the queue of all events since the daemon started. Only the first caller gets it.
     pub fn listen(&self) -> Option<mpsc::Receiver<Event>> {
-        let mut receiver = self.receiver.lock();
-        receiver.take()
+        self.receiver.lock().take()
     }
 
-    /// Whether a pull that `began` then and has just finished needs an event. Concurrent pulls of one image share their work, and
+    /// Whether to emit an event for a finished pull that started at `began`. Concurrent pulls of one image share their work, and
     /// only the first to finish is reported.
     pub(crate) fn is_new_pull(&self, image: &str, began: Instant) -> bool {
         let mut pulls = self.pulls.lock();

@@ -10,10 +10,9 @@ use tokio::{io::BufReader, time};
 
 use self::table::{Exec, ExecState};
 use crate::{
-    clock,
     engine::Engine,
     error::EngineError,
-    events::{Event, EventKind, Subject},
+    events::{EventKind, Subject},
 };
 
 /// How long the exit code of a process is kept.
@@ -61,7 +60,8 @@ impl Engine {
         let subject = exec.subject.clone();
         self.inner.execs.lock().insert(id.clone(), exec);
         let exec = id.clone();
-        self.emit_exec(&subject, EventKind::ExecCreated { exec, command });
+        let created = EventKind::ExecCreated { exec, command };
+        self.events().emit_now(subject, created);
         Ok(id)
     }
 
@@ -72,7 +72,7 @@ impl Engine {
         size: Option<TerminalSize>,
         is_detached: bool,
     ) -> Result<ExecStreams, EngineError> {
-        let (mut start, container, subject) = {
+        let (mut start, subject) = {
             let execs = self.inner.execs.lock();
             let exec = execs.get(id).filter(|exec| !exec.is_orphan);
             let exec = exec.ok_or_else(|| no_such(id))?;
@@ -80,36 +80,21 @@ impl Engine {
                 let text = format!("exec command {id} has already run");
                 return Err(EngineError::Conflict(text));
             }
-            (
-                exec.state.start.clone(),
-                exec.state.container,
-                exec.subject.clone(),
-            )
+            (exec.state.start.clone(), exec.subject.clone())
         };
         start.size = size.or(start.size);
         if is_detached {
             (start.stdin, start.stdout, start.stderr) = (false, false, false);
         }
         let command = start.args.join(" ");
-        let started = self
-            .inner
-            .tools
-            .runtime
-            .start_exec(container.as_str(), start);
-        let mut running = match started.await {
+        let failed = |message, code| {
+            self.ended(id, code);
+            Err(EngineError::Start { message, code })
+        };
+        let mut running = match self.runtime().start_exec(subject.id.as_str(), start).await {
             Ok(started) => started,
-            Err(ExecError::Start { message, exit_code }) => {
-                self.ended(id, exit_code);
-                return Err(EngineError::Start {
-                    message,
-                    code: exit_code,
-                });
-            }
-            Err(ExecError::Invalid(message)) => {
-                let (message, code) = (message.to_owned(), 128);
-                self.ended(id, code);
-                return Err(EngineError::Start { message, code });
-            }
+            Err(ExecError::Start { message, exit_code }) => return failed(message, exit_code),
+            Err(ExecError::Invalid(message)) => return failed(message.to_owned(), 128),
             Err(error) => return Err(EngineError::Conflict(error_chain(&error))),
         };
         let mut streams = std::mem::take(&mut running.streams);
@@ -124,17 +109,15 @@ impl Engine {
             exec.running = Some(running.clone());
         }
         let exec = id.to_owned();
-        self.emit_exec(&subject, EventKind::ExecStarted { exec, command });
+        let started = EventKind::ExecStarted { exec, command };
+        self.events().emit_now(subject.clone(), started);
         let (engine, exec) = (self.clone(), id.to_owned());
         tokio::spawn(async move {
             // An error means that the process was killed when the supervisor was replaced.
             let code = running.wait().await.unwrap_or(137);
             engine.ended(&exec, code);
-            let died = EventKind::ExecDied {
-                exec: exec.clone(),
-                code,
-            };
-            engine.emit_exec(&subject, died);
+            let died = EventKind::ExecDied { exec, code };
+            engine.events().emit_now(subject, died);
         });
         Ok(streams)
     }
@@ -196,14 +179,6 @@ impl Engine {
         let is_it = |state: &ExecState| state.container == container && state.code.is_none();
         let of = execs.values().filter(|exec| is_it(&exec.state));
         of.map(|exec| exec.state.id.clone()).collect()
-    }
-
-    fn emit_exec(&self, subject: &Arc<Subject>, kind: EventKind) {
-        self.inner.tools.events.emit(Event {
-            at: clock::now(),
-            subject: subject.clone(),
-            kind,
-        });
     }
 }
 

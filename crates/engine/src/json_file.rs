@@ -46,13 +46,23 @@ pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Record
     Ok(Some(record.content))
 }
 
-/// Replaces a file atomically.
-pub(crate) fn write<T: Serialize>(
-    path: &Path,
-    content: &T,
-    flush: bool,
-) -> Result<(), RecordError> {
-    write_as(1, path, content, flush)
+/// Replaces a file atomically, without flushing it.
+pub(crate) fn write<T: Serialize>(path: &Path, content: &T) -> Result<(), RecordError> {
+    write_as(1, path, content, false)
+}
+
+/// Replaces a file atomically, and flushes both the file and its directory.
+pub(crate) fn write_durably<T: Serialize>(path: &Path, content: &T) -> Result<(), RecordError> {
+    write_as(1, path, content, true)?;
+    sync_parent(path)
+}
+
+/// Removes a file if it exists.
+pub(crate) fn remove(path: &Path) -> Result<(), RecordError> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result.map_err(failed("remove", path)),
+    }
 }
 
 pub(crate) fn write_as<T: Serialize>(
@@ -67,12 +77,8 @@ pub(crate) fn write_as<T: Serialize>(
     let write = || {
         let mut open = fs::File::options();
         // The environment may contain passwords.
-        let mut file = open
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&temporary)?;
+        open.write(true).create(true).truncate(true).mode(0o600);
+        let mut file = open.open(&temporary)?;
         file.write_all(&bytes)?;
         if flush {
             file.sync_data()?;

@@ -23,6 +23,7 @@ mod exec;
 mod files;
 #[doc(hidden)]
 pub mod for_tests;
+mod image_config;
 mod images;
 mod json_file;
 mod links;
@@ -46,7 +47,6 @@ mod usage;
 mod volume_commands;
 pub mod volumes;
 
-pub use self::log_drivers::{Forwarding, LogSource};
 pub use self::{
     build_container::{Ran, Step, StepNetwork, StepOutput},
     containers::{Registration, Selection},
@@ -61,11 +61,16 @@ pub use self::{
         Archive, Bundle, Change, ChangeKind, ContentId, CopyRules, FileContent, FileStatus, Files,
         NewFile, NewImage, PathStat, Tree, unpack_archive,
     },
+    image_config::{image_config, image_labels},
+    log_drivers::LogSource,
     logs::LogRecord,
     owner::{Command, Ended, Owner, Stage, Update, WaitFor},
     shutdown::Ending,
-    snapshot::{Snapshot, image_config, image_labels},
-    standalone::entry::{StreamRequest, Streams},
+    snapshot::Snapshot,
+    standalone::{
+        entry::{StreamRequest, Streams},
+        records::boot_id,
+    },
     startup::{EngineConfig, OpenError},
     streams::PendingStreams,
     top::Top,

@@ -17,6 +17,7 @@ use crate::{
     create::exposed,
     engine::{Engine, Inner},
     error::EngineError,
+    image_config::image_config,
     network::model::BRIDGE,
     standalone::{Attachment, Desired, Membership, entry::Entry, etc::LinkHost},
     table::Key,
@@ -173,16 +174,12 @@ impl Inner {
     /// Returns the exposed ports and the environment of a container, including those of its image.
     fn exports_of(&self, desired: &Desired) -> (BTreeSet<(u16, Protocol)>, Vec<String>) {
         let image = self.tools.images.get(&desired.image_id).ok();
-        let config = image.and_then(|image| image.config.oci().config().clone());
-        let config = config.unwrap_or_default();
-        let of_image = config.exposed_ports().clone().unwrap_or_default();
+        let config = image_config(image.as_deref());
+        let of_image = config.exposed_ports().iter().flatten();
         let asked = desired.request["ExposedPorts"].as_object();
         let texts = asked.into_iter().flatten().map(|(text, _)| text);
-        let exposed = texts.chain(&of_image).filter_map(|text| exposed(text));
-        let published = desired
-            .ports
-            .iter()
-            .map(|port| (port.target, port.protocol));
+        let exposed = texts.chain(of_image).filter_map(|text| exposed(text));
+        let published = desired.ports.iter().map(|p| (p.target, p.protocol));
         let env = config.env().clone().unwrap_or_default().into_iter();
         let env = env.chain(desired.blueprint.spec.env.clone());
         (exposed.chain(published).collect(), env.collect())
@@ -220,12 +217,8 @@ impl Exports {
         let addr = self.addr;
         let mut all = vec![format!("{prefix}_NAME={}", self.name)];
         let of_tcp = |port: &&(u16, Protocol)| port.1 == Protocol::Tcp;
-        let first = self
-            .ports
-            .iter()
-            .find(of_tcp)
-            .or_else(|| self.ports.first());
-        if let Some((port, protocol)) = first {
+        let first_tcp = self.ports.iter().find(of_tcp);
+        if let Some((port, protocol)) = first_tcp.or_else(|| self.ports.first()) {
             let protocol = protocol.as_str();
             all.push(format!("{prefix}_PORT={protocol}://{addr}:{port}"));
         }

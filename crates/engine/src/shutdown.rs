@@ -19,7 +19,7 @@ pub struct Ending {
 }
 
 impl Engine {
-    /// What users' containers want that run.
+    /// Returns the stop settings of all running standalone containers.
     pub fn endings(&self) -> Vec<Ending> {
         let containers = self.inner.containers();
         let running = containers

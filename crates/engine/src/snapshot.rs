@@ -1,9 +1,6 @@
 //! A container's configuration and state at one moment, with its image's defaults applied.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, LazyLock},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use oci_spec::image::Config;
 use shoal_image::Image;
@@ -15,6 +12,7 @@ use shoal_types::{
 use crate::{
     container::health::HealthStatus,
     events::Subject,
+    image_config::{image_config, image_labels},
     standalone::{Desired, Observed, Status},
 };
 
@@ -29,19 +27,6 @@ pub struct Snapshot {
     pub is_managed: bool,
     pub hostname: String,
     pub log: LogDriver,
-}
-
-/// Returns the container settings in an image's configuration, or empty ones.
-pub fn image_config(image: Option<&Image>) -> &Config {
-    static EMPTY: LazyLock<Config> = LazyLock::new(Config::default);
-    let config = image.and_then(|image| image.config.oci().config().as_ref());
-    config.unwrap_or(&EMPTY)
-}
-
-/// Returns the labels of an image.
-pub fn image_labels(image: Option<&Image>) -> BTreeMap<String, String> {
-    let labels = image_config(image).labels().clone();
-    labels.into_iter().flatten().collect()
 }
 
 impl Snapshot {
@@ -80,19 +65,10 @@ impl Snapshot {
     /// Returns `None` if there is no health check. As in Docker, a container that is no longer probed is unhealthy.
     pub fn health_status(&self) -> Option<HealthStatus> {
         let own = self.spec().health.as_ref().map(|check| &check.test);
-        let of_image = || {
-            Some(
-                &self
-                    .image
-                    .as_ref()?
-                    .config
-                    .docker()
-                    .healthcheck
-                    .as_ref()?
-                    .test,
-            )
-        };
-        let test = own.filter(|test| !test.is_empty()).or_else(of_image)?;
+        let image = self.image.as_ref();
+        let of_image = image.and_then(|image| image.config.docker().healthcheck.as_ref());
+        let own = own.filter(|test| !test.is_empty());
+        let test = own.or_else(|| of_image.map(|check| &check.test))?;
         let is_enabled = test.first().is_some_and(|kind| kind != "NONE");
         is_enabled.then(|| match (self.status(), &self.observed.health) {
             (Status::Created | Status::Running, Some(health)) => health.status,
@@ -102,12 +78,9 @@ impl Snapshot {
     }
 
     pub fn entrypoint(&self) -> &[String] {
+        let of_image = self.image_config().entrypoint().as_deref();
         match &self.spec().command[..] {
-            [] => self
-                .image_config()
-                .entrypoint()
-                .as_deref()
-                .unwrap_or_default(),
+            [] => of_image.unwrap_or_default(),
             own => own,
         }
     }
@@ -147,21 +120,15 @@ impl Snapshot {
     }
 
     pub fn user(&self) -> String {
-        or_default(&self.spec().user, self.image_config().user().as_deref())
+        or_default(&self.spec().user, self.image_config().user())
     }
 
     pub fn working_dir(&self) -> String {
-        or_default(
-            &self.spec().dir,
-            self.image_config().working_dir().as_deref(),
-        )
+        or_default(&self.spec().dir, self.image_config().working_dir())
     }
 
     pub fn stop_signal(&self) -> String {
-        or_default(
-            &self.spec().stop_signal,
-            self.image_config().stop_signal().as_deref(),
-        )
+        or_default(&self.spec().stop_signal, self.image_config().stop_signal())
     }
 
     /// Returns the subject of events that involve neither networks nor volumes.
@@ -177,11 +144,9 @@ impl Snapshot {
     }
 }
 
-fn or_default(own: &str, of_image: Option<&str>) -> String {
-    let value = if own.is_empty() {
-        of_image.unwrap_or_default()
-    } else {
-        own
-    };
-    value.to_owned()
+fn or_default(own: &str, of_image: &Option<String>) -> String {
+    match own {
+        "" => of_image.clone().unwrap_or_default(),
+        own => own.to_owned(),
+    }
 }

@@ -97,10 +97,9 @@ impl Engine {
         let records = Records::open(config.dir.clone(), config.volatile)?;
         let networks = config.dir.join("networks");
         let networks = Networks::open(config.datapath, networks, config.networks)?;
-        let found = records.load()?;
         let mut damaged = BTreeSet::new();
         let mut whole = Vec::new();
-        for found in found {
+        for found in records.load()? {
             match found {
                 Found::Whole(desired, run) => whole.push((*desired, run)),
                 Found::Damaged(id) => {

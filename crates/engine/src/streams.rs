@@ -41,7 +41,7 @@ impl Engine {
         let (sender, streams) = oneshot::channel();
         let sender = {
             // The worker serves this list after it publishes the pid, so no client is missed.
-            let mut waiting = entry.waiting();
+            let mut waiting = entry.waiting.lock();
             if entry.observed().pid == 0 {
                 waiting.retain(|(_, sender)| !sender.is_closed());
                 waiting.push((wish, sender));
@@ -51,8 +51,7 @@ impl Engine {
             }
         };
         if let Some(sender) = sender {
-            let connected = self.inner.connect(&entry, wish).await;
-            let connected = connected.map_err(|error| EngineError::Failed(error.into_text()))?;
+            let connected = self.inner.connect(&entry, wish).await?;
             // This cannot fail, because the receiver is returned below.
             let _ = sender.send(connected);
         }
@@ -65,13 +64,7 @@ impl Engine {
 
     pub async fn resize(&self, reference: &str, size: TerminalSize) -> Result<(), EngineError> {
         let entry = self.entry(reference)?;
-        let resized = self
-            .inner
-            .tools
-            .runtime
-            .resize(entry.id.as_str(), size)
-            .await;
-        match resized {
+        match self.runtime().resize(entry.id.as_str(), size).await {
             Ok(()) => Ok(()),
             Err(OperationError::NotFound(_) | OperationError::State(_)) => Err(not_running(&entry)),
             Err(error) => Err(EngineError::failed(error)),
@@ -106,7 +99,7 @@ impl Inner {
             Some(input.map_err(StepError::transient)?)
         } else {
             // Only the first client gets the input.
-            entry.input().take()
+            entry.input.lock().take()
         };
         Ok(Streams { output, input })
     }

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use parking_lot::RwLock;
-use shoal_image::ImageStore;
+use shoal_image::{Image, ImageStore};
 use shoal_network::Datapath;
-use shoal_runtime::Runtime;
+use shoal_runtime::{Rootfs, Runtime};
 use shoal_types::spec::LogDriver;
 
 use crate::{
@@ -38,5 +38,12 @@ pub(crate) struct Tools {
 impl Tools {
     pub(crate) fn defaults(&self) -> Arc<Defaults> {
         self.defaults.read().clone()
+    }
+
+    pub(crate) fn rootfs(&self, image: &Image) -> Rootfs {
+        Rootfs {
+            layers_dir: self.images.layers_dir().to_owned(),
+            lower: image.lower.clone(),
+        }
     }
 }

@@ -17,7 +17,7 @@ pub struct Top {
 impl Engine {
     /// Runs `ps` with `args`, which default to `-ef`.
     pub async fn top(&self, id: ContainerId, args: &str) -> Result<Top, EngineError> {
-        let processes = self.inner.tools.runtime.processes(id.as_str()).await;
+        let processes = self.runtime().processes(id.as_str()).await;
         let processes = processes.map_err(|error| match error {
             OperationError::NotFound(_) | OperationError::State(_) => {
                 EngineError::Conflict(format!("container {id} is not running"))

@@ -39,10 +39,8 @@ impl Engine {
     /// Returns `None` if the container is not running.
     pub async fn usage(&self, id: ContainerId) -> Result<Option<Usage>, EngineError> {
         let runtime = &self.inner.tools.runtime;
-        let state = runtime
-            .state(id.as_str())
-            .await
-            .map_err(EngineError::failed)?;
+        let state = runtime.state(id.as_str()).await;
+        let state = state.map_err(EngineError::failed)?;
         let Some(Phase::Running(started)) = state.map(|state| state.phase) else {
             return Ok(None);
         };

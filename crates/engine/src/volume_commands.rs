@@ -47,10 +47,8 @@ impl Engine {
         let mounted = &self.inner.tools.mounted;
         let released = mounted.release(name, || self.runs_with_volume(name)).await;
         released.map_err(|error| {
-            EngineError::Failed(format!(
-                "failed to unmount volume {name}: {}",
-                error_chain(&error)
-            ))
+            let error = error_chain(&error);
+            EngineError::Failed(format!("failed to unmount volume {name}: {error}"))
         })?;
         let inner = self.inner.clone();
         self.on_volume("remove", name, move |volumes, name| {
@@ -88,10 +86,7 @@ impl Engine {
             .map_err(|error| match error {
                 VolumeError::NotFound { .. } => EngineError::Missing(error.to_string()),
                 VolumeError::InUse { .. } => EngineError::Conflict(error.to_string()),
-                VolumeError::TooShort
-                | VolumeError::TooLong { .. }
-                | VolumeError::Name { .. }
-                | VolumeError::Options(_) => {
+                _ if error.is_invalid() => {
                     EngineError::Invalid(format!("{action} {name}: {error}"))
                 }
                 _ => EngineError::Failed(format!("{action} {name}: {}", error_chain(&error))),

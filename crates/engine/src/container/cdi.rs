@@ -7,12 +7,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use oci_spec::runtime::{
-    Hook, LinuxDevice, LinuxDeviceBuilder, LinuxDeviceType, Mount, MountBuilder, Process, Spec,
-};
+use oci_spec::runtime::{Hook, LinuxDevice, LinuxDeviceBuilder, LinuxDeviceType, Process, Spec};
 use serde::Deserialize;
 
-use super::devices;
+use super::oci::{allow, device, linux, replace_mount};
 
 /// The default directories of specifications, in increasing priority.
 pub const DIRECTORIES: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
@@ -66,7 +64,6 @@ struct Edits {
     device_nodes: Vec<DeviceNode>,
     mounts: Vec<CdiMount>,
     hooks: Vec<CdiHook>,
-    #[serde(rename = "additionalGids")]
     additional_gids: Vec<u32>,
     net_devices: Vec<serde_json::Value>,
     intel_rdt: Option<serde_json::Value>,
@@ -232,14 +229,11 @@ impl Edits {
         for node in &self.device_nodes {
             node.apply(oci)?;
         }
-        let mut mounts = oci.mounts().clone().unwrap_or_default();
         for mount in &self.mounts {
-            mounts.retain(|known| *known.destination() != mount.container_path);
-            mounts.push(mount.of_oci());
+            mount.apply(oci);
         }
-        oci.set_mounts(Some(mounts));
-        let mut hooks = oci.hooks().clone().unwrap_or_default();
         for hook in &self.hooks {
+            let hooks = oci.hooks_mut().get_or_insert_default();
             let mut made = Hook::default();
             made.set_path(hook.path.clone())
                 .set_args(Some(hook.args.clone()))
@@ -257,39 +251,26 @@ impl Edits {
             };
             list.get_or_insert_default().push(made);
         }
-        if !self.hooks.is_empty() {
-            oci.set_hooks(Some(hooks));
-        }
         Ok(())
     }
 }
 
 fn add_env(process: &mut Process, more: &[String]) {
-    let mut env = process.env().clone().unwrap_or_default();
+    let env = process.env_mut().get_or_insert_default();
     let name = |entry: &String| entry.split('=').next().unwrap_or_default().to_owned();
     env.retain(|known| !more.iter().any(|own| name(own) == name(known)));
     env.extend(more.iter().cloned());
-    process.set_env(Some(env));
 }
 
 impl CdiMount {
-    fn of_oci(&self) -> Mount {
+    fn apply(&self, oci: &mut Spec) {
         let is_bind = matches!(self.kind.as_str(), "" | "none" | "bind");
         let mut options = self.options.clone();
-        if is_bind
-            && !options
-                .iter()
-                .any(|o| matches!(o.as_str(), "bind" | "rbind"))
-        {
+        if is_bind && !options.iter().any(|o| o == "bind" || o == "rbind") {
             options.push("rbind".to_owned());
         }
-        MountBuilder::default()
-            .destination(self.container_path.clone())
-            .typ(if is_bind { "bind" } else { self.kind.as_str() })
-            .source(self.host_path.clone())
-            .options(options)
-            .build()
-            .expect("every field is set")
+        let kind = if is_bind { "bind" } else { &self.kind };
+        replace_mount(oci, &self.container_path, kind, &self.host_path, options);
     }
 }
 
@@ -312,8 +293,7 @@ impl DeviceNode {
         let found = if is_whole {
             None
         } else {
-            let found =
-                devices::device(on_host, &self.path).map_err(|error| failed(error.to_string()))?;
+            let found = device(on_host, &self.path).map_err(|error| failed(error.to_string()))?;
             Some(found.ok_or_else(|| failed("not a device node".to_owned()))?)
         };
         let found = found.as_ref();
@@ -323,37 +303,22 @@ impl DeviceNode {
         let minor = self.minor.or_else(|| found.map(LinuxDevice::minor));
         let (major, minor) = (major.unwrap_or(0), minor.unwrap_or(0));
         let of_host = |get: fn(&LinuxDevice) -> Option<u32>| found.and_then(get);
-        let device = LinuxDeviceBuilder::default()
+        let mode = self.file_mode.or_else(|| of_host(LinuxDevice::file_mode));
+        let node = LinuxDeviceBuilder::default()
             .path(self.path.clone())
             .typ(kind)
             .major(major)
             .minor(minor)
-            .file_mode(
-                self.file_mode
-                    .or_else(|| of_host(LinuxDevice::file_mode))
-                    .unwrap_or(0o666),
-            )
+            .file_mode(mode.unwrap_or(0o666))
             .uid(self.uid.or_else(|| of_host(LinuxDevice::uid)).unwrap_or(0))
-            .gid(self.gid.or_else(|| of_host(LinuxDevice::gid)).unwrap_or(0))
-            .build()
-            .expect("every field is set");
-        let Some(linux) = oci.linux_mut() else {
-            return Ok(());
-        };
-        let mut devices = linux.devices().clone().unwrap_or_default();
+            .gid(self.gid.or_else(|| of_host(LinuxDevice::gid)).unwrap_or(0));
+        let devices = linux(oci).devices_mut().get_or_insert_default();
         devices.retain(|known| *known.path() != self.path);
-        devices.push(device);
-        linux.set_devices(Some(devices));
-        if kind == LinuxDeviceType::P {
-            return Ok(());
+        devices.push(node.build().expect("every field is set"));
+        if kind != LinuxDeviceType::P {
+            let access = self.permissions.as_deref().unwrap_or("rwm");
+            allow(oci, kind, Some(major), Some(minor), access);
         }
-        let mut resources = linux.resources().clone().unwrap_or_default();
-        let mut rules = resources.devices().clone().unwrap_or_default();
-        let access = self.permissions.as_deref().unwrap_or("rwm");
-        let letter = if kind == LinuxDeviceType::B { 'b' } else { 'c' };
-        rules.push(devices::rule(letter, Some(major), Some(minor), access));
-        resources.set_devices(Some(rules));
-        linux.set_resources(Some(resources));
         Ok(())
     }
 }

@@ -2,10 +2,10 @@
 
 pub mod apparmor;
 pub mod cdi;
-mod devices;
 pub(crate) mod error;
 pub mod health;
 pub mod make;
+mod oci;
 pub mod ports;
 pub(crate) mod reporter;
 pub mod runtimes;
@@ -43,7 +43,8 @@ use crate::{
     blueprint::{Blueprint, MountPoint, MountSource, NetworkMode, PortBinding},
     engine::Engine,
     events::{EventKind, Subject},
-    log_drivers::{LogSource, Order},
+    image_config::{image_config, image_labels},
+    log_drivers::LogSource,
     spawn::blocking,
     tools::Tools,
 };
@@ -126,11 +127,8 @@ impl Container {
             StepError::Permanent(format!("No such image: {name}: {error}"))
         })?;
         if self.tools.events.is_new_pull(name, began) {
-            let config = pulled.config.oci().config().clone();
-            let labels = config.and_then(|config| config.labels().clone());
-            self.events.emit(EventKind::Pulled {
-                labels: labels.unwrap_or_default().into_iter().collect(),
-            });
+            let labels = image_labels(Some(&pulled));
+            self.events.emit(EventKind::Pulled { labels });
         }
         // If the image was removed since the pull, the next attempt pulls it again.
         let lease = images.lease(pulled.id.as_str(), id).await;
@@ -211,11 +209,8 @@ impl Container {
             labels: &self.events.subject.labels,
             env: env.unwrap_or_default(),
         };
-        if driver
-            .destination()
-            .map_err(StepError::permanent)?
-            .is_none()
-        {
+        let destination = driver.destination().map_err(StepError::permanent)?;
+        if destination.is_none() {
             let (attributes, errors) = source.attributes(&driver);
             for error in errors {
                 warn!(container.id = %self.id, error, "ignoring an invalid log option");
@@ -226,12 +221,7 @@ impl Container {
             return Ok(());
         }
         let origin = source.origin(&driver).map_err(StepError::permanent)?;
-        let order = Order {
-            driver,
-            origin,
-            sent: None,
-        };
-        let assigned = self.tools.forwarding.assign(self.id, order);
+        let assigned = self.tools.forwarding.assign(self.id, driver, origin);
         assigned.map_err(StepError::transient)
     }
 
@@ -244,12 +234,8 @@ impl Container {
         for mount in &mut found.mounts {
             if let MountSource::Image(used) = &mut mount.source {
                 let auth = blueprint.spec.registry_auth.as_deref();
-                used.lower.clone_from(
-                    &self
-                        .image(&used.image, auth, ProgressSink::none())
-                        .await?
-                        .lower,
-                );
+                let image = self.image(&used.image, auth, ProgressSink::none()).await?;
+                used.lower.clone_from(&image.lower);
             }
         }
         Ok(Some(found))
@@ -427,10 +413,8 @@ impl Container {
     pub(crate) fn exited(&self) -> impl Future<Output = Result<ExitStatus, StepError>> + use<> {
         let (runtime, id) = (self.tools.runtime.clone(), self.id);
         async move {
-            runtime
-                .wait(id.as_str())
-                .await
-                .map_err(StepError::transient)
+            let exit = runtime.wait(id.as_str()).await;
+            exit.map_err(StepError::transient)
         }
     }
 
@@ -446,13 +430,11 @@ impl Container {
     /// Removes the container's anonymous volumes, then emits its `destroy` event.
     pub async fn remove_volumes(&mut self) -> Result<(), StepError> {
         let container = self.id;
-        let unmounted = self
-            .tools
-            .mounted
-            .release_owned(|owner| *owner == container);
-        unmounted.await.map_err(StepError::transient)?;
+        let is_owner = move |owner: &ContainerId| *owner == container;
+        let unmounted = self.tools.mounted.release_owned(is_owner).await;
+        unmounted.map_err(StepError::transient)?;
         let volumes = self.tools.volumes.clone();
-        let remove = move || volumes.remove_owned(|owner| *owner == container);
+        let remove = move || volumes.remove_owned(is_owner);
         let (removed, errors) = blocking(remove).await;
         for volume in removed {
             self.events.emit(EventKind::VolumeRemoved { volume });
@@ -477,7 +459,7 @@ fn can_attach_early(blueprint: &Blueprint, request: &CreateRequest) -> bool {
 
 /// Returns the stop signal: the container's own, then the image's, then SIGTERM.
 pub fn stop_signal(own: &str, image: Option<&Image>) -> Signal {
-    let of_image = image.and_then(|i| i.config.oci().config().as_ref()?.stop_signal().clone());
+    let of_image = image_config(image).stop_signal().clone();
     let named = Some(own.to_owned()).filter(|name| !name.is_empty());
     let number = named.or(of_image).as_deref().and_then(signal::number);
     let signal = number.and_then(shoal_runtime::signal);
@@ -516,7 +498,7 @@ impl Tools {
         let defaults = self.defaults();
         let name = &blueprint.host.runtime;
         let runtime = if name.is_empty() && blueprint.spec.init == Some(true) {
-            // The init process is our own.
+            // Only the built-in runtime provides the init process.
             None
         } else {
             let found = defaults.runtimes.find(name);

@@ -6,7 +6,7 @@ use tracing::warn;
 use super::error::StepError;
 use crate::{
     blueprint::{MountPoint, MountSource},
-    volumes::{Volume, VolumeError, Volumes},
+    volumes::{Volume, Volumes},
 };
 
 /// Creates the source of a mount if needed. Returns the volume if the source is one.
@@ -50,17 +50,9 @@ pub(super) fn provide(
                     }
                     Ok(Some(found))
                 }
-                Err(
-                    error @ (VolumeError::TooShort
-                    | VolumeError::TooLong { .. }
-                    | VolumeError::Name { .. }
-                    | VolumeError::Options(_)),
-                ) => {
-                    let error = error_chain(&error);
-                    Err(StepError::Permanent(format!(
-                        "create {}: {error}",
-                        volume.name
-                    )))
+                Err(error) if error.is_invalid() => {
+                    let (name, error) = (&volume.name, error_chain(&error));
+                    Err(StepError::Permanent(format!("create {name}: {error}")))
                 }
                 Err(error) => Err(StepError::transient(error)),
             }

@@ -18,6 +18,7 @@ use crate::{
     container::make,
     engine::Engine,
     error::EngineError,
+    image_config::image_config,
     volumes::ANONYMOUS_LABEL,
 };
 
@@ -76,7 +77,7 @@ impl Engine {
                 mounts.insert(target, mount);
             }
         }
-        let config = image.config.oci().config().clone().unwrap_or_default();
+        let config = image_config(Some(image));
         let of_image = config.volumes().iter().flatten().map(PathBuf::from);
         let of_image = of_image.filter(|target| target.is_absolute());
         let anonymous: Vec<PathBuf> = new.volumes.iter().cloned().chain(of_image).collect();

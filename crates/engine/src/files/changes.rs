@@ -54,13 +54,11 @@ pub(super) fn changes(upper: &Root, lower: &[OwnedFd]) -> Result<Vec<Change>, Er
         };
         for name in own {
             let path = join(&directory, &name);
-            let (stat, entry) = match upper.find(&path) {
+            let entry = match upper.find(&path) {
                 Err(Errno::NOENT) => continue,
-                entry => {
-                    let entry = entry?;
-                    (fs::fstat(&entry)?, entry)
-                }
+                entry => entry?,
             };
+            let stat = fs::fstat(&entry)?;
             let before = look_below(lower, &below, &path)?;
             if is_whiteout(&entry, &stat) {
                 if before.stat.is_some() {
@@ -127,8 +125,7 @@ struct Before {
 fn look_below(lower: &[OwnedFd], layers: &[usize], path: &[u8]) -> Result<Before, Errno> {
     let mut before = Before::default();
     for &number in layers {
-        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let entry = match fs::openat(&lower[number], path, flags, Mode::empty()) {
+        let entry = match open_in(&lower[number], path) {
             Err(Errno::NOENT) => continue,
             entry => entry?,
         };
@@ -151,6 +148,12 @@ fn look_below(lower: &[OwnedFd], layers: &[usize], path: &[u8]) -> Result<Before
     Ok(before)
 }
 
+fn open_in(layer: &OwnedFd, path: &[u8]) -> Result<OwnedFd, Errno> {
+    let path = if path.is_empty() { b"." } else { path };
+    let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    fs::openat(layer, path, flags, Mode::empty())
+}
+
 /// Returns the merged entries of a directory in the lower layers.
 fn names_below(
     lower: &[OwnedFd],
@@ -159,27 +162,14 @@ fn names_below(
 ) -> Result<Vec<Vec<u8>>, Errno> {
     let mut all = Vec::new();
     for &number in layers {
-        let path = if directory.is_empty() {
-            &b"."[..]
-        } else {
-            directory
-        };
-        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        all.extend(names(&fs::openat(
-            &lower[number],
-            path,
-            flags,
-            Mode::empty(),
-        )?)?);
+        all.extend(names(&open_in(&lower[number], directory)?)?);
     }
     all.sort_unstable();
     all.dedup();
     let mut left = Vec::new();
     for name in all {
-        if look_below(lower, layers, &join(directory, &name))?
-            .stat
-            .is_some()
-        {
+        let before = look_below(lower, layers, &join(directory, &name))?;
+        if before.stat.is_some() {
             left.push(name);
         }
     }

@@ -12,11 +12,7 @@ mod stream;
 mod tree;
 mod unpack;
 
-use std::{
-    io::{BufWriter, Write},
-    path::PathBuf,
-    sync::Arc,
-};
+use std::{io::Write, path::PathBuf, sync::Arc};
 
 use rustix::{
     fs::{self, FileType},
@@ -36,15 +32,13 @@ use self::{
     pack::{Form, pack},
     root::{Root, kind, open},
     stat::stat,
-    stream::{Blocking, CHUNK_SIZE, packed},
+    stream::{Blocking, packed},
     unpack::{Rules, unpack},
 };
 use crate::{
-    blueprint::MountPoint,
-    clock,
     engine::{Engine, Inner},
     error::EngineError,
-    events::{Event, EventKind, Subject},
+    events::EventKind,
     snapshot::Snapshot,
     spawn::{blocking, to_completion},
     standalone::entry::Entry,
@@ -58,32 +52,6 @@ pub use self::{
     stream::Archive,
     tree::{FileContent, FileStatus, Tree, unpack_archive},
 };
-
-/// The container whose files are accessed.
-#[derive(Debug, Clone)]
-struct Contained {
-    subject: Subject,
-    /// The name or id that the user gave, for error messages.
-    reference: String,
-    image_id: String,
-    /// The mounts in order, without those that the engine adds.
-    mounts: Vec<ContainedMount>,
-    /// The root file system is read-only.
-    read_only: bool,
-    /// The container's user, as `user[:group]`.
-    user: String,
-}
-
-/// One of the container's mounts.
-#[derive(Debug, Clone)]
-struct ContainedMount {
-    target: String,
-    /// The path on the host, or `None` for a tmpfs.
-    source: Option<PathBuf>,
-    /// Name of the volume, if it is one.
-    volume: Option<String>,
-    read_only: bool,
-}
 
 /// Options for copying files into a container.
 #[derive(Debug, Clone, Copy, Default)]
@@ -111,9 +79,12 @@ pub struct NewImage {
 }
 
 /// The files of one container.
+#[derive(Clone)]
 pub struct Files {
     engine: Engine,
-    of: Contained,
+    container: Snapshot,
+    /// The name or id that the user gave, for error messages.
+    reference: String,
 }
 
 /// An open file tree. If it was mounted only for this operation, the lock delays the container's next start or removal.
@@ -132,29 +103,11 @@ impl Opened {
 impl Engine {
     /// Returns a handle to a container's files. Errors name the container by `reference`.
     pub fn files(&self, container: &Snapshot, reference: &str) -> Files {
-        let mount = |mount: &MountPoint| ContainedMount {
-            target: mount.target.to_string_lossy().into_owned(),
-            source: Some(self.volumes().source_of(mount))
-                .filter(|path| !path.as_os_str().is_empty()),
-            volume: mount.volume_name().map(str::to_owned),
-            read_only: !mount.is_writable(),
-        };
-        let of = Contained {
-            subject: container.subject(),
+        Files {
+            engine: self.clone(),
+            container: container.clone(),
             reference: reference.to_owned(),
-            image_id: container.desired.image_id.clone(),
-            mounts: container
-                .desired
-                .blueprint
-                .mounts
-                .iter()
-                .map(mount)
-                .collect(),
-            read_only: container.spec().read_only,
-            user: container.user(),
-        };
-        let engine = self.clone();
-        Files { engine, of }
+        }
     }
 }
 
@@ -162,9 +115,7 @@ impl Files {
     pub async fn stat(&self, path: &str) -> Result<PathStat, EngineError> {
         let opened = self.open().await?;
         let requested = path.to_owned();
-        let found = blocking(move || (stat(&opened.root, &requested), opened))
-            .await
-            .0;
+        let (found, _) = blocking(move || (stat(&opened.root, &requested), opened)).await;
         Ok(found.map_err(|errno| self.path_error(path, errno))?.0)
     }
 
@@ -192,14 +143,13 @@ impl Files {
         archive: impl AsyncRead + Unpin + Send + 'static,
     ) -> Result<(), EngineError> {
         let opened = self.open().await?;
-        let (requested, of) = (path.to_owned(), self.of.clone());
+        let (requested, files) = (path.to_owned(), self.clone());
         let archive = Blocking::watched(archive, self.watchdog());
         // The layers of other containers do not survive a reboot.
         let is_kept = self
             .entry()
             .is_some_and(|entry| !entry.desired().auto_remove);
-        let runtime = &self.engine.inner.tools.runtime;
-        let layer = is_kept.then(|| runtime.layer(of.subject.id.as_str()));
+        let layer = is_kept.then(|| self.engine.runtime().layer(self.container.id().as_str()));
         let unpacked = blocking(move || {
             // Moves the lock into the closure, too.
             let opened = opened;
@@ -208,20 +158,20 @@ impl Files {
                 let found = root.find(&into)?;
                 Ok((into, kind(&fs::fstat(found)?)))
             });
-            let (into, kind) = into.map_err(|errno| path_error(&of, &requested, errno))?;
+            let (into, kind) = into.map_err(|errno| files.path_error(&requested, errno))?;
             if kind != FileType::Directory {
                 let text = "extraction point is not a directory";
                 return Err(EngineError::Invalid(text.to_owned()));
             }
-            check_writable(&of, root, &into)?;
-            let owner = if rules.to_user && !of.user.is_empty() {
+            check_writable(&files.container, root, &into)?;
+            let user = files.container.user();
+            let owner = if rules.to_user && !user.is_empty() {
                 let unknown = || {
-                    let user = &of.user;
                     let text =
                         format!("unable to find user {user}: no matching entries in passwd file");
                     EngineError::Invalid(text)
                 };
-                Some(owner::owner(root, &of.user).ok_or_else(unknown)?)
+                Some(owner::owner(root, &user).ok_or_else(unknown)?)
             } else {
                 None
             };
@@ -229,13 +179,7 @@ impl Files {
                 owner,
                 keep_kinds: rules.keep_kinds,
             };
-            unpack(root, into, archive, rules).map_err(|error| {
-                if error.is_of_archive() {
-                    EngineError::Invalid(error_chain(&error))
-                } else {
-                    EngineError::failed(error)
-                }
-            })?;
+            unpack(root, into, archive, rules)?;
             flush(root, layer).map_err(|error| {
                 EngineError::Failed(format!("failed to flush the copied files: {error}"))
             })
@@ -248,8 +192,8 @@ impl Files {
 
     /// Returns the container's changes to its image.
     pub async fn changes(&self) -> Result<Vec<Change>, EngineError> {
-        let runtime = &self.engine.inner.tools.runtime;
-        let upper = runtime.layer(self.of.subject.id.as_str());
+        let runtime = self.engine.runtime();
+        let upper = runtime.layer(self.container.id().as_str());
         let rootfs = self.rootfs()?;
         let lower = rootfs.lower.iter().map(|name| rootfs.layers_dir.join(name));
         let lower: Vec<PathBuf> = lower.chain([runtime.base_layer()]).collect();
@@ -270,7 +214,7 @@ impl Files {
     /// Returns the container's files as a tar archive, without volumes and other mounts.
     pub async fn export(&self) -> Result<Archive, EngineError> {
         let (lock, _claim) = self.lock().await;
-        let (runtime, id) = (&self.engine.inner.tools.runtime, self.of.subject.id);
+        let (runtime, id) = (self.engine.runtime(), self.container.id());
         let root = runtime.bare_root(id.as_str(), &self.rootfs()?).await;
         let root = Root::new(root.map_err(EngineError::failed)?);
         let runs = self.runs().await;
@@ -287,28 +231,21 @@ impl Files {
     /// Creates an image from the container and returns its id. It runs to completion even if the client disconnects, so that the
     /// container does not stay paused.
     pub async fn commit(&self, new: NewImage) -> Result<String, EngineError> {
-        let files = Self {
-            engine: self.engine.clone(),
-            of: self.of.clone(),
-        };
+        let files = self.clone();
         to_completion(async move { files.commit_whole(new).await }).await
     }
 
     async fn commit_whole(&self, new: NewImage) -> Result<String, EngineError> {
         let (lock, _) = self.lock().await;
-        let (runtime, id) = (&self.engine.inner.tools.runtime, self.of.subject.id);
-        let state = runtime
-            .state(id.as_str())
-            .await
-            .map_err(EngineError::failed)?;
+        let (runtime, id) = (self.engine.runtime(), self.container.id());
+        let state = runtime.state(id.as_str()).await;
+        let state = state.map_err(EngineError::failed)?;
         let runs =
             state.is_some_and(|state| matches!(state.phase, Phase::Running(_)) && !state.paused);
         let paused = new.pause && runs;
         if paused {
             let records = &self.engine.inner.records;
-            records
-                .hold(&self.of.subject.id)
-                .map_err(EngineError::failed)?;
+            records.hold(&id).map_err(EngineError::failed)?;
             match runtime.pause(id.as_str()).await {
                 // The container has just exited.
                 Ok(()) | Err(OperationError::NotFound(_) | OperationError::State(_)) => {}
@@ -317,7 +254,7 @@ impl Files {
         }
         let layer = runtime.layer(id.as_str());
         let commit = Commit {
-            parent: self.of.image_id.clone(),
+            parent: self.container.desired.image_id.clone(),
             config: new.config,
             changes: new.changes,
             reference: new.reference,
@@ -328,21 +265,13 @@ impl Files {
         let images = &self.engine.inner.tools.images;
         let (packing, packed) = oneshot::channel::<()>();
         let committed = images.commit(commit, move |file| {
-            // Released on every path out of here: once the layer is packed, the container may continue.
+            // Dropped when this closure returns, which lets the container resume.
             let _until_packed = (lock, packing);
-            let mut out = BufWriter::with_capacity(CHUNK_SIZE, file);
-            match open(&layer) {
-                // It was never started.
-                Err(Errno::NOENT) => {}
-                layer => pack(
-                    &Root::new(layer?),
-                    b"",
-                    None,
-                    Form::Layer { latest: None },
-                    &mut out,
-                )?,
+            // A container that was never started has no layer.
+            if !layer.try_exists()? {
+                return Ok(());
             }
-            out.flush()
+            pack_layer(&layer, file, None)
         });
         let unpaused = async {
             let _ = packed.await;
@@ -364,7 +293,7 @@ impl Files {
     }
 
     async fn unpause(&self) -> Result<(), EngineError> {
-        let (inner, id) = (&self.engine.inner, self.of.subject.id);
+        let (inner, id) = (&self.engine.inner, self.container.id());
         let unpaused = inner.resume(id).await;
         // The worker may have observed the pause.
         if let Some(entry) = inner.containers().get(&id) {
@@ -373,10 +302,10 @@ impl Files {
         unpaused
     }
 
-    /// `None` for containers of services, which are started once and have no lock.
+    /// Returns `None` for the container of a task, which is started only once and so needs no lock.
     fn entry(&self) -> Option<Arc<Entry>> {
         let containers = self.engine.inner.containers();
-        containers.get(&self.of.subject.id).cloned()
+        containers.get(&self.container.id()).cloned()
     }
 
     async fn lock(&self) -> (Option<OwnedMutexGuard<()>>, Option<Claim>) {
@@ -393,31 +322,32 @@ impl Files {
     }
 
     async fn runs(&self) -> bool {
-        let runtime = &self.engine.inner.tools.runtime;
-        let state = runtime.state(self.of.subject.id.as_str()).await;
+        let runtime = self.engine.runtime();
+        let state = runtime.state(self.container.id().as_str()).await;
         state.is_ok_and(|state| state.is_some_and(|s| matches!(s.phase, Phase::Running(_))))
     }
 
     fn rootfs(&self) -> Result<Rootfs, EngineError> {
-        let images = &self.engine.inner.tools.images;
-        let image = images.get(&self.of.image_id);
+        let image = self.engine.images().get(&self.container.desired.image_id);
         let image = image.map_err(|error| EngineError::Missing(error.to_string()))?;
-        Ok(Rootfs {
-            layers_dir: images.layers_dir().to_owned(),
-            lower: image.lower.clone(),
-        })
+        Ok(self.engine.inner.tools.rootfs(&image))
     }
 
+    /// Converts an error to Docker's message.
     fn path_error(&self, path: &str, errno: Errno) -> EngineError {
-        path_error(&self.of, path, errno)
+        let subject = format!("{path} in container {}", self.reference);
+        match errno {
+            Errno::NOENT => EngineError::Missing(format!("Could not find the file {subject}")),
+            Errno::NOTDIR | Errno::LOOP | Errno::NAMETOOLONG => {
+                EngineError::Invalid(format!("{subject}: {errno}"))
+            }
+            errno => EngineError::Failed(format!("{subject}: {errno}")),
+        }
     }
 
     fn emit(&self, kind: EventKind) {
-        self.engine.inner.tools.events.emit(Event {
-            at: clock::now(),
-            subject: Arc::new(self.of.subject.clone()),
-            kind,
-        });
+        let subject = self.container.subject();
+        self.engine.events().emit_now(subject, kind);
     }
 }
 
@@ -434,20 +364,6 @@ impl Inner {
     }
 }
 
-/// Converts an error to Docker's message.
-fn path_error(of: &Contained, path: &str, errno: Errno) -> EngineError {
-    let container = &of.reference;
-    match errno {
-        Errno::NOENT => EngineError::Missing(format!(
-            "Could not find the file {path} in container {container}"
-        )),
-        Errno::NOTDIR | Errno::LOOP | Errno::NAMETOOLONG => {
-            EngineError::Invalid(format!("{path} in container {container}: {errno}"))
-        }
-        errno => EngineError::Failed(format!("{path} in container {container}: {errno}")),
-    }
-}
-
 /// Flushes what was written to the mounts and to the `layer`, whose overlay may be volatile.
 fn flush(root: &Root, layer: Option<PathBuf>) -> std::io::Result<()> {
     root.flush_mounts()?;
@@ -457,10 +373,10 @@ fn flush(root: &Root, layer: Option<PathBuf>) -> std::io::Result<()> {
     Ok(())
 }
 
-fn check_writable(of: &Contained, root: &Root, path: &[u8]) -> Result<(), EngineError> {
+fn check_writable(container: &Snapshot, root: &Root, path: &[u8]) -> Result<(), EngineError> {
     let refusal = match root.mount_of(path) {
         Some(mount) if mount.read_only => "mounted volume is marked read-only",
-        None if of.read_only => "container rootfs is marked read-only",
+        None if container.spec().read_only => "container rootfs is marked read-only",
         _ => return Ok(()),
     };
     Err(EngineError::Forbidden(refusal.to_owned()))

@@ -13,21 +13,22 @@ use rustix::io::Errno;
 use shoal_runtime::open_subpath;
 
 use super::{
-    ContainedMount, Files, Opened,
+    Files, Opened,
     owner::{find, read},
     root::{Root, open},
 };
 use crate::{
-    blueprint::{Blueprint, MountSource},
+    blueprint::{Blueprint, MountPoint, MountSource},
     error::EngineError,
+    image_config::image_config,
     spawn::blocking,
 };
 
 impl Files {
-    /// The tree as the container sees it. A container that has not run yet first gets the files and directories that its start
+    /// Opens the tree as the container sees it. A container that has not run yet first gets the files and directories that its start
     /// would create.
     pub(super) async fn open(&self) -> Result<Opened, EngineError> {
-        let (tools, id) = (&self.engine.inner.tools, self.of.subject.id);
+        let (tools, id) = (&self.engine.inner.tools, self.container.id());
         let entry = self.entry();
         let is_new = entry
             .as_ref()
@@ -41,12 +42,11 @@ impl Files {
         });
         let mut workdir = String::new();
         if let Some(blueprint) = blueprint.as_ref().filter(|_| is_new)
-            && let Ok(image) = tools.images.get(&self.of.image_id)
+            && let Ok(image) = tools.images.get(&self.container.desired.image_id)
         {
-            // A file copied into an empty volume would keep the image's files out for good.
+            // Populate the volumes first: once a file is copied in, they never receive the image's files.
             self.engine.populate(id, &image, true).await?;
-            let config = image.config.oci().config().as_ref();
-            let of_image = config.and_then(|config| config.working_dir().clone());
+            let of_image = image_config(Some(&image)).working_dir().clone();
             let own = Some(blueprint.spec.dir.clone()).filter(|dir| !dir.is_empty());
             workdir = own.or(of_image).unwrap_or_default();
         }
@@ -56,25 +56,26 @@ impl Files {
         // The lock prevents a start. If the container is running, its own root already has all mounts.
         let runs = self.runs().await;
         let mut mounts = Vec::new();
-        for mount in &self.of.mounts {
-            let mounted = match &mount.volume {
+        for mount in &self.container.desired.blueprint.mounts {
+            let mounted = match mount.volume_name() {
                 Some(name) if !runs => self.mount_volume(name).await?,
                 _ => None,
             };
-            mounts.push((mount.clone(), mounted));
+            mounts.push((mount.clone(), tools.volumes.source_of(mount), mounted));
         }
         let covered = blocking(move || {
             // A directory that cannot be created fails only the operations that need it.
-            for (mount, mounted) in mounts {
+            for (mount, path, mounted) in mounts {
                 let source = if runs {
                     None
                 } else {
-                    if let Some(parent) = Path::new(&mount.target).parent().filter(|_| is_new) {
+                    if let Some(parent) = mount.target.parent().filter(|_| is_new) {
                         let _ = root.create_directories(parent.as_os_str().as_bytes());
                     }
-                    open_source(&mount, mounted, blueprint.as_ref())?
+                    open_source(&mount, &path, mounted, blueprint.as_ref())?
                 };
-                root.mount(mount.target.as_bytes(), source, mount.read_only)?;
+                let target = mount.target.as_os_str().as_bytes();
+                root.mount(target, source, !mount.is_writable())?;
             }
             let _ = root.create_directories(workdir.as_bytes());
             Ok(root)
@@ -103,27 +104,27 @@ impl Files {
     }
 }
 
-/// Opens a mount source of a stopped container, if it has one. `mounted` is the volume's own file system.
+/// Opens a mount source of a stopped container, if it has one. `path` is empty for a tmpfs, and `mounted` is the volume's own
+/// file system.
 fn open_source(
-    mount: &ContainedMount,
+    mount: &MountPoint,
+    path: &Path,
     mounted: Option<OwnedFd>,
     blueprint: Option<&Blueprint>,
 ) -> io::Result<Option<OwnedFd>> {
-    let mut all = blueprint
-        .into_iter()
-        .flat_map(|blueprint| &blueprint.mounts);
-    let known = all.find(|known| known.target == Path::new(&mount.target));
+    let mut all = blueprint.iter().flat_map(|blueprint| &blueprint.mounts);
+    let known = all.find(|known| known.target == mount.target);
     let known = known.map(|known| &known.source);
     let path = match known {
         Some(MountSource::Bind(bind)) => {
             if bind.create_mountpoint && !bind.source.exists() {
                 std::fs::create_dir_all(&bind.source)?;
             }
-            Some(&bind.source)
+            Some(bind.source.as_path())
         }
-        _ => mount.source.as_ref(),
+        _ => Some(path).filter(|path| !path.as_os_str().is_empty()),
     };
-    let source = match mounted.map(Ok).or_else(|| path.map(|path| open(path))) {
+    let source = match mounted.map(Ok).or_else(|| path.map(open)) {
         None | Some(Err(Errno::NOENT)) => return Ok(None),
         Some(source) => source?,
     };

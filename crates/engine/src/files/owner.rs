@@ -7,7 +7,7 @@ use rustix::fs::OFlags;
 use super::root::{Root, kind, reopen};
 
 /// The maximum size that is read from either file.
-const LIST_MAX: u64 = 16 << 20;
+pub(super) const LIST_MAX: u64 = 16 << 20;
 
 /// Resolves `user[:group]`, given by name or number. Returns `None` if a name is unknown.
 pub(super) fn owner(root: &Root, user: &str) -> Option<(u32, u32)> {

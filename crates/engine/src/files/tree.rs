@@ -19,7 +19,6 @@ use rustix::{
     fs::{self, AtFlags, FileType, OFlags, Stat},
     io::Errno,
 };
-use shoal_types::text::error_chain;
 use tokio::io::AsyncRead;
 
 use self::index::Index;
@@ -35,8 +34,6 @@ use crate::{engine::Engine, error::EngineError, spawn::blocking};
 
 /// Up to this many layers, asking each one is cheaper than an index.
 const UNINDEXED_MAX: usize = 8;
-/// The maximum size that is read from `/etc/passwd` or `/etc/group`.
-const LIST_MAX: u64 = 16 << 20;
 
 /// An immutable file tree. Symbolic links resolve as if the tree were the root directory, and never lead outside of it.
 ///
@@ -318,7 +315,7 @@ impl Tree {
     /// Resolves `user[:group]`, given by name or number. Returns `None` if a name is unknown in this tree.
     pub fn owner(&self, user: &str) -> Option<(u32, u32)> {
         let list = |path: &[u8]| {
-            let text = self.read(path, LIST_MAX).ok().flatten()?;
+            let text = self.read(path, owner::LIST_MAX).ok().flatten()?;
             Some(String::from_utf8_lossy(&text).into_owned())
         };
         let passwd = list(b"etc/passwd").unwrap_or_default();
@@ -368,14 +365,8 @@ fn open_below(directory: &OwnedFd, real: &[u8]) -> Result<OwnedFd, Errno> {
 /// Unpacks a tar archive, which may be compressed, into a directory of the node. Nothing is written outside of it.
 pub fn unpack_archive(directory: &Path, archive: impl Read) -> Result<(), EngineError> {
     let opened = open(directory).map_err(|errno| EngineError::failed(io::Error::from(errno)))?;
-    let unpacked = unpack(&Root::new(opened), Vec::new(), archive, Rules::default());
-    unpacked.map_err(|error| {
-        if error.is_of_archive() {
-            EngineError::Invalid(error_chain(&error))
-        } else {
-            EngineError::failed(error)
-        }
-    })
+    let root = Root::new(opened);
+    Ok(unpack(&root, Vec::new(), archive, Rules::default())?)
 }
 
 impl Bundle {
@@ -425,13 +416,8 @@ pub(crate) fn remove_empty(layer: &Path, paths: &[Vec<u8>]) -> io::Result<()> {
 /// Packs a container's writable layer as an image layer.
 pub(crate) fn pack_layer(layer: &Path, file: &mut File, latest: Option<i64>) -> io::Result<()> {
     let mut out = BufWriter::with_capacity(CHUNK_SIZE, file);
-    pack(
-        &Root::new(open(layer)?),
-        b"",
-        None,
-        Form::Layer { latest },
-        &mut out,
-    )?;
+    let root = Root::new(open(layer)?);
+    pack(&root, b"", None, Form::Layer { latest }, &mut out)?;
     out.flush()
 }
 

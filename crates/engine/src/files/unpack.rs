@@ -15,7 +15,11 @@ use rustix::{
 };
 use shoal_image::archive::{Kind, Member, TarError, TarReader, plain, remove_tree_at};
 
-use super::root::{RealPath, Root, by_number, join, kind, reopen};
+use super::{
+    pack::is_portable,
+    root::{RealPath, Root, by_number, join, kind, reopen},
+};
+use crate::error::EngineError;
 
 const COPY_BUFFER: usize = 128 << 10;
 /// The mode of parent directories that the archive omits, as in Docker.
@@ -73,6 +77,16 @@ impl UnpackError {
                 }
                 Problem::Copy(error) => error.kind() == io::ErrorKind::UnexpectedEof,
             },
+        }
+    }
+}
+
+impl From<UnpackError> for EngineError {
+    fn from(error: UnpackError) -> Self {
+        if error.is_of_archive() {
+            Self::invalid(error)
+        } else {
+            Self::failed(error)
         }
     }
 }
@@ -172,14 +186,8 @@ impl Unpacker<'_> {
             }
             Kind::HardLink => {
                 let (directory, source, _) = source.expect("found above");
-                fs::linkat(
-                    &directory,
-                    &source[..],
-                    &parent,
-                    &name[..],
-                    AtFlags::empty(),
-                )
-                .map_err(failed("create hard link"))
+                fs::linkat(&directory, source, &parent, *name, AtFlags::empty())
+                    .map_err(failed("create hard link"))
             }
             Kind::Symlink => {
                 fs::symlinkat(&member.link[..], &parent, &name[..])
@@ -272,8 +280,7 @@ impl Unpacker<'_> {
             .map_err(failed("set owner"))?;
         fs::chmod(path, Mode::from_raw_mode(member.mode)).map_err(failed("set mode"))?;
         for (name, value) in &member.xattrs {
-            let is_users = name.starts_with(b"user.") && !name.starts_with(b"user.overlay.");
-            if !is_users && name != b"security.capability" {
+            if !is_portable(&String::from_utf8_lossy(name)) {
                 continue;
             }
             match fs::setxattr(path, &name[..], value, XattrFlags::empty()) {

@@ -3,7 +3,6 @@
 use std::{
     io,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
-    path::Path,
     sync::Arc,
 };
 
@@ -42,14 +41,12 @@ impl Link {
                 Self::Stream(Box::new(stream))
             }
             LogAddress::Unix(path) => Self::Stream(Box::new(UnixStream::connect(path).await?)),
-            LogAddress::Unixgram(path) => Self::unixgram(path)?,
+            LogAddress::Unixgram(path) => {
+                let socket = UnixDatagram::unbound()?;
+                socket.connect(path)?;
+                Self::Unixgram(socket)
+            }
         })
-    }
-
-    fn unixgram(path: &Path) -> io::Result<Self> {
-        let socket = UnixDatagram::unbound()?;
-        socket.connect(path)?;
-        Ok(Self::Unixgram(socket))
     }
 
     /// Sends the remaining packets of `load`, removing each once it is sent. If a stream breaks, all packets are kept, because it

@@ -49,11 +49,11 @@ const LINGER_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The saved forwarding state of one container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Order {
-    pub(crate) driver: LogDriver,
-    pub(crate) origin: Origin,
+struct Order {
+    driver: LogDriver,
+    origin: Origin,
     /// The timestamp of the last line that was sent.
-    pub(crate) sent: Option<Timestamp>,
+    sent: Option<Timestamp>,
 }
 
 /// The input of a forwarding job.
@@ -90,7 +90,7 @@ struct Inner {
 
 /// Runs a forwarding job for each container. Clones share the same jobs.
 #[derive(Clone)]
-pub struct Forwarding {
+pub(crate) struct Forwarding {
     inner: Arc<Inner>,
 }
 
@@ -127,15 +127,20 @@ impl Forwarding {
         Ok(forwarding)
     }
 
-    /// Forwards the container's output as `order` says, from its next start on. Lines that were already sent are not repeated.
-    pub(crate) fn assign(&self, id: ContainerId, mut order: Order) -> Result<(), RecordError> {
-        let before = self
-            .inner
-            .jobs
-            .lock()
-            .get(&id)
-            .map(|job| job.order.lock().clone());
-        if let Some(before) = before {
+    /// Forwards the container's output with `driver`, from its next start on. Lines that were already sent are not repeated.
+    pub(crate) fn assign(
+        &self,
+        id: ContainerId,
+        driver: LogDriver,
+        origin: Origin,
+    ) -> Result<(), RecordError> {
+        let mut order = Order {
+            driver,
+            origin,
+            sent: None,
+        };
+        let before = self.inner.jobs.lock().get(&id).map(|job| job.order.clone());
+        if let Some(before) = before.map(|order| order.lock().clone()) {
             order.sent = before.sent;
             order.origin.created = before.origin.created;
             if order == before {
@@ -151,7 +156,6 @@ impl Forwarding {
     /// Stops forwarding the container's output.
     pub(crate) fn dismiss(&self, id: &ContainerId) {
         if let Some(job) = self.inner.jobs.lock().remove(id) {
-            job.control.send_modify(|control| control.removed = true);
             self.inner.forget(id, &job);
         }
     }
@@ -167,7 +171,6 @@ impl Forwarding {
         let Some(job) = self.inner.jobs.lock().remove(id) else {
             return;
         };
-        job.control.send_modify(|control| control.removed = true);
         self.inner.forget(id, &job);
         let starts = job.control.borrow().starts;
         let mut progress = job.progress.clone();
@@ -195,7 +198,6 @@ impl Forwarding {
         self.inner.jobs.lock().retain(|id, job| {
             let is_wanted = is_wanted(id);
             if !is_wanted {
-                job.control.send_modify(|control| control.removed = true);
                 self.inner.forget(id, job);
             }
             is_wanted
@@ -203,7 +205,7 @@ impl Forwarding {
     }
 
     /// Stops all jobs and saves their positions.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         for (id, job) in std::mem::take(&mut *self.inner.jobs.lock()) {
             let order = job.order.lock().clone();
             drop(job);
@@ -250,8 +252,9 @@ impl Inner {
         self.dir.join(id.as_str())
     }
 
-    /// Deletes the saved state. The job must already be marked as removed, so that it does not write it again.
+    /// Marks the job as removed, so that it stops saving its state, and then deletes that state.
     fn forget(&self, id: &ContainerId, job: &Job) {
+        job.control.send_modify(|control| control.removed = true);
         let _no_write = job.order.lock();
         if let Err(error) = fs::remove_file(self.path(id))
             && error.kind() != io::ErrorKind::NotFound
@@ -263,7 +266,7 @@ impl Inner {
     fn save(&self, id: &ContainerId, order: &Order) -> Result<(), RecordError> {
         let made = fs::create_dir_all(&self.dir);
         made.map_err(json_file::failed("create", &self.dir))?;
-        json_file::write(&self.path(id), order, false)
+        json_file::write(&self.path(id), order)
     }
 }
 
@@ -320,10 +323,8 @@ impl Forwarder {
     /// Runs until the container has exited and all of its lines are sent.
     async fn forward(&mut self) -> Result<(), LogError> {
         let sent = self.order.lock().sent;
-        let lines = self
-            .inner
-            .runtime
-            .logs(self.id.as_str(), after(sent, Timestamp::now()));
+        let options = after(sent, Timestamp::now());
+        let lines = self.inner.runtime.logs(self.id.as_str(), options);
         let mut batches = std::pin::pin!(lines.ready_chunks(BATCH));
         while let Some(batch) = batches.next().await {
             let mut lines = Vec::with_capacity(batch.len());
@@ -376,20 +377,16 @@ impl Forwarder {
     }
 
     async fn send(&mut self, load: &mut Batch) -> io::Result<()> {
-        if self.link.is_none() {
-            self.link = Some(match &self.destination {
-                LogDestination::Journald => {
-                    Link::open(&LogAddress::Unixgram(JOURNAL.into())).await?
-                }
-                LogDestination::Syslog { to, .. }
-                | LogDestination::Gelf { to, .. }
-                | LogDestination::Fluentd { to, .. } => Link::open(to).await?,
-            });
+        if let Some(link) = &mut self.link {
+            return link.send(load).await;
         }
-        match &mut self.link {
-            Some(link) => link.send(load).await,
-            None => Ok(()),
-        }
+        let to = match &self.destination {
+            LogDestination::Journald => &LogAddress::Unixgram(JOURNAL.into()),
+            LogDestination::Syslog { to, .. }
+            | LogDestination::Gelf { to, .. }
+            | LogDestination::Fluentd { to, .. } => to,
+        };
+        self.link.insert(Link::open(to).await?).send(load).await
     }
 
     fn save(&mut self, now: bool) {

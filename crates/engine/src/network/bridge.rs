@@ -57,9 +57,7 @@ impl Networks {
             (new.gateway, new.subnet, new.range) = (gateway, subnet, self.defaults.bridge_range);
         }
         if new != **old {
-            let path = self.path(&new.id);
-            json_file::write(&path, &new, true)?;
-            json_file::sync_parent(&path)?;
+            json_file::write_durably(&self.path(&new.id), &new)?;
             info!(subnet = %new.subnet, "updated the bridge network to the daemon's settings");
             self.inner().own.insert(new.id.clone(), Arc::new(new));
         }

@@ -35,7 +35,7 @@ use tokio::sync::watch;
 
 use self::{
     addresses::check_free,
-    state::{published, state},
+    state::{Members, members_of, published, state},
 };
 use crate::{clock, json_file, spawn::blocking};
 
@@ -70,7 +70,7 @@ pub struct Networks {
 #[derive(Default)]
 struct Inner {
     own: BTreeMap<String, Arc<LocalNetwork>>,
-    members: BTreeMap<(String, Ipv4Addr), Member>,
+    members: Members,
     /// The networks whose namespaces were created. They are kept when empty, to speed up the next start.
     made: BTreeSet<String>,
     /// The swarm's networks. Until the agent sets them, those of the previous daemon are left alone.
@@ -113,7 +113,7 @@ impl Inner {
 
     /// Returns the IPv6 addresses that are not available to the container.
     fn taken6(&self, network: &LocalNetwork, container: ContainerId) -> BTreeSet<Ipv6Addr> {
-        let here = self.members.iter().filter(|((id, _), _)| *id == network.id);
+        let here = members_of(&self.members, &network.id);
         let others = here.filter(|(_, member)| member.container != container);
         let set_aside = network.set_aside.values().filter_map(|addr| match addr {
             IpAddr::V4(_) => None,
@@ -130,7 +130,6 @@ impl Inner {
         addr: IpAddr,
         container: ContainerId,
     ) -> Result<(), NetworkError> {
-        let name = || network.name.clone();
         let (is_inside, is_taken) = match addr {
             IpAddr::V4(addr) => (
                 addresses::is_host(network.subnet, addr),
@@ -141,12 +140,11 @@ impl Inner {
                 self.taken6(network, container).contains(&addr),
             ),
         };
+        let network = network.name.clone();
         if !is_inside {
-            let network = name();
             return Err(NetworkError::AddressOutside { network, addr });
         }
         if is_taken {
-            let network = name();
             return Err(NetworkError::AddressTaken { network, addr });
         }
         Ok(())
@@ -227,46 +225,38 @@ impl Networks {
     /// Finds a local network by full id, name or unique id prefix.
     pub fn find(&self, reference: &str) -> Option<Arc<LocalNetwork>> {
         let all = self.list();
-        let exact = all
-            .iter()
-            .find(|network| network.id == reference)
-            .or_else(|| all.iter().find(|network| network.name == reference));
-        if let Some(found) = exact {
-            return Some(found.clone());
-        }
-        let mut begun = all
-            .iter()
-            .filter(|network| !reference.is_empty() && network.id.starts_with(reference));
-        begun.next().filter(|_| begun.next().is_none()).cloned()
+        let by_id = all.iter().find(|network| network.id == reference);
+        let by_name = || all.iter().find(|network| network.name == reference);
+        let by_prefix = || {
+            let mut found = all.iter().filter(|other| other.id.starts_with(reference));
+            let first = found.next();
+            first.filter(|_| !reference.is_empty() && found.next().is_none())
+        };
+        by_id.or_else(by_name).or_else(by_prefix).cloned()
     }
 
     /// Returns the running containers in a network, with their addresses.
     pub fn members(&self, id: &str) -> Vec<(Ipv4Addr, Member)> {
         let inner = self.inner();
-        let of_network = inner
-            .members
-            .iter()
-            .filter(|((network, _), _)| network == id);
-        of_network
-            .map(|((_, addr), member)| (*addr, member.clone()))
+        let members = members_of(&inner.members, id);
+        members
+            .map(|(addr, member)| (addr, member.clone()))
             .collect()
     }
 
     /// Returns the default network, and creates it on first use.
     pub async fn bridge(&self) -> Result<Arc<LocalNetwork>, NetworkError> {
-        if let Some(found) = self.find(BRIDGE) {
+        let find = || self.find(BRIDGE);
+        if let Some(found) = find() {
             return Ok(found);
         }
-        let made = self.create(NewNetwork {
+        let request = NewNetwork {
             name: BRIDGE.to_owned(),
             ..NewNetwork::default()
-        });
-        match made.await {
+        };
+        match self.create(request).await {
             // A concurrent request created it first.
-            Err(NetworkError::Exists(_)) => {
-                let found = self.find(BRIDGE);
-                found.ok_or_else(|| NetworkError::NotFound(BRIDGE.to_owned()))
-            }
+            Err(NetworkError::Exists(name)) => find().ok_or(NetworkError::NotFound(name)),
             other => other,
         }
     }
@@ -320,10 +310,7 @@ impl Networks {
         };
         let path = self.path(&network.id);
         let content = network.clone();
-        let stored = blocking(move || {
-            json_file::write(&path, &*content, true)?;
-            json_file::sync_parent(&path)
-        });
+        let stored = blocking(move || json_file::write_durably(&path, &*content));
         if let Err(error) = stored.await {
             self.inner().own.remove(&network.id);
             return Err(error.into());
@@ -340,28 +327,18 @@ impl Networks {
         }
         {
             let mut inner = self.inner();
-            let mut users = inner
-                .members
-                .iter()
-                .filter(|((network, _), _)| network == id)
-                .filter_map(|(_, member)| member.names.first().cloned())
-                .peekable();
-            if users.peek().is_some() {
-                let users = users.collect::<Vec<_>>().join(", ");
-                let name = network.name.clone();
+            let users = members_of(&inner.members, id).filter_map(|(_, user)| user.names.first());
+            let users: Vec<String> = users.cloned().collect();
+            if !users.is_empty() {
+                let (name, users) = (network.name.clone(), users.join(", "));
                 return Err(NetworkError::InUse { name, users });
             }
-            drop(users);
             inner.own.remove(id);
             inner.made.remove(id);
         }
-        let path = self.path(id);
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                self.inner().own.insert(id.to_owned(), network);
-                return Err(json_file::failed("remove", &path)(error).into());
-            }
-            _ => {}
+        if let Err(error) = json_file::remove(&self.path(id)) {
+            self.inner().own.insert(id.to_owned(), network);
+            return Err(error.into());
         }
         self.apply().await;
         Ok(())
@@ -379,11 +356,8 @@ impl Networks {
         let network = network.ok_or_else(|| NetworkError::NotFound(id.to_owned()))?;
         let (subnet, name) = (network.subnet, || network.name.clone());
         let is_taken = |addr| inner.is_taken(&network, addr, member.container);
-        for addr in wish
-            .map(IpAddr::V4)
-            .into_iter()
-            .chain(member.addr6.map(IpAddr::V6))
-        {
+        let requested = wish.map(IpAddr::V4).into_iter();
+        for addr in requested.chain(member.addr6.map(IpAddr::V6)) {
             inner.check(&network, addr, member.container)?;
         }
         let free = || addresses::free(subnet, network.range, is_taken);
@@ -433,7 +407,9 @@ impl Networks {
     /// Sets the swarm's networks and applies them. Returns the errors that concern them.
     pub async fn apply_swarm(&self, states: Vec<NetworkState>) -> Vec<ApplyError> {
         self.inner().swarm = Some(states);
-        let errors = self.apply_again().await.into_iter();
+        // Apply them even if nothing has changed.
+        *self.applying.lock().await = None;
+        let errors = self.apply().await.into_iter();
         let is_of_swarm = |error: &ApplyError| match error {
             ApplyError::Refused { network, .. }
             | ApplyError::Network { network, .. }
@@ -448,18 +424,12 @@ impl Networks {
     pub async fn apply(&self) -> Vec<ApplyError> {
         let mut applied = self.applying.lock().await;
         let changes = self.inner().changes;
-        if applied
-            .as_ref()
-            .is_some_and(|applied| applied.changes == changes)
-        {
+        if matches!(&*applied, Some(last) if last.changes == changes) {
             return Vec::new();
         }
         let wanted = self.wanted();
-        if let Some(applied) = applied
-            .as_mut()
-            .filter(|applied| applied.networks == wanted)
-        {
-            applied.changes = changes;
+        if let Some(last) = applied.as_mut().filter(|last| last.networks == wanted) {
+            last.changes = changes;
             return Vec::new();
         }
         *applied = None;
@@ -478,10 +448,12 @@ impl Networks {
         errors
     }
 
-    /// Like [`Self::apply`], even if nothing has changed.
-    async fn apply_again(&self) -> Vec<ApplyError> {
-        *self.applying.lock().await = None;
-        self.apply().await
+    /// Like [`Self::apply`], but only logs an error, because it may concern the networks of other containers.
+    pub(crate) async fn apply_or_warn(&self) {
+        if let Some(error) = self.apply().await.first() {
+            let error = error_chain(error);
+            tracing::warn!(error, "failed to configure some of the node's networks");
+        }
     }
 
     fn wanted(&self) -> Vec<NetworkState> {

@@ -49,20 +49,14 @@ impl Networks {
         wish: &AttachmentRequest,
     ) -> Result<(NetworkId, Ipv4Addr), NetworkError> {
         let mut places = self.of_swarm.places.subscribe();
-        let answer = |places: &Vec<ContainerAttachment>| {
-            let found = places.iter().find(|place| place.wish == *wish)?;
-            Some(found.given.clone())
-        };
-        let answered = places.wait_for(|places| answer(places).is_some());
-        let answered = match time::timeout(REPLY_TIMEOUT, answered).await {
-            Ok(Ok(places)) => answer(&places),
+        let is_reply = |place: &&ContainerAttachment| place.wish == *wish;
+        let replied = places.wait_for(|places| places.iter().any(|place| is_reply(&place)));
+        let reply = match time::timeout(REPLY_TIMEOUT, replied).await {
+            Ok(Ok(places)) => places.iter().find(is_reply).cloned(),
             _ => None,
         };
-        match answered {
-            Some(Ok(given)) => Ok(given),
-            Some(Err(reason)) => Err(NetworkError::Refused(reason)),
-            None => Err(NetworkError::NoManager(wish.network.clone())),
-        }
+        let reply = reply.ok_or_else(|| NetworkError::NoManager(wish.network.clone()))?;
+        reply.given.map_err(NetworkError::Refused)
     }
 
     /// Records that a container has an address in a swarm network.

@@ -34,10 +34,10 @@ impl NewPool6 {
     /// local range, and `used` are the subnets of other networks.
     pub(super) fn decided(self, uplinks: Ipv6Net, used: &[Ipv6Net]) -> Result<Pool6, NetworkError> {
         let subnet = if let Some(subnet) = self.subnet {
-            let other = used.iter().find(|other| other.overlaps(subnet));
-            other.map_or(Ok(subnet), |other| {
-                Err(NetworkError::Overlaps((*other).into()))
-            })?
+            if let Some(other) = used.iter().find(|other| other.overlaps(subnet)) {
+                return Err(NetworkError::Overlaps((*other).into()));
+            }
+            subnet
         } else {
             free_subnet(uplinks, used).ok_or(NetworkError::NoSubnet)?
         };
@@ -75,7 +75,7 @@ fn is_host(subnet: Ipv6Net, addr: Ipv6Addr) -> bool {
 
 fn free_subnet(uplinks: Ipv6Net, used: &[Ipv6Net]) -> Option<Ipv6Net> {
     let site = Ipv6Net::containing(uplinks.addr(), SITE)?;
-    let all = (0..1_u128 << (PREFIX - SITE)).filter_map(|n| {
+    let mut all = (0..1_u128 << (PREFIX - SITE)).filter_map(|n| {
         let first = site.nth(n << (128 - u32::from(PREFIX)))?;
         Ipv6Net::containing(first, PREFIX)
     });
@@ -83,7 +83,6 @@ fn free_subnet(uplinks: Ipv6Net, used: &[Ipv6Net]) -> Option<Ipv6Net> {
         let mut used = used.iter().chain([&uplinks]);
         !used.any(|other| other.overlaps(*subnet))
     };
-    let mut all = all;
     all.find(is_free)
 }
 

@@ -7,35 +7,40 @@ use shoal_network::{NetworkState, Published, PublishedTarget, Subnet6};
 use super::model::{BRIDGE, LocalNetwork, Member};
 use crate::container::ports;
 
-/// Returns the host ports that are forwarded to standalone containers through a network.
-pub(super) fn published(
-    network: &str,
-    members: &BTreeMap<(String, Ipv4Addr), Member>,
-) -> impl Iterator<Item = Published> {
+/// The containers of all networks, by network id and address.
+pub(super) type Members = BTreeMap<(String, Ipv4Addr), Member>;
+
+pub(super) fn members_of<'a>(
+    members: &'a Members,
+    network: &'a str,
+) -> impl Iterator<Item = (Ipv4Addr, &'a Member)> {
     let here = members.iter().filter(move |((id, _), _)| id == network);
-    here.flat_map(|((_, addr), member)| {
-        member.ports.iter().map(|port| Published {
+    here.map(|((_, addr), member)| (*addr, member))
+}
+
+/// Returns the host ports that are forwarded to standalone containers through a network.
+pub(super) fn published(network: &str, members: &Members) -> Vec<Published> {
+    let ports = members_of(members, network).flat_map(|(addr, member)| {
+        member.ports.iter().map(move |port| Published {
             protocol: ports::protocol(port.protocol),
             host_ip: port.host_ip,
             port: port.published,
             to: PublishedTarget::Container {
-                addr: *addr,
+                addr,
                 port: port.target,
             },
         })
-    })
+    });
+    ports.collect()
 }
 
 /// Returns the datapath's state for a local network.
-pub(super) fn state(
-    network: &LocalNetwork,
-    members: &BTreeMap<(String, Ipv4Addr), Member>,
-) -> NetworkState {
-    let here = || members.iter().filter(|((id, _), _)| *id == network.id);
+pub(super) fn state(network: &LocalNetwork, members: &Members) -> NetworkState {
+    let here = || members_of(members, &network.id);
     let mut names: BTreeMap<String, Vec<Ipv4Addr>> = BTreeMap::new();
-    for ((_, addr), member) in here().filter(|_| network.name != BRIDGE) {
+    for (addr, member) in here().filter(|_| network.name != BRIDGE) {
         for name in &member.names {
-            names.entry(name.clone()).or_default().push(*addr);
+            names.entry(name.clone()).or_default().push(addr);
         }
     }
     NetworkState {
@@ -53,11 +58,11 @@ pub(super) fn state(
             gateway: pool.gateway,
             host_access: !network.internal,
             addrs: here()
-                .filter_map(|((_, addr), member)| Some((*addr, member.addr6?)))
+                .filter_map(|(addr, member)| Some((addr, member.addr6?)))
                 .collect(),
         }),
         vips: Vec::new(),
-        published: published(&network.id, members).collect(),
+        published: published(&network.id, members),
         names,
         group_names: BTreeMap::new(),
         overlay: None,

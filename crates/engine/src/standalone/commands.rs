@@ -8,7 +8,10 @@ use std::{
 use shoal_runtime::{OperationError, Phase, Signal};
 use tokio::{sync::watch, time};
 
-use super::{Desired, Goal, GoalState, Observed, RestartPolicy, Status, attachments, entry::Entry};
+use super::{
+    Desired, Goal, GoalState, Observed, RestartPolicy, Status, attachments, entry::Entry,
+    updates::Apply,
+};
 use crate::{
     container::{make, signal},
     engine::Engine,
@@ -25,8 +28,7 @@ const EXIT_REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Engine {
     /// Starts a container, and waits until it runs and its ports are published.
-    pub(crate) async fn start(&self, reference: &str) -> Result<(), EngineError> {
-        let entry = self.entry(reference)?;
+    pub(crate) async fn start(&self, entry: Arc<Entry>) -> Result<(), EngineError> {
         if entry.observed().status == Status::Paused {
             let text = "cannot start a paused container, try unpause instead";
             return Err(EngineError::Conflict(text.to_owned()));
@@ -38,10 +40,10 @@ impl Engine {
     }
 
     async fn begin(&self, entry: &Arc<Entry>) -> Result<(), EngineError> {
-        let boot = self.inner.boot().to_owned();
+        let boot = self.inner.boot.clone();
         let mut observed = entry.observed.subscribe();
         let engine = self.clone();
-        let started = self.inner.change_ahead(entry, move |desired| {
+        let started = self.inner.change_by(entry, Apply::Ahead, move |desired| {
             engine.resolve_missing(desired);
             if !matches!(desired.goal.state, GoalState::Gone { .. }) {
                 let starts = desired.goal.starts + 1;
@@ -85,12 +87,11 @@ impl Engine {
     /// Stops a container. The signal and timeout default to its own; a negative timeout waits forever.
     pub(crate) async fn stop(
         &self,
-        reference: &str,
-        signal: Option<&str>,
+        entry: Arc<Entry>,
+        signal: Option<String>,
         grace: Option<i64>,
     ) -> Result<(), EngineError> {
-        let entry = self.entry(reference)?;
-        let signal = signal.map(number).transpose()?;
+        let signal = signal.as_deref().map(number).transpose()?;
         if !entry.observed().status.is_active() && entry.desired().goal.state != GoalState::Running
         {
             return Err(EngineError::Unchanged(
@@ -105,19 +106,18 @@ impl Engine {
 
     pub(crate) async fn restart(
         &self,
-        reference: &str,
-        signal: Option<&str>,
+        entry: Arc<Entry>,
+        signal: Option<String>,
         grace: Option<i64>,
     ) -> Result<(), EngineError> {
-        let entry = self.entry(reference)?;
-        let signal = signal.map(number).transpose()?;
+        let signal = signal.as_deref().map(number).transpose()?;
         let engine = self.clone();
         // Runs to completion even if the client disconnects.
         let restart = async move {
             entry.restarting.store(true, Ordering::Release);
             let begun = async {
                 let is_active = entry.observed().status.is_active();
-                let boot = engine.inner.boot().to_owned();
+                let boot = engine.inner.boot.clone();
                 let prepare = move |desired: &mut Desired| {
                     // The container keeps its files across the restart, even with `--rm`.
                     desired.blueprint.keeps_layer = true;
@@ -142,8 +142,7 @@ impl Engine {
     }
 
     /// Signals a container's first process. SIGKILL and the stop signal count as a stop, so the restart policy does not apply.
-    pub(crate) async fn kill(&self, reference: &str, signal: &str) -> Result<(), EngineError> {
-        let entry = self.entry(reference)?;
+    pub(crate) async fn kill(&self, entry: Arc<Entry>, signal: &str) -> Result<(), EngineError> {
         let number = number(if signal.is_empty() { "KILL" } else { signal })?;
         let observed = entry.observed();
         if !observed.status.is_active() {
@@ -167,10 +166,9 @@ impl Engine {
         } else {
             Ok(())
         };
+        let signalled = EventKind::Signalled { signal: number };
         match self.inner.send_signal(&entry, signal).await {
-            Ok(()) => self
-                .inner
-                .emit(&entry, EventKind::Signalled { signal: number }),
+            Ok(()) => self.inner.emit(&entry, signalled),
             Err(OperationError::NotFound(_) | OperationError::State(_)) => {
                 // The container is between two runs. The worker signals a run that was already starting.
                 if is_stop {
@@ -188,8 +186,7 @@ impl Engine {
         stored.map_err(unsaved_stop)
     }
 
-    pub(crate) async fn pause(&self, reference: &str) -> Result<(), EngineError> {
-        let entry = self.entry(reference)?;
+    pub(crate) async fn pause(&self, entry: Arc<Entry>) -> Result<(), EngineError> {
         match entry.observed().status {
             Status::Running => {}
             Status::Paused => {
@@ -198,19 +195,18 @@ impl Engine {
             }
             _ => return Err(not_running(&entry)),
         }
-        let paused = self.inner.tools.runtime.pause(entry.id.as_str()).await;
+        let paused = self.runtime().pause(entry.id.as_str()).await;
         self.settle(&entry, paused, Status::Paused).await?;
         self.inner.emit(&entry, EventKind::Paused);
         Ok(())
     }
 
-    pub(crate) async fn unpause(&self, reference: &str) -> Result<(), EngineError> {
-        let entry = self.entry(reference)?;
+    pub(crate) async fn unpause(&self, entry: Arc<Entry>) -> Result<(), EngineError> {
         if entry.observed().status != Status::Paused {
             let text = format!("Container {} is not paused", entry.id);
             return Err(EngineError::Conflict(text));
         }
-        let unpaused = self.inner.tools.runtime.unpause(entry.id.as_str()).await;
+        let unpaused = self.runtime().unpause(entry.id.as_str()).await;
         self.settle(&entry, unpaused, Status::Running).await?;
         self.inner.emit(&entry, EventKind::Unpaused);
         Ok(())
@@ -258,11 +254,10 @@ impl Engine {
     /// Removes a container, and waits until its name is free. With `volumes`, also removes its anonymous volumes.
     pub(crate) async fn remove(
         &self,
-        reference: &str,
+        entry: Arc<Entry>,
         force: bool,
         volumes: bool,
     ) -> Result<(), EngineError> {
-        let entry = self.entry(reference)?;
         if !force {
             self.await_exit_report(&entry).await;
         }
@@ -279,11 +274,9 @@ impl Engine {
             )));
         }
         self.inner.execs.forget_ended(entry.id);
+        let gone = GoalState::Gone { volumes };
         // The removal is complete when this returns, so its goal need not be stored.
-        let _ = self
-            .inner
-            .set_goal(&entry, GoalState::Gone { volumes })
-            .await;
+        let _ = self.inner.set_goal(&entry, gone).await;
         entry.until(|observed| observed.is_gone).await
     }
 
@@ -294,17 +287,14 @@ impl Engine {
         if !runs(&entry.observed()) {
             return;
         }
-        let state = self.inner.tools.runtime.state(entry.id.as_str()).await;
+        let state = self.runtime().state(entry.id.as_str()).await;
         if let Ok(Some(state)) = state
             && matches!(state.phase, Phase::Exited(_))
         {
             let mut observed = entry.observed.subscribe();
+            let reported = observed.wait_for(|observed| !runs(observed));
             // The restart policy may already have started the container again.
-            let _ = time::timeout(
-                EXIT_REPORT_TIMEOUT,
-                observed.wait_for(|observed| !runs(observed)),
-            )
-            .await;
+            let _ = time::timeout(EXIT_REPORT_TIMEOUT, reported).await;
         }
     }
 
@@ -331,25 +321,22 @@ impl Engine {
     }
 
     /// Changes the limits and the restart policy of a container.
-    pub(crate) async fn update(&self, reference: &str, update: Update) -> Result<(), EngineError> {
-        let entry = self.entry(reference)?;
+    pub(crate) async fn update(
+        &self,
+        entry: Arc<Entry>,
+        update: Update,
+    ) -> Result<(), EngineError> {
         let desired = entry.desired();
-        if desired.auto_remove
-            && update
-                .restart
-                .is_some_and(|policy| policy != RestartPolicy::No)
-        {
+        if desired.auto_remove && !matches!(update.restart, None | Some(RestartPolicy::No)) {
             let text =
                 "Restart policy cannot be updated because AutoRemove is enabled for the container";
             return Err(EngineError::Invalid(text.to_owned()));
         }
         let next = update.apply((*desired).clone());
-        make::check(&next.blueprint).map_err(|error| EngineError::Invalid(error.to_string()))?;
+        make::check(&next.blueprint).map_err(EngineError::invalid)?;
         if entry.observed().pid != 0 {
-            let resources = make::resources_of(&next.blueprint);
-            let resources = resources.map_err(|error| EngineError::Invalid(error.to_string()))?;
-            let runtime = &self.inner.tools.runtime;
-            let updated = runtime.update(entry.id.as_str(), &resources).await;
+            let resources = make::resources_of(&next.blueprint).map_err(EngineError::invalid)?;
+            let updated = self.runtime().update(entry.id.as_str(), &resources).await;
             updated.map_err(EngineError::failed)?;
         }
         let changed = self.inner.change(&entry, move |desired| {
@@ -358,8 +345,7 @@ impl Engine {
         if let Err(error) = changed.await {
             // A failed command changes nothing.
             if let Ok(resources) = make::resources_of(&entry.desired().blueprint) {
-                let runtime = &self.inner.tools.runtime;
-                let _ = runtime.update(entry.id.as_str(), &resources).await;
+                let _ = self.runtime().update(entry.id.as_str(), &resources).await;
             }
             return Err(error);
         }
@@ -374,24 +360,17 @@ impl Engine {
                 "Invalid container name ({name}), only [a-zA-Z0-9][a-zA-Z0-9_.-] are allowed, and two characters at least"
             )));
         }
-        let (user, is_free) = {
-            // Both locks at once: a new container releases its reserved name only after it is in the list.
-            let mut reserved = self.inner.reserved();
-            let containers = self.inner.containers();
-            let user = containers.standalone(name, Key::Name).next();
-            let user = user.map(|entry| entry.id.to_string());
-            let is_free = user.is_none() && reserved.insert(name.to_owned());
-            (user, is_free)
-        };
-        if !is_free {
-            let user = user.unwrap_or_default();
-            let name = name.to_owned();
+        // Both locks at once: a new container releases its reserved name only after it is in the table.
+        let mut reserved = self.inner.reserved.lock();
+        let containers = self.inner.containers();
+        let user = containers.standalone(name, Key::Name).next();
+        let name = name.to_owned();
+        if user.is_some() || !reserved.insert(name.clone()) {
+            let user = user.map(|entry| entry.id.to_string()).unwrap_or_default();
             return Err(EngineError::NameInUse { name, user });
         }
-        Ok(Reserved {
-            engine: self.clone(),
-            name: name.to_owned(),
-        })
+        let engine = self.clone();
+        Ok(Reserved { engine, name })
     }
 }
 
@@ -413,7 +392,7 @@ pub(crate) struct Reserved {
 
 impl Drop for Reserved {
     fn drop(&mut self) {
-        self.engine.inner.reserved().remove(&self.name);
+        self.engine.inner.reserved.lock().remove(&self.name);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, atomic::AtomicBool};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use shoal_runtime::{ContainerOutput, InputWriter};
 use shoal_types::ContainerId;
 use tokio::sync::{Notify, oneshot, watch};
@@ -84,14 +84,6 @@ impl Entry {
 
     pub(crate) fn name(&self) -> String {
         self.desired.borrow().blueprint.name.clone()
-    }
-
-    pub(crate) fn waiting(&self) -> MutexGuard<'_, Vec<(StreamRequest, oneshot::Sender<Streams>)>> {
-        self.waiting.lock()
-    }
-
-    pub(crate) fn input(&self) -> MutexGuard<'_, Option<InputWriter>> {
-        self.input.lock()
     }
 }
 

@@ -130,6 +130,14 @@ pub enum GoalState {
     Running,
 }
 
+impl GoalState {
+    /// Stopped, with the container's own stop signal and timeout.
+    pub(crate) const STOPPED: Self = Self::Stopped {
+        signal: None,
+        grace: None,
+    };
+}
+
 /// The latest run of a container.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -20,7 +20,7 @@ use shoal_types::{ContainerId, text::error_chain};
 use tracing::warn;
 
 use super::{Desired, Goal, GoalState, Lookup, Run};
-use crate::json_file::{RecordError, failed, read, sync_parent, write, write_as};
+use crate::json_file::{RecordError, failed, read, remove, sync_parent, write, write_as};
 
 /// The prefix of the files that mark containers which the engine paused for a commit.
 const HELD: &str = "held-";
@@ -137,10 +137,10 @@ impl Records {
 
     pub(crate) fn store_run(&self, desired: &Desired, run: &Run) -> Result<(), RecordError> {
         let id = &desired.blueprint.id;
-        let written = write(&run_path(self.root(desired), id), run, false);
+        let written = write(&run_path(self.root(desired), id), run);
         if !desired.auto_remove {
             let spare = run_path(&self.volatile, id);
-            if written.is_ok() || write(&spare, run, false).is_err() {
+            if written.is_ok() || write(&spare, run).is_err() {
                 let _ = fs::remove_file(spare);
             }
         }
@@ -175,12 +175,7 @@ impl Records {
             [&self.lasting, &self.volatile].map(|root| run_path(root, &desired.blueprint.id));
         // The markers go last, because a record without them would bring the container back.
         for path in [record.clone()].into_iter().chain(runs).chain(marks) {
-            match fs::remove_file(&path) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return Err(failed("remove", &path)(error));
-                }
-                _ => {}
-            }
+            remove(&path)?;
         }
         if desired.auto_remove {
             return Ok(());
@@ -216,7 +211,7 @@ fn marked(record: &Path) -> Option<GoalState> {
     })
 }
 
-/// The goal of a container whose stop is stored as a mark, unless the `stored` goal is that of a later start.
+/// Returns the goal that a stop marker sets, unless the `stored` goal belongs to a later start.
 fn marked_stopped(record: &Path, stored: &Goal) -> Option<Goal> {
     let target = fs::read_link(record.with_extension(STOPPED)).ok()?;
     let (starts, boot) = target.to_str()?.split_once(' ')?;
@@ -224,11 +219,7 @@ fn marked_stopped(record: &Path, stored: &Goal) -> Option<Goal> {
         .parse()
         .ok()
         .filter(|starts| *starts >= stored.starts)?;
-    let stopped = GoalState::Stopped {
-        signal: None,
-        grace: None,
-    };
-    Some(Goal::new(stopped, starts, boot.to_owned()))
+    Some(Goal::new(GoalState::STOPPED, starts, boot.to_owned()))
 }
 
 fn run_path(root: &Path, id: &ContainerId) -> PathBuf {
@@ -248,7 +239,7 @@ fn version_of(desired: &Desired) -> u32 {
 }
 
 /// Returns the boot id, which changes with each boot (random(4)).
-pub(crate) fn boot_id() -> String {
+pub fn boot_id() -> String {
     let id = fs::read_to_string("/proc/sys/kernel/random/boot_id");
     id.unwrap_or_default().trim().to_owned()
 }

@@ -50,10 +50,7 @@ pub(crate) fn goal_after_boot(
         RestartPolicy::UnlessStopped => was_running,
         RestartPolicy::OnFailure { .. } => was_running && has_failed,
     };
-    let stopped = GoalState::Stopped {
-        signal: None,
-        grace: None,
-    };
+    let stopped = GoalState::STOPPED;
     Some(Goal {
         state: if again { GoalState::Running } else { stopped },
         starts: goal.starts + u32::from(again),

@@ -7,15 +7,15 @@ use shoal_types::{ContainerId, text::error_chain};
 use tracing::warn;
 
 use super::{
-    Attachment, Desired, Goal, GoalState, Run, attachments, entry::Entry, worker::subject,
+    Attachment, Desired, Goal, GoalState, Run, Status, attachments, entry::Entry, etc,
+    worker::subject,
 };
 use crate::{
     blueprint::NetworkMode,
-    clock,
     container::{StepError, make},
     engine::Inner,
     error::EngineError,
-    events::{Event, EventKind},
+    events::EventKind,
     json_file::RecordError,
     network::{error::NetworkError, scope::Scope},
     spawn::blocking,
@@ -23,10 +23,10 @@ use crate::{
 
 /// When a change of a record takes effect.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Apply {
+pub(super) enum Apply {
     /// After it is saved, and not at all if saving fails.
     AfterStore,
-    /// Immediately. If saving fails, the container is stopped.
+    /// Immediately, so that the worker begins a start while the record is being saved. If saving fails, the container is stopped.
     Ahead,
     /// Even if saving fails.
     Always,
@@ -46,10 +46,8 @@ impl Inner {
     /// Returns the first process of a running container, in order to join its namespace.
     pub(crate) async fn process_of(&self, id: ContainerId, what: &str) -> Result<u32, StepError> {
         let state = self.tools.runtime.state(id.as_str()).await;
-        match state
-            .map_err(StepError::transient)?
-            .map(|state| state.phase)
-        {
+        let state = state.map_err(StepError::transient)?;
+        match state.map(|state| state.phase) {
             Some(Phase::Running(started)) => Ok(started.pid),
             _ => Err(StepError::Permanent(format!(
                 "cannot join {what} namespace of a non running container: {id}"
@@ -62,7 +60,7 @@ impl Inner {
         let entry = self.containers().get(&id).cloned();
         let Some(entry) = entry else {
             // The container belongs to a task.
-            return crate::standalone::etc::files(&self.tools.runtime.places(id.as_str()).etc);
+            return etc::files(&self.tools.runtime.places(id.as_str()).etc);
         };
         let (desired, observed) = (entry.desired(), entry.observed());
         let place = self.place(&observed.run, make::Joins::default());
@@ -81,7 +79,7 @@ impl Inner {
         let first = run.places.iter().min_by_key(|place| place.internal);
         let first = first.and_then(|first| self.networks.get(&first.network));
         make::RunContext {
-            addresses: crate::standalone::attachments::addresses(&run.places),
+            addresses: attachments::addresses(&run.places),
             gateway: first.map(|network| network.gateway),
             joins,
             variables: Vec::new(),
@@ -96,7 +94,7 @@ impl Inner {
     ) -> Result<(), OperationError> {
         let (runtime, id) = (&self.tools.runtime, entry.id);
         runtime.signal(id.as_str(), signal).await?;
-        if entry.observed().status == crate::standalone::Status::Paused {
+        if entry.observed().status == Status::Paused {
             runtime.unpause(id.as_str()).await?;
             entry.look.notify_one();
         }
@@ -112,17 +110,8 @@ impl Inner {
         self.change_by(entry, Apply::AfterStore, edit).await
     }
 
-    /// Like [`Self::change`], but the worker begins the start while the record is being saved. If saving fails, the container is
-    /// stopped again.
-    pub(crate) async fn change_ahead(
-        self: &Arc<Self>,
-        entry: &Arc<Entry>,
-        edit: impl FnOnce(&mut Desired) + Send + 'static,
-    ) -> Result<Arc<Desired>, EngineError> {
-        self.change_by(entry, Apply::Ahead, edit).await
-    }
-
-    async fn change_by(
+    /// Changes a container's desired state, in memory and on disk, in the order that `apply` selects.
+    pub(super) async fn change_by(
         self: &Arc<Self>,
         entry: &Arc<Entry>,
         apply: Apply,
@@ -206,7 +195,7 @@ impl Inner {
         state: GoalState,
         condition: impl Fn(&Goal) -> bool + Send + 'static,
     ) -> Result<(), EngineError> {
-        let boot = self.boot().to_owned();
+        let boot = self.boot.clone();
         let edit = move |desired: &mut Desired| {
             if condition(&desired.goal) {
                 let starts = desired.goal.starts;
@@ -226,11 +215,7 @@ impl Inner {
         let forget = move || -> Result<(), RecordError> {
             let id = desired.blueprint.id;
             if with_volumes {
-                for volume in desired
-                    .blueprint
-                    .volumes()
-                    .filter(|volume| volume.anonymous)
-                {
+                for volume in desired.blueprint.anonymous_volumes() {
                     let users = || inner.users_of_volume(&volume.name, Some(id));
                     // A volume stays if another container mounts it or it cannot be removed.
                     if inner.tools.volumes.remove(&volume.name, users).is_ok() {
@@ -248,13 +233,9 @@ impl Inner {
         blocking(forget).await.map_err(StepError::transient)
     }
 
-    /// Lets the container's anonymous volumes outlive it; until its record exists they would be removed with it.
+    /// Clears the owner of the container's anonymous volumes, so that they outlive the container.
     pub(crate) fn disown_volumes(&self, desired: &Desired) {
-        for volume in desired
-            .blueprint
-            .volumes()
-            .filter(|volume| volume.anonymous)
-        {
+        for volume in desired.blueprint.anonymous_volumes() {
             if let Err(error) = self.tools.volumes.disown(&volume.name) {
                 warn!(
                     volume.name,
@@ -272,10 +253,8 @@ impl Inner {
             return;
         }
         for place in &run.places {
-            if let Some(membership) = desired
-                .networks
-                .iter()
-                .find(|m| run.place(m) == Some(place))
+            let mut memberships = desired.networks.iter();
+            if let Some(membership) = memberships.find(|m| run.place(m) == Some(place))
                 && membership.scope() == Scope::Swarm
             {
                 let wish = attachments::wish(desired, membership, Some(place.addr));
@@ -311,10 +290,7 @@ impl Inner {
     pub(crate) fn emit(&self, entry: &Entry, kind: EventKind) {
         let desired = entry.desired();
         let image = self.tools.images.get(&desired.image_id).ok();
-        self.tools.events.emit(Event {
-            at: clock::now(),
-            subject: Arc::new(subject(self, &desired, image.as_deref())),
-            kind,
-        });
+        let subject = subject(self, &desired, image.as_deref());
+        self.tools.events.emit_now(subject, kind);
     }
 }

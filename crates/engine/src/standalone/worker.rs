@@ -10,7 +10,7 @@ use std::{
 
 use shoal_image::Image;
 use shoal_runtime::{Phase, StartError};
-use shoal_types::{Timestamp, text::error_chain};
+use shoal_types::text::error_chain;
 use tokio::{sync::watch, time};
 use tracing::warn;
 
@@ -32,6 +32,7 @@ use crate::{
     engine::{Engine, Inner},
     events::{EventKind, Subject, VolumeMounted},
     files::access::Priority,
+    image_config::image_labels,
 };
 
 /// The interval at which a record or run that could not be saved is written again.
@@ -150,7 +151,7 @@ impl Workload for Worker {
         let Some(process) = observed.running() else {
             return Ok(());
         };
-        let started_at = from_jiff(process.started_at);
+        let started_at = clock::from_jiff(process.started_at);
         self.run.started.get_or_insert(started_at);
         let desired = self.desired.clone();
         let connected = match desired.blueprint.network {
@@ -249,8 +250,7 @@ impl Worker {
         }
         let found = self.engine.tools.images.get(&desired.image_id);
         let image = found.map_err(StepError::permanent)?;
-        self.image = Some(image.clone());
-        Ok(image)
+        Ok(self.image.insert(image).clone())
     }
 
     /// Returns the processes whose namespaces the container joins. Their containers must be running.
@@ -282,13 +282,13 @@ impl Worker {
         let (runtime, id) = (&self.engine.tools.runtime, self.entry.id);
         if spec.open_stdin && desired.blueprint.host.stdin_once && !spec.tty {
             let input = runtime.input(id.as_str()).await;
-            *self.entry.input() = Some(input.map_err(StepError::transient)?);
+            *self.entry.input.lock() = Some(input.map_err(StepError::transient)?);
         }
         self.serve_waiting().await
     }
 
     async fn serve_waiting(&mut self) -> Result<(), StepError> {
-        let mut waiting = std::mem::take(&mut *self.entry.waiting());
+        let mut waiting = std::mem::take(&mut *self.entry.waiting.lock());
         waiting.retain(|(_, sender)| !sender.is_closed());
         let mut connected = Vec::new();
         for index in 0..waiting.len() {
@@ -296,7 +296,7 @@ impl Worker {
                 Ok(streams) => connected.push(streams),
                 Err(error) => {
                     // The step is retried, perhaps with a new container.
-                    self.entry.waiting().append(&mut waiting);
+                    self.entry.waiting.lock().append(&mut waiting);
                     return Err(error);
                 }
             }
@@ -321,13 +321,13 @@ impl Worker {
         self.save();
         match self.container.start().await {
             Ok(started) => {
-                self.run.started = Some(from_jiff(started.started_at));
+                self.run.started = Some(clock::from_jiff(started.started_at));
                 self.save();
                 self.show_running(started.pid, false, String::new());
                 // Clients may have attached during the start.
                 let served = self.serve_waiting().await;
                 if served.is_err() {
-                    self.entry.waiting().clear();
+                    self.entry.waiting.lock().clear();
                 }
                 served
             }
@@ -341,10 +341,8 @@ impl Worker {
 
     /// Saves the run. A failed write is retried while the worker waits.
     fn save(&mut self) {
-        let saved = self
-            .engine
-            .records
-            .store_run(&self.entry.desired(), &self.run);
+        let desired = self.entry.desired();
+        let saved = self.engine.records.store_run(&desired, &self.run);
         self.is_run_unsaved = saved.is_err();
         if let Err(error) = saved {
             warn!(
@@ -363,23 +361,15 @@ impl Worker {
         };
         let run = &self.run;
         let before = self.entry.observed();
-        self.entry.observed.send_if_modified(|observed| {
-            if observed.status == status
-                && observed.pid == pid
-                && observed.run == *run
-                && observed.trouble == trouble
-            {
-                return false;
-            }
-            *observed = Arc::new(Observed {
-                status,
-                pid,
-                run: run.clone(),
-                trouble,
-                ..(**observed).clone()
+        let is_current = (before.status, before.pid) == (status, pid)
+            && before.run == *run
+            && before.trouble == trouble;
+        if !is_current {
+            self.show(|observed| {
+                (observed.status, observed.pid) = (status, pid);
+                (observed.run, observed.trouble) = (run.clone(), trouble);
             });
-            true
-        });
+        }
         if before.pid != pid || before.run.places != run.places {
             self.engine.wake_linked(&self.entry);
         }
@@ -408,34 +398,23 @@ async fn save_again(engine: &Arc<Inner>, entry: &Arc<Entry>, run: Option<Run>) {
     }
 }
 
-pub(crate) fn from_jiff(at: jiff::Timestamp) -> Timestamp {
-    Timestamp(i64::try_from(at.as_nanosecond()).unwrap_or(i64::MAX))
-}
-
 /// The description of the container in events.
 pub(crate) fn subject(engine: &Inner, desired: &Desired, image: Option<&Image>) -> Subject {
     let blueprint = &desired.blueprint;
-    let config = image.and_then(|image| image.config.oci().config().clone());
-    let of_image = config.and_then(|config| config.labels().clone());
-    let mut labels: std::collections::BTreeMap<_, _> =
-        of_image.unwrap_or_default().into_iter().collect();
+    let mut labels = image_labels(image);
     labels.extend(blueprint.spec.labels.clone());
     let network = |membership: &super::Membership| {
         let id = membership.network.clone();
         let name = engine.networks.known(&id).map(|network| network.name);
         (id.clone(), name.unwrap_or(id))
     };
-    let volumes = blueprint
-        .mounts
-        .iter()
-        .filter_map(|mount| match &mount.source {
-            crate::blueprint::MountSource::Volume(volume) => Some(VolumeMounted {
-                name: volume.name.clone(),
-                target: mount.target.clone(),
-                read_only: mount.read_only,
-            }),
-            _ => None,
-        });
+    let volumes = blueprint.mounts.iter().filter_map(|mount| {
+        Some(VolumeMounted {
+            name: mount.volume_name()?.to_owned(),
+            target: mount.target.clone(),
+            read_only: mount.read_only,
+        })
+    });
     Subject {
         id: blueprint.id,
         name: blueprint.name.clone(),

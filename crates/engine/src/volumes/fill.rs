@@ -3,22 +3,14 @@
 use std::{os::unix::ffi::OsStrExt, path::Path};
 
 use shoal_image::Image;
-use shoal_runtime::{Population, Rootfs, needs_population};
+use shoal_runtime::{Population, needs_population};
 use shoal_types::ContainerId;
 
 use crate::{blueprint::MountSource, engine::Engine, error::EngineError, files::access::Priority};
 
 impl Engine {
-    /// Skips volumes with options, which are populated when the start mounts them.
-    pub(crate) async fn fill_volumes(
-        &self,
-        id: ContainerId,
-        image: &Image,
-    ) -> Result<(), EngineError> {
-        self.populate(id, image, false).await
-    }
-
-    /// With `with_options`, also mounts and populates volumes that have their own file system.
+    /// Populates the container's empty volumes. Volumes that have their own file system are mounted and populated only with
+    /// `with_options`; otherwise the container's start populates them.
     pub(crate) async fn populate(
         &self,
         id: ContainerId,
@@ -53,16 +45,15 @@ impl Engine {
         if empty.is_empty() {
             return Ok(());
         }
-        let rootfs = Rootfs {
-            layers_dir: tools.images.layers_dir().to_owned(),
-            lower: image.lower.clone(),
-        };
         let _files = entry.files.acquire(Priority::Transfer).await;
         if entry.observed().run.started.is_some() {
             // A concurrent start has already populated the volumes.
             return Ok(());
         }
-        let filled = tools.runtime.fill(id.as_str(), &rootfs, empty).await;
+        let filled = tools
+            .runtime
+            .fill(id.as_str(), &tools.rootfs(image), empty)
+            .await;
         filled.map_err(EngineError::failed)
     }
 

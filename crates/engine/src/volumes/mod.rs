@@ -15,7 +15,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use shoal_types::{
     ContainerId, Timestamp,
@@ -26,6 +26,8 @@ use shoal_types::{
 use crate::{
     blueprint::{MountPoint, MountSource},
     clock,
+    json_file::{RecordError, failed, sync_parent},
+    names,
 };
 
 /// Docker's label for anonymous volumes.
@@ -65,13 +67,18 @@ pub enum VolumeError {
         #[source]
         source: serde_json::Error,
     },
-    #[error("{action} {path}")]
-    Io {
-        action: &'static str,
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
+    #[error(transparent)]
+    Io(#[from] RecordError),
+}
+
+impl VolumeError {
+    /// Whether the volume's name or options are invalid.
+    pub(crate) fn is_invalid(&self) -> bool {
+        matches!(
+            self,
+            Self::TooShort | Self::TooLong { .. } | Self::Name { .. } | Self::Options(_)
+        )
+    }
 }
 
 /// A volume of the node.
@@ -122,12 +129,8 @@ impl Volumes {
     pub fn open(dir: PathBuf) -> Result<Self, VolumeError> {
         for name in [MAKING, REMOVING] {
             let path = dir.join(name);
-            match fs::remove_dir_all(&path) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return Err(failed("remove", &path)(error));
-                }
-                _ => make_dir(&path, 0o700).map_err(failed("create", &path))?,
-            }
+            remove_tree(&path)?;
+            make_dir(&path, 0o700).map_err(failed("create", &path))?;
         }
         Ok(Self {
             dir,
@@ -197,7 +200,7 @@ impl Volumes {
         let bytes = match fs::read(&path) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(not_found()),
-            Err(error) => return Err(failed("read", &path)(error)),
+            Err(error) => return Err(failed("read", &path)(error).into()),
         };
         let record: Record =
             serde_json::from_slice(&bytes).map_err(|source| VolumeError::Damaged {
@@ -248,7 +251,7 @@ impl Volumes {
     ) -> Result<Volume, VolumeError> {
         check_name(name)?;
         VolumeMount::of(options)?;
-        let _changing = self.changing();
+        let _changing = self.changing.lock();
         match self.get(name) {
             Err(VolumeError::NotFound { .. }) => {}
             other => return other,
@@ -275,7 +278,7 @@ impl Volumes {
 
     /// Lets a volume outlive its owner. Succeeds if the volume does not exist.
     pub fn disown(&self, name: &str) -> Result<(), VolumeError> {
-        let _changing = self.changing();
+        let _changing = self.changing.lock();
         let volume = match self.get(name) {
             Ok(volume) if volume.owner.is_some() => volume,
             Ok(_) | Err(VolumeError::NotFound { .. }) => return Ok(()),
@@ -291,7 +294,7 @@ impl Volumes {
         let path = self.dir.join(name).join("volume.json");
         let next = path.with_extension("new");
         write_record(&next, &record).map_err(failed("write", &next))?;
-        fs::rename(&next, &path).map_err(failed("write", &path))
+        Ok(fs::rename(&next, &path).map_err(failed("write", &path))?)
     }
 
     fn make(&self, name: &str, record: &Record) -> Result<(), VolumeError> {
@@ -305,8 +308,7 @@ impl Volumes {
         let path = making.join("volume.json");
         write_record(&path, record).map_err(failed("write", &path))?;
         fs::rename(&making, &place).map_err(failed("create", &place))?;
-        let sync = fs::File::open(&self.dir).and_then(|dir| dir.sync_all());
-        sync.map_err(failed("sync", &self.dir))
+        Ok(sync_parent(&place)?)
     }
 
     /// Removes the volume `name`, unless `users` returns containers that use it. `users` is called under the lock that creation
@@ -317,7 +319,7 @@ impl Volumes {
         users: impl FnOnce() -> Vec<String>,
     ) -> Result<(), VolumeError> {
         let aside = {
-            let mut number = self.changing();
+            let mut number = self.changing.lock();
             let volume = self.get(name)?;
             let users = users();
             if !users.is_empty() {
@@ -334,7 +336,7 @@ impl Volumes {
             fs::rename(&place, &aside).map_err(failed("remove", &place))?;
             aside
         };
-        remove_tree(&aside)
+        Ok(remove_tree(&aside)?)
     }
 
     /// Removes the volumes of the selected owners, continuing after errors. Returns the removed names and the errors.
@@ -359,10 +361,6 @@ impl Volumes {
         }
         (removed, errors)
     }
-
-    fn changing(&self) -> MutexGuard<'_, u64> {
-        self.changing.lock()
-    }
 }
 
 fn write_record(path: &Path, record: &Record) -> io::Result<()> {
@@ -385,9 +383,7 @@ pub(crate) fn check_name(name: &str) -> Result<(), VolumeError> {
     if name.len() < 2 {
         return Err(VolumeError::TooShort);
     }
-    let first = name.starts_with(|c: char| c.is_ascii_alphanumeric());
-    let rest = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
-    if !first || !name.chars().all(rest) {
+    if !names::is_valid(name) {
         return Err(VolumeError::Name {
             name: name.to_owned(),
         });
@@ -406,33 +402,18 @@ fn make_dir(path: &Path, mode: u32) -> io::Result<()> {
 }
 
 /// Removes a volume's mount point. Fails without touching any data while a file system is mounted there.
-fn remove_mountpoint(path: &Path) -> Result<(), VolumeError> {
+fn remove_mountpoint(path: &Path) -> Result<(), RecordError> {
+    use io::ErrorKind::{DirectoryNotEmpty, NotFound};
     match fs::remove_dir(path) {
-        Err(error)
-            if !matches!(
-                error.kind(),
-                io::ErrorKind::NotFound | io::ErrorKind::DirectoryNotEmpty
-            ) =>
-        {
-            Err(failed("remove", path)(error))
-        }
-        _ => Ok(()),
+        Err(error) if matches!(error.kind(), NotFound | DirectoryNotEmpty) => Ok(()),
+        result => result.map_err(failed("remove", path)),
     }
 }
 
-fn remove_tree(path: &Path) -> Result<(), VolumeError> {
+fn remove_tree(path: &Path) -> Result<(), RecordError> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("remove", path)(error)),
         _ => Ok(()),
-    }
-}
-
-fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> VolumeError {
-    let path = path.to_owned();
-    move |source| VolumeError::Io {
-        action,
-        path,
-        source,
     }
 }
 

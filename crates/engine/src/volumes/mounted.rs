@@ -12,7 +12,7 @@ use std::{
     sync::Arc,
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use shoal_runtime::{HostMount, HostMountError, Runtime};
 use shoal_types::{
     ContainerId,
@@ -55,7 +55,7 @@ type VolumeLock = Arc<tokio::sync::Mutex<()>>;
 pub struct Mounted {
     runtime: Runtime,
     volumes: Arc<Volumes>,
-    /// Returns the volumes that may be mounted.
+    /// The volumes that may be mounted.
     known: Mutex<BTreeMap<String, VolumeLock>>,
 }
 
@@ -137,7 +137,7 @@ impl Mounted {
 
     /// Returns the volumes that may be mounted.
     pub fn names(&self) -> Vec<String> {
-        self.known().keys().cloned().collect()
+        self.known.lock().keys().cloned().collect()
     }
 
     /// Unmounts the anonymous volumes of the selected owners.
@@ -170,7 +170,7 @@ impl Mounted {
             return Ok(());
         }
         self.runtime.unmount(self.volumes.mountpoint(name)).await?;
-        let mut known = self.known();
+        let mut known = self.known.lock();
         // A task that waits for the lock took it from the map, and needs the entry to stay.
         if Arc::strong_count(&lock) <= 2 {
             known.remove(name);
@@ -180,16 +180,16 @@ impl Mounted {
 
     /// Whether the volume is being mounted or unmounted.
     pub fn is_changing(&self, name: &str) -> bool {
-        let lock = self.known().get(name).cloned();
+        let lock = self.known.lock().get(name).cloned();
         lock.is_some_and(|lock| lock.try_lock().is_err())
     }
 
     fn lock_of(&self, name: &str) -> VolumeLock {
-        self.known().entry(name.to_owned()).or_default().clone()
-    }
-
-    fn known(&self) -> MutexGuard<'_, BTreeMap<String, VolumeLock>> {
-        self.known.lock()
+        self.known
+            .lock()
+            .entry(name.to_owned())
+            .or_default()
+            .clone()
     }
 }
 

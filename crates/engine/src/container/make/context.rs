@@ -11,7 +11,7 @@ use shoal_image::Image;
 use shoal_runtime::EtcFiles;
 use shoal_types::spec::LogDriver;
 
-use crate::defaults::Defaults;
+use crate::{defaults::Defaults, image_config::image_config};
 
 /// The settings that come from the image.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub struct ImageDefaults {
 
 impl ImageDefaults {
     pub fn of(image: &Image, layers_dir: PathBuf) -> Self {
-        let config = image.config.oci().config().clone().unwrap_or_default();
+        let config = image_config(Some(image));
         Self {
             entrypoint: config.entrypoint().clone().unwrap_or_default(),
             cmd: config.cmd().clone().unwrap_or_default(),

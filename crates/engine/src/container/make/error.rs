@@ -18,15 +18,12 @@ pub enum SpecError {
     StopSignal { name: String },
     #[error("unknown ulimit {name:?}: see getrlimit(2) for the names")]
     Ulimit { name: String },
-    #[error("invalid mount {target}: {reason}")]
-    Mount {
-        target: PathBuf,
-        reason: &'static str,
-    },
+    #[error("invalid mount {target}: the target must be an absolute path other than /")]
+    Mount { target: PathBuf },
     #[error(transparent)]
     Log(#[from] LogDriverError),
-    #[error("custom seccomp profile: {reason}")]
-    Seccomp { reason: String },
+    #[error("custom seccomp profile: {0}")]
+    Seccomp(String),
     /// Docker's message.
     #[error("error gathering device information while adding custom device \"{path}\": {reason}")]
     Device { path: String, reason: String },

@@ -3,21 +3,22 @@
 use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
 
 use oci_spec::runtime::{
-    Linux, LinuxBlockIoBuilder, LinuxCpu, LinuxDevice, LinuxDeviceType, LinuxMemory,
-    LinuxNamespaceBuilder, LinuxNamespaceType, LinuxThrottleDevice, LinuxThrottleDeviceBuilder,
-    LinuxWeightDevice, LinuxWeightDeviceBuilder, MountBuilder, Spec,
+    Linux, LinuxBlockIoBuilder, LinuxDevice, LinuxDeviceType, LinuxNamespaceBuilder,
+    LinuxNamespaceType, LinuxResources, LinuxThrottleDevice, LinuxThrottleDeviceBuilder,
+    LinuxWeightDevice, LinuxWeightDeviceBuilder, Spec,
 };
 
 use super::{context::Joins, error::SpecError};
 use crate::{
     blueprint::{
-        Blueprint, DeviceAccess, DeviceMapping, DeviceWeight, HostLimits, HostOptions, Share,
-        Throttle, ThrottleKind,
+        Blueprint, DeviceMapping, DeviceWeight, HostLimits, HostOptions, Share, Throttle,
+        ThrottleKind,
     },
-    container::devices::{device, numbers, rule},
+    container::oci::{allow, device, linux, numbers, replace_mount, resources},
 };
 
 const SHM: &str = "/dev/shm";
+const NOT_A_DEVICE: &str = "not a device node";
 
 pub(super) fn apply(oci: &mut Spec, blueprint: &Blueprint, joins: &Joins) -> Result<(), SpecError> {
     let host = &blueprint.host;
@@ -52,26 +53,22 @@ pub(super) fn apply(oci: &mut Spec, blueprint: &Blueprint, joins: &Joins) -> Res
             });
         }
     }
-    let Some(linux) = oci.linux_mut() else {
-        return Ok(());
-    };
+    let linux = linux(oci);
     if !host.cgroup_parent.is_empty() {
         let parent = Path::new(&host.cgroup_parent);
         linux.set_cgroups_path(Some(parent.join(blueprint.id.as_str())));
     }
-    let paths = |given: &Option<Vec<String>>| match given {
-        Some(paths) => Some(paths.clone()),
-        None if host.privileged => Some(Vec::new()),
-        None => None,
-    };
+    // A privileged container has no masked or read-only paths by default.
+    let paths =
+        |given: &Option<Vec<String>>| given.clone().or_else(|| host.privileged.then(Vec::new));
     if let Some(masked) = paths(&host.masked_paths) {
         linux.set_masked_paths(Some(masked));
     }
     if let Some(readonly) = paths(&host.readonly_paths) {
         linux.set_readonly_paths(Some(readonly));
     }
-    set_devices(linux, host)?;
-    set_limits(linux, &host.limits)
+    set_devices(oci, host)?;
+    set_limits(resources(oci), &host.limits)
 }
 
 fn share(oci: &mut Spec, host: &HostOptions, joins: &Joins) {
@@ -81,24 +78,13 @@ fn share(oci: &mut Spec, host: &HostOptions, joins: &Joins) {
     }
     if host.ipc != Share::Own {
         // `/dev/shm` is shared together with the IPC namespace.
-        let whose = joins
+        let source = joins
             .ipc
             .map_or_else(|| SHM.to_owned(), |pid| format!("/proc/{pid}/root{SHM}"));
-        let mount = MountBuilder::default()
-            .destination(SHM)
-            .typ("bind")
-            .source(whose)
-            .options(["bind", "rw"].map(str::to_owned).to_vec())
-            .build()
-            .expect("every field is set");
-        let mut mounts = oci.mounts().clone().unwrap_or_default();
-        mounts.retain(|mount| *mount.destination() != Path::new(SHM));
-        mounts.push(mount);
-        oci.set_mounts(Some(mounts));
+        let options = ["bind", "rw"].map(str::to_owned).to_vec();
+        replace_mount(oci, Path::new(SHM), "bind", Path::new(&source), options);
     }
-    let Some(linux) = oci.linux_mut() else {
-        return;
-    };
+    let linux = linux(oci);
     let shares = [
         (host.pid, LinuxNamespaceType::Pid, "pid", joins.pid),
         (host.ipc, LinuxNamespaceType::Ipc, "ipc", joins.ipc),
@@ -129,77 +115,60 @@ pub(super) fn join(linux: &mut Linux, kind: LinuxNamespaceType, name: &str, proc
         .path(format!("/proc/{process}/ns/{name}"))
         .build()
         .expect("every field is set");
-    let mut namespaces = linux.namespaces().clone().unwrap_or_default();
+    let namespaces = linux.namespaces_mut().get_or_insert_default();
     namespaces.push(namespace);
-    linux.set_namespaces(Some(namespaces));
 }
 
 fn edit_mount(oci: &mut Spec, target: &str, edit: impl FnOnce(&mut Vec<String>)) {
-    let mut mounts = oci.mounts().clone().unwrap_or_default();
-    let found = mounts
-        .iter_mut()
-        .find(|mount| *mount.destination() == Path::new(target));
-    if let Some(mount) = found {
-        let mut options = mount.options().clone().unwrap_or_default();
-        edit(&mut options);
-        mount.set_options(Some(options));
+    let mut mounts = oci.mounts_mut().iter_mut().flatten();
+    if let Some(mount) = mounts.find(|mount| mount.destination() == Path::new(target)) {
+        edit(mount.options_mut().get_or_insert_default());
     }
-    oci.set_mounts(Some(mounts));
 }
 
-fn set_devices(linux: &mut Linux, host: &HostOptions) -> Result<(), SpecError> {
-    let mut devices = linux.devices().clone().unwrap_or_default();
-    let mut resources = linux.resources().clone().unwrap_or_default();
-    let mut rules = resources.devices().clone().unwrap_or_default();
+fn set_devices(oci: &mut Spec, host: &HostOptions) -> Result<(), SpecError> {
+    let mut devices = Vec::new();
     if host.privileged {
-        rules.push(rule('a', None, None, "rwm"));
+        allow(oci, LinuxDeviceType::A, None, None, "rwm");
         devices.extend(all_devices());
     }
     for mapping in &host.devices {
-        let found = mapped(mapping)?;
+        let found = mapped(mapping).map_err(|error| device_error(&mapping.on_host, error))?;
         if found.is_empty() && !host.privileged {
-            return Err(SpecError::Device {
-                path: mapping.on_host.display().to_string(),
-                reason: "not a device node".to_owned(),
-            });
+            return Err(device_error(&mapping.on_host, NOT_A_DEVICE));
         }
         for device in found {
-            let (kind, major, minor) = (device.typ(), device.major(), device.minor());
-            let kind = if kind == LinuxDeviceType::B { 'b' } else { 'c' };
-            rules.push(rule(kind, Some(major), Some(minor), &mapping.access));
+            let (major, minor) = (Some(device.major()), Some(device.minor()));
+            allow(oci, device.typ(), major, minor, &mapping.access);
             devices.push(device);
         }
     }
-    for DeviceAccess {
-        kind,
-        major,
-        minor,
-        access,
-    } in &host.device_rules
-    {
-        rules.push(rule(*kind, *major, *minor, access));
+    for rule in &host.device_rules {
+        let kind = match rule.kind {
+            'b' => LinuxDeviceType::B,
+            'c' => LinuxDeviceType::C,
+            _ => LinuxDeviceType::A,
+        };
+        allow(oci, kind, rule.major, rule.minor, &rule.access);
     }
-    resources.set_devices(Some(rules));
-    linux.set_resources(Some(resources));
-    linux.set_devices(Some(devices));
+    let all = linux(oci).devices_mut().get_or_insert_default();
+    all.extend(devices);
     Ok(())
 }
 
+fn device_error(path: &Path, reason: impl ToString) -> SpecError {
+    let (path, reason) = (path.display().to_string(), reason.to_string());
+    SpecError::Device { path, reason }
+}
+
 /// Returns the mapped device, or all devices below the mapped directory.
-fn mapped(mapping: &DeviceMapping) -> Result<Vec<LinuxDevice>, SpecError> {
-    let failed = |reason: String| SpecError::Device {
-        path: mapping.on_host.display().to_string(),
-        reason,
-    };
-    let path = fs::canonicalize(&mapping.on_host).map_err(|error| failed(error.to_string()))?;
+fn mapped(mapping: &DeviceMapping) -> io::Result<Vec<LinuxDevice>> {
+    let path = fs::canonicalize(&mapping.on_host)?;
     if path.is_dir() {
-        let found = below(&path, &mapping.in_container);
-        return found.map_err(|error| failed(error.to_string()));
+        return below(&path, &mapping.in_container);
     }
-    let device = device(&path, &mapping.in_container);
-    let device = device.map_err(|error| failed(error.to_string()))?;
-    let device = device.ok_or_else(|| failed("not a device node".to_owned()))?;
-    Ok(vec![device])
+    let device = device(&path, &mapping.in_container)?;
+    Ok(vec![device.ok_or_else(|| io::Error::other(NOT_A_DEVICE))?])
 }
 
 /// Returns the host devices for a privileged container: all except terminals and those that every container has.
@@ -239,12 +208,14 @@ fn below(directory: &Path, target: &Path) -> io::Result<Vec<LinuxDevice>> {
     Ok(devices)
 }
 
-pub(super) fn set_limits(linux: &mut Linux, limits: &HostLimits) -> Result<(), SpecError> {
+pub(super) fn set_limits(
+    resources: &mut LinuxResources,
+    limits: &HostLimits,
+) -> Result<(), SpecError> {
     if *limits == HostLimits::default() {
         return Ok(());
     }
-    let mut resources = linux.resources().clone().unwrap_or_default();
-    let mut memory: LinuxMemory = resources.memory().unwrap_or_default();
+    let memory = resources.memory_mut().get_or_insert_default();
     if limits.memory_and_swap != 0 {
         memory.set_swap(Some(limits.memory_and_swap));
     }
@@ -254,8 +225,7 @@ pub(super) fn set_limits(linux: &mut Linux, limits: &HostLimits) -> Result<(), S
     if limits.never_oom_killed {
         memory.set_disable_oom_killer(Some(true));
     }
-    resources.set_memory(Some(memory));
-    let mut cpu: LinuxCpu = resources.cpu().clone().unwrap_or_default();
+    let cpu = resources.cpu_mut().get_or_insert_default();
     if limits.cpu_shares > 0 {
         cpu.set_shares(Some(limits.cpu_shares));
     }
@@ -265,14 +235,12 @@ pub(super) fn set_limits(linux: &mut Linux, limits: &HostLimits) -> Result<(), S
     if limits.cpu_quota != 0 {
         cpu.set_quota(Some(limits.cpu_quota));
     }
-    let given = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
-    if let Some(cpus) = given(&limits.cpuset_cpus) {
-        cpu.set_cpus(Some(cpus));
+    if !limits.cpuset_cpus.is_empty() {
+        cpu.set_cpus(Some(limits.cpuset_cpus.clone()));
     }
-    if let Some(mems) = given(&limits.cpuset_mems) {
-        cpu.set_mems(Some(mems));
+    if !limits.cpuset_mems.is_empty() {
+        cpu.set_mems(Some(limits.cpuset_mems.clone()));
     }
-    resources.set_cpu(Some(cpu));
     let is_default = limits.blkio_weight == 0 && limits.throttles.is_empty();
     if !is_default || !limits.device_weights.is_empty() {
         let mut io = LinuxBlockIoBuilder::default();
@@ -288,16 +256,12 @@ pub(super) fn set_limits(linux: &mut Linux, limits: &HostLimits) -> Result<(), S
             .throttle_write_iops_device(of(ThrottleKind::WriteOperations)?);
         resources.set_block_io(Some(io.build().expect("every field is optional")));
     }
-    linux.set_resources(Some(resources));
     Ok(())
 }
 
 /// Returns the major and minor numbers of the device that a limit applies to.
 fn limited(path: &Path) -> Result<(i64, i64), SpecError> {
-    let found = fs::metadata(path).map_err(|error| SpecError::Device {
-        path: path.display().to_string(),
-        reason: error.to_string(),
-    })?;
+    let found = fs::metadata(path).map_err(|error| device_error(path, error))?;
     Ok(numbers(found.rdev()))
 }
 

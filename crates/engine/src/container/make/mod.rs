@@ -18,13 +18,18 @@ use shoal_runtime::{
 use shoal_types::spec::{ContainerSpec, LogDriver, LogDriverError, LogKeeping, SeccompMode};
 
 use self::capabilities::{Capabilities, capability_mask};
-pub use self::mounts::propagation;
 pub use self::{
     context::{ImageDefaults, Joins, NodeContext, NodeFiles, RunContext},
     error::SpecError,
+    mounts::propagation,
+    names::hostname,
 };
 pub(crate) use self::{names::own_names, process::command};
-use super::{cdi, signal};
+use super::{
+    cdi,
+    oci::{linux, resources},
+    signal,
+};
 use crate::{
     blueprint::{Blueprint, NetworkMode, Share},
     volumes::Volumes,
@@ -84,11 +89,15 @@ pub fn request(
     oci.set_hostname(Some(hostname.clone()));
     let capabilities = process::set_process(&mut oci, blueprint, image, &hostname, around)?;
     process::add_variables(&mut oci, &place.variables);
-    resources::set_resources(&mut oci, &blueprint.limits, &blueprint.reservations);
+    resources::set_resources(
+        resources(&mut oci),
+        &blueprint.limits,
+        &blueprint.reservations,
+    );
     host::apply(&mut oci, blueprint, &place.joins)?;
     for mount in &blueprint.mounts {
         let is_recursive = !blueprint.host.writable_submounts.contains(&mount.target);
-        mounts::add_mount(&mut oci, mount, is_recursive, volumes)?;
+        mounts::add_mount(&mut oci, mount, is_recursive, volumes);
     }
     let mut groups = spec.groups.clone();
     cdi::apply(
@@ -114,13 +123,7 @@ pub fn request(
     };
     let etc = match place.joins.network {
         Some((_, etc)) => etc,
-        None => names::etc(
-            blueprint,
-            &hostname,
-            &place.addresses,
-            place.gateway,
-            around,
-        ),
+        None => names::etc(blueprint, &place, around),
     };
     Ok(CreateRequest {
         id: blueprint.id.to_string(),
@@ -148,12 +151,9 @@ pub fn request(
 
 /// The limits to apply to a running container after an update.
 pub fn resources_of(blueprint: &Blueprint) -> Result<LinuxResources, SpecError> {
-    let mut oci = Spec::default();
-    oci.set_linux(Some(Linux::default()));
-    resources::set_resources(&mut oci, &blueprint.limits, &blueprint.reservations);
-    let mut linux = oci.linux().clone().unwrap_or_default();
-    host::set_limits(&mut linux, &blueprint.host.limits)?;
-    let mut resources = linux.resources().clone().unwrap_or_default();
+    let mut resources = Linux::default().resources().clone().unwrap_or_default();
+    resources::set_resources(&mut resources, &blueprint.limits, &blueprint.reservations);
+    host::set_limits(&mut resources, &blueprint.host.limits)?;
     if blueprint.limits.pids == 0 {
         // An absent limit would leave the current one in place.
         resources.set_pids(LinuxPidsBuilder::default().limit(-1).build().ok());
@@ -161,26 +161,9 @@ pub fn resources_of(blueprint: &Blueprint) -> Result<LinuxResources, SpecError> 
     Ok(resources)
 }
 
-/// Returns the container's hostname. The default is its short id, or the node's hostname on the host network.
-pub fn hostname(blueprint: &Blueprint, node: &str) -> String {
-    let own = &blueprint.spec.hostname;
-    match blueprint.network {
-        _ if !own.is_empty() => own.clone(),
-        NetworkMode::Host => node.to_owned(),
-        _ => blueprint.id.short().to_owned(),
-    }
-}
-
 /// Returns the container's `/etc` files, for containers that share its network namespace.
 pub fn etc_of(blueprint: &Blueprint, place: &RunContext, around: &NodeContext) -> EtcFiles {
-    let hostname = hostname(blueprint, &around.hostname);
-    names::etc(
-        &around.defaults.apply(blueprint, false),
-        &hostname,
-        &place.addresses,
-        place.gateway,
-        around,
-    )
+    names::etc(&around.defaults.apply(blueprint, false), place, around)
 }
 
 fn input(spec: &ContainerSpec, once: bool) -> Input {
@@ -192,9 +175,7 @@ fn input(spec: &ContainerSpec, once: bool) -> Input {
 }
 
 fn set_network(oci: &mut Spec, blueprint: &Blueprint, joins: &Joins) {
-    let Some(linux) = oci.linux_mut() else {
-        return;
-    };
+    let linux = linux(oci);
     let mut sysctls: HashMap<String, String> = blueprint.spec.sysctls.clone().into_iter().collect();
     if matches!(blueprint.network, NetworkMode::Own | NetworkMode::None) {
         for (key, value) in SYSCTLS {
@@ -221,12 +202,8 @@ fn seccomp(
         SeccompMode::Default if blueprint.host.privileged => None,
         SeccompMode::Default => Some(shoal_runtime::default_seccomp(mask)),
         SeccompMode::Custom(profile) => {
-            let reason = |error: &dyn std::error::Error| SpecError::Seccomp {
-                reason: error.to_string(),
-            };
-            let profile = std::str::from_utf8(profile).map_err(|error| reason(&error))?;
-            let filter =
-                shoal_runtime::docker_profile(profile, mask).map_err(|error| reason(&error))?;
+            let profile = std::str::from_utf8(profile).map_err(invalid_seccomp)?;
+            let filter = shoal_runtime::docker_profile(profile, mask).map_err(invalid_seccomp)?;
             Some(Arc::new(filter))
         }
     })
@@ -246,18 +223,17 @@ fn for_external_runtime(
         SeccompMode::Custom(profile) => {
             let profile = String::from_utf8_lossy(profile);
             let section = shoal_runtime::section_of_profile(&profile, mask);
-            let invalid = |error: shoal_runtime::ProfileError| SpecError::Seccomp {
-                reason: error.to_string(),
-            };
-            Some(section.map_err(invalid)?)
+            Some(section.map_err(invalid_seccomp)?)
         }
     };
-    if let Some(linux) = oci.linux_mut() {
-        linux.set_seccomp(section);
-    }
+    linux(oci).set_seccomp(section);
     let annotations = blueprint.host.annotations.clone();
     oci.set_annotations(Some(annotations.into_iter().collect()));
     Ok(())
+}
+
+fn invalid_seccomp(error: impl ToString) -> SpecError {
+    SpecError::Seccomp(error.to_string())
 }
 
 fn log_config(driver: Option<&LogDriver>, own: &LogDriver) -> Result<LogConfig, LogDriverError> {

@@ -2,12 +2,13 @@
 
 use std::path::Path;
 
-use oci_spec::runtime::{MountBuilder, Spec};
+use oci_spec::runtime::Spec;
 use shoal_types::spec::Bind;
 
 use super::error::SpecError;
 use crate::{
     blueprint::{MountPoint, MountSource},
+    container::oci::replace_mount,
     volumes::Volumes,
 };
 
@@ -15,17 +16,8 @@ pub(super) fn check(mount: &MountPoint) -> Result<(), SpecError> {
     if mount.target.is_absolute() && mount.target != Path::new("/") {
         return Ok(());
     }
-    Err(invalid(
-        mount,
-        "the target must be an absolute path other than /",
-    ))
-}
-
-fn invalid(mount: &MountPoint, reason: &'static str) -> SpecError {
-    SpecError::Mount {
-        target: mount.target.clone(),
-        reason,
-    }
+    let target = mount.target.clone();
+    Err(SpecError::Mount { target })
 }
 
 /// The propagation of a bind mount.
@@ -44,15 +36,9 @@ pub fn propagation<'a>(bind: &'a Bind, volumes: &Volumes) -> &'a str {
 }
 
 /// With `is_recursive`, a read-only mount makes its submounts read-only too.
-pub(super) fn add_mount(
-    oci: &mut Spec,
-    mount: &MountPoint,
-    is_recursive: bool,
-    volumes: &Volumes,
-) -> Result<(), SpecError> {
-    check(mount)?;
+pub(super) fn add_mount(oci: &mut Spec, mount: &MountPoint, is_recursive: bool, volumes: &Volumes) {
     let access = if mount.read_only { "ro" } else { "rw" };
-    let new = match &mount.source {
+    let (kind, source, options) = match &mount.source {
         MountSource::Bind(bind) => {
             let propagation = propagation(bind, volumes);
             let recursion = if bind.non_recursive { "bind" } else { "rbind" };
@@ -62,10 +48,7 @@ pub(super) fn add_mount(
                 access
             };
             let options = [recursion, propagation, access].map(str::to_owned).to_vec();
-            MountBuilder::default()
-                .typ("bind")
-                .source(bind.source.clone())
-                .options(options)
+            ("bind", bind.source.clone(), options)
         }
         MountSource::Tmpfs(tmpfs) => {
             let mut options = ["noexec", "nosuid", "nodev", access]
@@ -79,10 +62,7 @@ pub(super) fn add_mount(
             }
             // Later options override earlier ones.
             options.extend(tmpfs.options.iter().cloned());
-            MountBuilder::default()
-                .typ("tmpfs")
-                .source("tmpfs")
-                .options(options)
+            ("tmpfs", "tmpfs".into(), options)
         }
         MountSource::Volume(volume) => {
             // A volume with `o=rbind` has submounts.
@@ -94,10 +74,7 @@ pub(super) fn add_mount(
             if !volume.no_copy {
                 options.push("copyup".to_owned());
             }
-            MountBuilder::default()
-                .typ("bind")
-                .source(volumes.mountpoint(&volume.name))
-                .options(options)
+            ("bind", volumes.mountpoint(&volume.name), options)
         }
         MountSource::Image(used) => {
             let layers = format!("lowerdir={}", used.lower.join(":"));
@@ -105,17 +82,8 @@ pub(super) fn add_mount(
             if !used.subpath.is_empty() {
                 options.push(format!("subpath={}", used.subpath));
             }
-            MountBuilder::default()
-                .typ("image")
-                .source(&used.image)
-                .options(options)
+            ("image", used.image.clone().into(), options)
         }
     };
-    let new = new.destination(mount.target.clone()).build();
-    let new = new.map_err(|_| invalid(mount, "the mount is incomplete"))?;
-    let mut mounts = oci.mounts().clone().unwrap_or_default();
-    mounts.retain(|existing| *existing.destination() != mount.target);
-    mounts.push(new);
-    oci.set_mounts(Some(mounts));
-    Ok(())
+    replace_mount(oci, &mount.target, kind, &source, options);
 }

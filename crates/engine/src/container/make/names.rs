@@ -8,29 +8,34 @@ use std::{
 use shoal_runtime::EtcFiles;
 use shoal_types::spec::DnsConfig;
 
-use super::context::NodeContext;
+use super::context::{NodeContext, RunContext};
 use crate::blueprint::{Blueprint, NetworkMode};
 
 /// The embedded DNS server, which the `network` crate runs.
 const DNS_SERVER: &str = "127.0.0.11";
 
+/// Returns the container's hostname. The default is its short id, or the node's hostname on the host network.
+pub fn hostname(blueprint: &Blueprint, node: &str) -> String {
+    let own = &blueprint.spec.hostname;
+    match blueprint.network {
+        _ if !own.is_empty() => own.clone(),
+        NetworkMode::Host => node.to_owned(),
+        _ => blueprint.id.short().to_owned(),
+    }
+}
+
 /// Generates the container's `/etc` files.
-pub(super) fn etc(
-    blueprint: &Blueprint,
-    hostname: &str,
-    addresses: &[IpAddr],
-    gateway: Option<Ipv4Addr>,
-    around: &NodeContext,
-) -> EtcFiles {
-    let spec = &blueprint.spec;
+pub(super) fn etc(blueprint: &Blueprint, run: &RunContext, around: &NodeContext) -> EtcFiles {
+    let (spec, hostname) = (&blueprint.spec, hostname(blueprint, &around.hostname));
     let is_on_host = blueprint.network == NetworkMode::Host;
-    let gateway = gateway.or_else(|| is_on_host.then_some(Ipv4Addr::LOCALHOST));
+    let loopback = is_on_host.then_some(Ipv4Addr::LOCALHOST);
+    let gateway = run.gateway.or(loopback);
     let lines = spec.hosts.iter();
     let extra: Vec<String> = lines.filter_map(|line| resolved(line, gateway)).collect();
     let hosts = if is_on_host && extra.is_empty() {
         around.files.hosts.clone()
     } else {
-        hosts(&own_names(blueprint, hostname), addresses, &extra)
+        hosts(&own_names(blueprint, &hostname), &run.addresses, &extra)
     };
     let resolv_conf = if is_on_host {
         nodes_resolv_conf(&spec.dns, &around.files.resolv_conf)

@@ -5,7 +5,7 @@ use std::{
     path::PathBuf,
 };
 
-use oci_spec::runtime::{BoxBuilder, Capability, PosixRlimit, PosixRlimitBuilder, Spec};
+use oci_spec::runtime::{BoxBuilder, PosixRlimit, PosixRlimitBuilder, Spec};
 use shoal_types::spec::{ContainerSpec, Ulimit};
 
 use super::{
@@ -32,16 +32,10 @@ pub(super) fn set_process(
         let given = around.capabilities;
         wanted.retain(|capability| given.is_none_or(|given| is_in(*capability, given)));
     }
-    let process = oci
-        .process_mut()
-        .as_mut()
-        .expect("the default spec has a process");
+    let process = oci.process_mut().get_or_insert_default();
     process.set_args(Some(args));
-    process.set_env(Some(
-        env.into_iter()
-            .map(|(key, value)| format!("{key}={value}"))
-            .collect(),
-    ));
+    let env = env.into_iter().map(|(key, value)| format!("{key}={value}"));
+    process.set_env(Some(env.collect()));
     let dir = if spec.dir.is_empty() {
         &image.dir
     } else {
@@ -96,31 +90,24 @@ fn environment(
     }
     for variable in &spec.env {
         match variable.split_once('=') {
-            Some((key, value)) => {
-                env.insert(key.to_owned(), value.to_owned());
-            }
+            Some((key, value)) => env.insert(key.to_owned(), value.to_owned()),
             // As in Docker, a name without a value removes the image's variable.
-            None => {
-                env.remove(variable);
-            }
-        }
+            None => env.remove(variable),
+        };
     }
     env
 }
 
 /// Adds variables that the container does not have.
 pub(super) fn add_variables(oci: &mut Spec, variables: &[String]) {
-    let Some(process) = oci.process_mut() else {
-        return;
-    };
-    let mut env = process.env().clone().unwrap_or_default();
+    let process = oci.process_mut().get_or_insert_default();
+    let env = process.env_mut().get_or_insert_default();
     let name = |entry: &str| entry.split('=').next().unwrap_or_default().to_owned();
     let known: BTreeSet<String> = env.iter().map(|entry| name(entry)).collect();
     let others = variables
         .iter()
         .filter(|entry| !known.contains(&name(entry)));
     env.extend(others.cloned());
-    process.set_env(Some(env));
 }
 
 /// The capabilities of the container. A privileged container has all of them, whatever it drops.
@@ -175,7 +162,7 @@ fn rlimit(ulimit: &Ulimit) -> Result<PosixRlimit, SpecError> {
 }
 
 /// Returns the default capabilities of a container.
-fn default_capabilities(oci: &Spec) -> std::collections::HashSet<Capability> {
+fn default_capabilities(oci: &Spec) -> Capabilities {
     let process = oci.process().as_ref();
     let sets = process.and_then(|process| process.capabilities().clone());
     sets.and_then(|sets| sets.bounding().clone())

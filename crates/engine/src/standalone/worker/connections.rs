@@ -1,7 +1,6 @@
 //! Connects a standalone container to its networks and publishes its ports.
 
 use shoal_network::{ApplyError, ContainerEndpoints, Refusal};
-use shoal_types::text::error_chain;
 use tracing::warn;
 
 use super::Worker;
@@ -91,13 +90,7 @@ impl Worker {
 
     /// Creates the container's networks if needed, and returns its endpoints in them.
     pub(super) async fn endpoints(&self, desired: &Desired) -> ContainerEndpoints {
-        if let Some(error) = self.engine.networks.apply().await.first() {
-            // The error may not concern this container's networks.
-            warn!(
-                error = error_chain(error),
-                "failed to configure some of the node's networks"
-            );
-        }
+        self.engine.networks.apply_or_warn().await;
         let endpoints = attachments::endpoints(desired, &self.run);
         ContainerEndpoints {
             names: self.engine.links(desired),
@@ -164,10 +157,8 @@ impl Worker {
     /// Connects and disconnects the container until its networks match the record.
     pub(super) async fn keep_connected(&mut self, desired: &Desired) -> Result<(), StepError> {
         let was_attached = self.container.is_attached();
-        let (left, joined) = (
-            attachments::surplus(desired, &self.run),
-            attachments::missing(desired, &self.run),
-        );
+        let left = attachments::surplus(desired, &self.run);
+        let joined = attachments::missing(desired, &self.run);
         if was_attached && left.is_empty() && joined.is_empty() {
             if !self.container.has_names(&self.engine.links(desired)) {
                 // A linked container has started, stopped or changed its address.
@@ -177,7 +168,7 @@ impl Worker {
         }
         let joined: Vec<String> = joined.iter().map(|new| new.network.clone()).collect();
         if !was_attached {
-            // An earlier daemon started the container: take its addresses over.
+            // A previous daemon started the container, so reserve the addresses that it already has.
             for place in &self.run.places {
                 let taken = self.engine.keep_address(desired, &self.run, place);
                 taken.map_err(StepError::permanent)?;
@@ -217,10 +208,8 @@ impl Worker {
     fn update_hosts(&self, desired: &Desired, left: &[Attachment]) {
         let (blueprint, tools) = (&desired.blueprint, &self.engine.tools);
         let names = make::own_names(blueprint, &make::hostname(blueprint, &tools.hostname));
-        let (addresses, left) = (
-            attachments::addresses(&self.run.places),
-            attachments::addresses(left),
-        );
+        let addresses = attachments::addresses(&self.run.places);
+        let left = attachments::addresses(left);
         let directory = tools.runtime.places(self.entry.id.as_str()).etc;
         if let Err(error) = etc::set_addresses(&directory, &names, &addresses, &left) {
             warn!(container.id = %self.entry.id, %error, "failed to update the container's hosts file");

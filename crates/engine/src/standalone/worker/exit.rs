@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use shoal_runtime::{ExitStatus, Keep, Phase};
 
-use super::{Worker, from_jiff};
+use super::Worker;
 use crate::{
     clock,
     container::{StepError, reporter::unknown_exit, stop_signal},
@@ -54,14 +54,14 @@ impl Worker {
     /// Ends the run: releases its addresses and ports, then publishes the exit. `exit` is `None` if the program never started.
     pub(super) async fn end(&mut self, desired: &Desired, exit: Option<&ExitStatus>) {
         let mut end = exit.map_or_else(End::default, |exit| End {
-            at: from_jiff(exit.at),
+            at: clock::from_jiff(exit.at),
             code: exit.code,
             oom_killed: exit.oom_killed,
             error: exit.reason.clone().unwrap_or_default(),
             ..End::default()
         });
         self.release_networks(desired).await;
-        self.entry.input().take();
+        self.entry.input.lock().take();
         if desired.goal.state == GoalState::Running {
             let lasted = self.run.started.map(|at| end.at.since(at));
             self.plan_restart(desired, &mut end, lasted.unwrap_or_default());
@@ -86,8 +86,8 @@ impl Worker {
     /// Ends a failed start. It is tried again only if the restart policy began it.
     pub(super) async fn fail_start(&mut self, desired: &Desired, error: &str, code: i32) {
         self.release_networks(desired).await;
-        self.entry.waiting().clear();
-        self.entry.input().take();
+        self.entry.waiting.lock().clear();
+        self.entry.input.lock().take();
         let is_restart = self.run.restarts > 0 || desired.goal.by_boot;
         let mut end = End {
             at: clock::now(),
@@ -103,10 +103,7 @@ impl Worker {
             let next = if desired.auto_remove {
                 GoalState::Gone { volumes: true }
             } else {
-                GoalState::Stopped {
-                    signal: None,
-                    grace: None,
-                }
+                GoalState::STOPPED
             };
             self.engine
                 .set_goal_of_start(&self.entry, self.run.start, next)
@@ -143,8 +140,8 @@ impl Worker {
 
     pub(super) async fn remove(&mut self, desired: &Desired) -> Result<(), StepError> {
         self.show(|observed| observed.status = Status::Removing);
-        self.entry.waiting().clear();
-        self.entry.input().take();
+        self.entry.waiting.lock().clear();
+        self.entry.input.lock().take();
         self.release_networks(desired).await;
         let files = self.entry.clone();
         let _files = files.files.acquire(Priority::Lifecycle).await;

@@ -169,12 +169,18 @@ fn default_address<'a>(toward: impl IntoIterator<Item = &'a str>) -> Result<IpAd
     match candidates.as_slice() {
         [] => Err(AddressError::None),
         [(_, ip)] => Ok(*ip),
-        several => {
-            let list = several.iter().map(|(name, ip)| format!("{ip} on {name}"));
-            let list = list.collect::<Vec<_>>().join(", ");
-            Err(AddressError::Several { list })
-        }
+        several => Err(AddressError::Several {
+            list: list(several),
+        }),
     }
+}
+
+/// Formats addresses with their interfaces, for an error message.
+pub(crate) fn list(interfaces: &[(String, IpAddr)]) -> String {
+    let all = interfaces
+        .iter()
+        .map(|(name, ip)| format!("{ip} on {name}"));
+    all.collect::<Vec<_>>().join(", ")
 }
 
 /// Whether `ip` is in the uplink range of RFC 6598, or is an IPv6 address that `shoal_network` derives from that range.

@@ -30,20 +30,16 @@ impl Addresses {
         const ADVERTISE: &str = "--advertise-addr";
         let port = self.listen.map_or(CLUSTER_PORT, |addr| addr.port());
         let advertised = address::resolve(ADVERTISE, &self.advertise, port, toward.clone())?;
-        if !self.data_path.is_empty() {
-            let ip = address::resolve(DATA_PATH, &self.data_path, CLUSTER_PORT, [])?.ip();
-            return if is_local(ip) {
-                Ok((advertised, ip))
-            } else {
-                Err(not_local(DATA_PATH, ip))
-            };
-        }
-        let data = data_addr(advertised.ip(), toward);
-        if is_local(data) {
-            Ok((advertised, data))
+        let (flag, data) = if self.data_path.is_empty() {
+            (ADVERTISE, data_addr(advertised.ip(), toward))
         } else {
-            Err(not_local(ADVERTISE, data))
+            let given = address::resolve(DATA_PATH, &self.data_path, CLUSTER_PORT, [])?;
+            (DATA_PATH, given.ip())
+        };
+        if !is_local(data) {
+            return Err(not_local(flag, data));
         }
+        Ok((advertised, data))
     }
 }
 
@@ -65,13 +61,8 @@ pub(crate) fn is_local(ip: IpAddr) -> bool {
 }
 
 fn not_local(flag: &'static str, ip: IpAddr) -> AddressError {
-    let all = address::interfaces().into_iter();
-    let list: Vec<String> = all.map(|(name, ip)| format!("{ip} on {name}")).collect();
-    AddressError::NotLocal {
-        flag,
-        ip,
-        list: list.join(", "),
-    }
+    let list = address::list(&address::interfaces());
+    AddressError::NotLocal { flag, ip, list }
 }
 
 /// Whether `ip` is globally routable.

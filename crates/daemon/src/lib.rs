@@ -233,12 +233,8 @@ async fn start_agent(
     };
     let runtime = runtime.context("failed to connect to the supervisor")?;
     let resolver = resolver::read().unwrap_or_default();
-    let configured = config
-        .containers
-        .dns
-        .nameservers
-        .iter()
-        .filter_map(|ip| ip.parse().ok());
+    let configured = config.containers.dns.nameservers.iter();
+    let configured = configured.filter_map(|ip| ip.parse().ok());
     let configured: Vec<SocketAddr> = configured.map(|ip| SocketAddr::new(ip, 53)).collect();
     let (servers, name_servers): (_, fn() -> io::Result<Vec<SocketAddr>>) = if configured.is_empty()
     {

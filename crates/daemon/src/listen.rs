@@ -140,16 +140,13 @@ fn split(address: &str) -> Option<(&str, u16)> {
 
 /// Assigns the socket to `group`. As in dockerd, a missing group is not an error.
 fn set_group(path: &Path, group: &str) -> Result<()> {
-    match Group::from_name(group).with_context(|| format!("failed to look up the group {group}"))? {
-        Some(group) => chown(path, None, Some(group.gid)).with_context(|| {
-            format!(
-                "failed to assign {} to the group {}",
-                path.display(),
-                group.name
-            )
-        }),
-        None => Ok(()),
-    }
+    let found =
+        Group::from_name(group).with_context(|| format!("failed to look up the group {group}"))?;
+    let Some(found) = found else {
+        return Ok(());
+    };
+    chown(path, None, Some(found.gid))
+        .with_context(|| format!("failed to assign {} to the group {group}", path.display()))
 }
 
 /// Removes the socket that a killed daemon left behind. Fails if the path is in use or is not a socket.

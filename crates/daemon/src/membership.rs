@@ -19,7 +19,7 @@ use shoal_types::{
 };
 
 use super::{
-    address,
+    address::{self, AddressError},
     advertise::Addresses,
     member::MemberError,
     node::{InitError, JoinError, JoinParams, LeaveError, Node, PendingJoin},
@@ -49,11 +49,27 @@ impl Membership for SwarmMembership {
     }
 
     fn unlock(&self, key: UnlockKey) -> BoxFuture<'_, Result<()>> {
-        self.unlock_swarm(key).boxed()
+        let node = self.node.clone();
+        Box::pin(async move {
+            let unlocked = detached("unlock the swarm", async move { node.unlock(key).await });
+            if unlocked.await?.map_err(failed("unlock the swarm"))? {
+                return Ok(());
+            }
+            // Docker's message.
+            let reason = "swarm could not be unlocked: invalid key provided".to_owned();
+            Err(SwarmError::Unauthorized(reason))
+        })
     }
 
     fn leave(&self, force: bool) -> BoxFuture<'_, Result<()>> {
-        self.leave_swarm(force).boxed()
+        let node = self.node.clone();
+        Box::pin(async move {
+            let left = detached("leave the swarm", async move { node.leave(force).await });
+            left.await?.map_err(|error| match error {
+                LeaveError::NotMember | LeaveError::Manager { .. } => unavailable(error),
+                LeaveError::Directory(_) => failed("leave the swarm")(error),
+            })
+        })
     }
 
     fn forward(&self) -> BoxFuture<'_, Result<Forward>> {
@@ -75,11 +91,9 @@ impl Membership for SwarmMembership {
 
     fn containers_of(&self, node: NodeId) -> BoxFuture<'_, Result<BoxDuplex>> {
         Box::pin(async move {
-            let manager = self.node.member().and_then(|member| member.manager());
-            match manager.ok_or_else(no_leader)?.containers_of(node).await {
-                Ok(stream) => Ok(Box::new(stream) as BoxDuplex),
-                Err(error) => Err(SwarmError::Unavailable(error.to_string())),
-            }
+            let manager = self.node.manager().ok_or_else(no_leader)?;
+            let stream = manager.containers_of(node).await.map_err(unavailable)?;
+            Ok(Box::new(stream) as BoxDuplex)
         })
     }
 
@@ -91,17 +105,12 @@ impl Membership for SwarmMembership {
         Box::pin(async move {
             let (engine, container) = (self.node.agent().engine(), container_id(&task));
             let state = engine.runtime().state(container.as_str()).await;
-            if state
-                .map_err(failed("look for the task's container"))?
-                .is_some()
-            {
+            let state = state.map_err(failed("look for the task's container"))?;
+            if state.is_some() {
                 return Ok(engine.logs(container, options).err_into().boxed());
             }
-            match self
-                .node
-                .member()
-                .and_then(|member| Some((member.manager()?, member.node())))
-            {
+            let member = self.node.member();
+            match member.and_then(|member| Some((member.manager()?, member.node()))) {
                 Some((manager, here)) => swarm::task_logs(&manager, here, task, options).await,
                 // A task without a container has no output.
                 None => Ok(stream::empty().boxed()),
@@ -134,16 +143,11 @@ impl SwarmMembership {
         let connector = member.connector.as_ref();
         let Some(manager) = member.manager() else {
             let managers = self.node.agent().assignments().managers.clone();
-            let addr = self.node.agent().description().data_addr;
+            let advertised = member.record().advertised().ok().map(|addr| addr.ip());
+            let addr = advertised.or(self.node.agent().description().data_addr);
             return SwarmState::Active(Box::new(ActiveSwarm {
                 node,
-                node_addr: member
-                    .record()
-                    .advertised()
-                    .map(|addr| addr.ip())
-                    .ok()
-                    .or(addr)
-                    .map_or_else(String::new, |ip| ip.to_string()),
+                node_addr: addr.map_or_else(String::new, |ip| ip.to_string()),
                 control: None,
                 leader: None,
                 managers: managers.into_iter().map(|m| (m.node, m.addr)).collect(),
@@ -200,13 +204,13 @@ impl SwarmMembership {
         };
         if request.force_new_cluster {
             let node = self.node.clone();
-            let forced = tokio::spawn(async move { node.force_new_cluster(addresses).await });
-            let forced = forced.await.map_err(failed("force a new cluster"))?;
+            let force = async move { node.force_new_cluster(addresses).await };
+            let forced = detached("force a new cluster", force).await?;
             return forced.map_err(|error| match error {
                 InitError::Member(MemberError::Address(error)) => address_error(&error),
                 InitError::NoSwarm
                 | InitError::Member(MemberError::NoManager | MemberError::Local) => {
-                    SwarmError::Unavailable(error.to_string())
+                    unavailable(error)
                 }
                 InitError::Member(error) => member_error("force a new cluster", error),
                 other => failed("force a new cluster")(other),
@@ -228,18 +232,13 @@ impl SwarmMembership {
             }
         };
         let node = self.node.clone();
-        // Spawned, so that a client's disconnect cannot cancel the operation halfway.
-        let initialised = tokio::spawn(async move { node.init(addresses, edit).await });
-        let initialised = initialised.await.map_err(failed("initialise the swarm"))?;
+        let init = async move { node.init(addresses, edit).await };
+        let initialised = detached("initialise the swarm", init).await?;
         initialised.map_err(|error| match error {
-            InitError::AlreadyMember => SwarmError::Unavailable(error.to_string()),
+            InitError::AlreadyMember => unavailable(error),
             InitError::Address(error) => address_error(&error),
-            InitError::Member(error @ MemberError::InMemory) => {
-                SwarmError::Invalid(error.to_string())
-            }
-            InitError::Init(error @ shoal_manager::InitError::Invalid { .. }) => {
-                SwarmError::Invalid(error.to_string())
-            }
+            InitError::Member(error @ MemberError::InMemory) => invalid(error),
+            InitError::Init(error @ shoal_manager::InitError::Invalid { .. }) => invalid(error),
             InitError::Member(error) => member_error("initialise the swarm", error),
             other => failed("initialise the swarm")(other),
         })
@@ -254,64 +253,49 @@ impl SwarmMembership {
                 data_path: request.data_path,
             },
             remotes: request.remotes,
-            token: token.map_err(|error| SwarmError::Invalid(error.to_string()))?,
+            token: token.map_err(invalid)?,
             availability: request.availability,
         };
         let node = self.node.clone();
-        // Spawned, so that a client's disconnect cannot cancel the operation halfway.
-        let joined = tokio::spawn(async move { node.join(params).await });
-        let joined = joined.await.map_err(failed("join the swarm"))?;
+        let joined = detached("join the swarm", async move { node.join(params).await }).await?;
         joined.map_err(|error| match error {
             JoinError::AlreadyMember
             | JoinError::Failed(_)
             | JoinError::Unreachable(_)
-            | JoinError::Pending(_) => SwarmError::Unavailable(error.to_string()),
-            JoinError::Address(_) => SwarmError::Invalid(error.to_string()),
+            | JoinError::Pending(_) => unavailable(error),
+            JoinError::Address(_) => invalid(error),
             JoinError::Refused(reason) | JoinError::Member(MemberError::Refused(reason)) => {
                 join_refused(reason)
             }
-            JoinError::Member(error @ MemberError::InMemory) => {
-                SwarmError::Invalid(error.to_string())
-            }
+            JoinError::Member(error @ MemberError::InMemory) => invalid(error),
             JoinError::Member(error) => member_error("join the swarm", error),
             JoinError::Directory(_) => failed("join the swarm")(error),
         })
     }
-
-    async fn unlock_swarm(&self, key: UnlockKey) -> Result<()> {
-        let node = self.node.clone();
-        // Spawned, so that a client's disconnect cannot cancel the operation halfway.
-        let unlocked = tokio::spawn(async move { node.unlock(key).await });
-        let unlocked = unlocked.await.map_err(failed("unlock the swarm"))?;
-        if unlocked.map_err(failed("unlock the swarm"))? {
-            return Ok(());
-        }
-        // Docker's message.
-        let reason = "swarm could not be unlocked: invalid key provided".to_owned();
-        Err(SwarmError::Unauthorized(reason))
-    }
-
-    async fn leave_swarm(&self, force: bool) -> Result<()> {
-        let node = self.node.clone();
-        // Spawned, so that a client's disconnect cannot cancel the operation halfway.
-        let left = tokio::spawn(async move { node.leave(force).await });
-        let left = left.await.map_err(failed("leave the swarm"))?;
-        left.map_err(|error| match error {
-            LeaveError::NotMember | LeaveError::Manager { .. } => {
-                SwarmError::Unavailable(error.to_string())
-            }
-            LeaveError::Directory(_) => failed("leave the swarm")(error),
-        })
-    }
 }
 
-fn address_error(error: &address::AddressError) -> SwarmError {
-    let invalid = SwarmError::Invalid(error.to_string());
+/// Runs an operation in a task of its own, so that a client's disconnect cannot cancel it halfway.
+async fn detached<T: Send + 'static>(
+    action: &'static str,
+    operation: impl Future<Output = T> + Send + 'static,
+) -> Result<T> {
+    tokio::spawn(operation).await.map_err(failed(action))
+}
+
+fn invalid(error: impl ToString) -> SwarmError {
+    SwarmError::Invalid(error.to_string())
+}
+
+fn unavailable(error: impl ToString) -> SwarmError {
+    SwarmError::Unavailable(error.to_string())
+}
+
+fn address_error(error: &AddressError) -> SwarmError {
     match error {
-        address::AddressError::None | address::AddressError::Several { .. } => {
-            invalid.with_code(ErrorCode::AdvertiseAddressRequired)
+        AddressError::None | AddressError::Several { .. } => {
+            invalid(error).with_code(ErrorCode::AdvertiseAddressRequired)
         }
-        _ => invalid,
+        _ => invalid(error),
     }
 }
 
@@ -333,7 +317,7 @@ fn join_refused(reason: String) -> SwarmError {
 
 fn listening(text: Option<&str>) -> Result<SocketAddr> {
     let found = text.map_or(Ok(address::DEFAULT_LISTEN), address::listening);
-    found.map_err(|error| SwarmError::Invalid(error.to_string()))
+    found.map_err(invalid)
 }
 
 fn no_leader() -> SwarmError {

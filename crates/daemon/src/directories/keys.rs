@@ -123,14 +123,10 @@ impl Directories {
     pub(crate) fn credentials(&self) -> Result<Credentials, DirectoryError> {
         let path = self.certificates();
         let loaded = match Credentials::load(&path) {
-            Err(CredentialsError::Locked { .. }) => {
-                let key = self.load_raft_key()?;
-                let seal = key.map(|key| key.seal(NODE_KEY_CONTEXT));
-                seal.map_or_else(
-                    || Credentials::load(&path),
-                    |seal| Credentials::load_sealed(&path, &seal),
-                )
-            }
+            Err(CredentialsError::Locked { .. }) => match self.load_raft_key()? {
+                Some(key) => Credentials::load_sealed(&path, &key.seal(NODE_KEY_CONTEXT)),
+                None => Credentials::load(&path),
+            },
             loaded => loaded,
         };
         match loaded {

@@ -10,7 +10,10 @@ use std::{
 };
 
 use nix::fcntl::{Flock, FlockArg};
-use shoal_engine::runtime::{RunningSupervisor, running_supervisors};
+use shoal_engine::{
+    boot_id,
+    runtime::{RunningSupervisor, running_supervisors},
+};
 
 use super::{
     error::DirectoryError,
@@ -142,7 +145,7 @@ fn decide(
 
 /// Collects all claims that may concern either root.
 fn claims(data: &Path, exec: &Path) -> Result<Vec<Claim>, DirectoryError> {
-    let boot = boot();
+    let boot = boot_id();
     let of_mark = |mark: Mark, exec_root: &Path| Claim {
         same_data: is_same(&mark.data_root, data),
         same_exec: is_same(exec_root, exec),
@@ -210,7 +213,7 @@ pub(super) fn mark(
         instance: instance.to_owned(),
         // JSON needs UTF-8, and the path is only compared and displayed.
         data_root: data.to_string_lossy().into_owned().into(),
-        boot: boot(),
+        boot: boot_id(),
     };
     let text = serde_json::to_vec(&mark).map_err(|error| io("write")(error.into()))?;
     file.write_all_at(&text, 0).map_err(io("write"))?;
@@ -219,11 +222,6 @@ pub(super) fn mark(
     let written = fs::write(&path, exec.as_os_str().as_encoded_bytes());
     written.map_err(DirectoryError::io("write", &path))?;
     Ok(file)
-}
-
-fn boot() -> String {
-    let id = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-    id.trim().to_owned()
 }
 
 fn has_instance(data: &Path, instance: &str) -> bool {

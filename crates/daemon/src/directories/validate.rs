@@ -111,12 +111,9 @@ const FOREIGN_FILES: &str =
 
 /// Whether the directory `name` in `root` has an entry that `own` does not accept.
 fn has_foreign(root: &Path, name: &str, own: impl Fn(&str) -> bool) -> bool {
-    let entries = fs::read_dir(root.join(name))
-        .into_iter()
-        .flatten()
-        .flatten();
+    let entries = fs::read_dir(root.join(name)).into_iter().flatten();
     entries
-        .into_iter()
+        .flatten()
         .any(|entry| !entry.file_name().to_str().is_some_and(&own))
 }
 

@@ -69,10 +69,7 @@ impl Connector {
 
     /// Requests a certificate for a new key. The certificate carries the role that the leader currently assigns.
     pub(super) async fn request_certificate(&self) -> Result<(NodeKey, Accepted), MemberError> {
-        let key = NodeKey::generate();
-        let request = RenewRequest {
-            signing_request: key.signing_request(),
-        };
+        let (key, request) = renew_request();
         let accepted = self.ask_leader(Purpose::Renew, &request, |answer| match answer {
             JoinAnswer::Accepted(accepted) => Ok(Ok(*accepted)),
             JoinAnswer::Refused { reason } => Ok(Err(MemberError::Refused(reason))),
@@ -170,6 +167,13 @@ impl Connector {
             }
         });
     }
+}
+
+/// Generates a key, and the request for its certificate.
+pub(super) fn renew_request() -> (NodeKey, RenewRequest) {
+    let key = NodeKey::generate();
+    let signing_request = key.signing_request();
+    (key, RenewRequest { signing_request })
 }
 
 /// The leader's result, or a redirect from a manager that does not lead, with the leader if it knows one.

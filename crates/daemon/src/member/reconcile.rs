@@ -236,13 +236,9 @@ async fn update_address(member: &Member, connector: &Connector) -> Result<(), Me
         return Ok(());
     };
     let (state, addr) = (manager.control().local_state(), addr.to_string());
-    let known = state
-        .node(&member.node())
-        .and_then(|node| node.manager.as_ref());
-    let Some(raft) = known
-        .filter(|known| known.addr != addr)
-        .map(|known| known.raft)
-    else {
+    let node = state.node(&member.node());
+    let known = node.and_then(|node| node.manager.as_ref());
+    let Some(raft) = known.filter(|old| old.addr != addr).map(|old| old.raft) else {
         return Ok(());
     };
     let request = MemberRequest::Move { raft, addr };

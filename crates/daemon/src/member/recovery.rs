@@ -3,13 +3,13 @@
 use std::collections::VecDeque;
 
 use shoal_manager::Manager;
-use shoal_transport::{ca, cluster, identity::NodeKey, token::JoinToken};
-use shoal_types::wire::{JoinAnswer, ManagerPeer, Purpose, RenewRequest};
+use shoal_transport::{ca, cluster, token::JoinToken};
+use shoal_types::wire::{JoinAnswer, ManagerPeer, Purpose};
 use tokio::time;
 use tracing::info;
 
 use super::{
-    connector::{PROBE_TIMEOUT, REQUEST_TIMEOUT},
+    connector::{PROBE_TIMEOUT, REQUEST_TIMEOUT, renew_request},
     error::MemberError,
     state::Member,
 };
@@ -38,10 +38,7 @@ impl Member {
             *record = MemberRecord::new(record.node, record.raft, addresses, managers);
         })?;
         self.parts.agent.set_data_addr(Some(data_addr));
-        let local = self.local.write().take();
-        if let Some(local) = local {
-            local.shutdown().await;
-        }
+        self.close_manager().await;
         let manager = self.start_manager(self.open_manager(raft, true).await?);
         manager.take_over(&advertised.to_string()).await?;
         info!(%advertised, "this node is now the only manager of its swarm");
@@ -49,7 +46,7 @@ impl Member {
     }
 
     /// Moves a worker whose managers are unreachable to other managers of the same swarm, and keeps its tasks. Returns
-    /// `false` if this node is no such worker.
+    /// `false` if the node is a manager, belongs to another swarm, or can still reach its managers.
     pub(crate) async fn switch_managers(
         &self,
         remotes: &[String],
@@ -70,10 +67,7 @@ impl Member {
         let mut result = Ok(false);
         let mut queue: VecDeque<String> = remotes.iter().cloned().collect();
         while let Some(addr) = queue.pop_front() {
-            let key = NodeKey::generate();
-            let request = RenewRequest {
-                signing_request: key.signing_request(),
-            };
+            let (key, request) = renew_request();
             let answer = async {
                 let stream = connector.tls.connect(&addr, None, Purpose::Renew).await?;
                 Ok::<JoinAnswer, MemberError>(

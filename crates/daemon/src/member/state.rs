@@ -302,6 +302,11 @@ impl Member {
             // The only error is the abort.
             let _ = reconciler.await;
         }
+        self.close_manager().await;
+    }
+
+    /// Stops the manager, without moving the agent's session.
+    pub(super) async fn close_manager(&self) {
         let local = self.local.write().take();
         if let Some(local) = local {
             local.shutdown().await;

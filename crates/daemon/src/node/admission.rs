@@ -115,7 +115,7 @@ impl JoinParams {
                 },
                 now: shoal_engine::clock::now(),
             };
-            let (failures, timeout) = match self.ask_each(&request).await {
+            match self.ask_each(&request).await {
                 Ok(accepted) => {
                     return Ok(Admission {
                         node,
@@ -123,20 +123,15 @@ impl JoinParams {
                         accepted,
                     });
                 }
-                Err(AskEachError::Refused(reason)) => return Err(JoinError::Refused(reason)),
-                Err(AskEachError::Failed(failures)) => return Err(JoinError::Failed(failures)),
-                // An election normally ends within seconds.
-                Err(AskEachError::Leaderless(failures)) => (failures, ELECTION_TIMEOUT),
-                Err(AskEachError::Unreachable(failures)) => (failures, UNREACHABLE_TIMEOUT),
-            };
-            if started.elapsed() >= timeout {
-                return Err(JoinError::Unreachable(failures));
+                Err((_, retry_for)) if started.elapsed() < retry_for => time::sleep(RETRY).await,
+                Err((error, _)) => return Err(error),
             }
-            time::sleep(RETRY).await;
         }
     }
 
-    async fn ask_each(&self, request: &JoinRequest) -> Result<Accepted, AskEachError> {
+    /// Asks each manager once. An error comes with the time for which it is worth retrying.
+    async fn ask_each(&self, request: &JoinRequest) -> Result<Accepted, (JoinError, Duration)> {
+        let refused = |reason| Err((JoinError::Refused(reason), Duration::ZERO));
         let mut failures = Vec::new();
         let mut queue: Vec<String> = self.remotes.iter().rev().cloned().collect();
         let mut redirects = 0;
@@ -144,7 +139,7 @@ impl JoinParams {
         while let Some(addr) = queue.pop() {
             match ask_one(&addr, &self.token, request).await {
                 Ok(JoinAnswer::Accepted(accepted)) => return Ok(*accepted),
-                Ok(JoinAnswer::Refused { reason }) => return Err(AskEachError::Refused(reason)),
+                Ok(JoinAnswer::Refused { reason }) => return refused(reason),
                 Ok(JoinAnswer::Elsewhere { leader }) => {
                     redirects += 1;
                     match leader {
@@ -158,8 +153,8 @@ impl JoinParams {
                     }
                 }
                 // A token for another swarm fails with every manager.
-                Err(error) if error.is_final() => {
-                    return Err(AskEachError::Refused(error_chain(&error)));
+                Err(error @ AskOneError::Connect(ConnectError::Fingerprint { .. })) => {
+                    return refused(error_chain(&error));
                 }
                 Err(error) => {
                     answered |= !error.is_transient();
@@ -169,25 +164,18 @@ impl JoinParams {
         }
         let failures = failures.join("; ");
         Err(if leaderless {
-            AskEachError::Leaderless(failures)
+            // An election normally ends within seconds.
+            (JoinError::Unreachable(failures), ELECTION_TIMEOUT)
         } else if answered {
-            AskEachError::Failed(failures)
+            (JoinError::Failed(failures), Duration::ZERO)
         } else {
-            AskEachError::Unreachable(failures)
+            (JoinError::Unreachable(failures), UNREACHABLE_TIMEOUT)
         })
     }
 }
 
 fn path(dirs: &Directories) -> PathBuf {
     dirs.data.join("joining.json")
-}
-
-enum AskEachError {
-    Refused(String),
-    /// A server answered, but a retry would not help: the clocks differ, or it is not a manager.
-    Failed(String),
-    Leaderless(String),
-    Unreachable(String),
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -203,10 +191,6 @@ enum AskOneError {
 }
 
 impl AskOneError {
-    fn is_final(&self) -> bool {
-        matches!(self, Self::Connect(ConnectError::Fingerprint { .. }))
-    }
-
     /// Whether the manager or its machine may still be starting.
     fn is_transient(&self) -> bool {
         use ConnectError::{Closed, Timeout, Unreachable};

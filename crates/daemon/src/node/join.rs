@@ -128,12 +128,9 @@ impl Node {
     async fn start_member(
         &self,
         mut addresses: Addresses,
-        Admission {
-            node,
-            key,
-            accepted,
-        }: Admission,
+        admission: Admission,
     ) -> Result<Arc<Member>, MemberError> {
+        let (node, key, accepted) = (admission.node, admission.key, admission.accepted);
         let credentials = Credentials::new(key, accepted.certificate, accepted.root_certificate)?;
         self.parts.dirs.save_credentials(&credentials)?;
         addresses.listen.get_or_insert(DEFAULT_LISTEN);

@@ -93,7 +93,7 @@ struct Guard {
 impl Guard {
     fn new(engine: Engine) -> Self {
         let id = ContainerId::from_random(rand::random());
-        engine.inner.making.lock().insert(id);
+        engine.inner.creating.lock().insert(id);
         Self {
             engine,
             id,
@@ -116,7 +116,7 @@ impl Drop for Guard {
                 warn!(container.id = %id, error, "failed to remove the container of a build step");
             }
             // A later sweep removes anything that is left.
-            engine.inner.making.lock().remove(&id);
+            engine.inner.creating.lock().remove(&id);
         });
     }
 }

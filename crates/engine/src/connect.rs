@@ -27,16 +27,22 @@ impl Engine {
     }
 
     /// Connects a container to a network. If it is running, waits until it is attached.
-    pub async fn connect(&self, reference: &str, wish: &NetworkRequest) -> Result<(), EngineError> {
+    pub async fn connect(
+        &self,
+        reference: &str,
+        request: &NetworkRequest,
+    ) -> Result<(), EngineError> {
         let entry = self.entry(reference)?;
-        wish.check()?;
-        let own = if wish.scope == Scope::Swarm {
+        request.check()?;
+        let own = if request.scope == Scope::Swarm {
             None
         } else {
-            Some(self.network(&wish.network).await?)
+            Some(self.network(&request.network).await?)
         };
-        let network = own.as_ref().map_or(&wish.network, |network| &network.name);
-        let id = own.as_ref().map_or(&wish.network, |network| &network.id);
+        let network = own
+            .as_ref()
+            .map_or(&request.network, |network| &network.name);
+        let id = own.as_ref().map_or(&request.network, |network| &network.id);
         let (name, id) = (entry.name(), id.clone());
         let desired = entry.desired();
         let refusal = match desired.blueprint.network {
@@ -60,15 +66,15 @@ impl Engine {
                 "endpoint with name {name} already exists in network {network}"
             )));
         }
-        let asked = wish.addr.map(IpAddr::V4).into_iter();
-        for addr in asked.chain(wish.addr6.map(IpAddr::V6)) {
+        let asked = request.addr.map(IpAddr::V4).into_iter();
+        for addr in asked.chain(request.addr6.map(IpAddr::V6)) {
             if let Some(network) = &own {
                 self.inner.networks.check(network, addr, entry.id)?;
             }
         }
-        let mut next = membership(&id, 0, wish);
-        let (asked, name) = (wish.request.clone(), network.clone());
-        let links = self.find_links(&wish.links, std::slice::from_ref(&next))?;
+        let mut next = membership(&id, 0, request);
+        let (asked, name) = (request.request.clone(), network.clone());
+        let links = self.find_links(&request.links, std::slice::from_ref(&next))?;
         let engine = self.clone();
         let changed = self.inner.change(&entry, move |desired| {
             engine.resolve_missing(desired);
@@ -92,8 +98,13 @@ impl Engine {
             }
         });
         changed.await?;
-        let has_joined =
-            |observed: &Observed| observed.run.places.iter().any(|place| is_in(place, &id));
+        let has_joined = |observed: &Observed| {
+            observed
+                .run
+                .attachments
+                .iter()
+                .any(|attachment| is_in(attachment, &id))
+        };
         let joined = settled(&entry, has_joined).await;
         if joined.is_err() {
             self.leave(&entry, &id).await?;
@@ -111,8 +122,8 @@ impl Engine {
         let changed = self.inner.change(&entry, move |desired| {
             desired.links.retain(|(_, name)| *name != alias);
             if let Some(links) = desired.request["HostConfig"]["Links"].as_array_mut() {
-                let is_it = |link: &str| link.rsplit(':').next() == Some(&alias);
-                links.retain(|link| !link.as_str().is_some_and(is_it));
+                let is_match = |link: &str| link.rsplit(':').next() == Some(&alias);
+                links.retain(|link| !link.as_str().is_some_and(is_match));
             }
         });
         changed.await?;
@@ -125,12 +136,12 @@ impl Engine {
         let id = own.as_ref().map_or(network, |network| &network.id);
         let entry = self.entry(reference)?;
         let (desired, observed) = (entry.desired(), entry.observed());
-        let is_it = |membership: &&Membership| {
-            let place = observed.run.place(membership);
+        let is_match = |membership: &&Membership| {
+            let attachment = observed.run.attachment(membership);
             [id, network].contains(&membership.network.as_str())
-                || place.is_some_and(|place| is_in(place, id))
+                || attachment.is_some_and(|attachment| is_in(attachment, id))
         };
-        let Some(membership) = desired.networks.iter().find(is_it) else {
+        let Some(membership) = desired.networks.iter().find(is_match) else {
             let name = own.as_ref().map_or(network, |network| &network.name);
             return Err(EngineError::Forbidden(format!(
                 "container {} is not connected to network {name}",
@@ -138,8 +149,13 @@ impl Engine {
             )));
         };
         self.leave(&entry, &membership.network).await?;
-        let has_left =
-            |observed: &Observed| !observed.run.places.iter().any(|place| is_in(place, id));
+        let has_left = |observed: &Observed| {
+            !observed
+                .run
+                .attachments
+                .iter()
+                .any(|attachment| is_in(attachment, id))
+        };
         settled(&entry, has_left).await
     }
 
@@ -168,23 +184,23 @@ impl Engine {
     }
 }
 
-fn is_in(place: &Attachment, network: &str) -> bool {
-    place.network == network || place.wish == network
+fn is_in(attachment: &Attachment, network: &str) -> bool {
+    attachment.network == network || attachment.requested_as == network
 }
 
 /// Waits until the condition holds, the container stops, or its worker reports an error.
 async fn settled(entry: &Entry, condition: impl Fn(&Observed) -> bool) -> Result<(), EngineError> {
     let mut observed = entry.observed.subscribe();
     // An error from before this request does not count.
-    let before = entry.observed().trouble.clone();
+    let before = entry.observed().last_error.clone();
     let is_over = |observed: &Arc<Observed>| {
         observed.pid == 0
             || condition(observed)
-            || !observed.trouble.is_empty() && observed.trouble != before
+            || !observed.last_error.is_empty() && observed.last_error != before
     };
     match observed.wait_for(is_over).await {
         Ok(observed) if observed.pid != 0 && !condition(&observed) => {
-            Err(EngineError::Failed(observed.trouble.clone()))
+            Err(EngineError::Failed(observed.last_error.clone()))
         }
         _ => Ok(()),
     }

@@ -109,12 +109,12 @@ impl Engine {
             self.reserve(new.name.strip_prefix('/').unwrap_or(&new.name))?
         };
         let desired = self
-            .write_down(id, new, &image, reserved.name.clone())
+            .resolve_request(id, new, &image, reserved.name.clone())
             .await?;
         let inner = self.inner.clone();
         // Runs to completion even if the client disconnects, so the container is created entirely or not at all.
         let make = move || {
-            inner.making.lock().insert(id);
+            inner.creating.lock().insert(id);
             let made = inner.write(&desired);
             match &made {
                 Ok(volumes) => {
@@ -129,7 +129,7 @@ impl Engine {
                     inner.tools.volumes.remove_owned(|owner| *owner == id);
                 }
             }
-            inner.making.lock().remove(&id);
+            inner.creating.lock().remove(&id);
             drop((reserved, leases));
             made.map(|_| id)
         };
@@ -142,7 +142,7 @@ impl Engine {
     }
 
     /// Resolves all references in the request.
-    async fn write_down(
+    async fn resolve_request(
         &self,
         id: ContainerId,
         mut new: NewContainer,
@@ -170,8 +170,8 @@ impl Engine {
             ports.clear();
         }
         let mut links = new.links.clone();
-        if let NetworkChoice::Own(wishes) = &new.network {
-            links.extend(wishes.iter().flat_map(|wish| wish.links.clone()));
+        if let NetworkChoice::Own(requests) = &new.network {
+            links.extend(requests.iter().flat_map(|request| request.links.clone()));
         }
         let links = self.find_links(&links, &networks)?;
         let hostname = match network {
@@ -226,7 +226,7 @@ impl Engine {
         &self,
         choice: &NetworkChoice,
     ) -> Result<(NetworkMode, Vec<Membership>), EngineError> {
-        let wishes = match choice {
+        let requests = match choice {
             NetworkChoice::Host => return Ok((NetworkMode::Host, Vec::new())),
             NetworkChoice::None => return Ok((NetworkMode::None, Vec::new())),
             NetworkChoice::Of(other) => {
@@ -234,48 +234,48 @@ impl Engine {
                 let mode = id.map_or(NetworkMode::Unresolved, NetworkMode::Of);
                 return Ok((mode, Vec::new()));
             }
-            NetworkChoice::Own(wishes) => wishes,
+            NetworkChoice::Own(requests) => requests,
         };
-        if wishes.is_empty() {
+        if requests.is_empty() {
             let bridge = self.inner.networks.bridge().await?;
             let membership = membership(&bridge.id, 0, &NetworkRequest::default());
             return Ok((NetworkMode::Own, vec![membership]));
         }
         let mut memberships = Vec::new();
-        for (number, wish) in (0..).zip(wishes) {
-            wish.check()?;
-            if wish.scope == Scope::Swarm || wish.is_missing {
-                memberships.push(membership(&wish.network, number, wish));
+        for (number, request) in (0..).zip(requests) {
+            request.check()?;
+            if request.scope == Scope::Swarm || request.is_missing {
+                memberships.push(membership(&request.network, number, request));
                 continue;
             }
-            let network = self.network(&wish.network).await?;
+            let network = self.network(&request.network).await?;
             // An address that is in use now may be free by the start.
-            if let Some(addr) = wish.addr.filter(|addr| !network.subnet.contains(*addr)) {
+            if let Some(addr) = request.addr.filter(|addr| !network.subnet.contains(*addr)) {
                 let (network, addr) = (network.name.clone(), addr.into());
                 return Err(NetworkError::AddressOutside { network, addr }.into());
             }
-            memberships.push(membership(&network.id, number, wish));
+            memberships.push(membership(&network.id, number, request));
         }
         Ok((NetworkMode::Own, memberships))
     }
 }
 
-pub(crate) fn membership(network: &str, number: u32, wish: &NetworkRequest) -> Membership {
+pub(crate) fn membership(network: &str, number: u32, request: &NetworkRequest) -> Membership {
     Membership {
         network: network.to_owned(),
-        lookup: match (wish.is_missing, wish.scope) {
+        lookup: match (request.is_missing, request.scope) {
             (false, _) => Lookup::Done,
             (true, Scope::Local) => Lookup::Local,
             (true, Scope::Swarm) => Lookup::LocalOrSwarm,
         },
-        scope: Some(wish.scope),
+        scope: Some(request.scope),
         number,
-        addr: wish.addr,
-        addr6: wish.addr6,
-        mac: wish.mac,
-        priority: wish.priority,
-        interface: wish.interface.clone(),
-        aliases: wish.aliases.clone(),
+        addr: request.addr,
+        addr6: request.addr6,
+        mac: request.mac,
+        priority: request.priority,
+        interface: request.interface.clone(),
+        aliases: request.aliases.clone(),
     }
 }
 

@@ -36,7 +36,7 @@ pub(crate) struct Inner {
     /// The names of containers that are being created.
     pub(crate) reserved: Mutex<BTreeSet<String>>,
     /// Containers that have no record yet, and build steps.
-    pub(crate) making: Mutex<BTreeSet<ContainerId>>,
+    pub(crate) creating: Mutex<BTreeSet<ContainerId>>,
     /// Containers whose records cannot be read. They are kept.
     pub(crate) damaged: BTreeSet<ContainerId>,
     pub(crate) workers: Mutex<JoinSet<()>>,
@@ -111,7 +111,7 @@ impl Engine {
         let containers = self.inner.containers();
         containers.values().any(|entry| {
             let desired = entry.desired();
-            desired.networks.iter().any(|place| place.network == id)
+            desired.networks.iter().any(|joined| joined.network == id)
         })
     }
 }

@@ -176,8 +176,8 @@ impl Engine {
     /// Returns the ids of a container's exec instances that have not exited.
     pub fn execs_of(&self, container: ContainerId) -> Vec<String> {
         let execs = self.inner.execs.lock();
-        let is_it = |state: &ExecState| state.container == container && state.code.is_none();
-        let of = execs.values().filter(|exec| is_it(&exec.state));
+        let is_match = |state: &ExecState| state.container == container && state.code.is_none();
+        let of = execs.values().filter(|exec| is_match(&exec.state));
         of.map(|exec| exec.state.id.clone()).collect()
     }
 }

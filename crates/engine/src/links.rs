@@ -139,10 +139,10 @@ impl Inner {
 
     /// Returns the environment variables for the links of a container in `bridge`. The linked containers must be running.
     pub(crate) fn link_variables(&self, desired: &Desired) -> Result<Vec<String>, StepError> {
-        let is_told = desired.blueprint.network == NetworkMode::Own
+        let has_variables = desired.blueprint.network == NetworkMode::Own
             && !desired.links.is_empty()
             && self.is_in_bridge(&desired.networks);
-        if !is_told {
+        if !has_variables {
             return Ok(Vec::new());
         }
         let own = &desired.blueprint.name;
@@ -191,7 +191,7 @@ impl Inner {
         for other in self.containers().values() {
             let desired = other.desired();
             if desired.links.iter().any(|(to, _)| *to == id || *to == name) {
-                other.look.notify_one();
+                other.wake.notify_one();
             }
         }
     }
@@ -200,13 +200,18 @@ impl Inner {
 /// Returns the address of a running container, preferably in a network that it shares with `desired`.
 fn address(entry: &Entry, desired: &Desired) -> Option<Ipv4Addr> {
     let observed = entry.observed();
-    let is_shared = |place: &&Attachment| {
+    let is_shared = |attachment: &&Attachment| {
         let mut own = desired.networks.iter();
-        own.any(|own| [&place.network, &place.wish].contains(&&own.network))
+        own.any(|own| [&attachment.network, &attachment.requested_as].contains(&&own.network))
     };
-    let places = &observed.run.places;
-    let place = places.iter().find(is_shared).or_else(|| places.first());
-    place.filter(|_| observed.pid != 0).map(|place| place.addr)
+    let attachments = &observed.run.attachments;
+    let attachment = attachments
+        .iter()
+        .find(is_shared)
+        .or_else(|| attachments.first());
+    attachment
+        .filter(|_| observed.pid != 0)
+        .map(|attachment| attachment.addr)
 }
 
 impl Exports {

@@ -119,7 +119,7 @@ impl Engine {
             boot,
             containers: Mutex::default(),
             reserved: Mutex::default(),
-            making: Mutex::default(),
+            creating: Mutex::default(),
             damaged,
             workers: Mutex::default(),
             execs: Execs::default(),

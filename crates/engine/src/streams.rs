@@ -34,7 +34,7 @@ impl Engine {
     pub async fn attach(
         &self,
         reference: &str,
-        wish: StreamRequest,
+        request: StreamRequest,
     ) -> Result<PendingStreams, EngineError> {
         let entry = self.entry(reference)?;
         let desired = entry.desired();
@@ -44,14 +44,14 @@ impl Engine {
             let mut waiting = entry.waiting.lock();
             if entry.observed().pid == 0 {
                 waiting.retain(|(_, sender)| !sender.is_closed());
-                waiting.push((wish, sender));
+                waiting.push((request, sender));
                 None
             } else {
                 Some(sender)
             }
         };
         if let Some(sender) = sender {
-            let connected = self.inner.connect(&entry, wish).await?;
+            let connected = self.inner.connect(&entry, request).await?;
             // This cannot fail, because the receiver is returned below.
             let _ = sender.send(connected);
         }
@@ -81,18 +81,20 @@ impl Inner {
     pub(crate) async fn connect(
         &self,
         entry: &Arc<Entry>,
-        wish: StreamRequest,
+        request: StreamRequest,
     ) -> Result<Streams, StepError> {
         let (runtime, id) = (&self.tools.runtime, entry.id);
-        let output = if wish.stdout || wish.stderr {
-            let attached = runtime.attach(id.as_str(), wish.stdout, wish.stderr).await;
+        let output = if request.stdout || request.stderr {
+            let attached = runtime
+                .attach(id.as_str(), request.stdout, request.stderr)
+                .await;
             Some(attached.map_err(StepError::transient)?)
         } else {
             None
         };
         let desired = entry.desired();
         let spec = &desired.blueprint.spec;
-        let input = if !wish.stdin || !(spec.open_stdin || spec.tty) {
+        let input = if !request.stdin || !(spec.open_stdin || spec.tty) {
             None
         } else if spec.tty || !desired.blueprint.host.stdin_once {
             let input = runtime.input(id.as_str()).await;

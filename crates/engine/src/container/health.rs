@@ -76,18 +76,15 @@ impl Check {
             let set = times.into_iter().flatten().find(|time| !time.is_zero());
             set.unwrap_or(default)
         };
-        let retries = [
-            service.map(|check| check.retries),
-            image_check.map(|check| check.retries),
-        ];
-        let retries = retries.into_iter().flatten().find(|count| *count > 0);
+        let own_retries = service.map(|check| check.retries).into_iter();
+        let mut retries = own_retries.chain(image_check.map(|check| check.retries));
         Some(Self {
             command,
             interval: time(|c| c.interval, |c| c.interval, INTERVAL),
             timeout: time(|c| c.timeout, |c| c.timeout, TIMEOUT),
             start_period: time(|c| c.start_period, |c| c.start_period, Duration::ZERO),
             start_interval: time(|c| c.start_interval, |c| c.start_interval, START_INTERVAL),
-            retries: retries.unwrap_or(RETRIES),
+            retries: retries.find(|count| *count > 0).unwrap_or(RETRIES),
         })
     }
 }

@@ -44,7 +44,7 @@ use crate::{
     engine::Engine,
     events::{EventKind, Subject},
     image_config::{image_config, image_labels},
-    log_drivers::LogSource,
+    log_drivers::{JobState, LogSource},
     spawn::blocking,
     tools::Tools,
 };
@@ -217,11 +217,16 @@ impl Container {
             }
             request.log.attributes = attributes;
             // The node's default driver may have forwarded the previous run's output.
-            self.tools.forwarding.dismiss(&self.id);
+            self.tools.forwarding.stop(&self.id);
             return Ok(());
         }
         let origin = source.origin(&driver).map_err(StepError::permanent)?;
-        let assigned = self.tools.forwarding.assign(self.id, driver, origin);
+        let state = JobState {
+            driver,
+            origin,
+            sent: None,
+        };
+        let assigned = self.tools.forwarding.assign(self.id, state);
         assigned.map_err(StepError::transient)
     }
 
@@ -367,8 +372,8 @@ impl Container {
     pub async fn explain_port_error(&self, error: PortError) -> String {
         let mut text = error_chain(&error);
         if let PortError::Taken { binding, .. } = error {
-            if let Some(trouble) = self.tools.ports.trouble(&binding) {
-                return trouble;
+            if let Some(conflict) = self.tools.ports.conflict(&binding) {
+                return conflict;
             }
             let user = self.tools.datapath.port_user(ports::host_port(&binding));
             text.extend(user.await.map(|user| format!(": {user} has it")));

@@ -68,13 +68,13 @@ impl Holders {
     }
 
     /// Returns Docker's error message if another container has reserved the port.
-    pub(super) fn trouble(&self, wanted: &PortBinding) -> Option<String> {
-        let is_it = |port: &PortBinding| {
+    pub(super) fn conflict(&self, wanted: &PortBinding) -> Option<String> {
+        let is_match = |port: &PortBinding| {
             let apart = port.host_ip.is_some() && wanted.host_ip.is_some();
             (port.protocol, port.published) == (wanted.protocol, wanted.published)
                 && (!apart || port.host_ip == wanted.host_ip)
         };
-        let holder = self.find(is_it)?;
+        let holder = self.find(is_match)?;
         Some(format!(
             "Bind for {} failed: port is already allocated: container {holder} has it",
             shown(wanted)
@@ -86,10 +86,10 @@ impl Holders {
         self.find(|port| host_port(port) == wanted)
     }
 
-    fn find(&self, is_it: impl Fn(&PortBinding) -> bool) -> Option<String> {
+    fn find(&self, is_match: impl Fn(&PortBinding) -> bool) -> Option<String> {
         let all = self.0.lock();
         let mut held = all.iter().filter_map(Weak::upgrade);
-        let holder = held.find(|held| held.ports.iter().any(&is_it))?;
+        let holder = held.find(|held| held.ports.iter().any(&is_match))?;
         Some(holder.container.clone())
     }
 }
@@ -205,13 +205,13 @@ mod tests {
         };
         let wanted = at(Protocol::Tcp, Some(Ipv4Addr::LOCALHOST.into()));
         assert_eq!(
-            holders.trouble(&wanted),
+            holders.conflict(&wanted),
             Some(format!(
                 "Bind for 127.0.0.1:{number} failed: port is already allocated: container web has it"
             ))
         );
-        assert_eq!(holders.trouble(&at(Protocol::Udp, None)), None);
+        assert_eq!(holders.conflict(&at(Protocol::Udp, None)), None);
         drop(held);
-        assert_eq!(holders.trouble(&wanted), None);
+        assert_eq!(holders.conflict(&wanted), None);
     }
 }

@@ -16,7 +16,7 @@ use rustix::fs::FileType;
 use shoal_image::archive::{Kind, Member, TarReader, plain};
 
 use self::paths::{PathId, Paths, ROOT};
-use super::tree::{FileStatus, Tree};
+use super::{root::components, stat::FileStatus};
 
 /// The maximum number of entries.
 const NODES_MAX: usize = 2_000_000;
@@ -66,11 +66,11 @@ struct Node {
     uid: u32,
     gid: u32,
     modified: i64,
-    what: What,
+    what: NodeKind,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum What {
+enum NodeKind {
     Directory,
     File(ContentId),
     Link,
@@ -99,7 +99,7 @@ fn implied() -> NewFile {
 }
 
 impl Node {
-    fn new(file: &NewFile, what: What) -> Self {
+    fn new(file: &NewFile, what: NodeKind) -> Self {
         Self {
             mode: file.mode,
             uid: file.uid,
@@ -123,7 +123,7 @@ impl Bundle {
             end: 0,
             described: 0,
             paths: Paths::new(),
-            nodes: vec![Node::new(&implied(), What::Directory)],
+            nodes: vec![Node::new(&implied(), NodeKind::Directory)],
             contents: Vec::new(),
             targets: HashMap::new(),
             devices: HashMap::new(),
@@ -133,7 +133,7 @@ impl Bundle {
     }
 
     pub fn add_directory(&mut self, path: &[u8], file: NewFile) -> io::Result<()> {
-        self.insert(path, file, What::Directory).map(drop)
+        self.insert(path, file, NodeKind::Directory).map(drop)
     }
 
     /// Adds a regular file. Its content is added with [`Self::append`].
@@ -154,16 +154,19 @@ impl Bundle {
         content: Content,
     ) -> io::Result<ContentId> {
         let id = ContentId::try_from(self.contents.len()).map_err(io::Error::other)?;
-        self.insert(path, file, What::File(id))?;
+        self.insert(path, file, NodeKind::File(id))?;
         self.contents.push(content);
         Ok(id)
     }
 
     /// Adds a file with the content that it has in an earlier bundle.
-    pub fn keep(&mut self, path: &[u8], file: NewFile, earlier: &Tree) -> io::Result<()> {
-        let found = earlier
-            .bundled()
-            .and_then(|earlier| Some((earlier, earlier.file(&real(path).ok()?)?.1)));
+    pub(super) fn reuse(
+        &mut self,
+        path: &[u8],
+        file: NewFile,
+        earlier: Option<&Self>,
+    ) -> io::Result<()> {
+        let found = earlier.and_then(|earlier| Some((earlier, earlier.file(&real(path).ok()?)?.1)));
         let (earlier, old) =
             found.ok_or_else(|| invalid(path, "was not sent in an earlier build"))?;
         let content = earlier.contents[old as usize].clone();
@@ -193,7 +196,7 @@ impl Bundle {
             ));
         }
         self.described += target.len();
-        let id = self.insert(path, file, What::Link)?;
+        let id = self.insert(path, file, NodeKind::Link)?;
         self.targets.insert(id, target.to_vec());
         Ok(())
     }
@@ -211,7 +214,7 @@ impl Bundle {
             modified: node.modified,
             attributes: self.attributes.get(&id).cloned().unwrap_or_default(),
         };
-        self.insert(path, file, What::File(content))?;
+        self.insert(path, file, NodeKind::File(content))?;
         self.contents[content as usize].names += 1;
         Ok(())
     }
@@ -261,7 +264,7 @@ impl Bundle {
         };
         let path = &member.path;
         let node = |this: &mut Self, kind| {
-            let id = this.insert(path, file.clone(), What::Other(kind))?;
+            let id = this.insert(path, file.clone(), NodeKind::Other(kind))?;
             this.devices.insert(id, member.device);
             Ok(())
         };
@@ -291,7 +294,7 @@ impl Bundle {
     }
 
     /// Adds or replaces an entry, and creates the directories around it that were not sent.
-    fn insert(&mut self, path: &[u8], file: NewFile, what: What) -> io::Result<PathId> {
+    fn insert(&mut self, path: &[u8], file: NewFile, what: NodeKind) -> io::Result<PathId> {
         let real = real(path)?;
         let attributes = file.attributes.iter();
         let attributes = attributes.map(|pair| size_of_val(pair) + pair.0.len() + pair.1.len());
@@ -304,18 +307,20 @@ impl Bundle {
             ));
         }
         let mut id = ROOT;
-        for name in names_of(&real) {
+        for name in components(&real) {
             match self.nodes[id as usize].what {
-                What::Directory => {}
-                What::Removed => self.nodes[id as usize] = Node::new(&implied(), What::Directory),
+                NodeKind::Directory => {}
+                NodeKind::Removed => {
+                    self.nodes[id as usize] = Node::new(&implied(), NodeKind::Directory)
+                }
                 _ => return Err(invalid(path, "has a parent that is not a directory")),
             }
             id = self.paths.child(id, name).unwrap_or_else(|| {
-                self.nodes.push(Node::new(&file, What::Removed));
+                self.nodes.push(Node::new(&file, NodeKind::Removed));
                 self.paths.add(id, name)
             });
         }
-        if what != What::Directory && (id == ROOT || self.children(id).next().is_some()) {
+        if what != NodeKind::Directory && (id == ROOT || self.children(id).next().is_some()) {
             return Err(invalid(&real, "is already a directory"));
         }
         self.nodes[id as usize] = Node::new(&file, what);
@@ -330,12 +335,12 @@ impl Bundle {
     /// Removes a file or an empty directory.
     pub fn remove(&mut self, path: &[u8]) {
         if let Some(id) = self.find(path) {
-            self.nodes[id as usize].what = What::Removed;
+            self.nodes[id as usize].what = NodeKind::Removed;
         }
     }
 
     fn exists(&self, id: PathId) -> bool {
-        self.nodes[id as usize].what != What::Removed
+        self.nodes[id as usize].what != NodeKind::Removed
     }
 
     fn children(&self, id: PathId) -> impl Iterator<Item = PathId> {
@@ -343,7 +348,7 @@ impl Bundle {
     }
 
     fn find(&self, real: &[u8]) -> Option<PathId> {
-        let id = names_of(real).try_fold(ROOT, |id, name| self.paths.child(id, name))?;
+        let id = components(real).try_fold(ROOT, |id, name| self.paths.child(id, name))?;
         self.exists(id).then_some(id)
     }
 
@@ -351,7 +356,7 @@ impl Bundle {
     fn file(&self, real: &[u8]) -> Option<(PathId, ContentId)> {
         let id = self.find(real)?;
         match self.nodes[id as usize].what {
-            What::File(content) => Some((id, content)),
+            NodeKind::File(content) => Some((id, content)),
             _ => None,
         }
     }
@@ -365,11 +370,11 @@ impl Bundle {
         let id = self.find(real)?;
         let node = self.nodes[id as usize];
         let (kind, content, device) = match node.what {
-            What::Directory => (FileType::Directory, None, (0, 0)),
-            What::File(content) => (FileType::RegularFile, Some(content), (0, 0)),
-            What::Link => (FileType::Symlink, None, (0, 0)),
-            What::Other(kind) => (kind, None, *self.devices.get(&id)?),
-            What::Removed => return None,
+            NodeKind::Directory => (FileType::Directory, None, (0, 0)),
+            NodeKind::File(content) => (FileType::RegularFile, Some(content), (0, 0)),
+            NodeKind::Link => (FileType::Symlink, None, (0, 0)),
+            NodeKind::Other(kind) => (kind, None, *self.devices.get(&id)?),
+            NodeKind::Removed => return None,
         };
         Some(FileStatus {
             kind,
@@ -393,7 +398,7 @@ impl Bundle {
 
     pub(super) fn link(&self, real: &[u8]) -> Option<&[u8]> {
         let id = self.find(real)?;
-        let is_link = self.nodes[id as usize].what == What::Link;
+        let is_link = self.nodes[id as usize].what == NodeKind::Link;
         self.targets.get(&id).filter(|_| is_link).map(Vec::as_slice)
     }
 
@@ -458,11 +463,6 @@ fn real(path: &[u8]) -> io::Result<Cow<'_, [u8]>> {
         return Ok(path.into());
     }
     Ok(names.filter(is_name).collect::<Vec<_>>().join(&b'/').into())
-}
-
-fn names_of(real: &[u8]) -> impl Iterator<Item = &[u8]> {
-    real.split(|byte| *byte == b'/')
-        .filter(|name| !name.is_empty())
 }
 
 #[cfg(test)]

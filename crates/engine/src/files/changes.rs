@@ -9,7 +9,7 @@ use rustix::{
 
 use super::{
     pack::{is_opaque, is_whiteout},
-    root::{RealPath, Root, join, kind, names},
+    root::{RealPath, Root, components, join, kind, names},
 };
 
 /// The discriminants are Docker's.
@@ -80,16 +80,12 @@ pub(super) fn changes(upper: &Root, lower: &[OwnedFd]) -> Result<Vec<Change>, Er
     }
     let mut changes: Vec<(RealPath, ChangeKind)> = found.into_iter().collect();
     // A directory is followed directly by its contents.
-    changes.sort_by(|(a, _), (b, _)| names_of(a).cmp(names_of(b)));
+    changes.sort_by(|(a, _), (b, _)| components(a).cmp(components(b)));
     let shown = |(path, kind): (RealPath, ChangeKind)| Change {
         path: format!("/{}", String::from_utf8_lossy(&path)),
         kind,
     };
     Ok(changes.into_iter().map(shown).collect())
-}
-
-fn names_of(path: &[u8]) -> impl Iterator<Item = &[u8]> {
-    path.split(|byte| *byte == b'/')
 }
 
 fn note(

@@ -48,9 +48,9 @@ pub(crate) use self::tree::{pack_layer, remove_empty};
 pub use self::{
     bundle::{Bundle, ContentId, NewFile},
     changes::{Change, ChangeKind},
-    stat::PathStat,
+    stat::{FileStatus, PathStat},
     stream::Archive,
-    tree::{FileContent, FileStatus, Tree, unpack_archive},
+    tree::{FileContent, Tree, unpack_archive},
 };
 
 /// Options for copying files into a container.
@@ -297,7 +297,7 @@ impl Files {
         let unpaused = inner.resume(id).await;
         // The worker may have observed the pause.
         if let Some(entry) = inner.containers().get(&id) {
-            entry.look.notify_one();
+            entry.wake.notify_one();
         }
         unpaused
     }

@@ -128,10 +128,7 @@ impl Root {
         const MODE: Mode = Mode::from_raw_mode(0o755);
         let mut parent = RealPath::new();
         let real = self.resolve_missing(path)?;
-        for name in real
-            .split(|byte| *byte == b'/')
-            .filter(|name| !name.is_empty())
-        {
+        for name in components(&real) {
             let next = join(&parent, name);
             if matches!(self.find(&next), Err(Errno::NOENT)) {
                 if self.mount_of(&next).is_some_and(|mount| mount.read_only) {
@@ -210,7 +207,7 @@ pub(super) fn follow_links<E: From<Errno>>(
 }
 
 /// Opens a path below `directory` with `O_PATH`. Fails if a parent component is a symbolic link.
-pub(super) fn open_beneath(directory: &OwnedFd, real: &[u8]) -> Result<OwnedFd, Errno> {
+fn open_beneath(directory: &OwnedFd, real: &[u8]) -> Result<OwnedFd, Errno> {
     if real.is_empty() {
         return fcntl_dupfd_cloexec(directory, 0);
     }
@@ -222,6 +219,14 @@ pub(super) fn open_beneath(directory: &OwnedFd, real: &[u8]) -> Result<OwnedFd, 
             Err(Errno::AGAIN | Errno::INTR) => {}
             other => return other,
         }
+    }
+}
+
+/// Like [`open_beneath`], but a parent that is not a directory counts as missing.
+pub(super) fn open_below(directory: &OwnedFd, real: &[u8]) -> Result<OwnedFd, Errno> {
+    match open_beneath(directory, real) {
+        Err(Errno::NOTDIR) => Err(Errno::NOENT),
+        other => other,
     }
 }
 
@@ -252,6 +257,12 @@ pub(super) fn names(directory: &OwnedFd) -> Result<Vec<Vec<u8>>, Errno> {
     }
     names.sort_unstable();
     Ok(names)
+}
+
+/// Splits a path into its non-empty components.
+pub(super) fn components(path: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let names = path.split(|byte| *byte == b'/');
+    names.filter(|name| !name.is_empty())
 }
 
 pub(super) fn kind(stat: &Stat) -> FileType {

@@ -20,6 +20,23 @@ pub struct PathStat {
     pub link_target: String,
 }
 
+/// The metadata of a file in a build's tree.
+#[derive(Debug, Clone, Copy)]
+pub struct FileStatus {
+    pub kind: FileType,
+    pub mode: u32,
+    pub uid: u32,
+    pub gid: u32,
+    pub size: u64,
+    /// Seconds since the epoch.
+    pub modified: i64,
+    pub device: (u32, u32),
+    /// The device and inode, which identify hard links.
+    pub inode: (u64, u64),
+    /// The number of hard links.
+    pub names: u64,
+}
+
 /// Returns the metadata of a path, and the resolved path.
 pub(super) fn stat(root: &Root, path: &str) -> Result<(PathStat, RealPath), Errno> {
     let real = root.resolve_entry(path.as_bytes())?;

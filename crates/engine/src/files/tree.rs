@@ -16,17 +16,18 @@ use std::{
 
 use parking_lot::Mutex;
 use rustix::{
-    fs::{self, AtFlags, FileType, OFlags, Stat},
+    fs::{self, AtFlags, FileType, OFlags},
     io::Errno,
 };
 use tokio::io::AsyncRead;
 
-use self::index::Index;
+use self::index::{Found, Index};
 use super::{
-    bundle::{self, Bundle},
+    bundle::{self, Bundle, NewFile, PATH_MAX},
     owner,
     pack::{Form, PAX_XATTR, attributes, is_opaque, is_portable, is_whiteout, pack},
-    root::{Root, follow_links, join, kind, names, open, open_beneath, reopen},
+    root::{Root, follow_links, join, kind, names, open, open_below, reopen},
+    stat::FileStatus,
     stream::{Blocking, CHUNK_SIZE},
     unpack::{Rules, unpack},
 };
@@ -49,29 +50,6 @@ pub struct Tree {
     lower: Vec<String>,
     /// Caches the layers that contribute to each directory.
     parts: Mutex<HashMap<Vec<u8>, Arc<[usize]>>>,
-}
-
-/// The metadata of a file.
-#[derive(Debug, Clone, Copy)]
-pub struct FileStatus {
-    pub kind: FileType,
-    pub mode: u32,
-    pub uid: u32,
-    pub gid: u32,
-    pub size: u64,
-    /// Seconds since the epoch.
-    pub modified: i64,
-    pub device: (u32, u32),
-    /// The device and inode, which identify hard links.
-    pub inode: (u64, u64),
-    pub names: u64,
-}
-
-struct Found {
-    file: OwnedFd,
-    stat: Stat,
-    /// The layers that contribute to it, if it is a directory.
-    parts: Vec<usize>,
 }
 
 impl Engine {
@@ -120,8 +98,15 @@ impl Tree {
         }
     }
 
-    pub(super) fn bundled(&self) -> Option<&Bundle> {
-        self.bundle.as_ref()
+    /// Puts a layer on top. Returns `false`, and changes nothing, if it is large or hides files below it.
+    fn push(&mut self, layer: OwnedFd) -> io::Result<bool> {
+        let is_directory =
+            |path: &[u8]| Ok(self.status(path)?.map(|is| is.kind == FileType::Directory));
+        let Some(paths) = index::indexable_paths(&layer, is_directory)? else {
+            return Ok(false);
+        };
+        self.index.push(layer, paths);
+        Ok(true)
     }
 
     /// Returns an empty tree.
@@ -210,11 +195,8 @@ impl Tree {
 
     fn follow(&self, path: &[u8], last: bool) -> io::Result<Vec<u8>> {
         follow_links(path, |next, is_last| {
-            if next.len() > bundle::PATH_MAX {
-                let text = format!(
-                    "a path is longer than the limit of {} bytes",
-                    bundle::PATH_MAX
-                );
+            if next.len() > PATH_MAX {
+                let text = format!("a path is longer than the limit of {PATH_MAX} bytes");
                 return Err(io::Error::new(io::ErrorKind::InvalidFilename, text));
             }
             if is_last && !last {
@@ -291,9 +273,8 @@ impl Tree {
         if kind(&found.stat) != FileType::RegularFile {
             return Err(Errno::INVAL.into());
         }
-        Ok(FileContent(Content::Own(
-            reopen(&found.file, OFlags::RDONLY)?.into(),
-        )))
+        let file = reopen(&found.file, OFlags::RDONLY)?;
+        Ok(FileContent(Content::Own(file.into())))
     }
 
     /// Reads up to `most` bytes of a file, following symbolic links. Returns `None` if it does not exist.
@@ -354,14 +335,6 @@ impl Read for FileContent {
     }
 }
 
-/// Like [`open_beneath`], but a parent that is not a directory counts as missing.
-fn open_below(directory: &OwnedFd, real: &[u8]) -> Result<OwnedFd, Errno> {
-    match open_beneath(directory, real) {
-        Err(Errno::NOTDIR) => Err(Errno::NOENT),
-        other => other,
-    }
-}
-
 /// Unpacks a tar archive, which may be compressed, into a directory of the node. Nothing is written outside of it.
 pub fn unpack_archive(directory: &Path, archive: impl Read) -> Result<(), EngineError> {
     let opened = open(directory).map_err(|errno| EngineError::failed(io::Error::from(errno)))?;
@@ -370,6 +343,11 @@ pub fn unpack_archive(directory: &Path, archive: impl Read) -> Result<(), Engine
 }
 
 impl Bundle {
+    /// Adds a file with the content that it has in an earlier build's tree.
+    pub fn keep(&mut self, path: &[u8], file: NewFile, earlier: &Tree) -> io::Result<()> {
+        self.reuse(path, file, earlier.bundle.as_ref())
+    }
+
     /// Reads a tree from a streamed archive.
     pub async fn receive(
         spool: File,

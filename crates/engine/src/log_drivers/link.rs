@@ -20,7 +20,7 @@ use super::format::Batch;
 /// The maximum size of a server's reply.
 const MAX_REPLY: usize = 4096;
 
-pub(super) enum Link {
+pub(super) enum Connection {
     Udp(UdpSocket),
     Unixgram(UnixDatagram),
     Stream(Box<dyn Duplex>),
@@ -29,7 +29,7 @@ pub(super) enum Link {
 pub(super) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 
-impl Link {
+impl Connection {
     pub(super) async fn open(to: &LogAddress) -> io::Result<Self> {
         Ok(match to {
             LogAddress::Udp(host) => Self::Udp(udp(host).await?),

@@ -28,13 +28,13 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
 
 pub use self::origin::LogSource;
-use self::{format::Batch, link::Link, origin::Origin};
+use self::{format::Batch, link::Connection, origin::Origin};
 use crate::json_file::{self, RecordError};
 
 const JOURNAL: &str = "/run/systemd/journal/socket";
 /// The maximum lines per read and bytes per send. A slow connection must be able to send a batch within the timeout.
-const BATCH: usize = 256;
-const LOAD: usize = 64 << 10;
+const BATCH_LINES: usize = 256;
+const BATCH_BYTES: usize = 64 << 10;
 /// The timeout for a server's response.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 const FIRST_BACKOFF: Duration = Duration::from_millis(500);
@@ -49,11 +49,11 @@ const LINGER_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The saved forwarding state of one container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Order {
-    driver: LogDriver,
-    origin: Origin,
+pub(crate) struct JobState {
+    pub(crate) driver: LogDriver,
+    pub(crate) origin: Origin,
     /// The timestamp of the last line that was sent.
-    sent: Option<Timestamp>,
+    pub(crate) sent: Option<Timestamp>,
 }
 
 /// The input of a forwarding job.
@@ -77,7 +77,7 @@ enum Progress {
 struct Job {
     control: watch::Sender<Control>,
     progress: watch::Receiver<Progress>,
-    order: Arc<Mutex<Order>>,
+    state: Arc<Mutex<JobState>>,
     _task: AbortOnDropHandle<()>,
 }
 
@@ -115,8 +115,8 @@ impl Forwarding {
             let Some(id) = id.and_then(|id| id.parse::<ContainerId>().ok()) else {
                 continue;
             };
-            match json_file::read::<Order>(&path) {
-                Ok(Some(order)) => forwarding.spawn_job(id, order, 1),
+            match json_file::read::<JobState>(&path) {
+                Ok(Some(state)) => forwarding.spawn_job(id, state, 1),
                 Ok(None) => {}
                 Err(error) => {
                     let error = error_chain(&error);
@@ -127,34 +127,24 @@ impl Forwarding {
         Ok(forwarding)
     }
 
-    /// Forwards the container's output with `driver`, from its next start on. Lines that were already sent are not repeated.
-    pub(crate) fn assign(
-        &self,
-        id: ContainerId,
-        driver: LogDriver,
-        origin: Origin,
-    ) -> Result<(), RecordError> {
-        let mut order = Order {
-            driver,
-            origin,
-            sent: None,
-        };
-        let before = self.inner.jobs.lock().get(&id).map(|job| job.order.clone());
-        if let Some(before) = before.map(|order| order.lock().clone()) {
-            order.sent = before.sent;
-            order.origin.created = before.origin.created;
-            if order == before {
+    /// Forwards the container's output as `state` describes, from its next start on. Lines that were already sent are not repeated.
+    pub(crate) fn assign(&self, id: ContainerId, mut state: JobState) -> Result<(), RecordError> {
+        let before = self.inner.jobs.lock().get(&id).map(|job| job.state.clone());
+        if let Some(before) = before.map(|state| state.lock().clone()) {
+            state.sent = before.sent;
+            state.origin.created = before.origin.created;
+            if state == before {
                 // The job may still be sending lines of the previous run.
                 return Ok(());
             }
         }
-        self.inner.save(&id, &order)?;
-        self.spawn_job(id, order, 0);
+        self.inner.save(&id, &state)?;
+        self.spawn_job(id, state, 0);
         Ok(())
     }
 
     /// Stops forwarding the container's output.
-    pub(crate) fn dismiss(&self, id: &ContainerId) {
+    pub(crate) fn stop(&self, id: &ContainerId) {
         if let Some(job) = self.inner.jobs.lock().remove(id) {
             self.inner.forget(id, &job);
         }
@@ -207,17 +197,17 @@ impl Forwarding {
     /// Stops all jobs and saves their positions.
     pub(crate) fn close(&self) {
         for (id, job) in std::mem::take(&mut *self.inner.jobs.lock()) {
-            let order = job.order.lock().clone();
+            let state = job.state.lock().clone();
             drop(job);
-            if let Err(error) = self.inner.save(&id, &order) {
+            if let Err(error) = self.inner.save(&id, &state) {
                 warn!(container.id = %id, error = error_chain(&error), "failed to save the log forwarding position; some lines will be sent twice");
             }
         }
     }
 
-    fn spawn_job(&self, id: ContainerId, order: Order, starts: u64) {
+    fn spawn_job(&self, id: ContainerId, state: JobState, starts: u64) {
         // The driver was validated when the container was created.
-        let Ok(Some(destination)) = order.driver.destination() else {
+        let Ok(Some(destination)) = state.driver.destination() else {
             return;
         };
         let control = watch::Sender::new(Control {
@@ -225,12 +215,12 @@ impl Forwarding {
             removed: false,
         });
         let (progress, seen) = watch::channel(Progress::Done(0));
-        let order = Arc::new(Mutex::new(order));
+        let state = Arc::new(Mutex::new(state));
         let forwarder = Forwarder {
             inner: self.inner.clone(),
             id,
             destination,
-            order: order.clone(),
+            state: state.clone(),
             control: control.subscribe(),
             progress,
             link: None,
@@ -240,7 +230,7 @@ impl Forwarding {
         let job = Job {
             control,
             progress: seen,
-            order,
+            state,
             _task: AbortOnDropHandle::new(tokio::spawn(forwarder.run())),
         };
         self.inner.jobs.lock().insert(id, job);
@@ -255,7 +245,7 @@ impl Inner {
     /// Marks the job as removed, so that it stops saving its state, and then deletes that state.
     fn forget(&self, id: &ContainerId, job: &Job) {
         job.control.send_modify(|control| control.removed = true);
-        let _no_write = job.order.lock();
+        let _no_write = job.state.lock();
         if let Err(error) = fs::remove_file(self.path(id))
             && error.kind() != io::ErrorKind::NotFound
         {
@@ -263,10 +253,10 @@ impl Inner {
         }
     }
 
-    fn save(&self, id: &ContainerId, order: &Order) -> Result<(), RecordError> {
+    fn save(&self, id: &ContainerId, state: &JobState) -> Result<(), RecordError> {
         let made = fs::create_dir_all(&self.dir);
         made.map_err(json_file::failed("create", &self.dir))?;
-        json_file::write(&self.path(id), order)
+        json_file::write(&self.path(id), state)
     }
 }
 
@@ -292,10 +282,10 @@ struct Forwarder {
     inner: Arc<Inner>,
     id: ContainerId,
     destination: LogDestination,
-    order: Arc<Mutex<Order>>,
+    state: Arc<Mutex<JobState>>,
     control: watch::Receiver<Control>,
     progress: watch::Sender<Progress>,
-    link: Option<Link>,
+    link: Option<Connection>,
     saved: Instant,
     warned_at: Option<Instant>,
 }
@@ -322,10 +312,10 @@ impl Forwarder {
 
     /// Runs until the container has exited and all of its lines are sent.
     async fn forward(&mut self) -> Result<(), LogError> {
-        let sent = self.order.lock().sent;
+        let sent = self.state.lock().sent;
         let options = after(sent, Timestamp::now());
         let lines = self.inner.runtime.logs(self.id.as_str(), options);
-        let mut batches = std::pin::pin!(lines.ready_chunks(BATCH));
+        let mut batches = std::pin::pin!(lines.ready_chunks(BATCH_LINES));
         while let Some(batch) = batches.next().await {
             let mut lines = Vec::with_capacity(batch.len());
             let mut error = None;
@@ -338,14 +328,14 @@ impl Forwarder {
             let mut bytes = 0;
             let goes_on = |line: &LogLine, _next: &LogLine| {
                 bytes += line.bytes.len();
-                if bytes >= LOAD {
+                if bytes >= BATCH_BYTES {
                     bytes = 0;
                 }
                 bytes > 0
             };
             for part in lines.chunk_by(goes_on) {
                 self.deliver(part).await;
-                self.order.lock().sent = part.last().map(|line| line.at);
+                self.state.lock().sent = part.last().map(|line| line.at);
                 self.save(false);
             }
             if let Some(error) = error {
@@ -357,7 +347,7 @@ impl Forwarder {
 
     /// Sends a batch, retrying until it succeeds.
     async fn deliver(&mut self, lines: &[LogLine]) {
-        let origin = self.order.lock().origin.clone();
+        let origin = self.state.lock().origin.clone();
         let mut load = format::load(&self.destination, &origin, &self.inner.hostname, lines);
         let mut pause = FIRST_BACKOFF;
         loop {
@@ -386,7 +376,10 @@ impl Forwarder {
             | LogDestination::Gelf { to, .. }
             | LogDestination::Fluentd { to, .. } => to,
         };
-        self.link.insert(Link::open(to).await?).send(load).await
+        self.link
+            .insert(Connection::open(to).await?)
+            .send(load)
+            .await
     }
 
     fn save(&mut self, now: bool) {
@@ -394,12 +387,12 @@ impl Forwarder {
             return;
         }
         self.saved = Instant::now();
-        let order = self.order.lock();
+        let state = self.state.lock();
         // The state of a removed container must not be written again.
         if self.control.borrow().removed {
             return;
         }
-        if let Err(error) = self.inner.save(&self.id, &order) {
+        if let Err(error) = self.inner.save(&self.id, &state) {
             warn!(container.id = %self.id, error = error_chain(&error), "failed to save the log forwarding position");
         }
     }

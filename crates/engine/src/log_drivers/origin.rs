@@ -82,23 +82,11 @@ impl LogSource<'_> {
             tag: String::new(),
             chosen: BTreeMap::new(),
         };
-        origin.choose(driver, self.labels, self.env)?;
-        Ok(origin)
-    }
-}
-
-impl Origin {
-    /// Adds the labels and environment variables (`NAME=VALUE`) that the options of `driver` select.
-    fn choose(
-        &mut self,
-        driver: &LogDriver,
-        labels: &BTreeMap<String, String>,
-        variables: &[String],
-    ) -> Result<(), OriginError> {
-        self.tag = driver.tag(|part| self.part(part, labels))?;
-        let variables = variables.iter().filter_map(|pair| pair.split_once('='));
+        origin.tag = driver.tag(|part| origin.part(part, self.labels))?;
+        // Add the labels and environment variables that the driver's options select.
+        let variables = self.env.iter().filter_map(|pair| pair.split_once('='));
         let variables: BTreeMap<&str, &str> = variables.collect();
-        let labels = labels.iter().map(|(key, value)| (&**key, &**value));
+        let labels = self.labels.iter().map(|(key, value)| (&**key, &**value));
         let labels: BTreeMap<&str, &str> = labels.collect();
         for (option, all) in [("labels", labels), ("env", variables)] {
             let named = driver.options.get(option).map_or("", String::as_str);
@@ -114,12 +102,14 @@ impl Origin {
                         .is_some_and(|pattern| pattern.is_match(key))
             };
             let chosen = all.into_iter().filter(|(key, _)| is_chosen(key));
-            self.chosen
-                .extend(chosen.map(|(key, value)| (key.to_owned(), value.to_owned())));
+            let chosen = chosen.map(|(key, value)| (key.to_owned(), value.to_owned()));
+            origin.chosen.extend(chosen);
         }
-        Ok(())
+        Ok(origin)
     }
+}
 
+impl Origin {
     pub(crate) fn short_id(&self) -> &str {
         short(&self.id)
     }

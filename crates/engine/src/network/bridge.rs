@@ -44,9 +44,9 @@ impl Networks {
             options: self.defaults.bridge_options.clone(),
             ..LocalNetwork::clone(old)
         };
-        let mut places = running.flat_map(|run| &run.places);
+        let mut attachments = running.flat_map(|run| &run.attachments);
         if (gateway, subnet) != (old.gateway, old.subnet)
-            && places.any(|place| place.network == old.id)
+            && attachments.any(|attachment| attachment.network == old.id)
         {
             warn!(
                 current = %old.subnet,

@@ -348,7 +348,7 @@ impl Networks {
     pub fn take(
         &self,
         id: &str,
-        wish: Option<Ipv4Addr>,
+        requested_addr: Option<Ipv4Addr>,
         mut member: Member,
     ) -> Result<(Ipv4Addr, Option<Ipv6Addr>), NetworkError> {
         let mut inner = self.inner();
@@ -356,12 +356,12 @@ impl Networks {
         let network = network.ok_or_else(|| NetworkError::NotFound(id.to_owned()))?;
         let (subnet, name) = (network.subnet, || network.name.clone());
         let is_taken = |addr| inner.is_taken(&network, addr, member.container);
-        let requested = wish.map(IpAddr::V4).into_iter();
+        let requested = requested_addr.map(IpAddr::V4).into_iter();
         for addr in requested.chain(member.addr6.map(IpAddr::V6)) {
             inner.check(&network, addr, member.container)?;
         }
         let free = || addresses::free(subnet, network.range, is_taken);
-        let addr = wish
+        let addr = requested_addr
             .or_else(free)
             .ok_or_else(|| NetworkError::Full(name()))?;
         if let Some(pool) = network.v6.as_ref().filter(|_| member.addr6.is_none()) {
@@ -397,7 +397,7 @@ impl Networks {
 
     /// Releases the container's addresses in one network, or in all of them.
     pub fn release(&self, container: ContainerId, network: Option<&str>) {
-        self.forget_wishes(container, network);
+        self.withdraw_requests(container, network);
         let mut inner = self.inner();
         inner.members.retain(|(id, _), member| {
             member.container != container || network.is_some_and(|network| network != id)

@@ -44,7 +44,7 @@ impl Networks {
     }
 
     /// Waits for the reply to a request, and returns the network's id and the address.
-    pub(crate) async fn place_of(
+    pub(crate) async fn await_address(
         &self,
         wish: &AttachmentRequest,
     ) -> Result<(NetworkId, Ipv4Addr), NetworkError> {
@@ -66,15 +66,15 @@ impl Networks {
     }
 
     /// Withdraws the container's request for one network, given by requested name or by id, or for all networks.
-    pub(crate) fn forget_wishes(&self, container: ContainerId, network: Option<&str>) {
+    pub(crate) fn withdraw_requests(&self, container: ContainerId, network: Option<&str>) {
         let places = self.of_swarm.places.borrow().clone();
         let is_in = |wish: &AttachmentRequest, network: &str| {
             let mut places = places.iter().filter(|place| is_same(&place.wish, wish));
-            let is_it = |place: &ContainerAttachment| {
+            let is_match = |place: &ContainerAttachment| {
                 let given = place.given.as_ref();
                 given.is_ok_and(|(id, _)| id.as_str() == network)
             };
-            wish.network == network || places.any(is_it)
+            wish.network == network || places.any(is_match)
         };
         let is_over = |wish: &AttachmentRequest| {
             wish.container == container && network.is_none_or(|network| is_in(wish, network))

@@ -12,74 +12,86 @@ use super::{Attachment, Desired, Membership, Run};
 use crate::network::model::Member;
 
 impl Run {
-    pub fn place(&self, membership: &Membership) -> Option<&Attachment> {
-        let is_it = |place: &&Attachment| {
-            let names = [&place.network, &place.wish];
-            place.number == membership.number && names.contains(&&membership.network)
+    pub fn attachment(&self, membership: &Membership) -> Option<&Attachment> {
+        let is_match = |attachment: &&Attachment| {
+            let names = [&attachment.network, &attachment.requested_as];
+            attachment.number == membership.number && names.contains(&&membership.network)
         };
-        self.places.iter().find(is_it)
+        self.attachments.iter().find(is_match)
     }
 }
 
 /// Returns the networks that the run is not attached to yet.
 pub(crate) fn missing<'a>(desired: &'a Desired, run: &Run) -> Vec<&'a Membership> {
     let all = desired.networks.iter();
-    all.filter(|membership| run.place(membership).is_none())
+    all.filter(|membership| run.attachment(membership).is_none())
         .collect()
 }
 
 /// Returns the attachments that are no longer desired.
 pub(crate) fn surplus(desired: &Desired, run: &Run) -> Vec<Attachment> {
-    let is_wanted = |place: &&Attachment| {
+    let is_wanted = |attachment: &&Attachment| {
         let mut all = desired.networks.iter();
-        all.any(|membership| run.place(membership) == Some(*place))
+        all.any(|membership| run.attachment(membership) == Some(*attachment))
     };
-    let places = run.places.iter().filter(|place| !is_wanted(place));
-    places.cloned().collect()
+    let attachments = run
+        .attachments
+        .iter()
+        .filter(|attachment| !is_wanted(attachment));
+    attachments.cloned().collect()
 }
 
 /// Returns the IPv4 and IPv6 addresses of these attachments.
-pub(crate) fn addresses(places: &[Attachment]) -> Vec<IpAddr> {
-    let of = |place: &Attachment| [Some(place.addr.into()), place.addr6.map(IpAddr::V6)];
-    places.iter().flat_map(of).flatten().collect()
+pub(crate) fn addresses(attachments: &[Attachment]) -> Vec<IpAddr> {
+    let of = |attachment: &Attachment| {
+        [
+            Some(attachment.addr.into()),
+            attachment.addr6.map(IpAddr::V6),
+        ]
+    };
+    attachments.iter().flat_map(of).flatten().collect()
 }
 
-fn asked_for<'a>(desired: &'a Desired, place: &Attachment) -> Option<&'a Membership> {
+fn asked_for<'a>(desired: &'a Desired, attachment: &Attachment) -> Option<&'a Membership> {
     let mut own = desired.networks.iter();
-    own.find(|membership| membership.number == place.number)
+    own.find(|membership| membership.number == attachment.number)
 }
 
 /// Sorts the attachments by their preference for the default route.
 fn ranked<'a>(desired: &Desired, run: &'a Run) -> Vec<&'a Attachment> {
-    let mut places: Vec<&Attachment> = run.places.iter().collect();
-    places.sort_by_key(|place| {
-        let membership = asked_for(desired, place);
+    let mut attachments: Vec<&Attachment> = run.attachments.iter().collect();
+    attachments.sort_by_key(|attachment| {
+        let membership = asked_for(desired, attachment);
         (
-            place.internal,
+            attachment.internal,
             Reverse(membership.map_or(0, |own| own.priority)),
         )
     });
-    places
+    attachments
 }
 
 /// Returns the attachment that carries the default route and the published ports.
 pub(crate) fn default_route<'a>(desired: &Desired, run: &'a Run) -> Option<&'a Attachment> {
     ranked(desired, run)
         .into_iter()
-        .find(|place| !place.internal)
+        .find(|attachment| !attachment.internal)
 }
 
 /// Returns the container's addresses, names and ports in one network.
 pub(crate) fn member(desired: &Desired, run: &Run, network: &str) -> Member {
-    let place = run.places.iter().find(|place| place.network == network);
+    let attachment = run
+        .attachments
+        .iter()
+        .find(|attachment| attachment.network == network);
     let mut own = desired.networks.iter();
     let membership = own.find(|membership| {
-        membership.network == network || place.is_some() && run.place(membership) == place
+        membership.network == network
+            || attachment.is_some() && run.attachment(membership) == attachment
     });
     Member {
         container: desired.blueprint.id,
-        addr6: match place {
-            Some(place) => place.addr6,
+        addr6: match attachment {
+            Some(attachment) => attachment.addr6,
             None => membership.and_then(|membership| membership.addr6),
         },
         names: names(
@@ -121,12 +133,12 @@ pub(crate) fn names(desired: &Desired, aliases: &[String]) -> Vec<String> {
 }
 
 pub(crate) fn endpoints(desired: &Desired, run: &Run) -> Vec<Endpoint> {
-    let endpoint = |place: &Attachment| {
-        let asked = asked_for(desired, place);
+    let endpoint = |attachment: &Attachment| {
+        let asked = asked_for(desired, attachment);
         Endpoint {
-            network: place.network.clone(),
-            addr: place.addr,
-            number: place.number,
+            network: attachment.network.clone(),
+            addr: attachment.addr,
+            number: attachment.number,
             mac: asked.and_then(|asked| asked.mac),
             interface: asked.and_then(|asked| asked.interface.clone()),
         }
@@ -157,7 +169,7 @@ mod tests {
     fn placed(network: &str, number: u32) -> Attachment {
         Attachment {
             network: network.to_owned(),
-            wish: String::new(),
+            requested_as: String::new(),
             number,
             addr: [10, 0, 0, 2].into(),
             addr6: None,
@@ -177,7 +189,7 @@ mod tests {
         let mut desired = desired(1);
         desired.networks = vec![membership("a", 0, &[]), membership("b", 2, &["web"])];
         let run = Run {
-            places: vec![placed("a", 0), placed("b", 1)],
+            attachments: vec![placed("a", 0), placed("b", 1)],
             ..Run::default()
         };
         assert_eq!(missing(&desired, &run), [&desired.networks[1]]);
@@ -188,12 +200,12 @@ mod tests {
     fn a_network_of_the_swarm_may_be_called_by_its_name() {
         let mut desired = desired(1);
         desired.networks = vec![membership("front", 0, &["web"])];
-        let place = Attachment {
-            wish: "front".to_owned(),
+        let attachment = Attachment {
+            requested_as: "front".to_owned(),
             ..placed("y2b9", 0)
         };
         let run = Run {
-            places: vec![place.clone()],
+            attachments: vec![attachment.clone()],
             ..Run::default()
         };
         assert!(missing(&desired, &run).is_empty() && surplus(&desired, &run).is_empty());
@@ -203,7 +215,7 @@ mod tests {
                 .contains(&"web".to_owned())
         );
         desired.networks = vec![membership("back", 0, &[])];
-        assert_eq!(surplus(&desired, &run), [place]);
+        assert_eq!(surplus(&desired, &run), [attachment]);
     }
 
     #[test]
@@ -218,7 +230,7 @@ mod tests {
             last: 8080,
         };
         let run = Run {
-            places: vec![placed("a", 0), placed("b", 1)],
+            attachments: vec![placed("a", 0), placed("b", 1)],
             ports: vec![port.clone()],
             ..Run::default()
         };

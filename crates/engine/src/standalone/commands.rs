@@ -133,7 +133,7 @@ impl Engine {
             }
             .await;
             entry.restarting.store(false, Ordering::Release);
-            entry.look.notify_one();
+            entry.wake.notify_one();
             begun?;
             engine.inner.emit(&entry, EventKind::Restarted);
             Ok(())
@@ -220,7 +220,7 @@ impl Engine {
         status: Status,
     ) -> Result<(), EngineError> {
         done.map_err(EngineError::failed)?;
-        entry.look.notify_one();
+        entry.wake.notify_one();
         // The container may have exited or been removed in the meantime.
         entry
             .until(|observed| observed.status == status || observed.pid == 0)

@@ -19,7 +19,7 @@ pub(crate) struct Entry {
     /// Keeps standard input open until a client attaches to it.
     pub(crate) input: Mutex<Option<InputWriter>>,
     /// Wakes the worker after a change that it does not notice itself, such as a pause.
-    pub(crate) look: Notify,
+    pub(crate) wake: Notify,
     /// Held while the files of a stopped container are accessed, and while the container is created or removed.
     pub(crate) files: Access,
     /// Held while the record is changed, on disk and in memory.
@@ -52,7 +52,7 @@ impl Entry {
             observed: watch::Sender::new(Arc::new(observed)),
             waiting: Mutex::default(),
             input: Mutex::default(),
-            look: Notify::new(),
+            wake: Notify::new(),
             files: Access::default(),
             changing: Mutex::default(),
             restarting: AtomicBool::new(false),

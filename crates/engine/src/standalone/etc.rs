@@ -78,8 +78,8 @@ pub(crate) fn set_links(directory: &Path, links: &[LinkHost]) -> io::Result<()> 
         if link.name != link.alias {
             line.extend([" ", link.name.as_str()]);
         }
-        let is_it = |line: &&mut String| line.split_whitespace().skip(1).take(2).eq(names);
-        match lines.iter_mut().find(is_it) {
+        let is_match = |line: &&mut String| line.split_whitespace().skip(1).take(2).eq(names);
+        match lines.iter_mut().find(is_match) {
             Some(known) => *known = line,
             None => lines.push(line),
         }

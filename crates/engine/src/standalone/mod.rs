@@ -151,7 +151,8 @@ pub struct Run {
     pub started: Option<Timestamp>,
     pub end: Option<End>,
     /// The container's addresses, in the order in which it joined the networks.
-    pub places: Vec<Attachment>,
+    #[serde(rename = "places")]
+    pub attachments: Vec<Attachment>,
     pub ports: Vec<PortBinding>,
     pub healthy: bool,
 }
@@ -212,7 +213,7 @@ pub struct Observed {
     /// The number of runs that have ended since the daemon started.
     pub ends: u64,
     /// The error of a step that is being retried.
-    pub trouble: String,
+    pub last_error: String,
     /// The container was removed.
     pub is_gone: bool,
 }
@@ -223,8 +224,8 @@ pub struct Attachment {
     /// The network's id.
     pub network: String,
     /// The name or id by which a swarm network was requested. Empty for a local network.
-    #[serde(default)]
-    pub wish: String,
+    #[serde(default, rename = "wish")]
+    pub requested_as: String,
     /// See [`Membership::number`].
     pub number: u32,
     pub addr: Ipv4Addr,

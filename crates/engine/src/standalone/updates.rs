@@ -63,23 +63,26 @@ impl Inner {
             return etc::files(&self.tools.runtime.places(id.as_str()).etc);
         };
         let (desired, observed) = (entry.desired(), entry.observed());
-        let place = self.place(&observed.run, make::Joins::default());
+        let context = self.run_context(&observed.run, make::Joins::default());
         let tools = &self.tools;
-        let around = make::NodeContext {
+        let node = make::NodeContext {
             hostname: tools.hostname.clone(),
             search: tools.search.clone(),
             defaults: tools.defaults(),
             files: make::NodeFiles::read().unwrap_or_default(),
             ..make::NodeContext::default()
         };
-        make::etc_of(&desired.blueprint, &place, &around)
+        make::etc_of(&desired.blueprint, &context, &node)
     }
 
-    pub(crate) fn place(&self, run: &Run, joins: make::Joins) -> make::RunContext {
-        let first = run.places.iter().min_by_key(|place| place.internal);
+    pub(crate) fn run_context(&self, run: &Run, joins: make::Joins) -> make::RunContext {
+        let first = run
+            .attachments
+            .iter()
+            .min_by_key(|attachment| attachment.internal);
         let first = first.and_then(|first| self.networks.get(&first.network));
         make::RunContext {
-            addresses: attachments::addresses(&run.places),
+            addresses: attachments::addresses(&run.attachments),
             gateway: first.map(|network| network.gateway),
             joins,
             variables: Vec::new(),
@@ -96,7 +99,7 @@ impl Inner {
         runtime.signal(id.as_str(), signal).await?;
         if entry.observed().status == Status::Paused {
             runtime.unpause(id.as_str()).await?;
-            entry.look.notify_one();
+            entry.wake.notify_one();
         }
         Ok(())
     }
@@ -252,15 +255,15 @@ impl Inner {
         if !runs || desired.blueprint.network != NetworkMode::Own {
             return;
         }
-        for place in &run.places {
+        for attachment in &run.attachments {
             let mut memberships = desired.networks.iter();
-            if let Some(membership) = memberships.find(|m| run.place(m) == Some(place))
+            if let Some(membership) = memberships.find(|m| run.attachment(m) == Some(attachment))
                 && membership.scope() == Scope::Swarm
             {
-                let wish = attachments::wish(desired, membership, Some(place.addr));
+                let wish = attachments::wish(desired, membership, Some(attachment.addr));
                 self.networks.wish(wish);
             }
-            if let Err(error) = self.keep_address(desired, run, place) {
+            if let Err(error) = self.keep_address(desired, run, attachment) {
                 warn!(
                     container.id = %desired.blueprint.id,
                     error = error_chain(&error),
@@ -275,14 +278,17 @@ impl Inner {
         &self,
         desired: &Desired,
         run: &Run,
-        place: &Attachment,
+        attachment: &Attachment,
     ) -> Result<(), NetworkError> {
-        let member = attachments::member(desired, run, &place.network);
-        if place.wish.is_empty() {
-            let taken = self.networks.take(&place.network, Some(place.addr), member);
+        let member = attachments::member(desired, run, &attachment.network);
+        if attachment.requested_as.is_empty() {
+            let taken = self
+                .networks
+                .take(&attachment.network, Some(attachment.addr), member);
             return taken.map(drop);
         }
-        self.networks.hold(&place.network, place.addr, member);
+        self.networks
+            .hold(&attachment.network, attachment.addr, member);
         Ok(())
     }
 

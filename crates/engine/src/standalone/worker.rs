@@ -140,7 +140,7 @@ impl Workload for Worker {
                 return Recovery::Reset;
             }
         }
-        self.show(|observed| error.clone_into(&mut observed.trouble));
+        self.show(|observed| error.clone_into(&mut observed.last_error));
         if is_final {
             self.entry.stuck.send_replace(error.to_owned());
         }
@@ -158,8 +158,8 @@ impl Workload for Worker {
             NetworkMode::Own => self.keep_connected(&desired).await,
             _ => Ok(()),
         };
-        let trouble = connected.clone().err().map(StepError::into_text);
-        self.show_running(process.pid, observed.paused, trouble.unwrap_or_default());
+        let last_error = connected.clone().err().map(StepError::into_text);
+        self.show_running(process.pid, observed.paused, last_error.unwrap_or_default());
         connected
     }
 
@@ -181,7 +181,7 @@ impl Workload for Worker {
         let unsaved_run = self.is_run_unsaved.then(|| self.run.clone());
         tokio::select! {
             () = save_again(&self.engine, &self.entry, unsaved_run) => self.is_run_unsaved = false,
-            () = self.entry.look.notified() => {}
+            () = self.entry.wake.notified() => {}
             _ = self.updates.changed() => {}
         }
     }
@@ -229,7 +229,7 @@ impl Worker {
         self.take_addresses(desired).await?;
         let context = make::RunContext {
             variables: self.engine.link_variables(desired)?,
-            ..self.engine.place(&self.run, joins)
+            ..self.engine.run_context(&self.run, joins)
         };
         let endpoints = self.endpoints(desired).await;
         let entry = self.entry.clone();
@@ -353,7 +353,7 @@ impl Worker {
         }
     }
 
-    fn show_running(&self, pid: u32, paused: bool, trouble: String) {
+    fn show_running(&self, pid: u32, paused: bool, last_error: String) {
         let status = if paused {
             Status::Paused
         } else {
@@ -363,14 +363,14 @@ impl Worker {
         let before = self.entry.observed();
         let is_current = (before.status, before.pid) == (status, pid)
             && before.run == *run
-            && before.trouble == trouble;
+            && before.last_error == last_error;
         if !is_current {
             self.show(|observed| {
                 (observed.status, observed.pid) = (status, pid);
-                (observed.run, observed.trouble) = (run.clone(), trouble);
+                (observed.run, observed.last_error) = (run.clone(), last_error);
             });
         }
-        if before.pid != pid || before.run.places != run.places {
+        if before.pid != pid || before.run.attachments != run.attachments {
             self.engine.wake_linked(&self.entry);
         }
     }

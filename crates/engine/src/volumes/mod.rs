@@ -298,17 +298,17 @@ impl Volumes {
     }
 
     fn make(&self, name: &str, record: &Record) -> Result<(), VolumeError> {
-        let (making, place) = (self.dir.join(MAKING).join(name), self.dir.join(name));
+        let (creating, directory) = (self.dir.join(MAKING).join(name), self.dir.join(name));
         // A previous attempt may have failed halfway.
-        remove_tree(&making)?;
+        remove_tree(&creating)?;
         // A container's user may traverse the directory, but only root may list it.
-        make_dir(&making, 0o701).map_err(failed("create", &making))?;
-        let data = making.join("_data");
+        make_dir(&creating, 0o701).map_err(failed("create", &creating))?;
+        let data = creating.join("_data");
         make_dir(&data, 0o755).map_err(failed("create", &data))?;
-        let path = making.join("volume.json");
+        let path = creating.join("volume.json");
         write_record(&path, record).map_err(failed("write", &path))?;
-        fs::rename(&making, &place).map_err(failed("create", &place))?;
-        Ok(sync_parent(&place)?)
+        fs::rename(&creating, &directory).map_err(failed("create", &directory))?;
+        Ok(sync_parent(&directory)?)
     }
 
     /// Removes the volume `name`, unless `users` returns containers that use it. `users` is called under the lock that creation
@@ -332,8 +332,8 @@ impl Volumes {
             *number += 1;
             // A number is used because the name may already have the maximum length.
             let aside = self.dir.join(REMOVING).join(number.to_string());
-            let place = self.dir.join(name);
-            fs::rename(&place, &aside).map_err(failed("remove", &place))?;
+            let directory = self.dir.join(name);
+            fs::rename(&directory, &aside).map_err(failed("remove", &directory))?;
             aside
         };
         Ok(remove_tree(&aside)?)

@@ -99,8 +99,8 @@ impl Mounted {
                 source,
             },
         };
-        let place = self.volumes.dir.join(&name);
-        let found = self.runtime.mounts_below(&place).await;
+        let directory = self.volumes.dir.join(&name);
+        let found = self.runtime.mounts_below(&directory).await;
         if found.map_err(failed)?.contains(&target) {
             return Ok(());
         }

@@ -82,14 +82,14 @@ pub(super) fn record(
 pub(super) fn observed(local: &LocalStatus, state: &ContainerState) -> Observed {
     let attach = |(number, attachment): (u32, &NetworkAttachment)| Attachment {
         network: attachment.network.to_string(),
-        wish: String::new(),
+        requested_as: String::new(),
         number,
         addr: attachment.addr,
         addr6: None,
         internal: false,
     };
     let mut run = Run {
-        places: (0..).zip(&local.task.attachments).map(attach).collect(),
+        attachments: (0..).zip(&local.task.attachments).map(attach).collect(),
         ports: local.status.ports.iter().map(ports::binding).collect(),
         ..Run::default()
     };

@@ -4,10 +4,10 @@ pub(crate) mod capabilities;
 pub(crate) mod context;
 pub(crate) mod error;
 mod host;
+mod limits;
 mod mounts;
 mod names;
 mod process;
-mod resources;
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -75,26 +75,22 @@ fn check_joins(blueprint: &Blueprint) -> Result<(), SpecError> {
 pub fn request(
     blueprint: &Blueprint,
     image: &ImageDefaults,
-    around: &NodeContext,
+    node: &NodeContext,
     volumes: &Volumes,
-    place: RunContext,
+    run: RunContext,
     files: Vec<ContainerFile>,
 ) -> Result<CreateRequest, SpecError> {
-    let blueprint = &around.defaults.apply(blueprint, around.runtime.is_none());
+    let blueprint = &node.defaults.apply(blueprint, node.runtime.is_none());
     check(blueprint)?;
     check_joins(blueprint)?;
     let spec = &blueprint.spec;
-    let hostname = hostname(blueprint, &around.hostname);
+    let hostname = hostname(blueprint, &node.hostname);
     let mut oci = shoal_runtime::default_spec();
     oci.set_hostname(Some(hostname.clone()));
-    let capabilities = process::set_process(&mut oci, blueprint, image, &hostname, around)?;
-    process::add_variables(&mut oci, &place.variables);
-    resources::set_resources(
-        resources(&mut oci),
-        &blueprint.limits,
-        &blueprint.reservations,
-    );
-    host::apply(&mut oci, blueprint, &place.joins)?;
+    let capabilities = process::set_process(&mut oci, blueprint, image, &hostname, node)?;
+    process::add_variables(&mut oci, &run.variables);
+    limits::apply(resources(&mut oci), blueprint);
+    host::apply(&mut oci, blueprint, &run.joins)?;
     for mount in &blueprint.mounts {
         let is_recursive = !blueprint.host.writable_submounts.contains(&mount.target);
         mounts::add_mount(&mut oci, mount, is_recursive, volumes);
@@ -104,13 +100,13 @@ pub fn request(
         &mut oci,
         &mut groups,
         &blueprint.host.cdi,
-        &around.defaults.cdi_dirs,
+        &node.defaults.cdi_dirs,
     )?;
     if let Some(root) = oci.root_mut() {
         root.set_readonly(Some(spec.read_only));
     }
-    set_network(&mut oci, blueprint, &place.joins);
-    let seccomp = if around.runtime.is_none() {
+    set_network(&mut oci, blueprint, &run.joins);
+    let seccomp = if node.runtime.is_none() {
         seccomp(blueprint, &capabilities)?
     } else {
         for_external_runtime(&mut oci, blueprint, &capabilities)?;
@@ -121,9 +117,9 @@ pub fn request(
     } else {
         &spec.user
     };
-    let etc = match place.joins.network {
+    let etc = match run.joins.network {
         Some((_, etc)) => etc,
-        None => names::etc(blueprint, &place, around),
+        None => names::etc(blueprint, &run, node),
     };
     Ok(CreateRequest {
         id: blueprint.id.to_string(),
@@ -136,11 +132,11 @@ pub fn request(
         groups,
         etc,
         files,
-        log: log_config(blueprint.log.as_ref(), &around.log)?,
+        log: log_config(blueprint.log.as_ref(), &node.log)?,
         seccomp,
         init: spec.init.unwrap_or(false),
         input: input(spec, blueprint.host.stdin_once),
-        runtime: around.runtime.clone(),
+        runtime: node.runtime.clone(),
         layer: if blueprint.keeps_layer {
             Layer::Kept
         } else {
@@ -152,7 +148,7 @@ pub fn request(
 /// The limits to apply to a running container after an update.
 pub fn resources_of(blueprint: &Blueprint) -> Result<LinuxResources, SpecError> {
     let mut resources = Linux::default().resources().clone().unwrap_or_default();
-    resources::set_resources(&mut resources, &blueprint.limits, &blueprint.reservations);
+    limits::apply(&mut resources, blueprint);
     host::set_limits(&mut resources, &blueprint.host.limits)?;
     if blueprint.limits.pids == 0 {
         // An absent limit would leave the current one in place.
@@ -162,8 +158,8 @@ pub fn resources_of(blueprint: &Blueprint) -> Result<LinuxResources, SpecError> 
 }
 
 /// Returns the container's `/etc` files, for containers that share its network namespace.
-pub fn etc_of(blueprint: &Blueprint, place: &RunContext, around: &NodeContext) -> EtcFiles {
-    names::etc(&around.defaults.apply(blueprint, false), place, around)
+pub fn etc_of(blueprint: &Blueprint, run: &RunContext, node: &NodeContext) -> EtcFiles {
+    names::etc(&node.defaults.apply(blueprint, false), run, node)
 }
 
 fn input(spec: &ContainerSpec, once: bool) -> Input {

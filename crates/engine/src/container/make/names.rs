@@ -25,22 +25,22 @@ pub fn hostname(blueprint: &Blueprint, node: &str) -> String {
 }
 
 /// Generates the container's `/etc` files.
-pub(super) fn etc(blueprint: &Blueprint, run: &RunContext, around: &NodeContext) -> EtcFiles {
-    let (spec, hostname) = (&blueprint.spec, hostname(blueprint, &around.hostname));
+pub(super) fn etc(blueprint: &Blueprint, run: &RunContext, node: &NodeContext) -> EtcFiles {
+    let (spec, hostname) = (&blueprint.spec, hostname(blueprint, &node.hostname));
     let is_on_host = blueprint.network == NetworkMode::Host;
     let loopback = is_on_host.then_some(Ipv4Addr::LOCALHOST);
     let gateway = run.gateway.or(loopback);
     let lines = spec.hosts.iter();
     let extra: Vec<String> = lines.filter_map(|line| resolved(line, gateway)).collect();
     let hosts = if is_on_host && extra.is_empty() {
-        around.files.hosts.clone()
+        node.files.hosts.clone()
     } else {
         hosts(&own_names(blueprint, &hostname), &run.addresses, &extra)
     };
     let resolv_conf = if is_on_host {
-        nodes_resolv_conf(&spec.dns, &around.files.resolv_conf)
+        nodes_resolv_conf(&spec.dns, &node.files.resolv_conf)
     } else {
-        resolv_conf(&spec.dns, &around.search)
+        resolv_conf(&spec.dns, &node.search)
     };
     EtcFiles {
         hostname: format!("{hostname}\n").into_bytes(),
@@ -122,17 +122,10 @@ fn resolv_conf(dns: &DnsConfig, node_search: &[String]) -> String {
     if !search.is_empty() && search != [".".to_owned()] {
         let _ = writeln!(text, "search {}", search.join(" "));
     }
-    let has_ndots = dns
-        .options
-        .iter()
-        .any(|option| option.starts_with("ndots:"));
-    let default = (!has_ndots).then_some("ndots:0");
-    let options: Vec<&str> = dns
-        .options
-        .iter()
-        .map(String::as_str)
-        .chain(default)
-        .collect();
+    let mut options = dns.options.clone();
+    if !options.iter().any(|option| option.starts_with("ndots:")) {
+        options.push("ndots:0".to_owned());
+    }
     let _ = writeln!(text, "options {}", options.join(" "));
     text
 }

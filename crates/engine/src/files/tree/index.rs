@@ -4,16 +4,23 @@
 
 use std::{collections::BTreeMap, io, os::fd::OwnedFd};
 
-use rustix::fs::{self, FileType};
+use rustix::fs::{self, FileType, Stat};
 
-use super::{Found, Tree, open_below};
 use crate::files::{
     pack::{is_opaque, is_whiteout},
-    root::{join, kind, names},
+    root::{join, kind, names, open_below},
 };
 
 /// A layer with more entries is not indexed.
 const ENTRIES_MAX: usize = 1024;
+
+/// A file or directory that a lookup found.
+pub(super) struct Found {
+    pub(super) file: OwnedFd,
+    pub(super) stat: Stat,
+    /// The layers that contribute to it, if it is a directory.
+    pub(super) parts: Vec<usize>,
+}
 
 /// Layers that add and replace files, but hide nothing else.
 #[derive(Default)]
@@ -44,34 +51,38 @@ impl Index {
             .filter(|name| !name.contains(&b'/'))
             .map(<[u8]>::to_vec)
     }
+
+    pub(super) fn push(&mut self, layer: OwnedFd, paths: Vec<Vec<u8>>) {
+        let top = self.layers.len();
+        self.entries
+            .extend(paths.into_iter().map(|path| (path, top)));
+        self.layers.push(layer);
+    }
 }
 
-impl Tree {
-    /// Puts a layer on top. Returns `false`, and changes nothing, if it is large or hides files below it.
-    pub(super) fn push(&mut self, layer: OwnedFd) -> io::Result<bool> {
-        let (mut paths, mut directories) = (Vec::new(), vec![Vec::new()]);
-        while let Some(directory) = directories.pop() {
-            for name in names(&open_below(&layer, &directory)?)? {
-                let path = join(&directory, &name);
-                let entry = open_below(&layer, &path)?;
-                let stat = fs::fstat(&entry)?;
-                let is_directory = kind(&stat) == FileType::Directory;
-                let changes_kind = self
-                    .status(&path)?
-                    .is_some_and(|below| (below.kind == FileType::Directory) != is_directory);
-                let hides = is_whiteout(&entry, &stat) || is_directory && is_opaque(&entry);
-                if changes_kind || hides || paths.len() == ENTRIES_MAX {
-                    return Ok(false);
-                }
-                directories.extend(is_directory.then(|| path.clone()));
-                paths.push(path);
+/// Returns all paths of a layer, or `None` if it is too large to index or hides files below it. `is_directory_below` looks up a
+/// path in the layers below.
+pub(super) fn indexable_paths(
+    layer: &OwnedFd,
+    is_directory_below: impl Fn(&[u8]) -> io::Result<Option<bool>>,
+) -> io::Result<Option<Vec<Vec<u8>>>> {
+    let (mut paths, mut directories) = (Vec::new(), vec![Vec::new()]);
+    while let Some(directory) = directories.pop() {
+        for name in names(&open_below(layer, &directory)?)? {
+            let path = join(&directory, &name);
+            let entry = open_below(layer, &path)?;
+            let stat = fs::fstat(&entry)?;
+            let is_directory = kind(&stat) == FileType::Directory;
+            let changes_kind = is_directory_below(&path)? == Some(!is_directory);
+            let hides = is_whiteout(&entry, &stat) || is_directory && is_opaque(&entry);
+            if changes_kind || hides || paths.len() == ENTRIES_MAX {
+                return Ok(None);
             }
+            directories.extend(is_directory.then(|| path.clone()));
+            paths.push(path);
         }
-        let Index { layers, entries } = &mut self.index;
-        entries.extend(paths.into_iter().map(|path| (path, layers.len())));
-        layers.push(layer);
-        Ok(true)
     }
+    Ok(Some(paths))
 }
 
 #[cfg(test)]

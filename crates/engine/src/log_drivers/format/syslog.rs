@@ -20,16 +20,13 @@ impl Writer<'_> {
         let priority = self.facility * 8 + severity(line);
         let at = line.at.to_zoned(TimeZone::system());
         let (host, tag, pid) = (self.hostname, &origin.tag, std::process::id());
+        let short_time = at.strftime("%b %e %H:%M:%S");
         let header = match self.format {
             SyslogFormat::Local => {
-                format!(
-                    "<{priority}>{} {tag}[{pid}]: ",
-                    at.strftime("%b %e %H:%M:%S")
-                )
+                format!("<{priority}>{short_time} {tag}[{pid}]: ")
             }
             SyslogFormat::Rfc3164 => {
-                let at = at.strftime("%b %e %H:%M:%S");
-                format!("<{priority}>{at} {host} {tag}[{pid}]: ")
+                format!("<{priority}>{short_time} {host} {tag}[{pid}]: ")
             }
             SyslogFormat::Rfc5424 { microseconds } => {
                 let format = if microseconds {

@@ -29,24 +29,24 @@ impl Worker {
         for membership in of_swarm {
             let wish = attachments::wish(desired, &membership, None);
             networks.wish(wish.clone());
-            let (network, addr) = match networks.place_of(&wish).await {
+            let (network, addr) = match networks.await_address(&wish).await {
                 Ok(given) => given,
                 Err(error) => {
-                    networks.forget_wishes(self.entry.id, Some(&membership.network));
+                    networks.withdraw_requests(self.entry.id, Some(&membership.network));
                     return Err(error);
                 }
             };
-            let place = Attachment {
+            let attachment = Attachment {
                 network: network.to_string(),
-                wish: membership.network,
+                requested_as: membership.network,
                 number: membership.number,
                 addr,
                 addr6: None,
                 internal: self.is_internal(network.as_str()),
             };
-            self.run.places.push(place.clone());
-            let member = attachments::member(desired, &self.run, &place.network);
-            networks.hold(&place.network, addr, member);
+            self.run.attachments.push(attachment.clone());
+            let member = attachments::member(desired, &self.run, &attachment.network);
+            networks.hold(&attachment.network, addr, member);
         }
         Ok(())
     }
@@ -56,9 +56,9 @@ impl Worker {
             let member = attachments::member(desired, &self.run, &membership.network);
             let networks = &self.engine.networks;
             let (addr, addr6) = networks.take(&membership.network, membership.addr, member)?;
-            self.run.places.push(Attachment {
+            self.run.attachments.push(Attachment {
                 network: membership.network.clone(),
-                wish: String::new(),
+                requested_as: String::new(),
                 number: membership.number,
                 addr,
                 addr6,
@@ -149,9 +149,9 @@ impl Worker {
             ApplyError::Host { .. } | ApplyError::Closed => return true,
         };
         self.run
-            .places
+            .attachments
             .iter()
-            .any(|place| place.network == *network)
+            .any(|attachment| attachment.network == *network)
     }
 
     /// Connects and disconnects the container until its networks match the record.
@@ -169,27 +169,31 @@ impl Worker {
         let joined: Vec<String> = joined.iter().map(|new| new.network.clone()).collect();
         if !was_attached {
             // A previous daemon started the container, so reserve the addresses that it already has.
-            for place in &self.run.places {
-                let taken = self.engine.keep_address(desired, &self.run, place);
+            for attachment in &self.run.attachments {
+                let taken = self.engine.keep_address(desired, &self.run, attachment);
                 taken.map_err(StepError::permanent)?;
             }
         }
-        self.run.places.retain(|place| !left.contains(place));
+        self.run
+            .attachments
+            .retain(|attachment| !left.contains(attachment));
         self.take_addresses(desired).await?;
         let attached = self.attach(desired).await;
         if attached.is_err() {
-            self.run
-                .places
-                .retain(|place| !joined.contains(&place.network) && !joined.contains(&place.wish));
+            self.run.attachments.retain(|attachment| {
+                !joined.contains(&attachment.network) && !joined.contains(&attachment.requested_as)
+            });
         }
         let engine = self.engine.clone();
         let here = &engine.networks;
-        for place in &left {
+        for attachment in &left {
             if !was_attached {
-                self.container.leave(&place.network, place.addr).await?;
+                self.container
+                    .leave(&attachment.network, attachment.addr)
+                    .await?;
             }
-            here.release(self.entry.id, Some(&place.network));
-            self.emit_network_event(&place.network, false);
+            here.release(self.entry.id, Some(&attachment.network));
+            self.emit_network_event(&attachment.network, false);
         }
         attached?;
         for network in joined.iter().filter(|_| was_attached) {
@@ -208,7 +212,7 @@ impl Worker {
     fn update_hosts(&self, desired: &Desired, left: &[Attachment]) {
         let (blueprint, tools) = (&desired.blueprint, &self.engine.tools);
         let names = make::own_names(blueprint, &make::hostname(blueprint, &tools.hostname));
-        let addresses = attachments::addresses(&self.run.places);
+        let addresses = attachments::addresses(&self.run.attachments);
         let left = attachments::addresses(left);
         let directory = tools.runtime.places(self.entry.id.as_str()).etc;
         if let Err(error) = etc::set_addresses(&directory, &names, &addresses, &left) {

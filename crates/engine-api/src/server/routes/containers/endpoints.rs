@@ -62,7 +62,10 @@ fn endpoint(
     membership: &Membership,
 ) -> (String, EndpointSettings) {
     let observed = &container.observed;
-    let attached = observed.run.place(membership).filter(|_| observed.pid != 0);
+    let attached = observed
+        .run
+        .attachment(membership)
+        .filter(|_| observed.pid != 0);
     let id = attached.map_or(&membership.network, |attached| &attached.network);
     let network = known_network(backend, id);
     let name = network

@@ -1,16 +1,14 @@
 //! Translates resource limits and reservations into the OCI spec.
 
 use oci_spec::runtime::{LinuxPids, LinuxResources};
-use shoal_types::spec::Resources;
+
+use crate::blueprint::Blueprint;
 
 /// The scheduling period for CPU limits. This is the default of both Docker and the kernel.
 const CPU_PERIOD_US: u64 = 100_000;
 
-pub(super) fn set_resources(
-    resources: &mut LinuxResources,
-    limits: &Resources,
-    reservations: &Resources,
-) {
+pub(super) fn apply(resources: &mut LinuxResources, blueprint: &Blueprint) {
+    let (limits, reservations) = (&blueprint.limits, &blueprint.reservations);
     let signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
     let if_set = |bytes: u64| (bytes > 0).then(|| signed(bytes));
     if limits.memory_bytes > 0 || reservations.memory_bytes > 0 {

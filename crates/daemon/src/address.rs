@@ -24,7 +24,9 @@ pub(crate) enum AddressError {
         "could not choose an IP address to advertise since this system has multiple addresses ({list})"
     )]
     Several { list: String },
-    #[error("{text:?} is neither an IP address nor an interface of this system with one ({flag})")]
+    #[error(
+        "{text:?} is not an IP address or the name of an interface that has an IP address ({flag})"
+    )]
     Unknown { flag: &'static str, text: String },
     /// Docker's message.
     #[error("interface {interface} has more than one IPv{version} address ({first} and {second})")]

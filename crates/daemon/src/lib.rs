@@ -159,7 +159,7 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
     let api = api::Api::new(backend);
     let mut serving = JoinSet::new();
     for listener in listeners {
-        info!(address = %listener, "the API listens");
+        info!(address = %listener, "listening for API requests");
         serving.spawn(listener.serve(api.clone(), stop.clone()));
     }
     // Updates containers that mount an earlier daemon's socket. This is rare, so the start does not wait for it.
@@ -206,7 +206,7 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
     node.agent().engine().close_log_drivers();
     // After a storage error, only a restart can tell which writes reached the disk.
     match failure {
-        Some(reason) => bail!("the swarm's state cannot be stored on this manager: {reason}"),
+        Some(reason) => bail!("failed to store the swarm's state on this manager: {reason}"),
         None => Ok(()),
     }
 }
@@ -245,7 +245,7 @@ async fn start_agent(
     };
     let datapath = Datapath::open(network_config(dirs, uplink_pool, servers))
         .await
-        .context("failed to open the datapath")?;
+        .context("failed to set up container networking")?;
     description.extensions.tunnel_key = datapath.tunnel_key().await;
     let engine = shoal_engine::Engine::open(EngineConfig {
         dir: dirs.directory("engine")?,
@@ -265,7 +265,7 @@ async fn start_agent(
     Ok(Agent::start(AgentConfig {
         dir: dirs.directory("agent")?,
         volatile: dirs.exec.clone(),
-        engine: engine.context("failed to open the containers")?,
+        engine: engine.context("failed to start the container engine")?,
         description,
         name_servers,
     }))

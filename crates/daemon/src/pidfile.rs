@@ -25,7 +25,7 @@ impl Pidfile {
                     warn!(
                         path = %path.display(),
                         pid,
-                        "the pid file belongs to another running daemon, so this daemon writes none; set another --pidfile"
+                        "the pid file belongs to another running daemon, so it was not overwritten; set another --pidfile"
                     );
                     return Ok(None);
                 }

@@ -45,7 +45,9 @@ pub(crate) async fn purge(data: &Path, exec: &Path) -> Result<Vec<(PathBuf, Vec<
     match directories::foreign_mounts(&dirs.data, &dirs.exec) {
         Ok(mounted) => errors.extend(mounted.iter().map(|target| {
             let target = target.display();
-            format!("the file system mounted on {target} would be emptied: unmount it first")
+            format!(
+                "the file system mounted on {target} would lose all its files: unmount it first"
+            )
         })),
         Err(error) => errors.push(format!("failed to list mounts: {error}")),
     }

@@ -85,7 +85,7 @@ pub(crate) async fn task_logs(
                 bytes: Bytes::from(bytes),
             }),
             Ok(Some(LogFrame::Failed { reason })) => Err(SwarmError::Unavailable(format!(
-                "the output of task {task} cannot be read any further: {reason}"
+                "failed to read the rest of the logs of task {task}: {reason}"
             ))),
             Err(error) => Err(SwarmError::Failed {
                 what: format!("read the output of task {task} from its node"),

@@ -58,7 +58,7 @@ pub(crate) fn select(dirs: &Directories, config: &Config) -> Result<Ipv4Net> {
     if let Some(previous) =
         previous.filter(|previous| host.is_blocked(*previous) && *previous != pool)
     {
-        warn!(%previous, %pool, "moved to another uplink pool because a firewall rule or a network setting covers the previous one");
+        warn!(%previous, %pool, "changed the uplink address pool because the previous pool overlaps a firewall rule or a configured subnet");
     }
     if stored != Some(pool) {
         match store(&path, pool) {

@@ -136,7 +136,7 @@ impl Engine {
         let id = blocking(make).await?;
         if let Err(error) = self.populate(id, &image, false).await {
             // The start tries again and reports the error.
-            tracing::warn!(container.id = %id, %error, "failed to fill volumes from the image");
+            tracing::warn!(container.id = %id, %error, "failed to populate the container's volumes from its image");
         }
         Ok(id)
     }

@@ -58,7 +58,7 @@ pub enum OpenError {
     Record(#[from] RecordError),
     #[error(transparent)]
     Network(#[from] NetworkError),
-    #[error("failed to load the state of log forwarding")]
+    #[error("failed to load the log forwarding state")]
     Forwarding(#[source] std::io::Error),
 }
 
@@ -154,7 +154,7 @@ impl Engine {
             let error = error_chain(&error);
             warn!(
                 error,
-                "failed to replace the previous daemon's API socket in containers"
+                "failed to remount the API socket in running containers; restart the containers that mount it"
             );
         }
     }
@@ -171,7 +171,7 @@ impl Inner {
                 is_unsaved = true;
                 warn!(
                     error = error_chain(&error),
-                    "failed to save the container's goal"
+                    "failed to save the container's desired state after a reboot; retrying"
                 );
             }
         }

@@ -27,7 +27,7 @@ fn they_are_renewed_before_they_end_and_nothing_restarts() {
     let leader = cluster.leader(0);
     let count = |i: usize, words: &str| cluster.host(i).log().matches(words).count();
     // Those of the first manager are from before it was said how long they are to last.
-    let renewals = || [1, 2].map(|i| count(i, "the node has a new certificate"));
+    let renewals = || [1, 2].map(|i| count(i, "installed a new node certificate"));
     let links = || count(2, "session with the manager opened");
     let (renewed, linked) = (renewals(), links());
 

@@ -45,7 +45,10 @@ fn a_network_may_keep_its_containers_apart_and_its_ports_to_one_address() {
     let host = host();
     let option = "--opt com.docker.network.bridge";
     let wrong = format!("network create {option}.enable_icc=never apart");
-    refused(&try_docker(&host, &wrong), "enable_icc takes true or false");
+    refused(
+        &try_docker(&host, &wrong),
+        "enable_icc must be true or false",
+    );
     let options = format!("{option}.enable_icc=false {option}.host_binding_ipv4=127.0.0.1");
     docker(&host, &format!("network create {options} apart"));
     docker(

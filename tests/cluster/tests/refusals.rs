@@ -101,9 +101,9 @@ fn a_copy_of_a_manager_takes_no_part_in_deciding_while_the_manager_lives() {
     for of in [1, 0] {
         start_as_copy(&mut cluster, 3, of);
         let addr = cluster.addr(of);
-        let words = format!("is another machine, which answers at {addr}:2377");
+        let words = format!("is already running on another machine at {addr}:2377");
         wait_doctor(cluster.host(3), &words);
-        wait_doctor(cluster.host(3), "Leave the swarm here with --force");
+        wait_doctor(cluster.host(3), "swarm leave --force");
         let listens = cluster
             .client()
             .get(&format!("https://{}/", cluster.cluster_addr(3)));

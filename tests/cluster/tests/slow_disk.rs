@@ -84,7 +84,7 @@ fn a_manager_with_a_slow_disk_holds_up_nobody_and_loses_nothing() {
     written.extend(write(&cluster, &rest, "failed-leader", 4));
     assert_eq!(cluster.host_mut(leader).wait_end(), Some(1));
     let log = cluster.host(leader).log();
-    assert!(log.contains("cannot be stored on this manager"), "{log}");
+    assert!(log.contains("failed to store the swarm's state"), "{log}");
     cluster.host(leader).set_flush_time(Duration::ZERO);
     cluster.host_mut(leader).start();
 

@@ -53,7 +53,7 @@ pub(crate) enum DirectoryError {
          {path}/instance to give the copy its own instance name; the copy owns nothing outside {path}"
     )]
     Copy { path: PathBuf, instance: String },
-    #[error("failed to use the key of the swarm's state in {path}")]
+    #[error("failed to use the encryption key for the swarm's state in {path}")]
     Key {
         path: PathBuf,
         #[source]

@@ -106,8 +106,7 @@ fn is_object_id(name: &str) -> bool {
     [25, 64].contains(&name.len()) && name.bytes().all(is_digit)
 }
 
-const FOREIGN_FILES: &str =
-    "it holds other programs' files under names that the daemon needs: use another directory";
+const FOREIGN_FILES: &str = "it contains files of another program whose names conflict with the daemon's: use another directory";
 
 /// Whether the directory `name` in `root` has an entry that `own` does not accept.
 fn has_foreign(root: &Path, name: &str, own: impl Fn(&str) -> bool) -> bool {

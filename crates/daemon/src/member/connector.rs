@@ -154,10 +154,10 @@ impl Connector {
                 refusals += u32::from(error.outcome() == Outcome::Refused);
                 let reason = error_chain(&error);
                 if refusals >= WITHDRAW_REFUSALS || Instant::now() >= deadline {
-                    warn!(node.id = %node, error = reason, "failed to withdraw the join; if the swarm lists this node, remove it with \"node rm\"");
+                    warn!(node.id = %node, error = reason, "failed to remove this node from the swarm after its join failed; if the swarm lists this node, remove it with \"node rm\"");
                     return;
                 }
-                warn!(node.id = %node, error = reason, "failed to withdraw the join; retrying");
+                warn!(node.id = %node, error = reason, "failed to remove this node from the swarm after its join failed; retrying");
                 let pause = backoff.next(&mut rand::rng());
                 time::sleep(pause).await;
                 match connector.change_group(&MemberRequest::Leave).await {

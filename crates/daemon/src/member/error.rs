@@ -14,9 +14,9 @@ pub(crate) enum MemberError {
     Directory(#[from] DirectoryError),
     #[error(transparent)]
     Address(#[from] AddressError),
-    #[error("failed to open the manager")]
+    #[error("failed to open the manager's state")]
     Open(#[from] shoal_manager::OpenError),
-    #[error("failed to listen on {addr} for the swarm")]
+    #[error("failed to listen on {addr} for swarm traffic")]
     Listen {
         addr: SocketAddr,
         #[source]
@@ -33,7 +33,7 @@ pub(crate) enum MemberError {
     /// The leader's reason.
     #[error("{0}")]
     Refused(String),
-    #[error("the swarm has no leader that this node can reach")]
+    #[error("this node cannot reach a swarm leader")]
     NoLeader,
     #[error("this node is not a manager; only a manager can force a new cluster")]
     NoManager,
@@ -41,13 +41,13 @@ pub(crate) enum MemberError {
         "this node runs its tasks in memory only (--null-runtime), so it cannot be a manager; it can join as a worker"
     )]
     InMemory,
-    #[error("a swarm that was created with --local cannot be forced into a new cluster")]
+    #[error("--force-new-cluster cannot be used on a swarm that was created with --local")]
     Local,
     #[error(transparent)]
     TakeOver(#[from] shoal_manager::TakeOverError),
     #[error(
-        "manager {node} is another machine, which answers at {addr}; this data root is a copy of that machine's, so this \
-         node stays out of the swarm. Leave the swarm here with --force and join it again"
+        "manager {node} is already running on another machine at {addr}, and this node's data root is a copy of that \
+         machine's. Run \"shoal swarm leave --force\" on this node, then join the swarm again"
     )]
     Duplicate { node: NodeId, addr: String },
 }

@@ -173,7 +173,7 @@ impl<'a> Reconciler<'a> {
                 local.is_confirmed = is_confirmed;
                 member.start_manager(local);
                 if is_confirmed {
-                    info!("this node is a manager");
+                    info!("this node is now a manager");
                 } else {
                     warn!("failed to join the Raft group, because no leader answered; retrying");
                 }
@@ -185,7 +185,7 @@ impl<'a> Reconciler<'a> {
                 connector
                     .change_group(&MemberRequest::Add { raft, addr })
                     .await?;
-                info!("this node is a manager");
+                info!("this node is now a manager");
                 if let Some(local) = &mut *member.local.write() {
                     local.is_confirmed = true;
                 }
@@ -204,7 +204,7 @@ impl<'a> Reconciler<'a> {
                 dirs.set_autolock(None, Some(&connector.credentials()))?;
                 member.update(|record| record.raft = None)?;
                 dirs.erase_raft()?;
-                info!("this node is a worker");
+                info!("this node is now a worker");
             }
             Step::UpdateAddress => update_address(member, connector).await?,
             Step::Finish | Step::Fail => {}

@@ -192,7 +192,7 @@ impl Member {
         let credentials = Credentials::new(key, accepted.certificate, accepted.root_certificate)?;
         self.parts.dirs.save_credentials(&credentials)?;
         let role = credentials.identity().role.as_str();
-        info!(role, "the node has a new certificate");
+        info!(role, "installed a new node certificate");
         connector.credentials.send_replace(credentials);
         Ok(())
     }
@@ -290,7 +290,10 @@ impl Member {
             && let Err(error) = connector.send_farewell(self.manager(), farewell).await
         {
             let error = error_chain(&error);
-            info!(error, "failed to notify the leader that this node stops");
+            info!(
+                error,
+                "failed to notify the leader that this node is stopping"
+            );
         }
     }
 

@@ -82,7 +82,7 @@ impl JoinParams {
         let path = path(dirs);
         let params = serde_json::from_slice(&std::fs::read(&path).ok()?);
         if let Err(error) = &params {
-            warn!(path = %path.display(), %error, "failed to read the pending join; run \"swarm join\" again");
+            warn!(path = %path.display(), %error, "failed to read the saved join request; run \"swarm join\" again");
         }
         params.ok()
     }

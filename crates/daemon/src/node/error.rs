@@ -38,7 +38,7 @@ pub(crate) enum JoinError {
     #[error("no manager of the swarm could be reached: {0}")]
     Failed(String),
     /// A retry may help, because the managers may be starting.
-    #[error("no manager of the swarm answers: {0}")]
+    #[error("no swarm manager is responding: {0}")]
     Unreachable(String),
     #[error(
         "Timeout was reached before node joined: no manager answers ({0}). The attempt to join the swarm will continue in \

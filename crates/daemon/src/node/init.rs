@@ -115,6 +115,6 @@ async fn wait_ready(manager: &Manager, node: NodeId) {
         })
     });
     if time::timeout(READY_TIMEOUT, ready).await.is_err() {
-        warn!(node.id = %node, "the node is not ready yet");
+        warn!(node.id = %node, "timed out waiting for this node to become ready");
     }
 }

@@ -55,7 +55,7 @@ impl Node {
             }
             // After the timeout the removal continues in the background.
             if time::timeout(CLEANUP_TIMEOUT, agent.leave()).await.is_err() {
-                warn!("containers of an earlier swarm are still being removed");
+                warn!("still removing the task containers of a swarm that this node has left");
             }
             if let Some(params) = JoinParams::load(dirs) {
                 node.join_in_background(params, "the daemon has just started".to_owned());

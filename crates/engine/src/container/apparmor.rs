@@ -93,7 +93,7 @@ pub(crate) fn check(blueprint: &Blueprint) -> Result<(), EngineError> {
         return Ok(());
     }
     Err(EngineError::Invalid(format!(
-        "AppArmor profile {named:?}: this host's kernel has no AppArmor; omit the option, or use apparmor=unconfined"
+        "AppArmor profile {named:?}: AppArmor is not enabled on this host; omit the option, or use apparmor=unconfined"
     )))
 }
 

@@ -287,7 +287,11 @@ impl DeviceNode {
             Some("c" | "u") => Some(LinuxDeviceType::C),
             Some("p") => Some(LinuxDeviceType::P),
             None | Some("") => None,
-            Some(other) => return Err(failed(format!("its type {other:?} is not b, c, u or p"))),
+            Some(other) => {
+                return Err(failed(format!(
+                    "invalid device type {other:?}: expected b, c, u or p"
+                )));
+            }
         };
         let is_whole = kind.is_some() && self.major.is_some() && self.minor.is_some();
         let found = if is_whole {

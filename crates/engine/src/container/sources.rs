@@ -40,7 +40,7 @@ pub(super) fn provide(
                     if !volume.options.is_empty() && found.options != volume.options {
                         warn!(
                             volume.name = found.name,
-                            "ignoring the requested options because the volume already exists with different ones"
+                            "ignoring the requested volume options because the volume already exists with different options"
                         );
                     }
                     if volume.no_copy && found.options.is_empty() {

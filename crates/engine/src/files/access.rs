@@ -109,7 +109,7 @@ impl Watchdog {
                 Duration::ZERO
             };
         }
-        let text = "the transfer was too slow while another operation needed the container's files";
+        let text = "the transfer timed out because it was blocking another operation on the container's files";
         Err(io::Error::new(io::ErrorKind::TimedOut, text))
     }
 }

@@ -451,7 +451,7 @@ fn real(path: &[u8]) -> io::Result<Cow<'_, [u8]>> {
     if path.len() > PATH_MAX {
         return Err(invalid(
             &path[..64],
-            "begins a path of more than 4095 bytes",
+            "is the start of a path that is longer than 4095 bytes",
         ));
     }
     let names = path.split(|byte| *byte == b'/');

@@ -86,7 +86,9 @@ impl Connection {
         while !is_there(&answer[..length]) {
             let count = stream.read(&mut answer[length..]).await?;
             if count == 0 {
-                return Err(io::Error::other("the server did not acknowledge the lines"));
+                return Err(io::Error::other(
+                    "the log server closed the connection without an acknowledgement",
+                ));
             }
             length += count;
         }

@@ -358,7 +358,7 @@ impl Forwarder {
             self.progress.send_replace(Progress::Failing);
             if self.warned_at.is_none_or(|at| at.elapsed() > WARN_INTERVAL) {
                 self.warned_at = Some(Instant::now());
-                warn!(container.id = %self.id, container.name = origin.name, %error, "failed to reach the log server; lines are kept on the node until it is back");
+                warn!(container.id = %self.id, container.name = origin.name, %error, "failed to reach the log server; logs are kept on this node until the server is reachable");
             }
             time::sleep(pause).await;
             pause = (pause * 2).min(MAX_BACKOFF);

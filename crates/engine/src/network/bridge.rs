@@ -51,14 +51,14 @@ impl Networks {
             warn!(
                 current = %old.subnet,
                 configured = %subnet,
-                "the bridge network keeps its addresses because containers run on it; stop them and restart the daemon"
+                "cannot change the bridge network's subnet while containers are running on it; stop them and restart the daemon"
             );
         } else {
             (new.gateway, new.subnet, new.range) = (gateway, subnet, self.defaults.bridge_range);
         }
         if new != **old {
             json_file::write_durably(&self.path(&new.id), &new)?;
-            info!(subnet = %new.subnet, "updated the bridge network to the daemon's settings");
+            info!(subnet = %new.subnet, "applied the daemon's settings to the bridge network");
             self.inner().own.insert(new.id.clone(), Arc::new(new));
         }
         Ok(())

@@ -39,7 +39,7 @@ pub enum NetworkError {
     #[error("could not attach to network: {0}")]
     Refused(String),
     #[error(
-        "could not attach to network {0}: no manager of the swarm has answered; if this node has left the swarm, run `docker network disconnect {0} CONTAINER`"
+        "could not attach to network {0}: no swarm manager responded; if this node has left the swarm, run `docker network disconnect {0} CONTAINER`"
     )]
     NoManager(String),
     #[error(transparent)]

@@ -171,7 +171,10 @@ impl Networks {
                 }
                 Ok(None) => {}
                 Err(error) => {
-                    tracing::warn!(error = error_chain(&error), "failed to read network");
+                    tracing::warn!(
+                        error = error_chain(&error),
+                        "failed to load a local network; skipping it"
+                    );
                 }
             }
         }

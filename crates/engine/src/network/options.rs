@@ -24,7 +24,7 @@ pub(super) fn check(options: &BTreeMap<String, String>) -> Result<(), NetworkErr
             NetworkSpec::MTU if value.parse::<u16>().is_err() => "a number up to 65535",
             _ => continue,
         };
-        return Err(NetworkError::Invalid(format!("{name} takes {wanted}")));
+        return Err(NetworkError::Invalid(format!("{name} must be {wanted}")));
     }
     Ok(())
 }

@@ -68,7 +68,7 @@ impl Engine {
             biased;
             observed = async { observed.wait_for(is_over).await.map(|observed| observed.clone()) } => observed,
             _taken_back = goal.wait_for(|desired| desired.goal.state != GoalState::Running) => {
-                let text = format!("container {} was stopped before it ran", entry.id);
+                let text = format!("container {} was stopped before it started", entry.id);
                 return Err(EngineError::Conflict(text));
             }
         };
@@ -357,7 +357,7 @@ impl Engine {
     pub(crate) fn reserve(&self, name: &str) -> Result<Reserved, EngineError> {
         if !names::is_valid(name) {
             return Err(EngineError::Invalid(format!(
-                "Invalid container name ({name}), only [a-zA-Z0-9][a-zA-Z0-9_.-] are allowed, and two characters at least"
+                "Invalid container name ({name}), only [a-zA-Z0-9][a-zA-Z0-9_.-] are allowed, and the name must have at least two characters"
             )));
         }
         // Both locks at once: a new container releases its reserved name only after it is in the table.
@@ -376,7 +376,7 @@ impl Engine {
 
 fn unsaved_stop(error: EngineError) -> EngineError {
     EngineError::Failed(format!(
-        "the container is stopping, but its state could not be saved, so a restart of the daemon may start it again: {error}"
+        "the container is stopping, but saving its state failed, so it may start again when the daemon restarts: {error}"
     ))
 }
 

@@ -94,7 +94,7 @@ impl Records {
                     Ok(None) => {}
                     Err(error) => {
                         let error = error_chain(&error);
-                        warn!(container.id = %id, error, "failed to read a container's record; keeping its data");
+                        warn!(container.id = %id, error, "failed to read the container's configuration; ignoring the container and keeping its files");
                         found.push(Found::Damaged(id));
                     }
                 }

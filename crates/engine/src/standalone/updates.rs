@@ -156,7 +156,7 @@ impl Inner {
                 })),
                 Apply::Always => next,
             };
-            warn!(container.id = %entry.id, error, "failed to save the container's record; retrying");
+            warn!(container.id = %entry.id, error, "failed to save the container's configuration; retrying");
             let is_stopped = matches!(next.goal.state, GoalState::Stopped { .. });
             let is_marked = is_stopped && inner.records.store_stop(&next).is_ok();
             entry.is_unsaved.store(true, Ordering::Release);
@@ -243,7 +243,7 @@ impl Inner {
                 warn!(
                     volume.name,
                     error = error_chain(&error),
-                    "failed to keep an anonymous volume"
+                    "failed to mark an anonymous volume as persistent; it may be removed with its container"
                 );
             }
         }

@@ -348,7 +348,7 @@ impl Worker {
             warn!(
                 container.id = %self.entry.id,
                 error = error_chain(&error),
-                "failed to save the container's run"
+                "failed to save the container's runtime state; retrying"
             );
         }
     }

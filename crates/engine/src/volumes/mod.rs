@@ -59,7 +59,7 @@ pub enum VolumeError {
     #[error("remove {name}: volume is in use - [{}]", users.join(", "))]
     InUse { name: String, users: Vec<String> },
     #[error(
-        "the record of volume {name} is damaged; restore {path}, or remove the volume's directory"
+        "the metadata file of volume {name} is damaged; restore {path}, or remove the volume's directory"
     )]
     Damaged {
         name: String,
@@ -182,7 +182,10 @@ impl Volumes {
                 Ok(volume) => volumes.push(volume),
                 Err(VolumeError::NotFound { .. }) => {}
                 Err(error) => {
-                    tracing::warn!(error = error_chain(&error), "failed to read volume");
+                    tracing::warn!(
+                        error = error_chain(&error),
+                        "failed to load a volume; skipping it"
+                    );
                 }
             }
         }

@@ -38,7 +38,9 @@ pub enum MountError {
         #[source]
         source: io::Error,
     },
-    #[error("error while mounting volume '{name}': this node's kernel has no file system {kind:?}")]
+    #[error(
+        "error while mounting volume '{name}': this node's kernel does not support the file system type {kind:?}"
+    )]
     NoFileSystem { name: String, kind: String },
     #[error("error while mounting volume '{name}': mount {device}")]
     Mount {

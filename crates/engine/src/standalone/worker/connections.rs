@@ -81,7 +81,7 @@ impl Worker {
         let endpoints = self.endpoints(desired).await;
         let directory = self.engine.tools.runtime.places(self.entry.id.as_str()).etc;
         if let Err(error) = etc::set_links(&directory, &self.engine.link_hosts(desired)) {
-            warn!(container.id = %self.entry.id, %error, "failed to write links to the container's hosts file");
+            warn!(container.id = %self.entry.id, %error, "failed to add linked containers to the container's hosts file");
         }
         self.container.attach(endpoints).await?;
         self.container.events.connected();

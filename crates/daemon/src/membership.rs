@@ -33,7 +33,71 @@ pub(crate) struct SwarmMembership {
 
 impl Membership for SwarmMembership {
     fn swarm(&self) -> SwarmState {
-        self.swarm_state()
+        if self.node.is_locked() {
+            return SwarmState::Locked;
+        }
+        let Some(member) = self.node.member() else {
+            return match self.node.pending_join() {
+                None => SwarmState::Inactive,
+                Some(PendingJoin::Retrying(why)) => SwarmState::Pending(why),
+                Some(PendingJoin::Failed(why)) => SwarmState::Error(why),
+            };
+        };
+        let node = member.node();
+        let connector = member.connector.as_ref();
+        let Some(manager) = member.manager() else {
+            let managers = self.node.agent().assignments().managers.clone();
+            let advertised = member.record().advertised().ok().map(|addr| addr.ip());
+            let addr = advertised.or(self.node.agent().description().data_addr);
+            return SwarmState::Active(Box::new(ActiveSwarm {
+                node,
+                node_addr: addr.map_or_else(String::new, |ip| ip.to_string()),
+                control: None,
+                leader: None,
+                managers: managers.into_iter().map(|m| (m.node, m.addr)).collect(),
+                trust_root: connector.map_or_else(String::new, |connector| {
+                    swarm::pem(connector.credentials().root_certificate())
+                }),
+                tokens: Tokens::default(),
+                reachability: BTreeMap::new(),
+                trouble: self.node.agent().trouble(),
+            }));
+        };
+        let state = manager.control().local_state();
+        let known = state.node(&node);
+        let addr = known.map(|node| node.status.addr.clone());
+        // After `--force-new-cluster`, former managers keep their role but have no manager status.
+        let managers = state.nodes().filter(|node| node.manager.is_some());
+        let managers = managers
+            .map(|node| {
+                let reached = node.manager.as_ref().map(|manager| manager.addr.clone());
+                let addr = reached.filter(|addr| !addr.is_empty());
+                (node.id, addr.unwrap_or_else(|| node.status.addr.clone()))
+            })
+            .collect();
+        let trouble = manager.no_quorum().map(|lost| lost.to_string());
+        let trust = state.cluster().map(|cluster| &cluster.trust);
+        let (trust_root, tokens) = match (trust, connector) {
+            (Some(trust), Some(_)) => (swarm::pem(&trust.root_certificate), swarm::tokens(trust)),
+            _ => (String::new(), Tokens::default()),
+        };
+        SwarmState::Active(Box::new(ActiveSwarm {
+            node,
+            node_addr: addr.unwrap_or_default(),
+            control: Some(Arc::new(manager.control())),
+            leader: match manager.leader() {
+                // Without a quorum, the last known leader is stale.
+                _ if trouble.is_some() => None,
+                Leader::Here => Some(node),
+                Leader::At(leader) => Some(leader.node),
+                Leader::Unknown => None,
+            },
+            managers,
+            trust_root,
+            tokens,
+            reachability: manager.reachability(),
+            trouble,
+        }))
     }
 
     fn control(&self) -> Option<Arc<dyn Control>> {
@@ -74,11 +138,15 @@ impl Membership for SwarmMembership {
 
     fn forward(&self) -> BoxFuture<'_, Result<Forward>> {
         Box::pin(async {
-            let Some(member) = self.node.member().filter(|member| !member.leads()) else {
+            let Some(member) = self.node.member() else {
                 return Ok(Forward::Here);
             };
-            if let Some(lost) = member.no_quorum() {
-                return Ok(Forward::Nobody(lost));
+            let manager = member.manager().ok_or_else(no_leader)?;
+            if manager.leader() == Leader::Here {
+                return Ok(Forward::Here);
+            }
+            if let Some(lost) = manager.no_quorum() {
+                return Ok(Forward::Nobody(lost.to_string()));
             }
             match member.leader_api().await {
                 Ok(None) => Ok(Forward::Here),
@@ -128,74 +196,6 @@ impl Membership for SwarmMembership {
 }
 
 impl SwarmMembership {
-    fn swarm_state(&self) -> SwarmState {
-        if self.node.is_locked() {
-            return SwarmState::Locked;
-        }
-        let Some(member) = self.node.member() else {
-            return match self.node.pending_join() {
-                None => SwarmState::Inactive,
-                Some(PendingJoin::Retrying(why)) => SwarmState::Pending(why),
-                Some(PendingJoin::Failed(why)) => SwarmState::Error(why),
-            };
-        };
-        let node = member.node();
-        let connector = member.connector.as_ref();
-        let Some(manager) = member.manager() else {
-            let managers = self.node.agent().assignments().managers.clone();
-            let advertised = member.record().advertised().ok().map(|addr| addr.ip());
-            let addr = advertised.or(self.node.agent().description().data_addr);
-            return SwarmState::Active(Box::new(ActiveSwarm {
-                node,
-                node_addr: addr.map_or_else(String::new, |ip| ip.to_string()),
-                control: None,
-                leader: None,
-                managers: managers.into_iter().map(|m| (m.node, m.addr)).collect(),
-                trust_root: connector.map_or_else(String::new, |connector| {
-                    swarm::pem(connector.credentials().root_certificate())
-                }),
-                tokens: Tokens::default(),
-                reachability: BTreeMap::new(),
-                trouble: self.node.agent().trouble(),
-            }));
-        };
-        let state = manager.control().local_state();
-        let known = state.node(&node);
-        let addr = known.map(|node| node.status.addr.clone());
-        // After `--force-new-cluster`, former managers keep their role but have no manager status.
-        let managers = state.nodes().filter(|node| node.manager.is_some());
-        let managers = managers
-            .map(|node| {
-                let reached = node.manager.as_ref().map(|manager| manager.addr.clone());
-                let addr = reached.filter(|addr| !addr.is_empty());
-                (node.id, addr.unwrap_or_else(|| node.status.addr.clone()))
-            })
-            .collect();
-        let trouble = member.no_quorum();
-        let trust = state.cluster().map(|cluster| &cluster.trust);
-        let (trust_root, tokens) = match (trust, connector) {
-            (Some(trust), Some(_)) => (swarm::pem(&trust.root_certificate), swarm::tokens(trust)),
-            _ => (String::new(), Tokens::default()),
-        };
-        SwarmState::Active(Box::new(ActiveSwarm {
-            node,
-            node_addr: addr.unwrap_or_default(),
-            control: Some(Arc::new(manager.control())),
-            leader: match manager.leader() {
-                // Without a quorum, the last known leader is stale.
-                _ if trouble.is_some() => None,
-                Leader::Here => Some(node),
-                Leader::At(leader) => Some(leader.node),
-                Leader::Unknown => None,
-            },
-            managers,
-            trust_root,
-            tokens,
-            reachability: manager.reachability(),
-            trouble,
-        }))
-    }
-
     async fn init_swarm(&self, request: InitRequest) -> Result<NodeId> {
         let addresses = Addresses {
             listen: Some(listening(request.listen.as_deref())?),

@@ -189,7 +189,7 @@ pub struct ImageUse {
 }
 
 /// A volume mount.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeUse {
     pub name: String,
     /// Created without a name, for this container or one named by `--volumes-from`. Removing its last user with `rm --volumes`

@@ -1,6 +1,6 @@
 //! Opens the engine, and adopts the containers of the previous daemon.
 
-use std::{collections::BTreeSet, path::PathBuf, sync::Arc};
+use std::{path::PathBuf, sync::Arc};
 
 use parking_lot::{Mutex, RwLock};
 use shoal_image::ImageStore;
@@ -24,7 +24,7 @@ use crate::{
     standalone::{
         Desired, GoalState, Run,
         entry::Entry,
-        records::{Found, Records, boot_id},
+        records::{Loaded, Records, boot_id},
         restart,
         worker::Worker,
     },
@@ -97,16 +97,7 @@ impl Engine {
         let records = Records::open(config.dir.clone(), config.volatile)?;
         let networks = config.dir.join("networks");
         let networks = Networks::open(config.datapath, networks, config.networks)?;
-        let mut damaged = BTreeSet::new();
-        let mut whole = Vec::new();
-        for found in records.load()? {
-            match found {
-                Found::Whole(desired, run) => whole.push((*desired, run)),
-                Found::Damaged(id) => {
-                    damaged.insert(id);
-                }
-            }
-        }
+        let Loaded { whole, damaged } = records.load()?;
         let boot = boot_id();
         let running = whole
             .iter()

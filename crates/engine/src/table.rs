@@ -51,10 +51,8 @@ impl<T> Table<T> {
     }
 
     pub(crate) fn rename(&mut self, id: ContainerId, name: &str) {
-        if self
-            .rows
-            .get(id.as_str())
-            .is_some_and(|(_, old, _)| old != name)
+        let current = self.rows.get(id.as_str());
+        if current.is_some_and(|(_, old, _)| old != name)
             && let Some(row) = self.remove(&id)
         {
             self.insert(id, name.to_owned(), row);

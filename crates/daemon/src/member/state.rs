@@ -123,17 +123,6 @@ impl Member {
         self.connector.as_ref().map(Connector::credentials)
     }
 
-    /// Whether this node's manager believes that it is the leader.
-    pub(crate) fn leads(&self) -> bool {
-        self.manager()
-            .is_some_and(|manager| manager.leader() == Leader::Here)
-    }
-
-    /// Describes the loss of the quorum, if this manager has lost it.
-    pub(crate) fn no_quorum(&self) -> Option<String> {
-        Some(self.manager()?.no_quorum()?.to_string())
-    }
-
     /// Connects to the leader's API. Returns `None` if this node is the leader.
     pub(crate) async fn leader_api(&self) -> Result<Option<Stream>, MemberError> {
         let manager = self.manager().ok_or(MemberError::NoLeader)?;

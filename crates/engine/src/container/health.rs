@@ -8,9 +8,9 @@ use shoal_runtime::{ExecError, ExecOutcome, ExecSpec, OperationError, Runtime, S
 use shoal_types::{ContainerId, Timestamp, spec::HealthCheck, text::error_chain};
 use tokio::{
     sync::watch,
-    task::JoinHandle,
     time::{self, Instant},
 };
+use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
 use crate::clock;
@@ -176,13 +176,7 @@ impl Health {
 /// Probes one container until it is dropped.
 pub(crate) struct Monitor {
     health: watch::Receiver<Health>,
-    work: JoinHandle<()>,
-}
-
-impl Drop for Monitor {
-    fn drop(&mut self) {
-        self.work.abort();
-    }
+    _task: AbortOnDropHandle<()>,
 }
 
 impl Monitor {
@@ -191,14 +185,13 @@ impl Monitor {
         container: ContainerId,
         check: Check,
         process: Started,
-        health: Health,
+        mut health: Health,
     ) -> Self {
         let age = jiff::Timestamp::now().duration_since(process.started_at);
         let age = Duration::try_from(age).unwrap_or_default();
         let started = Instant::now().checked_sub(age).unwrap_or_else(Instant::now);
         let (sender, receiver) = watch::channel(health.clone());
         let work = async move {
-            let mut health = health;
             let mut pause = health.pause(&check, started.elapsed());
             loop {
                 time::sleep(pause).await;
@@ -220,7 +213,7 @@ impl Monitor {
         };
         Self {
             health: receiver,
-            work: tokio::spawn(work),
+            _task: AbortOnDropHandle::new(tokio::spawn(work)),
         }
     }
 

@@ -146,19 +146,17 @@ impl Engine {
 
 /// An empty name creates an anonymous volume.
 fn volume(name: String) -> VolumeUse {
-    let anonymous = name.is_empty();
-    let labels = anonymous.then(|| (ANONYMOUS_LABEL.to_owned(), String::new()));
+    if !name.is_empty() {
+        return VolumeUse {
+            name,
+            ..VolumeUse::default()
+        };
+    }
     VolumeUse {
-        name: if anonymous {
-            ContainerId::from_random(rand::random()).to_string()
-        } else {
-            name
-        },
-        anonymous,
-        no_copy: false,
-        labels: labels.into_iter().collect(),
-        options: BTreeMap::new(),
-        subpath: String::new(),
+        name: ContainerId::from_random(rand::random()).to_string(),
+        anonymous: true,
+        labels: [(ANONYMOUS_LABEL.to_owned(), String::new())].into(),
+        ..VolumeUse::default()
     }
 }
 

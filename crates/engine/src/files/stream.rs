@@ -44,7 +44,7 @@ pub(super) fn packed(
     watchdog: Watchdog,
     write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static,
 ) -> Archive {
-    let (sender, receiver) = mpsc::channel(PIECES);
+    let (sender, mut receiver) = mpsc::channel(PIECES);
     tokio::task::spawn_blocking(move || {
         let mut out = BufWriter::with_capacity(CHUNK_SIZE, Pieces(&sender, watchdog));
         let written = write(&mut out).and_then(|()| out.flush());
@@ -55,10 +55,7 @@ pub(super) fn packed(
             tokio::spawn(async move { sender.send(Err(error)).await.is_ok() });
         }
     });
-    stream::unfold(receiver, async |mut receiver| {
-        Some((receiver.recv().await?, receiver))
-    })
-    .boxed()
+    stream::poll_fn(move |context| receiver.poll_recv(context)).boxed()
 }
 
 struct Pieces<'a>(&'a mpsc::Sender<io::Result<Bytes>>, Watchdog);

@@ -52,22 +52,14 @@ impl Connection {
     /// Sends the remaining packets of `load`, removing each once it is sent. If a stream breaks, all packets are kept, because it
     /// is unknown how many arrived.
     pub(super) async fn send(&mut self, load: &mut Batch) -> io::Result<()> {
-        let stream = match self {
-            Self::Udp(socket) => {
-                while let Some(packet) = load.packets.first() {
-                    socket.send(packet).await?;
-                    load.packets.remove(0);
-                }
-                return Ok(());
-            }
-            Self::Unixgram(socket) => {
-                while let Some(packet) = load.packets.first() {
-                    socket.send(packet).await?;
-                    load.packets.remove(0);
-                }
-                return Ok(());
-            }
-            Self::Stream(stream) => stream,
+        let stream = loop {
+            match (&mut *self, load.packets.first()) {
+                (Self::Stream(stream), _) => break stream,
+                (_, None) => return Ok(()),
+                (Self::Udp(socket), Some(packet)) => socket.send(packet).await?,
+                (Self::Unixgram(socket), Some(packet)) => socket.send(packet).await?,
+            };
+            load.packets.remove(0);
         };
         // Checks for a closed connection, because the first write to one would succeed.
         let mut answer = vec![0; MAX_REPLY];

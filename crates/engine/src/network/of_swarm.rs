@@ -32,7 +32,7 @@ impl Networks {
     }
 
     /// Requests an address in a swarm network.
-    pub(crate) fn wish(&self, wish: AttachmentRequest) {
+    pub(crate) fn request_address(&self, wish: AttachmentRequest) {
         self.of_swarm.wishes.send_if_modified(|known| {
             if known.contains(&wish) {
                 return false;

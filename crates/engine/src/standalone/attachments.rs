@@ -98,7 +98,7 @@ pub(crate) fn member(desired: &Desired, run: &Run, network: &str) -> Member {
             desired,
             membership.map_or(&[], |membership| &membership.aliases),
         ),
-        ports: if default_route(desired, run).is_some_and(|way| way.network == network) {
+        ports: if default_route(desired, run).is_some_and(|route| route.network == network) {
             run.ports.clone()
         } else {
             Vec::new()
@@ -107,7 +107,7 @@ pub(crate) fn member(desired: &Desired, run: &Run, network: &str) -> Member {
 }
 
 /// Builds the request to the managers, for `addr` or else the address that the user specified.
-pub(crate) fn wish(
+pub(crate) fn address_request(
     desired: &Desired,
     membership: &Membership,
     addr: Option<Ipv4Addr>,

@@ -11,6 +11,7 @@
 //! volatile directory. The next successful write replaces them.
 
 use std::{
+    collections::BTreeSet,
     fs, io,
     os::unix::fs::{DirBuilderExt, symlink},
     path::{Path, PathBuf},
@@ -40,12 +41,12 @@ pub(crate) struct Records {
     volatile: PathBuf,
 }
 
-/// The result of loading one container.
-#[derive(Debug)]
-pub(crate) enum Found {
-    Whole(Box<Desired>, Run),
-    /// The record cannot be read, so none of the container's data may be removed.
-    Damaged(ContainerId),
+/// The result of loading all containers.
+#[derive(Debug, Default)]
+pub(crate) struct Loaded {
+    pub(crate) whole: Vec<(Desired, Run)>,
+    /// Containers whose records cannot be read, so none of their data may be removed.
+    pub(crate) damaged: BTreeSet<ContainerId>,
 }
 
 impl Records {
@@ -62,8 +63,8 @@ impl Records {
     }
 
     /// Loads all containers.
-    pub(crate) fn load(&self) -> Result<Vec<Found>, RecordError> {
-        let mut found = Vec::new();
+    pub(crate) fn load(&self) -> Result<Loaded, RecordError> {
+        let mut found = Loaded::default();
         for root in [&self.lasting, &self.volatile] {
             let directory = root.join("containers");
             for entry in fs::read_dir(&directory).map_err(failed("read", &directory))? {
@@ -89,13 +90,13 @@ impl Records {
                         }
                         let run_in = |root: &Path| read(&run_path(root, &id)).ok().flatten();
                         let run = run_in(&self.volatile).or_else(|| run_in(root));
-                        found.push(Found::Whole(Box::new(desired), run.unwrap_or_default()));
+                        found.whole.push((desired, run.unwrap_or_default()));
                     }
                     Ok(None) => {}
                     Err(error) => {
                         let error = error_chain(&error);
                         warn!(container.id = %id, error, "failed to read the container's configuration; ignoring the container and keeping its files");
-                        found.push(Found::Damaged(id));
+                        found.damaged.insert(id);
                     }
                 }
             }
@@ -254,10 +255,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let records =
             Records::open(directory.path().join("a"), directory.path().join("b")).unwrap();
-        let goal = || match records.load().unwrap().remove(0) {
-            Found::Whole(desired, _) => desired.goal,
-            Found::Damaged(id) => panic!("{id} is damaged"),
-        };
+        let goal = || records.load().unwrap().whole.remove(0).0.goal;
         let mut running = desired(1);
         records.store(&running).unwrap();
         records.store_stop(&running).unwrap();
@@ -295,21 +293,20 @@ mod tests {
         fs::write(roots[0].join(format!("containers/{damaged}.json")), "{").unwrap();
 
         let found = records.load().unwrap();
-        assert_eq!(found.len(), 3);
-        for found in found {
-            match found {
-                Found::Whole(read, its_run) => {
-                    assert!([&lasting, &volatile].contains(&&*read));
-                    assert_eq!(its_run, run);
-                }
-                Found::Damaged(id) => assert_eq!(id, damaged),
-            }
+        assert_eq!((found.whole.len(), found.damaged), (2, [damaged].into()));
+        for (read, its_run) in found.whole {
+            assert!([&lasting, &volatile].contains(&&read));
+            assert_eq!(its_run, run);
         }
         assert!(!half.exists());
         // A reboot empties the volatile directory.
         fs::remove_dir_all(&roots[1]).unwrap();
         let records = Records::open(roots[0].clone(), roots[1].clone()).unwrap();
-        assert_eq!(records.load().unwrap().len(), 2);
+        let counts = || {
+            let found = records.load().unwrap();
+            (found.whole.len(), found.damaged.len())
+        };
+        assert_eq!(counts(), (1, 1));
         // A pending removal survives the reboot.
         let gone = GoalState::Gone { volumes: true };
         let going = Desired {
@@ -318,12 +315,11 @@ mod tests {
         };
         records.store(&going).unwrap();
         let found = records.load().unwrap();
-        let is_going =
-            |found: &Found| matches!(found, Found::Whole(read, _) if read.goal.state == gone);
-        assert!(found.iter().any(is_going), "{found:?}");
+        let is_going = |(read, _): &(Desired, Run)| read.goal.state == gone;
+        assert!(found.whole.iter().any(is_going), "{found:?}");
         records.remove(&going).unwrap();
         records.remove(&going).unwrap();
-        assert_eq!(records.load().unwrap().len(), 1);
+        assert_eq!(counts(), (0, 1));
         let left = fs::read_dir(roots[0].join("containers")).unwrap();
         assert_eq!(left.count(), 1);
     }

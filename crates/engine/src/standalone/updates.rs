@@ -260,8 +260,9 @@ impl Inner {
             if let Some(membership) = memberships.find(|m| run.attachment(m) == Some(attachment))
                 && membership.scope() == Scope::Swarm
             {
-                let wish = attachments::wish(desired, membership, Some(attachment.addr));
-                self.networks.wish(wish);
+                let request =
+                    attachments::address_request(desired, membership, Some(attachment.addr));
+                self.networks.request_address(request);
             }
             if let Err(error) = self.keep_address(desired, run, attachment) {
                 warn!(

@@ -27,9 +27,9 @@ impl Worker {
         let engine = self.engine.clone();
         let networks = &engine.networks;
         for membership in of_swarm {
-            let wish = attachments::wish(desired, &membership, None);
-            networks.wish(wish.clone());
-            let (network, addr) = match networks.await_address(&wish).await {
+            let request = attachments::address_request(desired, &membership, None);
+            networks.request_address(request.clone());
+            let (network, addr) = match networks.await_address(&request).await {
                 Ok(given) => given,
                 Err(error) => {
                     networks.withdraw_requests(self.entry.id, Some(&membership.network));
@@ -110,10 +110,10 @@ impl Worker {
             return Ok(());
         }
         // As in Docker, ports are published only once the container is in a network that is not internal.
-        let Some(way) = attachments::default_route(desired, &self.run) else {
+        let Some(route) = attachments::default_route(desired, &self.run) else {
             return Ok(());
         };
-        let network = self.engine.networks.get(&way.network);
+        let network = self.engine.networks.get(&route.network);
         let usual = network.and_then(|network| network.host_binding());
         let mut ports = ports.clone();
         for port in &mut ports {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use shoal_manager::State;
 use tokio::time;
 
-use super::{error::MemberError, state::Member};
+use super::{connector::Connector, error::MemberError, state::Member};
 
 /// How often, and at which interval, a state that lags behind the log is checked again.
 const CATCH_UP: (u32, Duration) = (50, Duration::from_millis(20));
@@ -25,7 +25,8 @@ impl Member {
             if control.is_caught_up()
                 && let Some(cluster) = control.local_state().cluster()
             {
-                let (dirs, credentials) = (&self.parts.dirs, self.credentials());
+                let dirs = &self.parts.dirs;
+                let credentials = self.connector.as_ref().map(Connector::credentials);
                 return Ok(dirs.set_autolock(cluster.unlock_key, credentials.as_ref())?);
             }
             time::sleep(CATCH_UP.1).await;

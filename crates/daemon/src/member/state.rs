@@ -119,10 +119,6 @@ impl Member {
         }
     }
 
-    pub(super) fn credentials(&self) -> Option<Credentials> {
-        self.connector.as_ref().map(Connector::credentials)
-    }
-
     /// Connects to the leader's API. Returns `None` if this node is the leader.
     pub(crate) async fn leader_api(&self) -> Result<Option<Stream>, MemberError> {
         let manager = self.manager().ok_or(MemberError::NoLeader)?;

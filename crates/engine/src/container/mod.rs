@@ -363,7 +363,7 @@ impl Container {
     /// Reserves host ports for the container, and returns them with the numbers that were chosen.
     pub fn publish(&mut self, ports: &[PortBinding]) -> Result<Vec<PortBinding>, PortError> {
         let held = self.tools.ports.hold(&self.events.subject.name, ports)?;
-        let ports = held.ports().to_vec();
+        let ports = held.ports.clone();
         self.held = Some(held);
         Ok(ports)
     }

@@ -39,7 +39,7 @@ fn shown(binding: &PortBinding) -> String {
 #[derive(Debug, Default)]
 pub struct Held {
     container: String,
-    ports: Vec<PortBinding>,
+    pub(super) ports: Vec<PortBinding>,
     _sockets: Vec<OwnedFd>,
 }
 
@@ -91,12 +91,6 @@ impl Holders {
         let mut held = all.iter().filter_map(Weak::upgrade);
         let holder = held.find(|held| held.ports.iter().any(&is_match))?;
         Some(holder.container.clone())
-    }
-}
-
-impl Held {
-    pub(super) fn ports(&self) -> &[PortBinding] {
-        &self.ports
     }
 }
 
@@ -198,7 +192,7 @@ mod tests {
         let holders = Holders::default();
         let held = holders.hold("web", &[port(Protocol::Tcp, 0)]);
         let held = held.expect("some port is free");
-        let number = held.ports()[0].published;
+        let number = held.ports[0].published;
         let at = |protocol, host_ip| PortBinding {
             host_ip,
             ..port(protocol, number)

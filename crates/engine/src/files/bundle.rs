@@ -468,6 +468,7 @@ fn real(path: &[u8]) -> io::Result<Cow<'_, [u8]>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::files::Tree;
 
     fn bundle() -> Bundle {
         Bundle::new(tempfile::tempfile().unwrap())

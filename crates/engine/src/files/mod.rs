@@ -144,7 +144,7 @@ impl Files {
     ) -> Result<(), EngineError> {
         let opened = self.open().await?;
         let (requested, files) = (path.to_owned(), self.clone());
-        let archive = Blocking::watched(archive, self.watchdog());
+        let archive = Blocking::new(archive, self.watchdog());
         // The layers of other containers do not survive a reboot.
         let is_kept = self
             .entry()

@@ -24,11 +24,7 @@ pub(super) struct Blocking<R>(R, Handle, Watchdog);
 
 impl<R> Blocking<R> {
     /// Must be called from within the Tokio runtime.
-    pub(super) fn new(bytes: R) -> Self {
-        Self::watched(bytes, Watchdog::default())
-    }
-
-    pub(super) fn watched(bytes: R, watchdog: Watchdog) -> Self {
+    pub(super) fn new(bytes: R, watchdog: Watchdog) -> Self {
         Self(bytes, Handle::current(), watchdog)
     }
 }

@@ -23,6 +23,7 @@ use tokio::io::AsyncRead;
 
 use self::index::{Found, Index};
 use super::{
+    access::Watchdog,
     bundle::{self, Bundle, NewFile, PATH_MAX},
     owner,
     pack::{Form, PAX_XATTR, attributes, is_opaque, is_portable, is_whiteout, pack},
@@ -353,7 +354,7 @@ impl Bundle {
         spool: File,
         archive: impl AsyncRead + Unpin + Send + 'static,
     ) -> io::Result<Self> {
-        let archive = Blocking::new(archive);
+        let archive = Blocking::new(archive, Watchdog::default());
         blocking(move || {
             let mut bundle = Self::new(spool);
             bundle.add_archive(archive)?;

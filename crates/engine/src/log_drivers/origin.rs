@@ -162,9 +162,17 @@ pub(super) mod tests {
                 name: "gelf".to_owned(),
                 options: options.collect(),
             };
-            let mut origin = origin();
-            origin.choose(&driver, &labels, &variables)?;
-            Ok::<_, OriginError>(origin)
+            let known = origin();
+            let source = LogSource {
+                id: &known.id,
+                name: &known.name,
+                image: &known.image,
+                image_id: &known.image_id,
+                command: &[],
+                labels: &labels,
+                env: &variables,
+            };
+            source.origin(&driver)
         };
         let chosen = choose(&[
             ("tag", "{{.ImageID}}/{{.Name}}"),

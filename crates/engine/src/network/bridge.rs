@@ -7,17 +7,12 @@ use tracing::{info, warn};
 
 use super::{
     Networks, addresses,
-    defaults::NetworkDefaults,
     error::NetworkError,
     model::{BRIDGE, LocalNetwork},
 };
 use crate::{json_file, standalone::Run};
 
 impl Networks {
-    pub fn defaults(&self) -> &NetworkDefaults {
-        &self.defaults
-    }
-
     /// Updates the stored default network to the daemon's settings. It keeps its id, by which containers refer to it, and it
     /// keeps its addresses while any of `running` is attached. `of_host` are the subnets that the host has routes to.
     pub(crate) fn configure_bridge<'a>(

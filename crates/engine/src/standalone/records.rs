@@ -265,7 +265,7 @@ mod tests {
         }
         // A crash between writing the record and removing the mark.
         running.goal.starts += 1;
-        write(&records.path(&running), &running, false).unwrap();
+        write(&records.path(&running), &running).unwrap();
         assert_eq!(goal(), running.goal);
     }
 

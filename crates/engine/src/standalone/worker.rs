@@ -428,7 +428,7 @@ pub(crate) fn subject(engine: &Inner, desired: &Desired, image: Option<&Image>) 
 #[cfg(test)]
 pub(crate) mod tests {
     use shoal_types::{
-        ContainerId,
+        ContainerId, Timestamp,
         spec::{ContainerSpec, Resources},
     };
 

@@ -87,8 +87,7 @@ pub(super) fn indexable_paths(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::files::open;
+    use crate::files::{Tree, open};
 
     #[test]
     fn indexed_layers_show_what_stacked_layers_show() {

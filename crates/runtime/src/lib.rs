@@ -14,30 +14,33 @@
 //! The crate has no concept of tasks, services, nodes, registries or networks. Callers attach a network between
 //! [`Runtime::create`] and [`Runtime::start`], through the network namespace in [`Sandbox`].
 
+mod capability;
 mod cgroup;
 mod child;
 mod client;
+mod errors;
 pub mod oci;
 mod paths;
 mod plan;
+mod process_info;
 mod protocol;
 mod seccomp;
 mod state;
 mod supervisor;
 mod sys;
 
+pub use capability::capability_names;
 pub use cgroup::{BlockStatistic, CpuStatistics, LimitSupport, MemoryStatistics, Statistics};
 pub use child::{needs_population, open_subpath, recover_population};
 pub use client::{ContainerOutput, FakeSupervisor, Population};
 pub use client::{
-    CreateError, CreateRequest, DataPaths, DeleteError, ExecError, ExecOutcome, ExecSpec,
-    ExecStart, ExecStreams, ExecTerminal, HostMount, HostMountError, InputWriter, Keep, LogError,
-    LogLine, LogOptions, OpenError, OperationError, RunningExec, RunningSupervisor, Runtime,
-    RuntimeConfig, Sandbox, SignalError, StartError, TerminalSize, WaitError, own_mounts_below,
-    running_supervisors,
+    CreateError, DataPaths, DeleteError, ExecError, ExecOutcome, ExecSpec, ExecStart, ExecStreams,
+    ExecTerminal, HostMount, HostMountError, InputWriter, Keep, LogError, LogLine, LogOptions,
+    OpenError, OperationError, RunningExec, RunningSupervisor, Runtime, RuntimeConfig, Sandbox,
+    SignalError, StartError, WaitError, own_mounts_below, running_supervisors,
 };
 pub use plan::{
-    ContainerFile, EtcFiles, Input, InvalidSpec, Layer, LogConfig, Rootfs, capability_names,
+    ContainerFile, CreateRequest, EtcFiles, Input, InvalidSpec, Layer, LogConfig, Rootfs,
     default_spec,
 };
 pub use seccomp::{
@@ -49,6 +52,7 @@ pub use supervisor::supervisor_main;
 pub use sys::memory;
 pub use sys::mount::kernel_is_new_enough;
 pub use sys::process::signal;
+pub use sys::terminal::TerminalSize;
 
 /// A signal that can be sent to a container.
 pub use rustix::process::Signal;

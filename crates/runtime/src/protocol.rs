@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::plan::{ExecPlan, Plan, SessionPlan};
-use crate::{ContainerState, ExitStatus, Started};
+use crate::state::{ContainerState, ExitStatus, Started};
 
 /// The protocol version, increased with every incompatible change. [`Request::Hello`], [`Request::Upgrade`] and their
 /// replies may only gain fields with defaults, because they are used to resolve a version mismatch.

@@ -5,7 +5,9 @@ use std::fs;
 use std::path::Path;
 use std::sync::OnceLock;
 
-use super::{Cgroup, CgroupError, CgroupHost, make_dir, needed};
+use super::error::CgroupError;
+use super::group::{Cgroup, make_dir};
+use super::host::{CgroupHost, needed};
 use crate::plan::{DeviceRule, Limits};
 
 impl CgroupHost {

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use super::{CgroupError, failed};
+use super::error::{CgroupError, failed};
 use crate::plan::{DeviceKind, DeviceRule};
 
 /// Access bits of `struct bpf_cgroup_dev_ctx` (`<linux/bpf.h>`).

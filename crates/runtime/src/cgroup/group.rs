@@ -7,9 +7,10 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use rustix::fs::{Mode, OFlags};
 use rustix::process::Pid;
 
-use super::{CgroupError, INNER, KEEPER, failed, make_dir, open_dir};
+use super::error::{CgroupError, failed};
 
 /// The name prefix of the groups for a container's exec processes, below the container's group.
 const EXEC_PREFIX: &str = "shoal-exec-";
@@ -322,4 +323,25 @@ pub(super) fn pids(directory: &Path) -> Vec<Pid> {
     text.lines()
         .filter_map(|line| Pid::from_raw(line.parse().ok()?))
         .collect()
+}
+
+/// The group names of an external runtime's container and of its keeper. They are siblings, because the limits must not apply to
+/// the keeper, and the kernel allows no processes in a group that has children.
+pub(super) const INNER: &str = "shoal-inner";
+
+const KEEPER: &str = "shoal-keeper";
+
+pub(super) fn make_dir(path: &Path) -> Result<(), CgroupError> {
+    match fs::create_dir(path) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
+            Err(failed("create", path)(error))
+        }
+        _ => Ok(()),
+    }
+}
+
+pub(super) fn open_dir(path: &Path) -> Result<OwnedFd, CgroupError> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    rustix::fs::open(path, flags, Mode::empty())
+        .map_err(|errno| failed("open", path)(io::Error::from(errno)))
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use super::Cgroup;
+use super::group::Cgroup;
 
 /// A container's resource usage and limits. Values that the kernel does not track are 0, `None` or empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,12 +1,10 @@
 //! Detects which resource limits the kernel supports.
 
-use std::{
-    collections::HashMap,
-    fs,
-    path::{Path, PathBuf},
-};
+use std::collections::HashMap;
+use std::fs;
+use std::path::{Path, PathBuf};
 
-use super::parse_mounts;
+use super::host::parse_mounts;
 
 /// Which limits of containers have an effect on this machine.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -4,7 +4,8 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use super::{Cgroup, CgroupError, failed};
+use super::error::{CgroupError, failed};
+use super::group::Cgroup;
 use crate::plan::{Limits, ThrottleKind};
 
 /// Writes the limits of the v2 controllers for which `has` returns true.

@@ -18,14 +18,12 @@ use std::path::Path;
 
 use nix::sched::{CloneFlags, unshare};
 use rustix::fs::CWD;
-use rustix::mount as rmount;
-use rustix::mount::OpenTreeFlags;
+use rustix::mount::{self as rmount, OpenTreeFlags};
 
+use super::failure::{ChildFailure, Context, READY, fail};
+use super::setup::{confine, enter_cwd, join_v1, names, open_fifo};
 use super::sources::{self, Source};
-use super::{
-    ChildFailure, Context, READY, confine, enter_cwd, exec, join_v1, names, open_fifo, sysctl,
-};
-use super::{devices, fail, in_root, rootfs, terminal, user};
+use super::{devices, exec, in_root, rootfs, sysctl, terminal, user};
 use crate::cgroup::Cgroup;
 use crate::oci::hooks::{self, HookState};
 use crate::plan::{BundlePlan, BundleProcess, ProcessPlan};

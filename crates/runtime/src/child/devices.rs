@@ -6,9 +6,9 @@ use std::path::Path;
 use rustix::fs::{AtFlags, Gid, Mode, Uid};
 use rustix::io::Errno;
 
+use super::failure::{ChildFailure, Context};
 use super::in_root::{ensure_directory, split};
 use super::sources::{Source, clone_source, own_mount};
-use super::{ChildFailure, Context};
 use crate::plan::{DeviceNode, MountPlan};
 
 /// Devices every container has (OCI runtime spec, "default devices"), as (name, major, minor).

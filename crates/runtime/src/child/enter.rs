@@ -10,11 +10,13 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use nix::sched::{CloneFlags, setns};
 
-use super::{ChildFailure, Context, confine, exec, join_v1, set_rlimit, terminal, user};
-use crate::TerminalSize;
+use super::failure::{ChildFailure, Context};
+use super::setup::{confine, join_v1, set_rlimit};
+use super::{exec, terminal, user};
 use crate::cgroup::Cgroup;
 use crate::plan::{Confinement, ProcessPlan};
 use crate::sys::process;
+use crate::sys::terminal::TerminalSize;
 
 /// The inputs of an additional process in a container.
 pub(crate) struct ExecSetup<'a> {

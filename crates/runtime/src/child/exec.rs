@@ -6,8 +6,10 @@ use std::fs;
 use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
 
+use super::failure::ChildFailure;
 use super::user::User;
-use super::{ChildFailure, describe, init, loader};
+use super::{init, loader};
+use crate::errors::describe;
 use crate::plan::ProcessPlan;
 use crate::sys::process;
 

@@ -16,9 +16,13 @@ use std::time::Duration;
 use oci_spec::runtime::User;
 use rustix::process::{Pid, WaitOptions, wait};
 
-use super::rootfs::{self, ETC, RootDirectories};
-use super::{ChildFailure, Context, Pipes, READY, fail, files, in_root, open_fifo, sources, user};
+use super::directories::RootDirectories;
+use super::failure::{ChildFailure, Context, READY, fail};
+use super::rootfs::{self, ETC};
+use super::setup::{Pipes, open_fifo, set_oom_score};
+use super::{files, in_root, sources, user};
 use crate::cgroup::{Cgroup, CgroupHost};
+use crate::errors::describe;
 use crate::paths::ContainerPaths;
 use crate::plan::{ExternalRuntime, HostPaths, Input, Plan, PrivateFile, Rlimit};
 use crate::sys::{fdpass, process};
@@ -79,7 +83,7 @@ fn begin(
 ) -> Result<Pid, ChildFailure> {
     let (plan, paths) = (keeping.plan, keeping.paths);
     rustix::process::setsid().context(|| "create a session".to_owned())?;
-    super::set_oom_score(plan.process.oom_score_adj.unwrap_or(0));
+    set_oom_score(plan.process.oom_score_adj.unwrap_or(0));
     let view = RootDirectories::of_host(&plan.rootfs, paths);
     let (bound, user) = mount(plan, &view, &paths.bound())?;
     let place = HostPaths {
@@ -314,10 +318,7 @@ impl<'a> Runtime<'a> {
     fn run(&self, mut command: Command) -> Result<(), ChildFailure> {
         let name = self.program.display();
         let status = command.arg(self.id).status().map_err(|error| {
-            let message = format!(
-                "failed to run the runtime {name}: {}",
-                super::describe(&error)
-            );
+            let message = format!("failed to run the runtime {name}: {}", describe(&error));
             ChildFailure::new(message)
         })?;
         if status.success() {

@@ -6,10 +6,11 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 
 use rustix::fs::{CWD, Gid, Mode, OFlags, Uid};
-use rustix::mount as rmount;
-use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFlags, OpenTreeFlags};
+use rustix::mount::{
+    self as rmount, FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFlags, OpenTreeFlags,
+};
 
-use super::{ChildFailure, Context};
+use super::failure::{ChildFailure, Context};
 use crate::plan::ContainerFile;
 use crate::sys::mount::{self as attribute, MountAttributes, set_attributes};
 

@@ -11,7 +11,8 @@ use rustix::fs::MemfdFlags;
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use serde_json::json;
 
-use super::{ChildFailure, Context, describe};
+use super::failure::{ChildFailure, Context};
+use crate::errors::describe;
 use crate::plan::{HookPlan, Plan};
 
 /// The OCI spec version of the documents that hooks receive.

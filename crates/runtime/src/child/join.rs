@@ -11,10 +11,12 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use nix::sched::{CloneFlags, setns};
 
 use super::bundle::{become_program, give_terminal};
-use super::{ChildFailure, Context, READY, enter_cwd, exec, fail, join_v1, terminal, user};
-use crate::SeccompFilter;
+use super::failure::{ChildFailure, Context, READY, fail};
+use super::setup::{enter_cwd, join_v1};
+use super::{exec, terminal, user};
 use crate::cgroup::Cgroup;
 use crate::plan::BundleProcess;
+use crate::seccomp::SeccompFilter;
 use crate::sys::process;
 
 /// The inputs of an additional process in a bundle's container.

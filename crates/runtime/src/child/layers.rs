@@ -4,14 +4,14 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 
 use rustix::fs::CWD;
-use rustix::mount as rmount;
 use rustix::mount::{
-    FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags,
+    self as rmount, FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFlags, OpenTreeFlags,
+    UnmountFlags,
 };
 
-use super::rootfs::RootDirectories;
-use super::sources::{self, Source};
-use super::{ChildFailure, Context, in_root};
+use super::directories::RootDirectories;
+use super::failure::{ChildFailure, Context};
+use super::in_root;
 use crate::plan::MountPlan;
 
 /// The kernel's length limit for one option.
@@ -24,7 +24,7 @@ pub(super) fn source(
     path: &str,
     view: &RootDirectories,
     mount: &MountPlan,
-) -> Result<Source, ChildFailure> {
+) -> Result<OwnedFd, ChildFailure> {
     let what = || format!("mount an image on {}", mount.target);
     let tree = match lower {
         // The kernel cannot create an overlay of a single directory.
@@ -42,11 +42,10 @@ pub(super) fn source(
             tree
         }),
     };
-    let tree = tree.context(|| match path {
+    tree.context(|| match path {
         "" => what(),
         path => format!("find {path} in the image for {}", mount.target),
-    })?;
-    sources::set_up(tree, mount)
+    })
 }
 
 fn cloned(image: &OwnedFd, path: &str) -> io::Result<OwnedFd> {

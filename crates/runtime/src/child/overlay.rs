@@ -2,21 +2,18 @@
 
 use std::fs;
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::AsFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use nix::sched::{CloneFlags, unshare};
 use rustix::fs::CWD;
 use rustix::io::Errno;
-use rustix::mount as rmount;
-use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFlags, OpenTreeFlags};
+use rustix::mount::{self as rmount, FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFlags};
 
-use super::rootfs::{self, RootDirectories};
-use super::{ChildFailure, Context};
-use crate::paths::ContainerPaths;
-use crate::plan::{Layer, Rootfs};
+use super::directories::RootDirectories;
+use super::failure::{ChildFailure, Context};
+use crate::plan::Layer;
 
 /// How long a layer may take to be unmounted: a slow disk may have much to write.
 const RELEASE_PATIENCE: Duration = Duration::from_mins(2);
@@ -145,28 +142,6 @@ pub(super) fn mount(
         )
     };
     by_parts().context(what)
-}
-
-/// Mounts the root of a container that is not running. The mount is detached and lasts as long as its descriptor. Call it on
-/// a dedicated thread, because it moves the thread into a new mount namespace.
-///
-/// The mount is volatile, so releasing it does not wait for the disk. Data written to it is as durable as any write without
-/// an fsync.
-pub(crate) fn mount_detached(
-    rootfs: &Rootfs,
-    paths: &ContainerPaths,
-) -> Result<OwnedFd, ChildFailure> {
-    // This also unshares the thread's working directory.
-    unshare(CloneFlags::CLONE_NEWNS).context(|| "create a mount namespace".to_owned())?;
-    rootfs::make_private()?;
-    let view = RootDirectories {
-        // The mount over it is private to this namespace.
-        root: paths.upper(),
-        ..RootDirectories::of_host(rootfs, paths)
-    };
-    mount(&rootfs.lower, &view, Layer::Volatile)?;
-    let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
-    rmount::open_tree(CWD, &view.root, flags).context(|| "open the container's root".to_owned())
 }
 
 /// Waits until the writable layer is not mounted elsewhere. An earlier container's mount may still be flushing, and the kernel

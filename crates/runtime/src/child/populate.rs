@@ -16,7 +16,7 @@ use rustix::fs::{AtFlags, Dir, FlockOperation, Mode, RenameFlags};
 use rustix::io::Errno;
 
 use super::copy;
-use crate::supervisor::boot_id;
+use crate::process_info::boot_id;
 
 /// The prefix of staging directories, followed by the boot id.
 const STAGING: &str = ".shoal-staging-";

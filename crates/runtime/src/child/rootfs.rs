@@ -10,59 +10,27 @@ use std::fs;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
+use nix::sched::{CloneFlags, unshare};
 use rustix::fs::{CWD, Mode, OFlags};
 use rustix::io::Errno;
-use rustix::mount as rmount;
-use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, OpenTreeFlags};
+use rustix::mount::{self as rmount, FsMountFlags, FsOpenFlags, MountAttrFlags, OpenTreeFlags};
 
 use super::devices::{self, default_devices, make_device};
+use super::directories::RootDirectories;
+use super::failure::{ChildFailure, Context};
 use super::in_root::{attach, attach_to, open_directory, open_in_root, resolve};
-use super::sandbox::Stage;
 use super::sources::{Source, clone_source, complete_sources, own_mount, place, sources};
-use super::{ChildFailure, Context, copy, init, overlay, target};
+use super::stage::Stage;
+use super::{copy, init, overlay, target};
 use crate::cgroup::Cgroup;
 use crate::paths::ContainerPaths;
-use crate::plan::{ContainerFile, MountKind, MountPlan, Namespaces, Plan, Rootfs, STAGED};
+use crate::plan::{ContainerFile, Layer, MountKind, MountPlan, Namespaces, Plan, Rootfs, STAGED};
 use crate::sys::mount::{self as attribute, MountAttributes, set_attributes};
 
 /// Files of [`crate::EtcFiles`], as they are named in the state directory and in `/etc`.
 pub(crate) const ETC: [&str; 3] = ["hostname", "hosts", "resolv.conf"];
-
-/// The directories that form the root, as the container's process sees them.
-pub(super) struct RootDirectories {
-    /// The directory that layer names are relative to.
-    pub(super) layers: PathBuf,
-    pub(super) upper: PathBuf,
-    pub(super) work: PathBuf,
-    /// See [`ContainerPaths::trial`].
-    pub(super) trial: PathBuf,
-    /// The directory with the files of [`crate::EtcFiles`].
-    pub(super) etc: PathBuf,
-    /// The lowest layer; see [`make_base`].
-    pub(super) base: PathBuf,
-    /// The mount point of the root.
-    pub(super) root: PathBuf,
-    /// The mount point of the container's secrets and configs. It does not exist yet.
-    pub(super) files: PathBuf,
-}
-
-impl RootDirectories {
-    /// Returns the paths on the host.
-    pub(super) fn of_host(rootfs: &Rootfs, paths: &ContainerPaths) -> Self {
-        Self {
-            layers: rootfs.layers_dir.clone(),
-            upper: paths.upper(),
-            work: paths.work(),
-            trial: paths.trial(),
-            etc: paths.state.clone(),
-            base: paths.base.clone(),
-            root: paths.rootfs(),
-            files: paths.files(),
-        }
-    }
-}
 
 /// Creates the base layer below every image if it is missing. It contains the standard mount points; any others are
 /// created in the container's writable layer.
@@ -509,4 +477,26 @@ pub(super) fn show_as_console(terminal: &str) -> Result<(), ChildFailure> {
     let tree = rmount::open_tree(CWD, terminal, flags).context(what)?;
     let root = open_directory(Path::new("/")).context(what)?;
     mount_file(root.as_fd(), tree.as_fd(), "/dev/console")
+}
+
+/// Mounts the root of a container that is not running. The mount is detached and lasts as long as its descriptor. Call it on
+/// a dedicated thread, because it moves the thread into a new mount namespace.
+///
+/// The mount is volatile, so releasing it does not wait for the disk. Data written to it is as durable as any write without
+/// an fsync.
+pub(crate) fn mount_detached(
+    rootfs: &Rootfs,
+    paths: &ContainerPaths,
+) -> Result<OwnedFd, ChildFailure> {
+    // This also unshares the thread's working directory.
+    unshare(CloneFlags::CLONE_NEWNS).context(|| "create a mount namespace".to_owned())?;
+    make_private()?;
+    let view = RootDirectories {
+        // The mount over it is private to this namespace.
+        root: paths.upper(),
+        ..RootDirectories::of_host(rootfs, paths)
+    };
+    overlay::mount(&rootfs.lower, &view, Layer::Volatile)?;
+    let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
+    rmount::open_tree(CWD, &view.root, flags).context(|| "open the container's root".to_owned())
 }

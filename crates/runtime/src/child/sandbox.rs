@@ -1,7 +1,7 @@
 //! A sandbox: a process with the setup that all containers share, created before a container is requested.
 //!
 //! The process creates the standard mounts on a temporary root that exposes only the layers and the containers' state,
-//! and waits. When it receives a plan, it continues like [`super::run`] with the user's mounts, the host name and the
+//! and waits. When it receives a plan, it continues like [`super::container::run`] with the user's mounts, the host name and the
 //! resource limits. It also mounts the overlay, unless that is already mounted for the same layers. A sandbox is used
 //! once.
 
@@ -11,13 +11,16 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
-use nix::sched::{CloneFlags, setns};
 use rustix::event::{PollFd, PollFlags, poll};
 
+use super::container::complete;
+use super::directories::RootDirectories;
+use super::failure::{ChildFailure, Context, fail};
 use super::overlay::PremountedOverlay;
 use super::procfs::Procfs;
-use super::rootfs::{self, RootDirectories};
-use super::{ChildFailure, Context, Pipes, fail, in_root, open_fifo};
+use super::setup::{Pipes, open_fifo, set_oom_score, settle};
+use super::stage::Stage;
+use super::{in_root, rootfs};
 use crate::cgroup::Cgroup;
 use crate::paths::ContainerPaths;
 use crate::plan::{Plan, Rlimit, Shape};
@@ -50,18 +53,6 @@ pub(crate) struct SandboxSetup<'a> {
     pub(crate) wake: UnixStream,
 }
 
-/// The setup that a sandbox has completed.
-pub(super) struct Stage {
-    /// The number of the plan's leading mounts that exist already.
-    pub(super) mounts: usize,
-    /// `/proc/sys` from before it was write-protected.
-    pub(super) sysctls: Procfs,
-    host: OwnedFd,
-    own: OwnedFd,
-    /// The container's root, if it could be mounted in advance.
-    pub(super) overlay: Option<PremountedOverlay>,
-}
-
 /// Waits for a plan and becomes its container. Never returns; a failure is written to the report FIFO.
 pub(crate) fn wait(waiting: SandboxSetup<'_>) -> ! {
     let keep = [
@@ -83,10 +74,10 @@ fn go_on(
     report: &mut fs::File,
 ) -> Result<std::convert::Infallible, ChildFailure> {
     let mut pipes = Pipes::open(waiting.paths)?;
-    super::settle(&waiting.shape.namespaces, waiting.cgroup)?;
+    settle(&waiting.shape.namespaces, waiting.cgroup)?;
     let states = waiting.paths.state.parent().expect("a state has a parent");
     let stage = build(&waiting, states)?;
-    super::set_oom_score(0);
+    set_oom_score(0);
     report
         .write_all(&[WARM])
         .context(|| "report readiness".to_owned())?;
@@ -100,7 +91,7 @@ fn go_on(
     let plan = read_plan(&mut waiting.plan).context(|| "read the plan".to_owned())?;
     let view = view(waiting.paths, plan.id.as_ref());
     let (cgroup, descriptors) = (waiting.cgroup, waiting.descriptors);
-    super::complete(
+    complete(
         &plan,
         &view,
         cgroup,
@@ -172,21 +163,4 @@ fn build(waiting: &SandboxSetup<'_>, states: &Path) -> Result<Stage, ChildFailur
         own: own.into(),
         overlay: PremountedOverlay::ahead(waiting.lower, &view)?,
     })
-}
-
-impl Stage {
-    /// Runs a function in the host's mount namespace.
-    pub(super) fn on_host<T>(
-        &self,
-        work: impl FnOnce() -> Result<T, ChildFailure>,
-    ) -> Result<T, ChildFailure> {
-        let enter = |namespace: &OwnedFd| {
-            setns(namespace, CloneFlags::CLONE_NEWNS)
-                .context(|| "change the mount namespace".to_owned())
-        };
-        enter(&self.host)?;
-        let result = work();
-        enter(&self.own)?;
-        result
-    }
 }

@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 
 use nix::sched::{CloneFlags, setns};
 use rustix::fs::{CWD, Mode, OFlags};
-use rustix::mount as rmount;
-use rustix::mount::OpenTreeFlags;
+use rustix::mount::{self as rmount, OpenTreeFlags};
 
+use super::directories::RootDirectories;
+use super::failure::{ChildFailure, Context};
 use super::in_root::{attach_to, open_directory, open_in_root, open_subpath};
-use super::rootfs::RootDirectories;
-use super::{ChildFailure, Context, copy, layers, populate, target};
+use super::{copy, layers, populate, target};
 use crate::plan::{MountKind, MountPlan};
 use crate::sys::mount::{MountAttributes, set_attributes};
 
@@ -65,7 +65,7 @@ pub(super) fn complete_sources(
 ) -> Result<(), ChildFailure> {
     for (mount, source) in mounts.iter().zip(&mut *sources) {
         if let MountKind::Image { lower, path } = &mount.kind {
-            *source = Some(layers::source(lower, path, view, mount)?);
+            *source = Some(set_up(layers::source(lower, path, view, mount)?, mount)?);
         }
     }
     for (mount, source) in mounts.iter().zip(&*sources) {
@@ -161,7 +161,7 @@ fn clone_path(source: &Path, recursive: bool, mount: &MountPlan) -> Result<Sourc
 }
 
 /// Sets the attributes of a cloned mount.
-pub(super) fn set_up(tree: OwnedFd, mount: &MountPlan) -> Result<Source, ChildFailure> {
+fn set_up(tree: OwnedFd, mount: &MountPlan) -> Result<Source, ChildFailure> {
     let what = || format!("set up the mount on {}", mount.target);
     let metadata = rustix::fs::fstat(&tree).context(what)?;
     let is_dir = rustix::fs::FileType::from_raw_mode(metadata.st_mode).is_dir();

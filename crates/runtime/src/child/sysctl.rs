@@ -2,8 +2,8 @@
 
 use std::io;
 
+use super::failure::{ChildFailure, Context};
 use super::procfs::Procfs;
-use super::{ChildFailure, Context};
 
 /// A file below `/proc/sys` and its value.
 type Setting = (String, String);

@@ -8,7 +8,8 @@ use std::path::Path;
 
 use rustix::fs::{FileType, OFlags, ResolveFlags};
 
-use super::{ChildFailure, Context, in_root, procfs};
+use super::failure::{ChildFailure, Context};
+use super::{in_root, procfs};
 
 /// The files in `/proc` that runc allows as targets, for tools such as lxcfs and CRIU.
 const ALLOWED_IN_PROC: [&str; 11] = [

@@ -6,9 +6,10 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use rustix::fs::{Mode, OFlags};
 
-use super::{ChildFailure, Context, rootfs};
-use crate::TerminalSize;
-use crate::sys::{fdpass, terminal};
+use super::failure::{ChildFailure, Context};
+use super::rootfs;
+use crate::sys::fdpass;
+use crate::sys::terminal::{self, TerminalSize};
 
 /// Creates a terminal in the container's devpts, as the controlling terminal and as `/dev/console`, like Docker. Its master
 /// side is sent to `relay`.

@@ -8,7 +8,8 @@ use std::path::Path;
 
 use rustix::fs::{OFlags, ResolveFlags};
 
-use super::{ChildFailure, Context, in_root};
+use super::failure::{ChildFailure, Context};
+use super::in_root;
 use crate::plan::ProcessPlan;
 
 /// The largest `/etc/passwd` or `/etc/group` that is read, as in Docker.

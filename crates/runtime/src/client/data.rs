@@ -7,9 +7,8 @@ use std::sync::atomic::Ordering;
 
 use futures_util::future::BoxFuture;
 
-use super::error::{DeleteError, OpenError, OperationError};
+use super::error::{DeleteError, OperationError};
 use super::runtime::Runtime;
-use crate::paths::Paths;
 use crate::protocol::Request;
 
 /// The data that [`Runtime::delete_keeping`] keeps.
@@ -81,18 +80,6 @@ impl Runtime {
     /// keep writing meanwhile. This call blocks.
     pub fn layer_size(&self, id: &str) -> io::Result<u64> {
         tree_size(self.inner.paths.container(id).upper())
-    }
-}
-
-/// Removes the leftovers of interrupted deletions.
-pub(super) fn empty_trash(paths: &Paths) -> Result<(), OpenError> {
-    let trash = paths.trash();
-    match std::fs::remove_dir_all(&trash) {
-        Err(source) if source.kind() != io::ErrorKind::NotFound => Err(OpenError::Prepare {
-            path: trash,
-            source,
-        }),
-        _ => Ok(()),
     }
 }
 

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::protocol::{Failure, Reply, Request};
-use crate::{ContainerState, ExitStatus, Phase, Started};
+use crate::state::{ContainerState, ExitStatus, Phase, Started};
 
 /// Keeps containers in memory. Every operation succeeds at once, and any signal ends a container with exit code 0.
 #[derive(Default)]

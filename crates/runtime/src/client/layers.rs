@@ -8,7 +8,8 @@ use rustix::mount::{OpenTreeFlags, open_tree};
 use super::error::{HostMountError, OperationError};
 use super::host_mount::enter;
 use super::runtime::Runtime;
-use crate::{Phase, Rootfs};
+use crate::plan::Rootfs;
+use crate::state::Phase;
 
 impl Runtime {
     /// Like [`Self::root`], but without the mounts below it, such as volumes, `/proc` and the engine's own files.

@@ -12,16 +12,16 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use super::config::RuntimeConfig;
 use super::connection::{Connection, Disconnected};
 use super::discovery::running_supervisors;
 use super::error::OpenError;
 use super::fake::FakeSupervisor;
-use super::runtime::RuntimeConfig;
 use super::unmount::Layers;
 use super::watches::Watches;
-use crate::Phase;
 use crate::paths::Paths;
 use crate::protocol::{PROTOCOL, Reply, Request};
+use crate::state::Phase;
 use crate::supervisor::{ALREADY_RUNNING, TRY_AGAIN};
 use crate::sys::process::pidfd_exit_status;
 

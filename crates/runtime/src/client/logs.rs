@@ -20,7 +20,7 @@ use super::error::{LogError, OperationError, WaitError};
 use super::runtime::Runtime;
 use super::watches::Watch;
 use crate::paths::{Paths, rotated};
-use crate::{ExitStatus, Stream};
+use crate::state::{ExitStatus, Stream};
 
 /// How much is read at a time.
 const CHUNK: usize = 64 * 1024;
@@ -462,4 +462,21 @@ fn parse(line: &[u8]) -> Option<LogLine> {
         at: entry.time,
         bytes: entry.log.into_bytes(),
     })
+}
+
+impl Runtime {
+    /// Streams the container's log. Following ends once the container has exited and all output is
+    /// read.
+    pub fn logs(
+        &self,
+        id: &str,
+        options: LogOptions,
+    ) -> impl AsyncStream<Item = Result<LogLine, LogError>> + Send + 'static {
+        stream(
+            self.clone(),
+            self.inner.paths.clone(),
+            id.to_owned(),
+            options,
+        )
+    }
 }

@@ -1,12 +1,14 @@
 //! The daemon's client of the supervisor.
 
 mod attach;
+mod config;
 mod connection;
 mod data;
 mod discovery;
 mod dropped;
 mod error;
 mod exec;
+mod executor;
 mod fake;
 mod host_mount;
 mod layers;
@@ -22,6 +24,7 @@ mod unmount;
 mod watches;
 
 pub use attach::ContainerOutput;
+pub use config::RuntimeConfig;
 pub use data::{DataPaths, Keep};
 pub use discovery::{RunningSupervisor, running_supervisors};
 pub use error::{
@@ -33,6 +36,6 @@ pub use fake::FakeSupervisor;
 pub use host_mount::{HostMount, own_mounts_below};
 pub use logs::{LogLine, LogOptions};
 pub use root::Population;
-pub use runtime::{CreateRequest, Runtime, RuntimeConfig, Sandbox};
+pub use runtime::{Runtime, Sandbox};
 pub use session::{ExecStart, ExecStreams, ExecTerminal, RunningExec};
-pub use streams::{InputWriter, TerminalSize};
+pub use streams::InputWriter;

@@ -10,7 +10,7 @@ use rustix::mount::{self, MoveMountFlags, OpenTreeFlags, UnmountFlags};
 use super::error::OperationError;
 use super::host_mount::{enter, unescaped};
 use super::runtime::Runtime;
-use crate::Phase;
+use crate::state::Phase;
 use crate::sys::mount::{MountAttributes, set_attributes};
 
 impl Runtime {

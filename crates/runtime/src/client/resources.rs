@@ -5,10 +5,10 @@ use oci_spec::runtime::LinuxResources;
 
 use super::error::OperationError;
 use super::runtime::Runtime;
-use crate::cgroup::{Cgroup, CgroupError, CgroupHost};
+use crate::cgroup::{Cgroup, CgroupError, CgroupHost, Statistics};
+use crate::errors::chain;
 use crate::paths::ContainerPaths;
-use crate::supervisor::chain;
-use crate::{Phase, Statistics};
+use crate::state::Phase;
 
 impl Runtime {
     /// Returns the host pids of the container's processes.

@@ -10,8 +10,8 @@ use rustix::fs::{Mode, OFlags};
 
 use super::error::{HostMountError, OpenError, OperationError};
 use super::runtime::{Runtime, unexpected};
-use crate::Rootfs;
 use crate::child::{copy_up, mount_detached, open_subpath};
+use crate::plan::Rootfs;
 use crate::protocol::{Failure, Reply, Request};
 use crate::supervisor::with_layer;
 

@@ -1,82 +1,27 @@
 //! [`Runtime`], the handle for all operations on containers.
 
+use std::io;
 use std::os::fd::OwnedFd;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use futures_util::Stream as AsyncStream;
 use futures_util::future::BoxFuture;
-use oci_spec::runtime::Spec;
 
+use super::config::{RuntimeConfig, check};
 use super::connection::Disconnected;
-use super::data::empty_trash;
-use super::error::{
-    CreateError, LogError, OpenError, OperationError, SignalError, StartError, WaitError,
-};
+use super::error::{CreateError, OpenError, OperationError, SignalError, StartError, WaitError};
 use super::fake::FakeSupervisor;
 use super::link::{FIRST_BACKOFF, Inner, LONGEST_BACKOFF, PATIENCE};
-use super::logs::{self, LogLine, LogOptions};
+use crate::Signal;
 use crate::paths::Paths;
-use crate::plan::Plan;
+use crate::plan::{CreateRequest, Plan};
 use crate::protocol::{Failure, PROTOCOL, Reply, Request, build_of};
-use crate::{
-    ContainerFile, ContainerState, EtcFiles, ExitStatus, Input, Layer, LogConfig, Rootfs,
-    SeccompFilter, Signal, Started,
-};
+use crate::state::{ContainerState, ExitStatus, Started};
 
 /// The interval between warnings while the supervisor does not respond.
 const SILENCE: Duration = Duration::from_secs(10);
-/// The longest path a unix socket can have (unix(7)), without its final NUL.
-const SOCKET_PATH_LIMIT: usize = 107;
-
-/// The configuration of a runtime.
-#[derive(Clone, Debug)]
-pub struct RuntimeConfig {
-    /// Sockets, FIFOs and bundles; a tmpfs, or anything that is empty after a reboot.
-    pub exec_root: PathBuf,
-    /// Writable layers and logs.
-    pub state_root: PathBuf,
-    /// The executable that calls [`crate::supervisor_main`] when its first argument is `supervisor`.
-    pub supervisor_exe: PathBuf,
-    /// The name of the cgroup above the containers'; no two daemons of a machine may share it.
-    pub cgroup_parent: String,
-}
-
-/// A request to create a container.
-#[derive(Clone, Debug)]
-pub struct CreateRequest {
-    /// 64 lower-case hex digits.
-    pub id: String,
-    /// Defines everything that the other fields do not. See [`crate::default_spec`]. A bind mount of `/proc/PID/root/…` shares
-    /// another container's mount, such as its `/dev/shm`.
-    pub spec: Spec,
-    /// The image's layers.
-    pub rootfs: Rootfs,
-    /// The lifetime of the writable layer.
-    pub layer: Layer,
-    /// The user in Docker's syntax: ``""``, `user`, `uid`, `user:group`, `uid:gid`. If empty, the spec's
-    /// IDs apply.
-    pub user: String,
-    /// Supplementary groups, by name or number.
-    pub groups: Vec<String>,
-    /// `/etc/hostname`, `/etc/hosts`, `/etc/resolv.conf`.
-    pub etc: EtcFiles,
-    /// Files that exist only in the container.
-    pub files: Vec<ContainerFile>,
-    /// How much output is kept.
-    pub log: LogConfig,
-    /// A compiled filter, such as that of [`crate::default_seccomp`]. If `None`, the spec's `linux.seccomp`
-    /// applies, if any.
-    pub seccomp: Option<Arc<SeccompFilter>>,
-    /// Run a small init as process 1.
-    pub init: bool,
-    /// The program's standard input, unless it has a terminal (`process.terminal` of the spec).
-    pub input: Input,
-    /// The path of an external OCI runtime that creates the container instead.
-    pub runtime: Option<PathBuf>,
-}
 
 /// A container that waits to be started.
 #[derive(Debug)]
@@ -348,21 +293,6 @@ impl Runtime {
         }
     }
 
-    /// Streams the container's log. Following ends once the container has exited and all output is
-    /// read.
-    pub fn logs(
-        &self,
-        id: &str,
-        options: LogOptions,
-    ) -> impl AsyncStream<Item = Result<LogLine, LogError>> + Send + 'static {
-        logs::stream(
-            self.clone(),
-            self.inner.paths.clone(),
-            id.to_owned(),
-            options,
-        )
-    }
-
     /// Returns the pid of the most recently connected supervisor, or `None` if it has exited.
     pub async fn supervisor_pid(&self) -> Option<u32> {
         let connected = self
@@ -435,41 +365,21 @@ impl Runtime {
     }
 }
 
-fn check(config: &RuntimeConfig, paths: &Paths) -> Result<(), OpenError> {
-    let unusable = |path: &Path, reason| {
-        Err(OpenError::Path {
-            path: path.to_path_buf(),
-            reason,
-        })
-    };
-    for path in [
-        &config.exec_root,
-        &config.state_root,
-        &config.supervisor_exe,
-    ] {
-        if !path.is_absolute() {
-            return unusable(path, "it is not absolute");
-        }
-    }
-    if paths.socket().as_os_str().len() > SOCKET_PATH_LIMIT {
-        return unusable(
-            &config.exec_root,
-            "socket paths in it would exceed 107 bytes; choose a shorter path",
-        );
-    }
-    let parent = &config.cgroup_parent;
-    if parent.is_empty() || parent.contains('/') || parent.starts_with('.') {
-        return unusable(
-            Path::new(parent),
-            "a cgroup parent must be a single name, not a path",
-        );
-    }
-    Ok(())
-}
-
 pub(super) fn unexpected(id: &str, reply: Reply) -> OperationError {
     match reply {
         Reply::Failed(failure) => OperationError::from_failure(id, failure),
         _ => OpenError::Protocol(None).into(),
+    }
+}
+
+/// Removes the leftovers of interrupted deletions.
+fn empty_trash(paths: &Paths) -> Result<(), OpenError> {
+    let trash = paths.trash();
+    match std::fs::remove_dir_all(&trash) {
+        Err(source) if source.kind() != io::ErrorKind::NotFound => Err(OpenError::Prepare {
+            path: trash,
+            source,
+        }),
+        _ => Ok(()),
     }
 }

@@ -13,11 +13,11 @@ use tokio::net::unix::pipe;
 
 use super::error::{ExecError, OperationError};
 use super::exec::{ExecSpec, plan};
+use super::executor::watched;
 use super::runtime::{Runtime, unexpected};
-use super::streams::{TerminalSize, watched};
 use crate::plan::SessionPlan;
 use crate::protocol::{Failure, Reply, Request, SessionId};
-use crate::sys::terminal;
+use crate::sys::terminal::{self, TerminalSize};
 
 /// A process to be started in a running container.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -2,28 +2,18 @@
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
-use std::os::fd::OwnedFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use tokio::io::unix::AsyncFd;
-use tokio::io::{AsyncWrite, Interest};
+use tokio::io::AsyncWrite;
 use tokio::net::unix::pipe;
 
 use super::error::OperationError;
 use super::runtime::Runtime;
-use crate::Phase;
 use crate::paths::ContainerPaths;
-
-/// How many characters a terminal shows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct TerminalSize {
-    /// Lines.
-    pub rows: u16,
-    /// Characters per line.
-    pub columns: u16,
-}
+use crate::state::Phase;
+use crate::sys::terminal::TerminalSize;
 
 /// Writes to a container's input. Fails with [`io::ErrorKind::BrokenPipe`] once no reader is left.
 #[derive(Debug)]
@@ -86,31 +76,6 @@ impl Runtime {
                 OperationError::State(format!("the container {lacks}"))
             }
             _ => OperationError::Step(format!("failed to write to the container: {error}")),
-        }
-    }
-}
-
-/// A descriptor whose readiness wakes the executor.
-pub(super) fn watched(fd: OwnedFd, interest: Interest) -> io::Result<AsyncFd<OwnedFd>> {
-    #[expect(
-        deprecated,
-        reason = "its successor is unsafe; an OwnedFd gives the same descriptor as long as it lives"
-    )]
-    AsyncFd::with_interest(fd, interest)
-}
-
-impl TerminalSize {
-    pub(crate) const BYTES: usize = 4;
-
-    pub(crate) fn to_bytes(self) -> [u8; Self::BYTES] {
-        let ([a, b], [c, d]) = (self.rows.to_le_bytes(), self.columns.to_le_bytes());
-        [a, b, c, d]
-    }
-
-    pub(crate) fn from_bytes([a, b, c, d]: [u8; Self::BYTES]) -> Self {
-        Self {
-            rows: u16::from_le_bytes([a, b]),
-            columns: u16::from_le_bytes([c, d]),
         }
     }
 }

@@ -14,7 +14,7 @@ use tokio::io::Interest;
 use tokio::sync::{Notify, watch};
 
 use super::discovery::has_ended;
-use super::streams::watched;
+use super::executor::watched;
 
 /// How often the layers of exited containers are released.
 const PERIOD: Duration = Duration::from_secs(2);

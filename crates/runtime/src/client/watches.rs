@@ -14,7 +14,7 @@ use tokio::io::unix::AsyncFd;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
-use super::streams::watched;
+use super::executor::watched;
 
 /// The inotify instance, which exists while there is a watch.
 #[derive(Default)]

@@ -4,25 +4,19 @@ use std::fs::{self, File};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use oci_spec::runtime::Spec;
 
-use super::error::Context;
+use super::error::{BundleError, Context};
+use super::lifecycle::CGROUPS;
 use super::parent::{self, Console, ConsoleSockets, NamespaceGuard, SpawnedProcess};
-use super::record::{ProcessId, Record, StateDirectory, absolute};
+use super::record::{Containers, ProcessId, Record, StateDirectory, absolute};
 use super::systemd::Scope;
-use super::{BundleError, Containers, hooks, properties};
+use super::{hooks, properties};
 use crate::cgroup::{Cgroup, CgroupHost};
 use crate::child::{BundleSetup, become_bundle};
 use crate::plan::{BundlePlan, InvalidSpec, device_rules};
 use crate::sys::process::{self, Cloned, clone_child};
-
-/// The parent cgroup of containers whose spec names no cgroup.
-pub(super) const CGROUPS: &str = "shoal-oci";
-
-/// How long the groups of an ended container may be busy.
-pub(super) const CGROUP_PATIENCE: Duration = Duration::from_secs(5);
 
 /// The options for creating a container, in addition to its spec.
 #[derive(Clone, Debug)]

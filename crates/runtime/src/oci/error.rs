@@ -3,8 +3,9 @@
 use std::io;
 use std::path::PathBuf;
 
-use crate::InvalidSpec;
 use crate::cgroup::CgroupError;
+use crate::errors::chain;
+use crate::plan::InvalidSpec;
 
 /// Why a command failed. Callers match some of these messages: containerd looks for "does not exist" and "not running", and
 /// podman for the errors of a program that cannot be executed.
@@ -55,7 +56,7 @@ pub enum BundleError {
 
 /// A system call or file operation that failed.
 #[derive(Debug, thiserror::Error)]
-#[error("failed to {context}: {}", crate::child::describe(source))]
+#[error("failed to {context}: {}", crate::errors::describe(source))]
 pub struct StepError {
     context: String,
     #[source]
@@ -64,7 +65,7 @@ pub struct StepError {
 
 impl From<CgroupError> for BundleError {
     fn from(error: CgroupError) -> Self {
-        Self::Cgroup(crate::supervisor::chain(&error))
+        Self::Cgroup(chain(&error))
     }
 }
 

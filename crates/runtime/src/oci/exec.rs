@@ -9,10 +9,9 @@ use std::path::PathBuf;
 use oci_spec::runtime::Process;
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
-use super::error::Context;
+use super::error::{BundleError, Context};
 use super::parent::{self, Console, ConsoleSockets, NamespaceGuard, SpawnedProcess, told};
-use super::record::{BundleStatus, Record};
-use super::{BundleError, Containers};
+use super::record::{BundleStatus, Containers, Record};
 use crate::child::{BundleExecSetup, join};
 use crate::plan::BundleProcess;
 use crate::sys::process::{self, Cloned, clone_child};

@@ -17,7 +17,7 @@ const INTERVAL: Duration = Duration::from_millis(2);
 #[derive(Debug, thiserror::Error)]
 pub enum HookError {
     /// It could not be run.
-    #[error("error running {name} hook {}: {}", path.display(), crate::child::describe(source))]
+    #[error("error running {name} hook {}: {}", path.display(), crate::errors::describe(source))]
     Run {
         /// The lifecycle stage.
         name: &'static str,

@@ -8,16 +8,21 @@ use oci_spec::runtime::LinuxResources;
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
-use super::create::CGROUP_PATIENCE;
-use super::error::Context;
+use super::error::{BundleError, Context};
 use super::parent::{await_end, told};
-use super::record::{BundleStatus, Record};
-use super::{BundleError, Containers, hooks, properties, systemd};
-use crate::cgroup::{Cgroup, with_current};
-use crate::{Statistics, plan};
+use super::record::{BundleStatus, Containers, Record};
+use super::{hooks, properties, systemd};
+use crate::cgroup::{Cgroup, Statistics, with_current};
+use crate::plan;
 
 /// How long processes may take to freeze.
 const FREEZING: Duration = Duration::from_secs(10);
+
+/// The parent cgroup of containers whose spec names no cgroup.
+pub(super) const CGROUPS: &str = "shoal-oci";
+
+/// How long the groups of an ended container may be busy.
+const CGROUP_PATIENCE: Duration = Duration::from_secs(5);
 
 impl Containers {
     /// Starts the command of a created container, and waits until it runs.
@@ -216,7 +221,7 @@ pub(super) fn clear(record: &Record) -> Result<(), BundleError> {
         await_end(|| process.is_alive())?;
     }
     group.remove(CGROUP_PATIENCE)?;
-    if record.cgroup.starts_with(super::create::CGROUPS) {
+    if record.cgroup.starts_with(CGROUPS) {
         host.remove_parent();
     }
     if let Some(unit) = &record.unit {

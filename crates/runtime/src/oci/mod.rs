@@ -26,14 +26,12 @@ mod properties;
 mod record;
 mod systemd;
 
-use std::path::PathBuf;
-
 pub use create::CreateOptions;
 pub use document::{read_process, read_resources};
 pub use error::{BundleError, StepError};
 pub use exec::ExecOptions;
 pub use parent::{Console, SpawnedProcess};
-pub use record::{BundleState, BundleStatus};
+pub use record::{BundleState, BundleStatus, Containers};
 
 pub use crate::plan::KNOWN_OPTIONS as MOUNT_OPTIONS;
 
@@ -45,20 +43,5 @@ pub fn protect_program() -> std::io::Result<()> {
 
 /// The names of the capabilities that a spec may have.
 pub fn capabilities() -> Vec<String> {
-    crate::plan::capability_names()
-}
-
-/// All containers of one root directory.
-#[derive(Clone, Debug)]
-pub struct Containers {
-    root: PathBuf,
-    uses_systemd: bool,
-}
-
-impl Containers {
-    /// `root` is created when needed. With `uses_systemd`, systemd creates the cgroups, and a spec's cgroup path has the form
-    /// `slice:prefix:name`.
-    pub fn new(root: PathBuf, uses_systemd: bool) -> Self {
-        Self { root, uses_systemd }
-    }
+    crate::capability::capability_names()
 }

@@ -10,8 +10,7 @@ use std::time::{Duration, Instant};
 use nix::sched::{CloneFlags, setns};
 use rustix::fs::{Mode, OFlags};
 
-use super::BundleError;
-use super::error::Context;
+use super::error::{BundleError, Context};
 use crate::child::{ChildFailure, READY};
 use crate::plan::{BundleProcess, Mappings, Namespaces};
 use crate::sys::{fdpass, process};

@@ -12,12 +12,12 @@ use oci_spec::runtime::{Hooks, Process};
 use rustix::fs::{CWD, FileType, FlockOperation, Mode, OFlags, RenameFlags};
 use serde::{Deserialize, Serialize};
 
-use super::error::Context;
+use super::error::{BundleError, Context};
 use super::hooks::HookState;
-use super::{BundleError, Containers};
-use crate::SeccompFilter;
 use crate::cgroup::{Cgroup, CgroupHost};
 use crate::plan::DeviceRule;
+use crate::process_info;
+use crate::seccomp::SeccompFilter;
 
 /// The status of a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -82,13 +82,13 @@ pub(super) struct ProcessId {
 impl ProcessId {
     /// Returns `None` if the process has exited and was reaped.
     pub(super) fn of(pid: u32) -> Option<Self> {
-        crate::supervisor::start_time(pid).map(|start_time| Self { pid, start_time })
+        process_info::start_time(pid).map(|start_time| Self { pid, start_time })
     }
 
     pub(super) fn is_alive(self) -> bool {
         let is_over = |state| matches!(state, 'Z' | 'X');
         Self::of(self.pid) == Some(self)
-            && crate::supervisor::stat_field(self.pid, 3).is_some_and(|state| !is_over(state))
+            && process_info::stat_field(self.pid, 3).is_some_and(|state| !is_over(state))
     }
 }
 
@@ -240,7 +240,20 @@ pub(super) struct Lock {
     _directory: File,
 }
 
+/// All containers of one root directory.
+#[derive(Clone, Debug)]
+pub struct Containers {
+    root: PathBuf,
+    pub(super) uses_systemd: bool,
+}
+
 impl Containers {
+    /// `root` is created when needed. With `uses_systemd`, systemd creates the cgroups, and a spec's cgroup path has the form
+    /// `slice:prefix:name`.
+    pub fn new(root: PathBuf, uses_systemd: bool) -> Self {
+        Self { root, uses_systemd }
+    }
+
     pub(super) fn place(&self, id: &str) -> Result<StateDirectory, BundleError> {
         check_id(id)?;
         Ok(StateDirectory(self.root.join(id)))

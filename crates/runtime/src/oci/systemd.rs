@@ -8,8 +8,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
-use super::BundleError;
-use super::error::Context;
+use super::error::{BundleError, Context};
 use super::properties::{Property, Value};
 use crate::plan::InvalidSpec;
 

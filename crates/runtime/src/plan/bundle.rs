@@ -8,12 +8,12 @@ use oci_spec::runtime::{
     Hook, Hooks, Linux, LinuxIdMapping, LinuxNamespace, LinuxNamespaceType, Mount, Process, Spec,
 };
 
-use super::prepare::{self, InvalidSpec};
-use super::{
-    EtcFiles, Input, Layer, LogConfig, MountPlan, Namespaces, Plan, ProcessPlan, Rootfs, default,
-    limits, mounts, sysctl,
+use super::error::InvalidSpec;
+use super::prepare::{self, CreateRequest};
+use super::types::{
+    DeviceRule, EtcFiles, Input, Layer, LogConfig, MountPlan, Namespaces, Plan, ProcessPlan, Rootfs,
 };
-use crate::CreateRequest;
+use super::{default, limits, mounts, sysctl};
 
 /// A container whose root is a directory that the caller provides.
 #[derive(Debug)]
@@ -227,7 +227,7 @@ fn mappings(linux: &mut Linux) -> Result<Option<Mappings>, InvalidSpec> {
 
 /// Denies all devices except those that the spec allows and the default ones, which are always
 /// allowed.
-fn device_rules(container: &Plan) -> Result<Vec<super::DeviceRule>, InvalidSpec> {
+fn device_rules(container: &Plan) -> Result<Vec<DeviceRule>, InvalidSpec> {
     let usual = default::device_rules();
     let usual: Result<Vec<_>, _> = usual.iter().map(limits::device_rule).collect();
     let mut rules = usual?;

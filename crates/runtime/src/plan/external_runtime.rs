@@ -8,17 +8,9 @@ use std::path::{Path, PathBuf};
 use oci_spec::runtime::{
     LinuxResources, Mount, PosixRlimitBuilder, PosixRlimitType, Process, Spec, User,
 };
-use serde::{Deserialize, Serialize};
 
-use super::{MountPlan, Rlimit};
+use super::types::{ExternalRuntime, MountPlan, Rlimit};
 use crate::sys::mount::RDONLY;
-
-/// Another program that creates and starts a container.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct ExternalRuntime {
-    pub(crate) program: PathBuf,
-    pub(crate) spec: Spec,
-}
 
 /// The paths of a container that are known only when it is created.
 pub(crate) struct HostPaths<'a> {

@@ -2,10 +2,12 @@
 
 use std::fmt;
 
-use base64::{Engine, engine::general_purpose::STANDARD};
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::prepare::InvalidSpec;
+use super::error::InvalidSpec;
 
 /// A read-only file in a container, on a tmpfs that no other process sees. It is never written to disk, is not swapped if the
 /// kernel supports `noswap` (Linux 6.4), and is removed with the container. It hides a file of the same path in the image or

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use oci_spec::runtime::{Hook, Spec};
 use serde::{Deserialize, Serialize};
 
-use super::InvalidSpec;
+use super::error::InvalidSpec;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HookPlan {

@@ -2,8 +2,8 @@
 
 use oci_spec::runtime::{LinuxDeviceCgroup, LinuxDeviceType, LinuxResources, LinuxWeightDevice};
 
-use super::prepare::InvalidSpec;
-use super::{DeviceKind, DeviceRule, Limits, Throttle, ThrottleKind};
+use super::error::InvalidSpec;
+use super::types::{DeviceKind, DeviceRule, Limits, Throttle, ThrottleKind};
 
 /// Returns the limits that an update changes.
 pub(crate) fn change(resources: &LinuxResources) -> Result<Limits, InvalidSpec> {

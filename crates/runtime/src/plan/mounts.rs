@@ -4,8 +4,8 @@ use std::path::Path;
 
 use oci_spec::runtime::Mount;
 
-use super::prepare::InvalidSpec;
-use super::{MountKind, MountPlan};
+use super::error::InvalidSpec;
+use super::types::{MountKind, MountPlan};
 use crate::sys::mount::{self as attribute, MountAttributes};
 
 /// The file systems that engine containers may mount. Any other could expose the host's disks or kernel state.

@@ -1,52 +1,24 @@
 //! Converts a request to a plan.
 
-use std::path::Component;
+use std::path::{Component, PathBuf};
+use std::sync::Arc;
 
 use oci_spec::runtime::{
     Capabilities, Linux, LinuxCapabilities, LinuxDevice, LinuxDeviceType, LinuxNamespaceType,
     LinuxPersonalityDomain, PosixRlimitType, Process, Spec,
 };
 
-use super::{
-    DeviceNode, ExternalRuntime, Input, Namespaces, Plan, ProcessPlan, Rlimit, file, hooks, limits,
-    mounts, sysctl,
+use super::error::InvalidSpec;
+use super::file::{self, ContainerFile};
+use super::types::{
+    DeviceNode, EtcFiles, ExternalRuntime, Input, Layer, LogConfig, Namespaces, Plan, ProcessPlan,
+    Rlimit, Rootfs,
 };
-use crate::seccomp::{self, SeccompError};
+use super::{hooks, limits, mounts, sysctl};
+use crate::capability::capability_number;
+use crate::seccomp::{self, SeccompFilter};
 use crate::sys::process::CapabilitySets;
-use crate::{CreateRequest, TerminalSize};
-
-/// Why a request is invalid.
-#[derive(Debug, thiserror::Error)]
-pub enum InvalidSpec {
-    /// A part of the OCI spec that this runtime does not support.
-    #[error("{0} is not supported")]
-    Unsupported(String),
-    /// An invalid value.
-    #[error("{field}: {reason}")]
-    Invalid {
-        /// The path of the field in the request.
-        field: &'static str,
-        /// What is wrong with its value.
-        reason: String,
-    },
-    /// The seccomp section cannot be compiled.
-    #[error(transparent)]
-    Seccomp(#[from] SeccompError),
-}
-
-impl InvalidSpec {
-    pub(super) fn unsupported(field: &str) -> Self {
-        Self::Unsupported(field.to_owned())
-    }
-
-    pub(super) fn unsupported_text(field: String) -> Self {
-        Self::Unsupported(field)
-    }
-
-    pub(crate) fn invalid(field: &'static str, reason: String) -> Self {
-        Self::Invalid { field, reason }
-    }
-}
+use crate::sys::terminal::TerminalSize;
 
 /// Checks that an id is 64 lower-case hex digits. It names directories and cgroups, so nothing else is safe.
 pub(crate) fn check_id(id: &str) -> Result<(), InvalidSpec> {
@@ -164,7 +136,7 @@ impl Plan {
     }
 }
 
-fn check_rootfs(rootfs: &super::Rootfs) -> Result<(), InvalidSpec> {
+fn check_rootfs(rootfs: &Rootfs) -> Result<(), InvalidSpec> {
     let invalid = |reason| Err(InvalidSpec::invalid("rootfs", reason));
     if !rootfs.layers_dir.is_absolute() {
         return invalid(format!("{} is not absolute", rootfs.layers_dir.display()));
@@ -476,29 +448,6 @@ fn mask(capabilities: Option<&Capabilities>) -> u64 {
         .fold(0, |mask, number| mask | 1 << number)
 }
 
-/// Capability names in the order of their numbers (`<linux/capability.h>`).
-const CAPABILITIES: &str = "\
-CHOWN DAC_OVERRIDE DAC_READ_SEARCH FOWNER FSETID KILL SETGID SETUID SETPCAP LINUX_IMMUTABLE NET_BIND_SERVICE \
-NET_BROADCAST NET_ADMIN NET_RAW IPC_LOCK IPC_OWNER SYS_MODULE SYS_RAWIO SYS_CHROOT SYS_PTRACE SYS_PACCT SYS_ADMIN \
-SYS_BOOT SYS_NICE SYS_RESOURCE SYS_TIME SYS_TTY_CONFIG MKNOD LEASE AUDIT_WRITE AUDIT_CONTROL SETFCAP MAC_OVERRIDE \
-MAC_ADMIN SYSLOG WAKE_ALARM BLOCK_SUSPEND AUDIT_READ PERFMON BPF CHECKPOINT_RESTORE";
-
-/// The names of all capabilities, in the order of their numbers.
-pub fn capability_names() -> Vec<String> {
-    let names = CAPABILITIES.split_whitespace();
-    names.map(|name| format!("CAP_{name}")).collect()
-}
-
-/// The number of a capability, with or without its `CAP_` prefix.
-pub(crate) fn capability_number(name: &str) -> Option<u32> {
-    let name = name.strip_prefix("CAP_").unwrap_or(name);
-    CAPABILITIES
-        .split_whitespace()
-        .zip(0..)
-        .find(|(known, _)| *known == name)
-        .map(|(_, n)| n)
-}
-
 /// The numbers of x86 and arm64 (`<asm-generic/resource.h>`).
 fn rlimit_number(limit: PosixRlimitType) -> u32 {
     match limit {
@@ -519,6 +468,40 @@ fn rlimit_number(limit: PosixRlimitType) -> u32 {
         PosixRlimitType::RlimitRtprio => 14,
         PosixRlimitType::RlimitRttime => 15,
     }
+}
+
+/// A request to create a container.
+#[derive(Clone, Debug)]
+pub struct CreateRequest {
+    /// 64 lower-case hex digits.
+    pub id: String,
+    /// Defines everything that the other fields do not. See [`crate::default_spec`]. A bind mount of `/proc/PID/root/…` shares
+    /// another container's mount, such as its `/dev/shm`.
+    pub spec: Spec,
+    /// The image's layers.
+    pub rootfs: Rootfs,
+    /// The lifetime of the writable layer.
+    pub layer: Layer,
+    /// The user in Docker's syntax: ``""``, `user`, `uid`, `user:group`, `uid:gid`. If empty, the spec's
+    /// IDs apply.
+    pub user: String,
+    /// Supplementary groups, by name or number.
+    pub groups: Vec<String>,
+    /// `/etc/hostname`, `/etc/hosts`, `/etc/resolv.conf`.
+    pub etc: EtcFiles,
+    /// Files that exist only in the container.
+    pub files: Vec<ContainerFile>,
+    /// How much output is kept.
+    pub log: LogConfig,
+    /// A compiled filter, such as that of [`crate::default_seccomp`]. If `None`, the spec's `linux.seccomp`
+    /// applies, if any.
+    pub seccomp: Option<Arc<SeccompFilter>>,
+    /// Run a small init as process 1.
+    pub init: bool,
+    /// The program's standard input, unless it has a terminal (`process.terminal` of the spec).
+    pub input: Input,
+    /// The path of an external OCI runtime that creates the container instead.
+    pub runtime: Option<PathBuf>,
 }
 
 #[cfg(test)]

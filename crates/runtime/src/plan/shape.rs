@@ -2,7 +2,7 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use super::{DeviceRule, MountKind, MountPlan, Namespaces, Plan};
+use super::types::{DeviceRule, MountKind, MountPlan, Namespaces, Plan};
 
 /// The directories whose mounts are created in advance.
 pub(crate) const STAGED: [&str; 3] = ["/proc", "/sys", "/dev"];
@@ -107,9 +107,8 @@ fn goes_up(path: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::{
-        DeviceNode, Input, Layer, LogConfig, Rlimit, Rootfs, Throttle, ThrottleKind,
-    };
+    use crate::plan::types::Throttle;
+    use crate::plan::{DeviceNode, Input, Layer, LogConfig, Rlimit, Rootfs, ThrottleKind};
     use crate::{ContainerFile, CreateRequest, EtcFiles, default_spec};
 
     fn plan() -> Plan {

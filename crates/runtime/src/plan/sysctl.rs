@@ -2,7 +2,8 @@
 
 use oci_spec::runtime::Linux;
 
-use super::{InvalidSpec, Namespaces};
+use super::error::InvalidSpec;
+use super::types::Namespaces;
 
 /// Returns the files to write and their values. Only settings of the container's own namespaces are allowed: any other
 /// would change the host or another container.

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use oci_spec::runtime::LinuxSeccompOperator as Operator;
 
+use super::rules::{Action, Condition, Rule, Rules};
 use super::table::{PRIVATE_START, Programs};
-use super::{Action, Condition, Rule, Rules};
 
 /// Instruction codes (`<linux/bpf_common.h>`).
 const LOAD: u16 = 0x20; // BPF_LD | BPF_W | BPF_ABS

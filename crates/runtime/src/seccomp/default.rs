@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 use oci_spec::runtime::LinuxSeccompOperator as Operator;
 use serde_json::{Value, json};
 
-use super::{Action, Condition, Rules, table::Programs};
+use super::rules::{Action, Condition, Rules};
+use super::table::Programs;
 
 /// Calls never allowed, whatever the capabilities.
 const NEVER: &str = "\

@@ -1,12 +1,12 @@
 //! Custom profiles in Docker's JSON format: an OCI section whose rules may depend on capabilities, architecture and kernel.
 
+use oci_spec::runtime::{Arch, LinuxSeccompAction, LinuxSeccompArg, LinuxSeccompFilterFlag};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use oci_spec::runtime::{Arch, LinuxSeccompAction, LinuxSeccompArg, LinuxSeccompFilterFlag};
-
-use super::{Action, Programs, Rules, SeccompError, action, flags};
-use crate::plan::capability_number;
+use super::rules::{Action, Rules, SeccompError, action, flags};
+use super::table::Programs;
+use crate::capability::capability_number;
 
 /// Why a custom seccomp profile cannot be used.
 #[derive(Debug, thiserror::Error)]

@@ -6,17 +6,16 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
-use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, PidfdFlags, pidfd_open};
-
 use super::container::{self, Container, Ending, Record, Stage};
-use super::create;
+use super::directories;
 use super::journal::Output;
-use super::pool::SANDBOX_PREFIX;
+use super::sandbox::SANDBOX_PREFIX;
 use crate::cgroup::CgroupHost;
+use crate::errors::chain;
 use crate::paths::Paths;
+use crate::process_info::{self, process_of};
 
 /// How long the killed processes of a partly created container may take to exit.
 const DEATH_PATIENCE: Duration = Duration::from_secs(2);
@@ -121,7 +120,7 @@ pub(super) fn adopt_one(
         let _ = exec.kill();
         let _ = exec.remove(EXEC_PATIENCE);
     }
-    let is_child = container::parent(record.pid) == Some(std::process::id());
+    let is_child = process_info::parent(record.pid) == Some(std::process::id());
     let mut container = Container::new(own, record, cgroup, output, Stage::Exited);
     container.is_child = is_child;
     container.paused = container.cgroup.is_frozen();
@@ -166,23 +165,6 @@ pub(super) fn adopt_one(
     Ok(Some(container))
 }
 
-/// Opens a pidfd of a recorded process, unless it is gone or its pid was reused.
-pub(super) fn process_of(pid: u32, start_time: u64, boot_id: &str) -> io::Result<Option<OwnedFd>> {
-    if boot_id != container::boot_id() {
-        return Ok(None);
-    }
-    let Some(number) = i32::try_from(pid).ok().and_then(Pid::from_raw) else {
-        return Ok(None);
-    };
-    let pidfd = match pidfd_open(number, PidfdFlags::empty()) {
-        Ok(pidfd) => pidfd,
-        Err(rustix::io::Errno::SRCH) => return Ok(None),
-        Err(error) => return Err(error.into()),
-    };
-    // Checked after opening the pidfd, so that the result applies to the process behind it.
-    Ok((container::start_time(pid) == Some(start_time)).then_some(pidfd))
-}
-
 /// Kills the processes and removes the resources of an id that belongs to no container.
 pub(super) fn discard(id: &str, paths: &Paths, cgroups: &CgroupHost) -> Vec<String> {
     let own = paths.container(id);
@@ -190,7 +172,7 @@ pub(super) fn discard(id: &str, paths: &Paths, cgroups: &CgroupHost) -> Vec<Stri
     let mut errors = Vec::new();
     if cgroup.v2.as_ref().is_some_and(|path| path.is_dir()) || cgroup.v2.is_none() {
         if let Err(error) = cgroup.kill() {
-            errors.push(create::chain(&error));
+            errors.push(chain(&error));
         }
         let deadline = Instant::now() + DEATH_PATIENCE;
         while cgroup.is_populated() && Instant::now() < deadline {
@@ -204,6 +186,6 @@ pub(super) fn discard(id: &str, paths: &Paths, cgroups: &CgroupHost) -> Vec<Stri
     if record.is_some_and(|record| record.made_state && !record.ready) {
         let _ = fs::remove_dir_all(&own.state);
     }
-    errors.extend(create::remove(&own, &cgroup));
+    errors.extend(directories::remove(&own, &cgroup));
     errors
 }

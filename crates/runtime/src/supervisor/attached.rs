@@ -14,8 +14,8 @@ use rustix::event::epoll;
 use super::container::Stage;
 use super::replay::{self, END};
 use super::server::{Server, Source, data};
-use crate::Stream;
 use crate::protocol::{Failure, Reply};
+use crate::state::Stream;
 
 /// The queue size in bytes above which the container's output is no longer read.
 const LIMIT: usize = 1 << 20;

@@ -10,7 +10,6 @@
 use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::sync::LazyLock;
 use std::time::Instant;
 
 use jiff::Timestamp;
@@ -20,9 +19,10 @@ use serde::{Deserialize, Serialize};
 use super::journal::Output;
 use crate::cgroup::{Cgroup, CgroupHost};
 use crate::paths::ContainerPaths;
-use crate::plan::Plan;
+use crate::plan::{Layer, LogConfig, Plan};
+use crate::process_info;
 use crate::protocol::Failure;
-use crate::{ContainerState, ExitStatus, Layer, LogConfig, Phase, Started, Stream};
+use crate::state::{ContainerState, ExitStatus, Phase, Started, Stream};
 
 /// The latest version of the record format.
 pub(super) const RECORD_VERSION: u32 = 4;
@@ -214,7 +214,7 @@ impl Container {
             return keeper.try_clone().map_err(failed);
         }
         let (pid, start_time) = self.record.first.ok_or_else(ended)?;
-        let found = super::adopt::process_of(pid, start_time, &self.record.boot_id);
+        let found = process_info::process_of(pid, start_time, &self.record.boot_id);
         found.map_err(failed)?.ok_or_else(ended)
     }
 
@@ -249,44 +249,5 @@ pub(super) fn open_outputs(paths: &ContainerPaths) -> io::Result<[Option<OwnedFd
     Ok([open(Stream::Stdout)?, open(Stream::Stderr)?])
 }
 
-/// When a process was started, in clock ticks since boot (field 22 of `proc_pid_stat(5)`).
-pub(crate) fn start_time(pid: u32) -> Option<u64> {
-    stat_field(pid, 22)
-}
-
-/// The parent of a process (field 4).
-pub(super) fn parent(pid: u32) -> Option<u32> {
-    stat_field(pid, 4)
-}
-
-/// Returns the wait status of a zombie process (fields 3, 22 and 52). Before Linux 5.17, it is the status of the first
-/// thread.
-pub(super) fn zombie_status(pid: u32, started: u64) -> Option<i32> {
-    let stat = stat(pid)?;
-    let is_it = field(&stat, 3) == Some('Z') && field(&stat, 22) == Some(started);
-    field(&stat, 52).filter(|_| is_it)
-}
-
-/// Returns field `number` of `proc_pid_stat(5)`. The field must come after the name.
-pub(crate) fn stat_field<T: std::str::FromStr>(pid: u32, number: usize) -> Option<T> {
-    field(&stat(pid)?, number)
-}
-
-fn stat(pid: u32) -> Option<String> {
-    fs::read_to_string(format!("/proc/{pid}/stat")).ok()
-}
-
-fn field<T: std::str::FromStr>(stat: &str, number: usize) -> Option<T> {
-    // The name, field 2, is in parentheses and may contain anything, parentheses and spaces too.
-    let (_, fields) = stat.rsplit_once(") ")?;
-    let mut fields = fields.split_ascii_whitespace();
-    fields.nth(number - 3)?.parse().ok()
-}
-
-pub(crate) fn boot_id() -> String {
-    static ID: LazyLock<String> = LazyLock::new(|| {
-        let text = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-        text.trim().to_owned()
-    });
-    ID.clone()
-}
+/// The exit code of a container whose status was lost.
+pub(super) const UNKNOWN_CODE: i32 = 255;

@@ -1,30 +1,27 @@
 //! Creates a container's directories, cgroups and process, and removes them.
 
 use std::fs;
-use std::io::{self, Write};
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::fs::DirBuilderExt;
-use std::path::Path;
-use std::time::Duration;
 
-use rustix::fs::{CWD, FileType, Mode, OFlags, RenameFlags, renameat_with};
+use rustix::fs::{Mode, OFlags};
 use rustix::process::{Signal, WaitId, WaitIdOptions, pidfd_send_signal, waitid};
 
 use super::container::{self, Container, Record, Stage};
+use super::directories::{
+    self, CGROUP_PATIENCE, make_bundle, make_state, renew_state, step, write_etc,
+};
 use super::journal::Output;
-use super::pool::Sandbox;
+use super::log::note;
+use super::sandbox::Sandbox;
 use super::spawn::clone_inside;
-use super::{adopt, note, relay};
-use crate::Stream;
+use super::{adopt, relay};
 use crate::cgroup::{Cgroup, CgroupHost};
-use crate::child::{self, ETC};
+use crate::errors::chain;
 use crate::paths::{ContainerPaths, Paths};
-use crate::plan::{Confinement, Layer, Plan, Rlimit};
+use crate::plan::{Confinement, Plan, Rlimit};
 use crate::protocol::Failure;
 use crate::sys::process::{Cloned, clone_child};
-
-/// How long dying processes may keep a cgroup busy.
-const CGROUP_PATIENCE: Duration = Duration::from_millis(500);
+use crate::{child, process_info};
 
 /// Creates the directories, cgroups and process, or takes them from the sandbox. On failure, removes everything
 /// that was created, including the sandbox.
@@ -172,7 +169,7 @@ fn make_at_once(
         }
     };
     record.pid = pid;
-    record.start_time = container::start_time(pid).unwrap_or(0);
+    record.start_time = process_info::start_time(pid).unwrap_or(0);
     let made = CreatedProcess {
         record,
         group,
@@ -237,211 +234,13 @@ fn move_in(
     }
 }
 
-/// Creates the container's state directory, from `data` if that was prepared. Returns whether the directory is new, and
-/// whether the `/etc` files are already written.
-fn make_state(
-    plan: &Plan,
-    own: &ContainerPaths,
-    data: Option<SandboxData>,
-) -> Result<(bool, bool), Failure> {
-    if !plan.rootfs.layers_dir.is_dir() {
-        let missing = io::Error::from(io::ErrorKind::NotFound);
-        return Err(step("open layers directory", &plan.rootfs.layers_dir)(
-            missing,
-        ));
-    }
-    if data.is_some_and(|data| data.become_of(own)) {
-        return Ok((true, false));
-    }
-    let made = match mkdir(&own.state, 0o710) {
-        Ok(()) => true,
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => false,
-        Err(error) => return Err(step("create", &own.state)(error)),
-    };
-    let filled = fill_state(plan, own, made);
-    if filled.is_err() && made {
-        let _ = fs::remove_dir_all(&own.state);
-    }
-    filled.map(|()| (made, true))
-}
-
-fn fill_state(plan: &Plan, own: &ContainerPaths, made: bool) -> Result<(), Failure> {
-    if !made {
-        remove_etc(own)?;
-        renew_layer(own, plan.layer)?;
-    }
-    make_directories(own)?;
-    write_etc(plan, own)
-}
-
-/// Removes the `/etc` files of an earlier start, which may have any size and mode.
-fn remove_etc(own: &ContainerPaths) -> Result<(), Failure> {
-    let files = ETC.map(|name| fs::remove_file(own.state.join(name)));
-    for removed in files
-        .into_iter()
-        .chain([fs::remove_dir_all(own.legacy_etc())])
-    {
-        match removed {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(step("remove the /etc files in", &own.state)(error));
-            }
-            _ => {}
-        }
-    }
-    Ok(())
-}
-
-/// Prepares an earlier container's writable layer for reuse. A volatile layer is never flushed to disk, so it is discarded
-/// after a reboot, and the kernel refuses to mount one with its old work directory.
-fn renew_layer(own: &ContainerPaths, layer: Layer) -> Result<(), Failure> {
-    let of_this_boot =
-        || fs::read_to_string(own.boot()).is_ok_and(|boot| boot == container::boot_id());
-    let is_whole = layer == Layer::Kept || of_this_boot();
-    let outdated = [Some(own.work()), (!is_whole).then(|| own.upper())];
-    for directory in outdated.into_iter().flatten() {
-        match fs::remove_dir_all(&directory) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(step("remove", &directory)(error));
-            }
-            _ => {}
-        }
-    }
-    if layer == Layer::Kept {
-        // The container's process checks that the layer is not mounted elsewhere.
-        match mkdir(&own.trial(), 0o700) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-                return Err(step("create", &own.trial())(error));
-            }
-            _ => {}
-        }
-    }
-    Ok(())
-}
-
-/// Runs `work` on the layer of a container that is not running and may not exist yet. On failure, any newly created
-/// state is removed.
-pub(crate) fn with_layer<T>(
-    own: &ContainerPaths,
-    work: impl FnOnce() -> Result<T, Failure>,
-) -> Result<T, Failure> {
-    let made = match mkdir(&own.state, 0o710) {
-        Ok(()) => true,
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => false,
-        Err(error) => return Err(step("create", &own.state)(error)),
-    };
-    let done = renew_layer(own, Layer::Kept)
-        .and_then(|()| make_directories(own))
-        .and_then(|()| work());
-    if made && done.is_err() {
-        let _ = fs::remove_dir_all(&own.state);
-    }
-    done
-}
-
-/// Resets the data of a dead sandbox for a container that is created without one.
-fn renew_state(own: &ContainerPaths) -> Result<(), Failure> {
-    // Without this file, the layer's contents are discarded.
-    fs::remove_file(own.boot()).map_err(step("remove", &own.boot()))?;
-    renew_layer(own, Layer::Volatile)?;
-    make_directories(own)
-}
-
-/// Creates the contents of a container's state directory.
-fn make_directories(own: &ContainerPaths) -> Result<(), Failure> {
-    for directory in [own.upper(), own.work()] {
-        match mkdir(&directory, 0o755) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-                return Err(step("create", &directory)(error));
-            }
-            _ => {}
-        }
-    }
-    fs::write(own.boot(), container::boot_id()).map_err(step("write", &own.boot()))
-}
-
-/// Writes the container's `/etc` files, which may be mounted already. They are empty or missing, and are not truncated
-/// because that would flush them to disk on close (`auto_da_alloc`, ext4(5)).
-fn write_etc(plan: &Plan, own: &ContainerPaths) -> Result<(), Failure> {
-    let etc = &plan.etc;
-    for (name, content) in ETC
-        .iter()
-        .zip([&etc.hostname, &etc.hosts, &etc.resolv_conf])
-    {
-        let path = own.state.join(name);
-        let file = fs::OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .open(&path);
-        file.and_then(|mut file| file.write_all(content))
-            .map_err(step("write", &path))?;
-    }
-    Ok(())
-}
-
-/// The state directory that a sandbox prepares for its container. Removed on drop, unless a container has taken it.
-pub(super) struct SandboxData(Option<ContainerPaths>);
-
-impl SandboxData {
-    pub(super) fn make(paths: &ContainerPaths) -> Result<Self, Failure> {
-        mkdir(&paths.state, 0o710).map_err(step("create", &paths.state))?;
-        let data = Self(Some(paths.clone()));
-        make_directories(paths)?;
-        for name in ETC {
-            let path = paths.state.join(name);
-            fs::write(&path, "").map_err(step("create", &path))?;
-        }
-        Ok(data)
-    }
-
-    /// Moves the directory to the container. Returns `false` if the container already has one.
-    fn become_of(mut self, own: &ContainerPaths) -> bool {
-        let rename = |data: &mut ContainerPaths| {
-            renameat_with(CWD, &data.state, CWD, &own.state, RenameFlags::NOREPLACE).is_ok()
-        };
-        self.0.take_if(rename).is_some()
-    }
-}
-
-impl Drop for SandboxData {
-    fn drop(&mut self) {
-        if let Some(paths) = &self.0 {
-            let _ = fs::remove_dir_all(&paths.state);
-        }
-    }
-}
-
-/// Creates the directory of a container or sandbox, with the FIFOs of its process.
-pub(super) fn make_bundle(own: &ContainerPaths) -> Result<(), Failure> {
-    let parent = own.bundle.parent().filter(|parent| !parent.exists());
-    if let Some(parent) = parent {
-        // The exec root was emptied. Recreate it, so that the next supervisor finds new containers.
-        super::make_private(parent).map_err(|error| Failure::Step(chain(&error)))?;
-    }
-    for directory in [&own.bundle, &own.rootfs()] {
-        mkdir(directory, 0o700).map_err(step("create", directory))?;
-    }
-    let fifos = [
-        own.fifo(Stream::Stdout),
-        own.fifo(Stream::Stderr),
-        own.input(),
-        own.start_fifo(),
-        own.report_fifo(),
-    ];
-    for path in &fifos {
-        rustix::fs::mknodat(CWD, path, FileType::Fifo, Mode::from_raw_mode(0o600), 0)
-            .map_err(|errno| step("create", path)(errno.into()))?;
-    }
-    Ok(())
-}
-
 fn record(plan: &Plan, made_state: bool) -> Record {
     Record {
         version: container::record_version(plan, false),
         id: plan.id.clone(),
         pid: 0,
         start_time: 0,
-        boot_id: container::boot_id(),
+        boot_id: process_info::boot_id(),
         ready: false,
         made_state,
         started_at: None,
@@ -517,49 +316,10 @@ pub(super) fn abandon(container: &Container) {
         let _ = pidfd_send_signal(pidfd, Signal::KILL);
         let _ = waitid(WaitId::PidFd(pidfd.as_fd()), WaitIdOptions::EXITED);
     }
-    for error in remove(&container.paths, &container.cgroup) {
+    for error in directories::remove(&container.paths, &container.cgroup) {
         note(&error);
     }
     if container.record.made_state {
         let _ = fs::remove_dir_all(&container.paths.state);
     }
-}
-
-/// Removes the bundle and the cgroups of a container whose processes have exited. Continues after
-/// errors.
-pub(super) fn remove(paths: &ContainerPaths, cgroup: &Cgroup) -> Vec<String> {
-    let mut errors = Vec::new();
-    if let Err(error) = cgroup.remove_with_keeper(CGROUP_PATIENCE) {
-        errors.push(chain(&error));
-    }
-    match fs::remove_dir_all(&paths.bundle) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            errors.push(format!(
-                "failed to remove {}: {error}",
-                paths.bundle.display()
-            ));
-        }
-        _ => {}
-    }
-    errors
-}
-
-fn mkdir(path: &Path, mode: u32) -> io::Result<()> {
-    fs::DirBuilder::new().mode(mode).create(path)
-}
-
-fn step(what: &str, path: &Path) -> impl FnOnce(io::Error) -> Failure {
-    move |error| Failure::Step(format!("failed to {what} {}: {error}", path.display()))
-}
-
-/// Formats an error with its causes, for a reply.
-pub(crate) fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text.push_str(": ");
-        text.push_str(&error.to_string());
-        cause = error.source();
-    }
-    text
 }

@@ -14,11 +14,12 @@ use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Signal, WaitId, WaitIdOptions, pidfd_send_signal, waitid};
 
 use super::container::{Stage, Waiter};
+use super::log::note;
 use super::server::{Server, exec_data};
 use super::spawn::{Report, clone_inside, confinement, failed, open_group};
-use super::{create, note};
 use crate::cgroup::Cgroup;
 use crate::child::{self, ExecSetup, Streams};
+use crate::errors::chain;
 use crate::plan::{Confinement, ExecPlan};
 use crate::protocol::{ExecResult, Failure, Reply};
 use crate::sys::process::{self, Cloned};
@@ -66,7 +67,7 @@ impl Exec {
         // Covers a child that has not yet joined a v1 group.
         let _ = pidfd_send_signal(&self.pidfd, Signal::KILL);
         if let Err(error) = self.group.kill() {
-            note(&create::chain(&error));
+            note(&chain(&error));
         }
     }
 
@@ -134,7 +135,7 @@ impl Server {
         let groups = container
             .cgroup
             .make_exec(number)
-            .map_err(|error| Failure::Step(create::chain(&error)))?;
+            .map_err(|error| Failure::Step(chain(&error)))?;
         let own = groups.own_part();
         let exec = make(asker, &first, &groups, &confinement, plan).inspect_err(|_| {
             let _ = own.remove(Duration::ZERO);
@@ -201,7 +202,7 @@ impl Server {
                 exec.ended = Some((code, Instant::now()));
                 // Kill its background processes.
                 if let Err(error) = exec.group.kill() {
-                    note(&create::chain(&error));
+                    note(&chain(&error));
                 }
                 self.finish_exec(key);
             }

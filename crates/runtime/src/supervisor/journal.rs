@@ -18,8 +18,8 @@ use serde::{Deserialize, Serialize};
 use super::dropped;
 use super::output::{self, LINE_LIMIT, LogFile, Stamp};
 use super::replay::Replay;
-use crate::Stream;
 use crate::paths::{ContainerPaths, Paths};
+use crate::state::Stream;
 use crate::sys::shared::SharedMemory;
 
 /// One batch: the capacity of a FIFO.

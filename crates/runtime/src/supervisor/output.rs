@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 
 use jiff::{SignedDuration, Timestamp};
 
-use crate::Stream;
 use crate::paths::rotated;
 use crate::plan::LogConfig;
+use crate::state::Stream;
 
 /// A line longer than this is split, as Docker's log copier does (`defaultBufSize`).
 pub(super) const LINE_LIMIT: usize = 16 * 1024;

@@ -6,28 +6,26 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs;
-use std::io::{self, Write};
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
 use rustix::event::epoll;
 use rustix::fs::MemfdFlags;
-use rustix::process::{Signal, WaitId, WaitIdOptions, pidfd_send_signal, waitid};
 
-use super::create::{self, SandboxData};
+use super::container;
+use super::directories::{self, SandboxData};
+use super::log::note;
+use super::sandbox::{SANDBOX_PREFIX, Sandbox};
 use super::server::{Server, sandbox_data};
-use super::{container, note};
-use crate::cgroup::Cgroup;
 use crate::child::{self, SandboxSetup, WARM};
+use crate::errors::chain;
 use crate::paths::ContainerPaths;
 use crate::plan::{Layer, Plan, Shape};
+use crate::process_info;
 use crate::protocol::Failure;
-use crate::sys::fdpass;
 use crate::sys::process::{Cloned, clone_child};
 
-/// The prefix of sandbox names. No container id has it.
-pub(super) const SANDBOX_PREFIX: &str = "warm-";
 /// The maximum number of sandboxes. Each uses about 0.7 MB, mostly kernel memory.
 const CAPACITY: usize = 16;
 /// Below this count, a sandbox is created as soon as a container starts. It is more than one because creating a sandbox
@@ -68,53 +66,6 @@ impl Demand {
     fn next_change(&self, now: Instant) -> Option<Instant> {
         let ends = self.requests.iter().map(|at| *at + WINDOW);
         ends.filter(|end| *end > now).min()
-    }
-}
-
-/// A process in namespaces and cgroups of its own that waits for a plan.
-pub(super) struct Sandbox {
-    pub(super) name: String,
-    pub(super) paths: ContainerPaths,
-    pub(super) cgroup: Cgroup,
-    pub(super) pid: u32,
-    pub(super) start_time: u64,
-    pub(super) pidfd: OwnedFd,
-    pub(super) report: OwnedFd,
-    plan: fs::File,
-    wake: UnixStream,
-    /// `None` once the container has taken it.
-    data: Option<SandboxData>,
-    /// The layers of its overlay.
-    lower: Vec<String>,
-    ready: bool,
-}
-
-impl Sandbox {
-    /// Sends the plan to the sandbox's process, with the socket to the terminal relay if there is one. The process then
-    /// continues its setup.
-    pub(super) fn give(&mut self, plan: &Plan, relay: Option<OwnedFd>) -> io::Result<()> {
-        self.plan.write_all(&serde_json::to_vec(plan)?)?;
-        let relay: Vec<BorrowedFd<'_>> = relay.iter().map(AsFd::as_fd).collect();
-        fdpass::send(self.wake.as_fd(), &[1], &relay).map(drop)
-    }
-
-    /// Takes the state directory that was prepared for the container.
-    pub(super) fn take_data(&mut self) -> Option<SandboxData> {
-        self.data.take()
-    }
-
-    /// Kills the process and removes its resources.
-    pub(super) fn retire(&self) {
-        let _ = pidfd_send_signal(&self.pidfd, Signal::KILL);
-        let _ = waitid(WaitId::PidFd(self.pidfd.as_fd()), WaitIdOptions::EXITED);
-        for error in create::remove(&self.paths, &self.cgroup) {
-            note(&error);
-        }
-    }
-
-    fn has_ended(&self) -> bool {
-        let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
-        !matches!(waitid(WaitId::PidFd(self.pidfd.as_fd()), options), Ok(None))
     }
 }
 
@@ -295,7 +246,7 @@ impl Server {
         let sandbox = self
             .make_sandbox(name.clone(), &paths, &shape)
             .inspect_err(|_| {
-                create::remove(&paths, &self.cgroups.of(&name));
+                directories::remove(&paths, &self.cgroups.of(&name));
             })?;
         let key = self.next_key;
         self.next_key += 1;
@@ -318,12 +269,12 @@ impl Server {
     ) -> Result<Sandbox, Failure> {
         let step =
             |what: &'static str| move |error| Failure::Step(format!("failed to {what}: {error}"));
-        create::make_bundle(paths)?;
+        directories::make_bundle(paths)?;
         fs::write(paths.group_name(), &name).map_err(step("write the sandbox's name"))?;
         let cgroup = self
             .cgroups
             .make(&name, Vec::new(), &shape.device_rules)
-            .map_err(|error| Failure::Step(create::chain(&error)))?;
+            .map_err(|error| Failure::Step(chain(&error)))?;
         let report = container::open_reader(&paths.report_fifo())
             .map_err(step("open the sandbox's report FIFO"))?;
         let host = fs::File::open("/proc/self/ns/mnt")
@@ -333,7 +284,7 @@ impl Server {
         let (wake, woken) = UnixStream::pair().map_err(step("create a socket"))?;
         let directory = cgroup
             .open_v2()
-            .map_err(|error| Failure::Step(create::chain(&error)))?;
+            .map_err(|error| Failure::Step(chain(&error)))?;
         let data = SandboxData::make(paths)?;
         let flags = shape.namespaces.clone_flags;
         let lower = self.pool.lower.clone();
@@ -352,7 +303,7 @@ impl Server {
             })
         };
         Ok(Sandbox {
-            start_time: container::start_time(pid).unwrap_or(0),
+            start_time: process_info::start_time(pid).unwrap_or(0),
             name,
             paths: paths.clone(),
             cgroup,

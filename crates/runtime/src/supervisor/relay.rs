@@ -16,10 +16,11 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use rustix::process::{Pid, WaitOptions, waitpid};
 
-use super::container;
 use crate::paths::ContainerPaths;
-use crate::sys::{fdpass, process, terminal};
-use crate::{Stream, TerminalSize};
+use crate::process_info;
+use crate::state::Stream;
+use crate::sys::terminal::{self, TerminalSize};
+use crate::sys::{fdpass, process};
 
 /// How often a relay whose output is not being read checks that its container still exists.
 const LOOK: Timespec = Timespec {
@@ -99,7 +100,7 @@ fn rename() -> io::Result<()> {
     const ARGUMENTS: usize = 48;
     let arguments = fs::read("/proc/self/cmdline")?;
     let at = arguments.windows(OLD.len()).position(|word| word == OLD);
-    let start: Option<u64> = container::stat_field(std::process::id(), ARGUMENTS);
+    let start: Option<u64> = process_info::stat_field(std::process::id(), ARGUMENTS);
     if let (Some(at), Some(start)) = (at, start) {
         let memory = fs::OpenOptions::new().write(true).open("/proc/self/mem")?;
         memory.write_all_at(NEW, start + at as u64)?;

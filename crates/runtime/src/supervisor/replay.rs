@@ -11,7 +11,7 @@ use std::path::Path;
 
 use rustix::fs::{FallocateFlags, fallocate};
 
-use crate::Stream;
+use crate::state::Stream;
 
 /// The length of a frame's header.
 pub(crate) const HEADER: usize = 8;

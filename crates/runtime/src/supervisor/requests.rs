@@ -8,11 +8,13 @@ use jiff::Timestamp;
 use rustix::fs::{Mode, OFlags};
 use rustix::process::pidfd_send_signal;
 
-use super::container::{self, Container, Stage, Waiter};
-use super::note;
+use super::container::{Container, Stage, Waiter};
+use super::log::note;
 use super::server::Server;
 use super::{adopt, create};
+use crate::errors::chain;
 use crate::plan::{Layer, Plan, check_id};
+use crate::process_info;
 use crate::protocol::{Failure, PROTOCOL, Reply, Request};
 use crate::sys::process;
 
@@ -250,7 +252,7 @@ impl Server {
         let path = format!("/proc/{pid}/ns/net");
         let file = fs::File::open(&path)
             .map_err(|error| Failure::Step(format!("failed to open {path}: {error}")))?;
-        if container::start_time(pid) != Some(start_time) {
+        if process_info::start_time(pid) != Some(start_time) {
             return Err(Failure::State("the container has exited".to_owned()));
         }
         Ok(file.into())
@@ -359,7 +361,7 @@ impl Server {
         container
             .cgroup
             .kill()
-            .map_err(|error| Failure::Step(create::chain(&error)))
+            .map_err(|error| Failure::Step(chain(&error)))
     }
 
     fn freeze(&mut self, id: &str, frozen: bool) -> Result<(), Failure> {
@@ -374,7 +376,7 @@ impl Server {
         container
             .cgroup
             .freeze(frozen)
-            .map_err(|error| Failure::Step(create::chain(&error)))?;
+            .map_err(|error| Failure::Step(chain(&error)))?;
         container.paused = frozen;
         Ok(())
     }
@@ -425,7 +427,7 @@ impl Server {
         if container.stage != Stage::Exited
             && let Err(error) = container.cgroup.kill()
         {
-            note(&create::chain(&error));
+            note(&chain(&error));
         }
         self.delete_if_asked(key);
     }
@@ -438,7 +440,7 @@ fn open_root(container: &Container) -> Result<OwnedFd, Failure> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let root = rustix::fs::open(&path, flags, Mode::empty());
     // Checked after opening the root, so that the result applies to the process that owns it.
-    if container::start_time(pid) != Some(start_time) {
+    if process_info::start_time(pid) != Some(start_time) {
         return Err(Failure::State("the container has exited".to_owned()));
     }
     root.map_err(|errno| Failure::Step(format!("failed to open {path}: {errno}")))

@@ -15,16 +15,17 @@ use super::attached::Client;
 use super::container::{Container, Stage};
 use super::exec::{self, Exec};
 use super::journal::{Journal, PendingBatch};
+use super::log::note;
 use super::pool::Pool;
 use super::session::{self, Session};
-use super::{adopt, create, note, protect};
-use crate::Stream;
+use super::{adopt, protect};
 use crate::cgroup::CgroupHost;
+use crate::errors::chain;
 use crate::paths::Paths;
 use crate::plan::Rlimit;
 use crate::protocol::{Decoder, Reply, Request, build_of, encode};
-use crate::sys::fdpass;
-use crate::sys::process;
+use crate::state::Stream;
+use crate::sys::{fdpass, process};
 
 /// How often a container whose first process has exited is polled until cleanup is complete.
 const ENDING_INTERVAL: Duration = Duration::from_millis(2);
@@ -32,6 +33,9 @@ const ENDING_INTERVAL: Duration = Duration::from_millis(2);
 const STATUS_INTERVAL: Duration = Duration::from_millis(20);
 /// The delay before retrying an operation that ran out of descriptors or space.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The first argument of a supervisor that takes over its predecessor's process, session and log.
+pub(super) const RESUME: &str = "--resume";
 
 /// The source of an event. The keys of containers and connections are never reused.
 #[derive(Clone, Copy)]
@@ -137,7 +141,7 @@ impl Server {
         Ok(Self {
             paths,
             cgroups,
-            open_files: super::of_containers(&descriptors),
+            open_files: of_containers(&descriptors),
             descriptors,
             epoll: epoll::create(epoll::CreateFlags::CLOEXEC)?,
             listener: None,
@@ -322,7 +326,7 @@ impl Server {
         let words = [
             exe.clone().into_os_string(),
             "supervisor".into(),
-            super::RESUME.into(),
+            RESUME.into(),
         ];
         let args: Option<Vec<CString>> =
             words.iter().chain(&self.arguments).map(c_string).collect();
@@ -451,7 +455,7 @@ impl Server {
                 Ok(Some((frame, _))) => self.request((key, frame.sequence), frame.body),
                 Ok(None) => return,
                 Err(error) => {
-                    note(&create::chain(&error));
+                    note(&chain(&error));
                     self.disconnect(key);
                 }
             }
@@ -534,4 +538,16 @@ pub(super) fn exec_data(key: u64, part: exec::EventSource) -> epoll::EventData {
 
 pub(super) fn data(source: Source) -> epoll::EventData {
     epoll::EventData::new_u64(source.pack())
+}
+
+/// Returns the default open file limit of containers. It matches systemd's default for services, and therefore Docker's.
+/// With a limit of a million, some programs spend minutes closing every possible descriptor.
+fn of_containers(own: &Rlimit) -> Rlimit {
+    const SOFT: u64 = 1024;
+    const HARD: u64 = 524_288;
+    Rlimit {
+        resource: own.resource,
+        soft: own.soft.min(SOFT),
+        hard: own.hard.min(HARD),
+    }
 }

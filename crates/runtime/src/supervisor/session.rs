@@ -15,14 +15,14 @@ use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Signal, WaitId, WaitIdOptions, pidfd_send_signal, waitid};
 use serde::{Deserialize, Serialize};
 
-use super::container::{self, Container, Stage, Waiter};
+use super::container::{Container, Stage, UNKNOWN_CODE, Waiter};
+use super::log::note;
 use super::server::{Server, Source, data};
 use super::spawn::{Report, clone_inside, confinement, failed, open_group};
-use super::transitions::{UNKNOWN_CODE, code_of_wait_status, status_of_other};
-use super::{adopt, note};
 use crate::child::{self, ExecSetup, Streams};
 use crate::paths::ContainerPaths;
 use crate::plan::SessionPlan;
+use crate::process_info::{self, code_of_wait_status, status_of_other};
 use crate::protocol::{Failure, Reply, SessionId};
 use crate::sys::process::{self, Cloned};
 
@@ -305,7 +305,9 @@ fn recorded(container: &Container) -> Vec<Session> {
     let session = |mut record: Record| {
         let SessionId { pid, start_time } = record.session;
         let boot = &container.record.boot_id;
-        let pidfd = adopt::process_of(pid, start_time, boot).ok().flatten();
+        let pidfd = process_info::process_of(pid, start_time, boot)
+            .ok()
+            .flatten();
         if pidfd.is_none() {
             // It exited while no supervisor ran.
             record.code.get_or_insert(UNKNOWN_CODE);
@@ -313,7 +315,7 @@ fn recorded(container: &Container) -> Vec<Session> {
         let session = Session {
             place: container.paths.clone(),
             ended: record.code.map(|_| Instant::now()),
-            is_child: container::parent(pid) == Some(std::process::id()),
+            is_child: process_info::parent(pid) == Some(std::process::id()),
             pidfd,
             record,
             starting: None,
@@ -371,7 +373,7 @@ fn make(asker: Waiter, container: &Container, plan: &SessionPlan) -> Result<Sess
             report: their_report.into(),
         }),
         Cloned::Parent { pid, pidfd } => {
-            let start_time = container::start_time(pid).unwrap_or(0);
+            let start_time = process_info::start_time(pid).unwrap_or(0);
             Ok(Session {
                 place: container.paths.clone(),
                 record: Record {

@@ -4,9 +4,10 @@ use std::fs;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
-use super::{create, note};
+use super::log::note;
 use crate::cgroup::Cgroup;
 use crate::child::ChildFailure;
+use crate::errors::chain;
 use crate::paths::ContainerPaths;
 use crate::plan::Confinement;
 use crate::protocol::Failure;
@@ -55,7 +56,7 @@ pub(super) fn clone_inside(
 pub(super) fn open_group(group: &Cgroup) -> Result<Option<OwnedFd>, Failure> {
     group
         .open_v2()
-        .map_err(|error| Failure::Step(create::chain(&error)))
+        .map_err(|error| Failure::Step(chain(&error)))
 }
 
 /// The messages of a process before it executes its command: a failure, or the master side of its terminal.

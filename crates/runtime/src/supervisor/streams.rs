@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use rustix::event::epoll;
 
 use super::journal::{PumpError, Pumped};
-use super::note;
+use super::log::note;
 use super::server::{RETRY_INTERVAL, Server, Source, data};
-use crate::Stream;
+use crate::state::Stream;
 
 /// The minimum interval between error messages about one container's log.
 const NOTE_INTERVAL: Duration = Duration::from_mins(1);

@@ -1,20 +1,22 @@
 //! Handles a container becoming ready, and its exit.
 
 use std::fs;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
 use rustix::event::epoll;
 use rustix::process::{Signal, pidfd_send_signal};
 
-use super::container::{self, Container, Ending, Stage};
+use super::container::{Container, Ending, Stage, UNKNOWN_CODE};
+use super::directories;
+use super::log::note;
 use super::server::Server;
-use super::{create, note};
 use crate::child::{ChildFailure, READY};
+use crate::process_info::{self, code_of_wait_status, status_of_other};
 use crate::protocol::{Failure, Reply};
-use crate::sys::process::{self, pidfd_exit_status};
-use crate::{ExitStatus, Stream};
+use crate::state::{ExitStatus, Stream};
+use crate::sys::process;
 
 /// How long the daemon may take to report the status of a process that exited while no supervisor ran.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -22,8 +24,6 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the final output of an exited container may take to arrive.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The exit code of a container whose status was lost.
-pub(super) const UNKNOWN_CODE: i32 = 255;
 const UNSEEN: &str =
     "the exit code is unknown because the supervisor died before the container exited";
 
@@ -80,7 +80,8 @@ impl Server {
         };
         if container.record.kept {
             let first = container.paths.first_process();
-            container.record.first = first.and_then(|pid| Some((pid, container::start_time(pid)?)));
+            container.record.first =
+                first.and_then(|pid| Some((pid, process_info::start_time(pid)?)));
             if container.record.first.is_none()
                 && let Some(keeper) = &container.pidfd
             {
@@ -142,7 +143,7 @@ impl Server {
             };
             // Checked first, because the kernel may have the status only after the process was reaped.
             let record = &container.record;
-            let is_reaped = container::start_time(record.pid) != Some(record.start_time);
+            let is_reaped = process_info::start_time(record.pid) != Some(record.start_time);
             match adopted_status(container) {
                 Some(status) => found.push((*key, code_of_wait_status(status), None)),
                 None if is_reaped && container.pidfd.is_some()
@@ -327,7 +328,7 @@ impl Server {
             return;
         };
         self.by_id.remove(&container.record.id);
-        for error in create::remove(&container.paths, &container.cgroup) {
+        for error in directories::remove(&container.paths, &container.cgroup) {
             note(&error);
         }
         if container.record.made_state {
@@ -348,7 +349,7 @@ impl Server {
             return;
         }
         let askers = std::mem::take(&mut container.deleting);
-        let errors = create::remove(&container.paths, &container.cgroup);
+        let errors = directories::remove(&container.paths, &container.cgroup);
         if errors.is_empty() {
             let id = container.record.id.clone();
             self.containers.remove(&key);
@@ -363,31 +364,4 @@ impl Server {
 fn adopted_status(container: &Container) -> Option<i32> {
     let pidfd = container.pidfd.as_ref()?;
     status_of_other(container.record.pid, container.record.start_time, pidfd)
-}
-
-/// Returns the status of a process that exited as another process's child. Kernels before 6.15 discard it on reaping.
-pub(super) fn status_of_other(pid: u32, start_time: u64, pidfd: &OwnedFd) -> Option<i32> {
-    container::zombie_status(pid, start_time).or_else(|| pidfd_exit_status(pidfd.as_fd()))
-}
-
-/// Converts a waitpid(2) status to an exit code.
-pub(super) fn code_of_wait_status(status: i32) -> i32 {
-    let signal = status & 0x7f;
-    if signal == 0 {
-        status >> 8 & 0xff
-    } else {
-        128 + signal
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn wait_statuses_become_codes() {
-        assert_eq!(code_of_wait_status(0x2a00), 42);
-        assert_eq!(code_of_wait_status(9), 137);
-        assert_eq!(code_of_wait_status(0x8b), 139);
-    }
 }

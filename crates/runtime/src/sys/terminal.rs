@@ -4,7 +4,6 @@ use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 
 use super::check;
-use crate::TerminalSize;
 
 /// Unlocks the terminal behind a master, and opens it.
 pub(crate) fn open_peer(master: BorrowedFd<'_>) -> io::Result<OwnedFd> {
@@ -46,4 +45,29 @@ pub(crate) fn control(terminal: BorrowedFd<'_>) -> io::Result<()> {
     // SAFETY: the argument is a number: 0, to take no other session's terminal away.
     let result = unsafe { libc::ioctl(terminal.as_raw_fd(), libc::TIOCSCTTY, 0) };
     check(libc::c_long::from(result)).map(drop)
+}
+
+/// How many characters a terminal shows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct TerminalSize {
+    /// Lines.
+    pub rows: u16,
+    /// Characters per line.
+    pub columns: u16,
+}
+
+impl TerminalSize {
+    pub(crate) const BYTES: usize = 4;
+
+    pub(crate) fn to_bytes(self) -> [u8; Self::BYTES] {
+        let ([a, b], [c, d]) = (self.rows.to_le_bytes(), self.columns.to_le_bytes());
+        [a, b, c, d]
+    }
+
+    pub(crate) fn from_bytes([a, b, c, d]: [u8; Self::BYTES]) -> Self {
+        Self {
+            rows: u16::from_le_bytes([a, b]),
+            columns: u16::from_le_bytes([c, d]),
+        }
+    }
 }

@@ -1,0 +1,464 @@
+//! Finds the host's cgroup hierarchies, and creates the cgroups of containers in them.
+
+use std::collections::HashMap;
+use std::fs;
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::path::{Path, PathBuf};
+
+use super::error::{CgroupError, failed};
+use super::group::{Cgroup, INNER, make_dir, move_processes, open_dir, pids};
+use super::{device, write};
+use crate::plan::{DeviceRule, Limits};
+use crate::sys::bpf;
+
+/// v1 controllers without which no container is created. Other hierarchies are skipped if they are read-only.
+const REQUIRED: [&str; 4] = ["memory", "cpu", "cpuacct", "pids"];
+
+/// All known v1 hierarchies. Programs depend on those that hold no limit, too: a JVM ignores its limits without `cpuset`,
+/// dockerd needs `devices`, and systemd needs `name=systemd`.
+///
+/// Without a v2 tree the first one tracks a container's processes, so it must accept processes without any setup.
+const CONTROLLERS: [&str; 15] = [
+    "pids",
+    "memory",
+    "cpu",
+    "cpuacct",
+    "blkio",
+    "cpuset",
+    "devices",
+    "freezer",
+    "hugetlb",
+    "misc",
+    "name=systemd",
+    "net_cls",
+    "net_prio",
+    "perf_event",
+    "rdma",
+];
+
+/// The cgroup trees of this machine as this process sees them.
+pub(crate) struct CgroupHost {
+    pub(super) parent: String,
+    /// Where the v2 tree is mounted, and the controllers it offers.
+    pub(super) v2: Option<(PathBuf, Vec<String>)>,
+    /// v1 controllers and where their hierarchy is mounted; two controllers may share one.
+    pub(super) v1: HashMap<String, PathBuf>,
+    /// Device programs by their rules; containers with the same rules share one.
+    pub(super) programs: HashMap<Vec<DeviceRule>, OwnedFd>,
+}
+
+impl CgroupHost {
+    /// Finds the trees, and prepares them for containers.
+    pub(crate) fn detect(parent: &str) -> Result<Self, CgroupError> {
+        let host = Self::find(parent)?;
+        host.make_parent(Path::new(parent))?;
+        Ok(host)
+    }
+
+    /// Finds the trees in `/proc/self/mountinfo`. The mount points count as the roots, so in a container or cgroup
+    /// namespace the groups are created below the visible root.
+    pub(crate) fn find(parent: &str) -> Result<Self, CgroupError> {
+        let path = Path::new("/proc/self/mountinfo");
+        let text = fs::read_to_string(path).map_err(failed("read", path))?;
+        let (v2, v1) = parse_mounts(&text);
+        let v2 = match v2 {
+            None => None,
+            Some(root) => {
+                let file = root.join("cgroup.controllers");
+                let names = fs::read_to_string(&file).map_err(failed("read", &file))?;
+                Some((root, names.split_whitespace().map(str::to_owned).collect()))
+            }
+        };
+        if v2.is_none() && v1.is_empty() {
+            let source =
+                io::Error::new(io::ErrorKind::NotFound, "no cgroup file system is mounted");
+            return Err(failed("find", Path::new("/sys/fs/cgroup"))(source));
+        }
+        Ok(Self {
+            parent: parent.to_owned(),
+            v2,
+            v1,
+            programs: HashMap::new(),
+        })
+    }
+
+    /// Creates the parent v2 group of containers, and enables the required controllers down to it.
+    fn make_parent(&self, path: &Path) -> Result<(), CgroupError> {
+        let Some((root, controllers)) = &self.v2 else {
+            return Ok(());
+        };
+        let mut groups = vec![root.clone()];
+        for name in path {
+            groups.push(groups[groups.len() - 1].join(name));
+        }
+        make_dirs(&root.join(path))?;
+        let is_ours = path == Path::new(&self.parent);
+        let wanted: Vec<String> = ["memory", "cpu", "pids", "cpuset", "io"]
+            .iter()
+            .filter(|name| controllers.iter().any(|known| known == *name))
+            .map(|name| format!("+{name}"))
+            .collect();
+        if wanted.is_empty() {
+            return Ok(());
+        }
+        for group in &groups {
+            let file = group.join("cgroup.subtree_control");
+            let result = fs::write(&file, wanted.join(" "));
+            match result {
+                // "No internal processes": the visible root is a group with processes, as in a container.
+                Err(error) if error.raw_os_error() == Some(libc::EBUSY) && is_ours => {
+                    move_processes_to_leaf(group)?;
+                    fs::write(&file, wanted.join(" "))
+                        .map_err(failed("enable controllers in", &file))?;
+                }
+                Err(error) if error.raw_os_error() == Some(libc::EBUSY) => {
+                    let text = "the cgroup contains processes; choose an empty cgroup";
+                    let error = io::Error::new(error.kind(), text);
+                    return Err(failed("create a child of", group)(error));
+                }
+                other => other.map_err(failed("enable controllers in", &file))?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the path of a named group, relative to the root of a tree.
+    fn place(&self, name: &str) -> PathBuf {
+        match name.strip_prefix('/') {
+            Some(path) => path.into(),
+            None => Path::new(&self.parent).join(name),
+        }
+    }
+
+    /// Returns the group name for an external runtime's container: its path from the root of each tree.
+    pub(crate) fn name_of_inner(&self, name: &str) -> String {
+        let path = Path::new("/").join(self.place(name)).join(INNER);
+        path.to_string_lossy().into_owned()
+    }
+
+    /// Returns the direct child of our parent that is or contains a group, or `None` if the group
+    /// is elsewhere.
+    pub(crate) fn leftover(&self, name: &str) -> Option<String> {
+        let place = self.place(name);
+        let below = place.strip_prefix(&self.parent).ok()?;
+        Some(below.iter().next()?.to_str()?.to_owned())
+    }
+
+    /// The groups the container `id` has or would have.
+    pub(crate) fn of(&self, id: &str) -> Cgroup {
+        let place = self.place(id);
+        let below = |root: &Path| root.join(&place);
+        let mut v1: Vec<(String, PathBuf)> = Vec::new();
+        for controller in CONTROLLERS {
+            let Some(root) = self.v1.get(controller) else {
+                continue;
+            };
+            let path = below(root);
+            match v1.iter_mut().find(|(_, known)| *known == path) {
+                Some((names, _)) => {
+                    names.push(',');
+                    names.push_str(controller);
+                }
+                None => v1.push((controller.to_owned(), path)),
+            }
+        }
+        Cgroup {
+            v2: self.v2.as_ref().map(|(root, _)| below(root)),
+            v1,
+        }
+    }
+
+    /// Returns a container's current groups. An update of its limits may have created additional ones.
+    pub(crate) fn again(&self, group: &Cgroup) -> Option<Cgroup> {
+        // The v2 group never changes.
+        if self.v1.is_empty() {
+            return None;
+        }
+        let mut paths = group.v2.iter().chain(group.v1.iter().map(|(_, path)| path));
+        let path = paths.next()?;
+        let v2 = self.v2.iter().map(|(root, _)| root);
+        let mut roots = v2.chain(self.v1.values());
+        let place = roots.find_map(|root| path.strip_prefix(root).ok())?;
+        Some(self.of(&format!("/{}", place.to_str()?)).existing())
+    }
+
+    pub(crate) fn v2_has(&self, controller: &str) -> bool {
+        self.v2
+            .as_ref()
+            .is_some_and(|(_, names)| names.iter().any(|name| name == controller))
+    }
+
+    /// Creates the container's groups with their limits. On failure, the caller cleans up with [`Cgroup::remove`].
+    pub(crate) fn create(
+        &mut self,
+        name: &str,
+        limits: &Limits,
+        devices: &[DeviceRule],
+    ) -> Result<Cgroup, CgroupError> {
+        let group = self.make(name, needed(limits), devices)?;
+        self.limit(&group, limits)?;
+        Ok(group)
+    }
+
+    /// Changes the limits of a container's groups. A limit that is `None` is left unchanged.
+    pub(crate) fn update(
+        &self,
+        name: &str,
+        group: &Cgroup,
+        limits: &Limits,
+    ) -> Result<(), CgroupError> {
+        self.limit(group, limits)?;
+        self.extend(name, group, limits)
+    }
+
+    /// Creates the groups that a container lacks. Releases up to 0.2.0 created `cpuset` and `blkio` groups only on demand.
+    pub(super) fn extend(
+        &self,
+        name: &str,
+        group: &Cgroup,
+        limits: &Limits,
+    ) -> Result<(), CgroupError> {
+        for (controllers, path) in self.of(name).v1 {
+            let has = |wanted: &&str| controllers.split(',').any(|name| name == *wanted);
+            if path.is_dir() || !needed(limits).iter().any(has) {
+                continue;
+            }
+            make_dirs(&path)?;
+            for controller in controllers.split(',') {
+                write::v1(controller, &path, limits)?;
+            }
+            move_processes(group, &path)?;
+        }
+        Ok(())
+    }
+
+    /// Creates groups without limits. It fails if a `needed` controller is mounted read-only.
+    pub(crate) fn make(
+        &mut self,
+        name: &str,
+        mut needed: Vec<&str>,
+        devices: &[DeviceRule],
+    ) -> Result<Cgroup, CgroupError> {
+        needed.extend(REQUIRED);
+        let all = self.of(name);
+        if let Some(parent) = self.place(name).parent()
+            && parent != Path::new(&self.parent)
+        {
+            self.make_parent(parent)?;
+        }
+        if let Some(v2) = &all.v2 {
+            make_dir(v2)?;
+        }
+        let devices_done = match &all.v2 {
+            Some(v2) if !devices.is_empty() => self.attach_devices(v2, devices)?,
+            _ => devices.is_empty(),
+        };
+        if !devices_done {
+            needed.push("devices");
+        }
+        let mut v1 = Vec::new();
+        for (controllers, path) in all.v1 {
+            let has = |wanted: &str| controllers.split(',').any(|name| name == wanted);
+            match make_dirs(&path) {
+                Err(error) if error.is_read_only() && !needed.iter().copied().any(has) => continue,
+                other => other?,
+            }
+            if has("cpuset") {
+                write::v1("cpuset", &path, &Limits::default())?;
+            }
+            // With a device program, the v1 rules only keep `devices.list` accurate.
+            if has("devices") && (!devices_done || device::is_allow_list(devices)) {
+                device::write_v1(&path, devices)?;
+            }
+            v1.push((controllers, path));
+        }
+        Ok(Cgroup { v2: all.v2, v1 })
+    }
+
+    /// Writes the limits of a container into its groups.
+    pub(crate) fn limit(&self, group: &Cgroup, limits: &Limits) -> Result<(), CgroupError> {
+        self.write(group, limits)?;
+        let parent = group.v2.as_deref().and_then(Path::parent);
+        // The memory protection of a user-chosen parent is left to the user.
+        if let Some(parent) = parent.filter(|parent| parent.ends_with(&self.parent))
+            && limits.memory_reservation.is_some()
+            && self.v2_has("memory")
+        {
+            write::protect_below(parent)?;
+        }
+        Ok(())
+    }
+
+    /// Writes the limits without changing any parent group.
+    pub(super) fn write(&self, group: &Cgroup, limits: &Limits) -> Result<(), CgroupError> {
+        if let Some(v2) = &group.v2 {
+            write::v2(v2, limits, |controller| self.v2_has(controller))?;
+        }
+        for (controllers, path) in &group.v1 {
+            for controller in controllers.split(',') {
+                write::v1(controller, path, limits)?;
+            }
+        }
+        write::huge_pages(group, limits)
+    }
+
+    /// Attaches a device program. Returns `false` if the kernel does not support them, so the v1
+    /// controller must be used.
+    fn attach_devices(&mut self, group: &Path, rules: &[DeviceRule]) -> Result<bool, CgroupError> {
+        if !self.programs.contains_key(rules) {
+            match bpf::load_device_program(&device::program(rules)) {
+                Ok(program) => drop(self.programs.insert(rules.to_vec(), program)),
+                Err(_) if self.v1.contains_key("devices") => return Ok(false),
+                Err(error) => return Err(failed("load the device program for", group)(error)),
+            }
+        }
+        let program = &self.programs[rules];
+        let directory = open_dir(group)?;
+        bpf::attach_device_program(directory.as_fd(), program.as_fd())
+            .map_err(failed("attach the device program to", group))?;
+        Ok(true)
+    }
+
+    /// Returns the ids of all groups below our parent, which a dead supervisor may have left.
+    pub(crate) fn leftovers(&self) -> Vec<String> {
+        let v2 = self.v2.as_ref().map(|(root, _)| root);
+        let mut ids: Vec<String> = v2
+            .into_iter()
+            .chain(self.v1.values())
+            .filter_map(|root| fs::read_dir(root.join(&self.parent)).ok())
+            .flatten()
+            .flatten()
+            .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
+            .filter_map(|entry| entry.file_name().into_string().ok())
+            .collect();
+        ids.sort();
+        ids.dedup();
+        ids
+    }
+
+    /// Removes the parent groups; those that still hold a container stay.
+    pub(crate) fn remove_parent(&self) {
+        let v2 = self.v2.as_ref().map(|(root, _)| root);
+        for root in v2.into_iter().chain(self.v1.values()) {
+            // EBUSY and ENOENT are expected: the group is in use or does not exist.
+            let _ = fs::remove_dir(root.join(&self.parent));
+        }
+    }
+}
+
+/// The v1 controllers that these limits need beside [`REQUIRED`].
+pub(super) fn needed(limits: &Limits) -> Vec<&'static str> {
+    let mut needed = Vec::new();
+    if limits.cpuset_cpus.is_some() || limits.cpuset_mems.is_some() {
+        needed.push("cpuset");
+    }
+    if limits.blkio_weight.is_some()
+        || !limits.throttles.is_empty()
+        || !limits.device_weights.is_empty()
+    {
+        needed.push("blkio");
+    }
+    needed
+}
+
+/// Creates a group and its ancestors.
+fn make_dirs(path: &Path) -> Result<(), CgroupError> {
+    fs::create_dir_all(path).map_err(failed("create", path))
+}
+
+/// Moves a group's processes into a leaf below it, so that it can delegate controllers. A container's init must do
+/// the same.
+fn move_processes_to_leaf(group: &Path) -> Result<(), CgroupError> {
+    let leaf = group.join("shoal-host");
+    make_dir(&leaf)?;
+    let file = leaf.join("cgroup.procs");
+    for pid in pids(group) {
+        // Processes that have exited (ESRCH) and kernel threads (EINVAL) do not prevent delegation.
+        let _ = fs::write(&file, pid.as_raw_nonzero().to_string());
+    }
+    Ok(())
+}
+
+/// The v2 mount point and the v1 controllers' mount points of a mountinfo text (proc(5)).
+pub(super) fn parse_mounts(text: &str) -> (Option<PathBuf>, HashMap<String, PathBuf>) {
+    let (mut v2, mut v1) = (None, HashMap::new());
+    for line in text.lines() {
+        let Some((mount, filesystem)) = line.split_once(" - ") else {
+            continue;
+        };
+        let Some(point) = mount.split(' ').nth(4) else {
+            continue;
+        };
+        let mut fields = filesystem.split(' ');
+        match fields.next() {
+            Some("cgroup2") if v2.is_none() => v2 = Some(PathBuf::from(point)),
+            Some("cgroup") => {
+                let options = fields.nth(1).unwrap_or_default();
+                for controller in options.split(',').filter(|word| CONTROLLERS.contains(word)) {
+                    v1.entry(controller.to_owned())
+                        .or_insert_with(|| PathBuf::from(point));
+                }
+            }
+            _ => {}
+        }
+    }
+    (v2, v1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hybrid_and_unified_mounts_are_recognised() {
+        let hybrid = "\
+35 31 0:29 / /sys/fs/cgroup/memory rw,relatime - cgroup cgroup rw,memory\n\
+36 31 0:30 / /sys/fs/cgroup/cpu,cpuacct rw - cgroup cgroup rw,cpu,cpuacct\n\
+40 31 0:37 / /sys/fs/cgroup/systemd rw,relatime - cgroup cgroup rw,name=systemd\n\
+41 31 0:38 / /sys/fs/cgroup/unified rw,relatime - cgroup2 cgroup2 rw\n";
+        let (v2, v1) = parse_mounts(hybrid);
+        assert_eq!(v2.as_deref(), Some(Path::new("/sys/fs/cgroup/unified")));
+        assert_eq!(v1.len(), 4);
+        assert_eq!(v1["cpuacct"], Path::new("/sys/fs/cgroup/cpu,cpuacct"));
+        let (v2, v1) =
+            parse_mounts("30 23 0:26 / /sys/fs/cgroup rw shared:9 - cgroup2 cgroup2 rw\n");
+        assert_eq!(v2.as_deref(), Some(Path::new("/sys/fs/cgroup")));
+        assert!(v1.is_empty());
+    }
+
+    #[test]
+    fn controllers_that_share_a_hierarchy_share_a_directory() {
+        let v1 = [("cpu", "/c"), ("cpuacct", "/c"), ("pids", "/p")];
+        let host = CgroupHost {
+            parent: "shoal".to_owned(),
+            v2: None,
+            v1: v1
+                .map(|(name, path)| (name.to_owned(), PathBuf::from(path)))
+                .into(),
+            programs: HashMap::new(),
+        };
+        let names: Vec<String> = host.of("id").v1.into_iter().map(|(name, _)| name).collect();
+        assert_eq!(names, ["pids", "cpu,cpuacct"]);
+    }
+
+    #[test]
+    fn a_group_may_be_anywhere() {
+        let host = CgroupHost {
+            parent: "shoal".to_owned(),
+            v2: Some(("/two".into(), Vec::new())),
+            v1: [("pids".to_owned(), "/one".into())].into(),
+            programs: HashMap::new(),
+        };
+        for (name, place, leftover) in [
+            ("id", "shoal/id", Some("id")),
+            ("/web/id", "web/id", None),
+            ("/shoal/web/id", "shoal/web/id", Some("web")),
+        ] {
+            let group = host.of(name);
+            assert_eq!(group.v2, Some(Path::new("/two").join(place)));
+            assert_eq!(group.v1[0].1, Path::new("/one").join(place));
+            assert_eq!(host.leftover(name).as_deref(), leftover);
+        }
+    }
+}

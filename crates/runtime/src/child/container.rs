@@ -1,0 +1,154 @@
+//! Sets up the first process of an engine's container, in the order that [`super`] describes.
+
+use std::fs;
+use std::io::{self, Read, Write};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::path::Path;
+
+use super::directories::RootDirectories;
+use super::failure::{ChildFailure, Context, READY, fail};
+use super::setup::{Pipes, confine, names, open_fifo, set_oom_score, set_rlimit, settle};
+use super::stage::Stage;
+use super::{exec, rootfs, sysctl, terminal, user};
+use crate::cgroup::Cgroup;
+use crate::errors::describe;
+use crate::paths::ContainerPaths;
+use crate::plan::{Input, Plan, Rlimit};
+use crate::sys::{memory, process};
+
+/// Becomes the container. Never returns; a failure is written to the report FIFO. `descriptors` is the open file limit
+/// unless the plan sets one. `relay` receives the master side of the terminal, if there is one.
+pub(crate) fn run(
+    plan: &Plan,
+    paths: &ContainerPaths,
+    cgroup: &Cgroup,
+    descriptors: &Rlimit,
+    relay: Option<OwnedFd>,
+) -> ! {
+    // Inherited descriptors would keep the supervisor's sockets open after it exits.
+    let kept: Vec<BorrowedFd<'_>> = relay.iter().map(AsFd::as_fd).collect();
+    // In a shared pid namespace, other processes can see this one, and its memory is a copy of the
+    // supervisor's.
+    let hidden = if plan.namespaces.owns(libc::CLONE_NEWPID) {
+        Ok(())
+    } else {
+        process::set_not_dumpable()
+    };
+    let opened = hidden
+        .and_then(|()| process::close_all_but(&kept))
+        .and_then(|()| open_fifo(&paths.report_fifo()));
+    let Ok(mut report) = opened else {
+        process::exit_now(128)
+    };
+    let Err(failure) = build(plan, paths, cgroup, descriptors, relay, &mut report);
+    fail(&failure, &mut report)
+}
+
+fn build(
+    plan: &Plan,
+    paths: &ContainerPaths,
+    cgroup: &Cgroup,
+    descriptors: &Rlimit,
+    relay: Option<OwnedFd>,
+    report: &mut fs::File,
+) -> Result<std::convert::Infallible, ChildFailure> {
+    let pipes = Pipes {
+        relay,
+        ..Pipes::open(paths)?
+    };
+    settle(&plan.namespaces, cgroup)?;
+    let view = RootDirectories::of_host(&plan.rootfs, paths);
+    complete(plan, &view, cgroup, descriptors, None, &pipes, report)
+}
+
+/// Performs the plan-specific setup, and executes the program.
+pub(super) fn complete(
+    plan: &Plan,
+    view: &RootDirectories,
+    cgroup: &Cgroup,
+    descriptors: &Rlimit,
+    stage: Option<Stage>,
+    pipes: &Pipes,
+    report: &mut fs::File,
+) -> Result<std::convert::Infallible, ChildFailure> {
+    let score = plan.process.oom_score_adj.unwrap_or(0);
+    if stage.is_none() || score != 0 {
+        set_oom_score(score);
+    }
+    names(plan)?;
+    rootfs::enter(plan, view, cgroup, stage.as_ref())?;
+    let is_staged = stage.is_some();
+    // The rest of the stage is dropped here, so that nothing of the host stays reachable.
+    let deferred = sysctl::write(&plan.sysctls, stage.map(|stage| stage.sysctls))?;
+    if plan.namespaces.owns(libc::CLONE_NEWNET) && !is_staged {
+        process::loopback_up().context(|| "bring up the loopback interface".to_owned())?;
+    }
+    // Docker creates a missing working directory, as root, with the daemon's umask.
+    let made = fs::create_dir_all(&plan.process.cwd);
+    if !is_staged {
+        rootfs::hide(&plan.readonly_paths, &plan.masked_paths)?;
+    }
+    if plan.readonly_root {
+        rootfs::protect_root()?;
+    }
+    let user = user::resolve(&plan.process)?;
+    if let Err(error) = made
+        && !Path::new(&plan.process.cwd).is_dir()
+    {
+        return Err(ChildFailure::new(format!(
+            "failed to create working directory {:?}: {}",
+            plan.process.cwd,
+            describe(&error)
+        )));
+    }
+    for limit in [descriptors].into_iter().chain(&plan.process.rlimits) {
+        set_rlimit(limit.resource, limit.soft, limit.hard)?;
+    }
+    let terminal = match &pipes.relay {
+        Some(relay) => Some(terminal::make(relay.as_fd(), plan.process.terminal_size)?),
+        None => None,
+    };
+    // An anonymous pipe, because reopening a FIFO as /dev/stdin would wait for a writer that may be gone. The daemon opens its
+    // end through /proc before the start.
+    let once = (plan.process.input == Input::Once)
+        .then(io::pipe)
+        .transpose();
+    let once = once.context(|| "create the stdin pipe".to_owned())?;
+    let once = once.map(|(reader, writer)| (fs::File::from(OwnedFd::from(reader)), writer));
+    let own_input = once.as_ref().map_or(&pipes.input[0], |(reader, _)| reader);
+    let [out, err] = &pipes.output;
+    let [input, out, err] = match (&terminal, plan.process.input) {
+        (Some(terminal), _) => [terminal; 3],
+        (None, Input::Nothing) => [&pipes.null, out, err],
+        // A process that has a FIFO open read-write is its own writer and never sees end of file. The pipe's writer closes on
+        // exec.
+        (None, Input::Open | Input::Once) => [own_input, out, err],
+    };
+    for file in [own_input, out, err] {
+        // Lets the program's user reopen /dev/stdout and the other standard streams.
+        rustix::fs::fchown(file, Some(rustix::fs::Uid::from_raw(user.uid)), None)
+            .context(|| "change the owner of the FIFOs".to_owned())?;
+    }
+    process::new_session_keyring(&format!("_ses.{}", plan.id))
+        .context(|| "create a session keyring".to_owned())?;
+    rustix::stdio::dup2_stdin(input).context(|| "set stdin".to_owned())?;
+    rustix::stdio::dup2_stdout(out).context(|| "set stdout".to_owned())?;
+    rustix::stdio::dup2_stderr(err).context(|| "set stderr".to_owned())?;
+
+    report
+        .write_all(&[READY])
+        .context(|| "report readiness".to_owned())?;
+    // Release the pages now, because the exec would otherwise do it while a client waits. Those still needed are
+    // faulted back in.
+    memory::forget_program();
+    let filter = plan.seccomp.as_ref();
+    // Drop privileges while waiting for the start, so that the start is faster. A failure is reported by the start.
+    let confined = (deferred.is_none() && filter.is_none_or(|filter| filter.lets_wait))
+        .then(|| confine(&plan.process, filter, &user, 0));
+    (&pipes.start)
+        .read_exact(&mut [0])
+        .context(|| "wait for the start signal".to_owned())?;
+    deferred.map_or(Ok(()), sysctl::Deferred::write)?;
+    confined.unwrap_or_else(|| confine(&plan.process, filter, &user, 0))?;
+    exec::become_program(&plan.process, &user, report)
+}

@@ -1,0 +1,79 @@
+//! How a container's process reports readiness and failures to its parent.
+
+use std::fs;
+use std::io::{self, Write};
+
+use serde::{Deserialize, Serialize};
+
+use crate::errors::describe;
+use crate::sys::process;
+
+/// The byte that reports that a container is ready to be started.
+pub(crate) const READY: u8 = b'R';
+
+/// Why a container could not be created or started, as the child reports it to the supervisor.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ChildFailure {
+    /// What failed, with its cause, in Docker's words where Docker has some.
+    pub(crate) message: String,
+    /// The exit code Docker gives such a container: 127 not found, 126 not executable, 128 otherwise.
+    pub(crate) exit_code: i32,
+    /// The request caused the failure, so a retry will probably fail too.
+    #[serde(default)]
+    pub(crate) is_lasting: bool,
+}
+
+impl ChildFailure {
+    pub(super) fn new(message: impl Into<String>) -> Self {
+        Self {
+            message: message.into(),
+            exit_code: 128,
+            is_lasting: true,
+        }
+    }
+
+    pub(super) fn of_io(context: &str, error: &io::Error) -> Self {
+        Self {
+            is_lasting: is_lasting(error),
+            ..Self::new(format!("{context}: {}", describe(error)))
+        }
+    }
+}
+
+/// Adds the failed action to an I/O error.
+pub(super) trait Context<T> {
+    fn context(self, what: impl FnOnce() -> String) -> Result<T, ChildFailure>;
+}
+
+impl<T, E: Into<io::Error>> Context<T> for Result<T, E> {
+    fn context(self, what: impl FnOnce() -> String) -> Result<T, ChildFailure> {
+        self.map_err(|error| ChildFailure::of_io(&format!("failed to {}", what()), &error.into()))
+    }
+}
+
+/// Whether an OS error was caused by the request rather than by a shortage of resources.
+fn is_lasting(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::InvalidData
+        || matches!(
+            error.raw_os_error(),
+            Some(
+                libc::EINVAL
+                    | libc::ENOTDIR
+                    | libc::EISDIR
+                    | libc::EEXIST
+                    | libc::ENAMETOOLONG
+                    | libc::ELOOP
+                    | libc::EROFS
+                    | libc::EPERM
+                    | libc::EACCES
+                    | libc::ERANGE
+            )
+        )
+}
+
+pub(super) fn fail(failure: &ChildFailure, report: &mut fs::File) -> ! {
+    let text = serde_json::to_vec(failure).unwrap_or_default();
+    // If the reader is gone, only the exit code reports the failure.
+    let _ = report.write_all(&text);
+    process::exit_now(failure.exit_code)
+}

@@ -1,0 +1,175 @@
+//! The setup steps that all kinds of container processes share.
+
+use std::fs;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::Path;
+
+use nix::sched::{CloneFlags, setns, unshare};
+
+use super::failure::{ChildFailure, Context};
+use super::{procfs, user};
+use crate::cgroup::Cgroup;
+use crate::paths::ContainerPaths;
+use crate::plan::{Namespaces, Plan, ProcessPlan};
+use crate::seccomp::SeccompFilter;
+use crate::state::Stream;
+use crate::sys::process;
+
+pub(super) fn open_fifo(path: &Path) -> io::Result<fs::File> {
+    fs::OpenOptions::new().read(true).write(true).open(path)
+}
+
+/// The channels between the container's process and the supervisor, other than the report.
+pub(super) struct Pipes {
+    pub(super) start: fs::File,
+    pub(super) null: fs::File,
+    pub(super) output: [fs::File; 2],
+    /// The container's input, opened read-write and read-only.
+    pub(super) input: [fs::File; 2],
+    /// The socket to the terminal relay, if there is a terminal.
+    pub(super) relay: Option<OwnedFd>,
+}
+
+impl Pipes {
+    pub(super) fn open(paths: &ContainerPaths) -> Result<Self, ChildFailure> {
+        let start = open_fifo(&paths.start_fifo()).context(|| "open the start FIFO".to_owned())?;
+        let null = fs::File::open("/dev/null").context(|| "open /dev/null".to_owned())?;
+        let output = [
+            open_fifo(&paths.fifo(Stream::Stdout)).context(|| "open the stdout FIFO".to_owned())?,
+            open_fifo(&paths.fifo(Stream::Stderr)).context(|| "open the stderr FIFO".to_owned())?,
+        ];
+        // The read-only end is opened second, because that blocks until there is a writer.
+        let input = [
+            open_fifo(&paths.input()).context(|| "open the stdin FIFO".to_owned())?,
+            fs::File::open(paths.input()).context(|| "open the stdin FIFO".to_owned())?,
+        ];
+        Ok(Self {
+            start,
+            null,
+            output,
+            input,
+            relay: None,
+        })
+    }
+}
+
+/// Creates a session, and joins the cgroups and namespaces.
+pub(super) fn settle(namespaces: &Namespaces, cgroup: &Cgroup) -> Result<(), ChildFailure> {
+    rustix::process::setsid().context(|| "create a session".to_owned())?;
+    join_v1(cgroup)?;
+    if namespaces.cgroup {
+        unshare(CloneFlags::CLONE_NEWCGROUP).context(|| "create a cgroup namespace".to_owned())?;
+    }
+    for (flag, path) in &namespaces.joined {
+        let what = || format!("join the namespace {}", path.display());
+        let namespace = fs::File::open(path).context(what)?;
+        // The flag makes the kernel reject a namespace of another type.
+        let flag = i32::try_from(*flag)
+            .map_err(io::Error::other)
+            .context(what)?;
+        setns(namespace, CloneFlags::from_bits_retain(flag)).context(what)?;
+    }
+    Ok(())
+}
+
+/// Must be called in every container, because the supervisor's low score is inherited. Lowering it needs
+/// `CAP_SYS_RESOURCE`, which a daemon in a container may lack.
+pub(super) fn set_oom_score(score: i32) {
+    let _ = fs::write("/proc/self/oom_score_adj", score.to_string());
+}
+
+pub(super) fn join_v1(cgroup: &Cgroup) -> Result<(), ChildFailure> {
+    for (_, group) in &cgroup.v1 {
+        let tasks = group.join("tasks");
+        fs::write(&tasks, "0").context(|| format!("join cgroup {}", tasks.display()))?;
+    }
+    Ok(())
+}
+
+pub(super) fn names(plan: &Plan) -> Result<(), ChildFailure> {
+    if let Some(name) = &plan.hostname {
+        nix::unistd::sethostname(name).context(|| format!("set hostname {name:?}"))?;
+    }
+    if let Some(name) = &plan.domainname {
+        process::set_domainname(name).context(|| format!("set domain name {name:?}"))?;
+    }
+    Ok(())
+}
+
+/// Sets a limit. If raising limits is not permitted, it is capped at this process's hard limit.
+pub(super) fn set_rlimit(resource: u32, soft: u64, hard: u64) -> Result<(), ChildFailure> {
+    let result = match process::set_rlimit(resource, soft, hard) {
+        Err(error) if error.raw_os_error() == Some(libc::EPERM) => process::rlimit(resource)
+            .and_then(|(_, own)| process::set_rlimit(resource, soft.min(own), hard.min(own))),
+        other => other,
+    };
+    result.context(|| format!("set resource limit {resource}"))
+}
+
+/// Tries to enter the working directory, and returns whether that succeeded.
+pub(super) fn enter_cwd(cwd: &str) -> Result<bool, ChildFailure> {
+    let is_entered = rustix::process::chdir(cwd).is_ok();
+    if is_entered {
+        check_cwd(cwd)?;
+    }
+    Ok(is_entered)
+}
+
+/// Rejects a working directory outside the root, which would allow an escape (CVE-2024-21626).
+fn check_cwd(cwd: &str) -> Result<(), ChildFailure> {
+    std::env::current_dir().map(drop).map_err(|_| {
+        ChildFailure::new(format!(
+            "the working directory {cwd:?} is not in the container"
+        ))
+    })
+}
+
+/// Drops the privileges that the program must not have. It keeps `kept` descriptors after the standard
+/// ones.
+pub(super) fn confine(
+    process: &ProcessPlan,
+    seccomp: Option<&SeccompFilter>,
+    user: &user::User,
+    kept: u32,
+) -> Result<(), ChildFailure> {
+    let load = || match seccomp {
+        Some(filter) => process::load_seccomp(&filter.program, filter.flags)
+            .context(|| "load the seccomp filter".to_owned()),
+        None => Ok(()),
+    };
+    if let Some(profile) = &process.apparmor {
+        // Set while this process still owns the file and has no filter. The profile applies from
+        // the exec on.
+        procfs::set_apparmor_profile(profile)
+            .context(|| format!("apply the AppArmor profile {profile:?}"))?;
+    }
+    // As in runc, the runtime tries first: the program's user may lack access to its own working directory.
+    let is_in_cwd = enter_cwd(&process.cwd)?;
+    // Done before loading the filter, which may forbid it.
+    process::cloexec_from(3 + kept)
+        .context(|| "set close-on-exec on file descriptors".to_owned())?;
+    rustix::process::umask(rustix::fs::Mode::from_raw_mode(process.umask));
+    if !process.no_new_privileges {
+        load()?;
+    }
+    process::drop_bounding(process.capabilities.bounding)
+        .context(|| "drop bounding capabilities".to_owned())?;
+    process::keep_capabilities_over_setuid().context(|| "keep capabilities".to_owned())?;
+    process::set_ids(user.uid, user.gid, &user.groups)
+        .context(|| format!("switch to user {}:{}", user.uid, user.gid))?;
+    process::set_capabilities(process.capabilities).context(|| "set capabilities".to_owned())?;
+    if !is_in_cwd {
+        rustix::process::chdir(&process.cwd).map_err(|errno| {
+            // runc's wording.
+            let action = format!("chdir to cwd ({:?}) set in config.json failed", process.cwd);
+            ChildFailure::of_io(&action, &errno.into())
+        })?;
+        check_cwd(&process.cwd)?;
+    }
+    if process.no_new_privileges {
+        process::set_no_new_privs().context(|| "set no_new_privs".to_owned())?;
+        load()?;
+    }
+    Ok(())
+}

@@ -1,0 +1,54 @@
+//! The configuration of a runtime, and its validation.
+
+use std::path::{Path, PathBuf};
+
+use super::error::OpenError;
+use crate::paths::Paths;
+
+/// The longest path a unix socket can have (unix(7)), without its final NUL.
+const SOCKET_PATH_LIMIT: usize = 107;
+
+/// The configuration of a runtime.
+#[derive(Clone, Debug)]
+pub struct RuntimeConfig {
+    /// Sockets, FIFOs and bundles; a tmpfs, or anything that is empty after a reboot.
+    pub exec_root: PathBuf,
+    /// Writable layers and logs.
+    pub state_root: PathBuf,
+    /// The executable that calls [`crate::supervisor_main`] when its first argument is `supervisor`.
+    pub supervisor_exe: PathBuf,
+    /// The name of the cgroup above the containers'; no two daemons of a machine may share it.
+    pub cgroup_parent: String,
+}
+
+pub(super) fn check(config: &RuntimeConfig, paths: &Paths) -> Result<(), OpenError> {
+    let unusable = |path: &Path, reason| {
+        Err(OpenError::Path {
+            path: path.to_path_buf(),
+            reason,
+        })
+    };
+    for path in [
+        &config.exec_root,
+        &config.state_root,
+        &config.supervisor_exe,
+    ] {
+        if !path.is_absolute() {
+            return unusable(path, "it is not absolute");
+        }
+    }
+    if paths.socket().as_os_str().len() > SOCKET_PATH_LIMIT {
+        return unusable(
+            &config.exec_root,
+            "socket paths in it would exceed 107 bytes; choose a shorter path",
+        );
+    }
+    let parent = &config.cgroup_parent;
+    if parent.is_empty() || parent.contains('/') || parent.starts_with('.') {
+        return unusable(
+            Path::new(parent),
+            "a cgroup parent must be a single name, not a path",
+        );
+    }
+    Ok(())
+}

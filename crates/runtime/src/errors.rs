@@ -1,0 +1,45 @@
+//! Helpers for formatting and ignoring errors.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// The text of an OS error as C libraries and Go print it: lower case, without its number.
+pub(crate) fn describe(error: &io::Error) -> String {
+    let text = error.to_string();
+    let text = text.split(" (os error").next().unwrap_or_default();
+    let mut letters = text.chars();
+    letters
+        .next()
+        .map(|first| first.to_lowercase().chain(letters).collect())
+        .unwrap_or_default()
+}
+
+/// Formats an error with its causes, for a reply.
+pub(crate) fn chain(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    let mut cause = error.source();
+    while let Some(error) = cause {
+        text.push_str(": ");
+        text.push_str(&error.to_string());
+        cause = error.source();
+    }
+    text
+}
+
+/// A file operation that failed.
+#[derive(Debug, thiserror::Error)]
+#[error("failed to {action} {}", path.display())]
+pub(crate) struct PathError {
+    action: &'static str,
+    path: PathBuf,
+    source: io::Error,
+}
+
+/// Returns a function that adds the failed action and its path to an I/O error.
+pub(crate) fn at(action: &'static str, path: &Path) -> impl Fn(io::Error) -> PathError {
+    move |source| PathError {
+        action,
+        path: path.to_path_buf(),
+        source,
+    }
+}

@@ -1,0 +1,380 @@
+//! The types that a plan consists of.
+
+use std::path::PathBuf;
+
+use oci_spec::runtime::Spec;
+use serde::{Deserialize, Serialize};
+
+use super::file::ContainerFile;
+use super::hooks::HookPlan;
+use crate::seccomp::SeccompFilter;
+use crate::sys::mount::MountAttributes;
+use crate::sys::process::CapabilitySets;
+use crate::sys::terminal::TerminalSize;
+
+/// A validated description of a container to create.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Plan {
+    pub(crate) id: String,
+    pub(crate) rootfs: Rootfs,
+    pub(crate) layer: Layer,
+    pub(crate) readonly_root: bool,
+    pub(crate) namespaces: Namespaces,
+    pub(crate) hostname: Option<String>,
+    pub(crate) domainname: Option<String>,
+    pub(crate) mounts: Vec<MountPlan>,
+    pub(crate) devices: Vec<DeviceNode>,
+    pub(crate) masked_paths: Vec<String>,
+    pub(crate) readonly_paths: Vec<String>,
+    /// Files below `/proc/sys` and what to write into them.
+    pub(crate) sysctls: Vec<(String, String)>,
+    #[serde(default)]
+    pub(crate) hooks: Vec<HookPlan>,
+    /// The path of its cgroups, if they are not below the common parent.
+    #[serde(default)]
+    pub(crate) group: Option<String>,
+    pub(crate) limits: Limits,
+    pub(crate) device_rules: Vec<DeviceRule>,
+    pub(crate) seccomp: Option<SeccompFilter>,
+    pub(crate) process: ProcessPlan,
+    pub(crate) etc: EtcFiles,
+    pub(crate) files: Vec<ContainerFile>,
+    pub(crate) log: LogConfig,
+    /// The external runtime that creates the container, if any.
+    #[serde(default)]
+    pub(crate) other: Option<ExternalRuntime>,
+}
+
+/// The image's layers, under the container's writable layer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rootfs {
+    /// The directory that the names in `lower` are relative to.
+    pub layers_dir: PathBuf,
+    /// Layer directories, the top one first. Short relative names keep many layers within one mount(2) option page.
+    pub lower: Vec<String>,
+}
+
+/// Files that belong to this container rather than to its image; bind mounted over those of the same name in `/etc`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EtcFiles {
+    /// `/etc/hostname`.
+    pub hostname: Vec<u8>,
+    /// `/etc/hosts`.
+    pub hosts: Vec<u8>,
+    /// `/etc/resolv.conf`.
+    pub resolv_conf: Vec<u8>,
+}
+
+/// How much of the container's output is kept, as Docker's `json-file` options.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LogConfig {
+    /// The size in bytes at which the log is rotated; `None` for no rotation (Docker's default).
+    pub max_size: Option<u64>,
+    /// How many files are kept, the current one included; at least 1.
+    pub max_files: u32,
+    /// Read and discard the output, like Docker's `none` driver.
+    pub discard: bool,
+    /// Written with every entry, as `attrs`.
+    pub attributes: std::collections::BTreeMap<String, String>,
+}
+
+impl Default for LogConfig {
+    fn default() -> Self {
+        Self {
+            max_size: None,
+            max_files: 1,
+            discard: false,
+            attributes: std::collections::BTreeMap::new(),
+        }
+    }
+}
+
+/// How long a container's writable layer lasts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Layer {
+    /// Discarded after a reboot; fsync does nothing.
+    #[default]
+    Volatile,
+    /// Kept across exits, restarts and reboots until it is deleted.
+    Kept,
+}
+
+/// The program's standard input. With a terminal, the input is always the terminal.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Input {
+    /// Nothing: `/dev/null`.
+    #[default]
+    Nothing,
+    /// The data written with [`crate::Runtime::input`]. The input never ends.
+    Open,
+    /// Like `Open`, but the input ends when the writer is dropped.
+    Once,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Namespaces {
+    /// `CLONE_NEW*` flags for the clone. The cgroup namespace is created later, inside the cgroup.
+    pub(crate) clone_flags: u64,
+    pub(crate) cgroup: bool,
+    /// Existing namespaces that the process joins, each with its `CLONE_NEW*` flag.
+    pub(crate) joined: Vec<(u64, PathBuf)>,
+    /// A pid namespace to create the process in, because it cannot join one later.
+    pub(crate) pids_of: Option<PathBuf>,
+}
+
+impl Namespaces {
+    /// Whether the container has a namespace for itself, by its `CLONE_NEW*` flag.
+    pub(crate) fn owns(&self, flag: libc::c_int) -> bool {
+        self.clone_flags & u64::from(flag.cast_unsigned()) != 0
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ProcessPlan {
+    pub(crate) args: Vec<String>,
+    pub(crate) env: Vec<String>,
+    pub(crate) cwd: String,
+    /// The user in Docker's syntax. If empty, `uid` and `gid` apply.
+    pub(crate) user: String,
+    pub(crate) uid: u32,
+    pub(crate) gid: u32,
+    /// Group names or numbers added to those of the user.
+    pub(crate) groups: Vec<String>,
+    pub(crate) umask: u32,
+    pub(crate) capabilities: CapabilitySets,
+    pub(crate) rlimits: Vec<Rlimit>,
+    pub(crate) no_new_privileges: bool,
+    /// The AppArmor profile. With `None`, the process inherits the daemon's, which is usually
+    /// unconfined.
+    #[serde(default)]
+    pub(crate) apparmor: Option<String>,
+    pub(crate) oom_score_adj: Option<i32>,
+    /// Run as the child of a small init that reaps orphans and forwards signals.
+    pub(crate) init: bool,
+    /// Has a terminal of its own.
+    #[serde(default)]
+    pub(crate) terminal: bool,
+    /// The initial size of the terminal.
+    #[serde(default)]
+    pub(crate) terminal_size: Option<TerminalSize>,
+    /// The standard input if there is no terminal.
+    #[serde(default)]
+    pub(crate) input: Input,
+}
+
+/// The settings that later processes inherit from a container's first one. They are saved beside the container's record,
+/// so that any supervisor can start such a process.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Confinement {
+    pub(crate) process: ProcessPlan,
+    pub(crate) seccomp: Option<SeccompFilter>,
+    /// The limit of open files unless the process has one.
+    pub(crate) descriptors: Rlimit,
+}
+
+/// An additional process in a running container. Fields that are `None` are inherited from the first
+/// process.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ExecPlan {
+    pub(crate) args: Vec<String>,
+    /// Overrides the container's environment.
+    pub(crate) env: Vec<String>,
+    pub(crate) user: Option<String>,
+    pub(crate) cwd: Option<String>,
+    /// The timeout in milliseconds, after which the process and its descendants are killed.
+    pub(crate) timeout_ms: Option<u64>,
+    /// How many bytes to keep from the start of the output.
+    pub(crate) output_limit: usize,
+}
+
+/// A process that a user starts in a running container.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct SessionPlan {
+    /// Its timeout and output limit are ignored.
+    pub(crate) exec: ExecPlan,
+    /// With all capabilities.
+    pub(crate) privileged: bool,
+    pub(crate) terminal: bool,
+    pub(crate) size: Option<TerminalSize>,
+    /// Which of its standard streams are connected, without a terminal.
+    pub(crate) streams: [bool; 3],
+}
+
+impl Confinement {
+    /// The process that `plan` asks for.
+    pub(crate) fn process_of(&self, plan: &ExecPlan) -> ProcessPlan {
+        let mut process = self.process.clone();
+        process.args.clone_from(&plan.args);
+        (process.init, process.terminal) = (false, false);
+        for entry in &plan.env {
+            let key = |entry: &str| entry.split('=').next().unwrap_or_default().to_owned();
+            let own = key(entry);
+            process.env.retain(|known| key(known) != own);
+            // A name without a value only removes the variable.
+            if entry.contains('=') {
+                process.env.push(entry.clone());
+            }
+        }
+        if let Some(user) = &plan.user {
+            process.user.clone_from(user);
+            (process.uid, process.gid) = (0, 0);
+        }
+        if let Some(cwd) = &plan.cwd {
+            process.cwd.clone_from(cwd);
+        }
+        process
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Rlimit {
+    pub(crate) resource: u32,
+    pub(crate) soft: u64,
+    pub(crate) hard: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MountPlan {
+    pub(crate) target: String,
+    pub(crate) kind: MountKind,
+    pub(crate) attributes: MountAttributes,
+    /// Attributes apply to everything below too (`rro` and its like).
+    pub(crate) recursive_attributes: bool,
+    /// The attribute bits that apply to the top mount only, even if `recursive_attributes` is set.
+    #[serde(default)]
+    pub(crate) top_only: u64,
+    /// Copy the image's contents at the target into a new tmpfs, or into the mounted directory if it is
+    /// empty.
+    pub(crate) copy_up: bool,
+}
+
+impl MountPlan {
+    pub(crate) fn is_read_only_tmpfs(&self) -> bool {
+        matches!(&self.kind, MountKind::Filesystem { kind, .. } if kind == "tmpfs")
+            && self.attributes.set & crate::sys::mount::RDONLY != 0
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum MountKind {
+    Bind {
+        source: PathBuf,
+        recursive: bool,
+    },
+    /// A path below a directory. Links cannot lead out of the directory.
+    Within {
+        directory: PathBuf,
+        path: String,
+        recursive: bool,
+    },
+    /// A path in an image with these layers, top first. They are named like the root's layers.
+    Image {
+        lower: Vec<String>,
+        path: String,
+    },
+    Filesystem {
+        kind: String,
+        source: String,
+        data: String,
+    },
+    /// The container's view of its cgroups, built from the host's cgroup mounts.
+    Cgroup,
+}
+
+impl MountKind {
+    /// Whether the source is on the host.
+    pub(crate) fn is_bind(&self) -> bool {
+        matches!(
+            self,
+            Self::Bind { .. } | Self::Within { .. } | Self::Image { .. }
+        )
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DeviceNode {
+    pub(crate) path: String,
+    /// `S_IFCHR`, `S_IFBLK` or `S_IFIFO`, with the permission bits.
+    pub(crate) mode: u32,
+    pub(crate) major: u32,
+    pub(crate) minor: u32,
+    pub(crate) uid: u32,
+    pub(crate) gid: u32,
+}
+
+/// One rule of the device cgroup; `None` is "any". Later rules win.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct DeviceRule {
+    pub(crate) allow: bool,
+    pub(crate) kind: Option<DeviceKind>,
+    pub(crate) major: Option<u32>,
+    pub(crate) minor: Option<u32>,
+    pub(crate) read: bool,
+    pub(crate) write: bool,
+    pub(crate) mknod: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) enum DeviceKind {
+    Block,
+    Character,
+}
+
+/// Resource limits in the units of the OCI spec. `None` keeps the kernel's default.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Limits {
+    /// Bytes; -1 is unlimited. `swap` is memory and swap together.
+    pub(crate) memory: Option<i64>,
+    pub(crate) memory_reservation: Option<i64>,
+    pub(crate) swap: Option<i64>,
+    pub(crate) swappiness: Option<u64>,
+    pub(crate) disable_oom_killer: bool,
+    /// v1 shares, 2 to 262144.
+    pub(crate) cpu_shares: Option<u64>,
+    /// Microseconds of CPU time in each period; -1 is unlimited.
+    pub(crate) cpu_quota: Option<i64>,
+    pub(crate) cpu_period: Option<u64>,
+    #[serde(default)]
+    pub(crate) cpu_burst: Option<u64>,
+    #[serde(default)]
+    pub(crate) cpu_idle: Option<i64>,
+    pub(crate) cpuset_cpus: Option<String>,
+    pub(crate) cpuset_mems: Option<String>,
+    /// Processes; -1 is unlimited.
+    pub(crate) pids: Option<i64>,
+    /// 10 to 1000.
+    pub(crate) blkio_weight: Option<u16>,
+    /// The weights of individual devices, by major and minor number.
+    #[serde(default)]
+    pub(crate) device_weights: Vec<(i64, i64, u16)>,
+    pub(crate) throttles: Vec<Throttle>,
+    /// Limits in bytes by page size, such as `2MB`.
+    #[serde(default)]
+    pub(crate) huge_pages: Vec<(String, u64)>,
+    /// Files of the v2 cgroup and what to write into them.
+    pub(crate) unified: Vec<(String, String)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Throttle {
+    pub(crate) major: i64,
+    pub(crate) minor: i64,
+    pub(crate) rate: u64,
+    pub(crate) kind: ThrottleKind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum ThrottleKind {
+    ReadBytes,
+    WriteBytes,
+    ReadOperations,
+    WriteOperations,
+}
+
+/// Another program that creates and starts a container.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ExternalRuntime {
+    pub(crate) program: PathBuf,
+    pub(crate) spec: Spec,
+}

@@ -43,3 +43,14 @@ pub(crate) fn at(action: &'static str, path: &Path) -> impl Fn(io::Error) -> Pat
         source,
     }
 }
+
+/// Treats an error of the given kind as success.
+pub(crate) fn ignore(kind: io::ErrorKind, result: io::Result<()>) -> io::Result<()> {
+    result.or_else(|error| {
+        if error.kind() == kind {
+            Ok(())
+        } else {
+            Err(error)
+        }
+    })
+}

@@ -34,10 +34,10 @@ pub use cgroup::{BlockStatistic, CpuStatistics, LimitSupport, MemoryStatistics, 
 pub use child::{needs_population, open_subpath, recover_population};
 pub use client::{ContainerOutput, FakeSupervisor, Population};
 pub use client::{
-    CreateError, DataPaths, DeleteError, ExecError, ExecOutcome, ExecSpec, ExecStart, ExecStreams,
-    ExecTerminal, HostMount, HostMountError, InputWriter, Keep, LogError, LogLine, LogOptions,
-    OpenError, OperationError, RunningExec, RunningSupervisor, Runtime, RuntimeConfig, Sandbox,
-    SignalError, StartError, WaitError, own_mounts_below, running_supervisors,
+    CreateError, DataPaths, DeleteError, ExecError, ExecSpec, ExecStart, ExecStreams, ExecTerminal,
+    HostMount, HostMountError, InputWriter, Keep, LogError, LogLine, LogOptions, OpenError,
+    OperationError, RunningExec, RunningSupervisor, Runtime, RuntimeConfig, Sandbox, StartError,
+    own_mounts_below, running_supervisors,
 };
 pub use plan::{
     ContainerFile, CreateRequest, EtcFiles, Input, InvalidSpec, Layer, LogConfig, Rootfs,
@@ -47,7 +47,7 @@ pub use seccomp::{
     ProfileError, SeccompError, SeccompFilter, default_seccomp, docker_profile, section_of_default,
     section_of_profile,
 };
-pub use state::{ContainerState, ExitStatus, Phase, Started, Stream};
+pub use state::{ContainerState, ExecOutcome, ExitStatus, Phase, Started, Stream};
 pub use supervisor::supervisor_main;
 pub use sys::memory;
 pub use sys::mount::kernel_is_new_enough;

@@ -15,8 +15,10 @@ use std::path::Path;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::cgroup::CgroupError;
+use crate::errors::chain;
 use crate::plan::{ExecPlan, Plan, SessionPlan};
-use crate::state::{ContainerState, ExitStatus, Started};
+use crate::state::{ContainerState, ExecOutcome, ExitStatus, Started};
 
 /// The protocol version, increased with every incompatible change. [`Request::Hello`], [`Request::Upgrade`] and their
 /// replies may only gain fields with defaults, because they are used to resolve a version mismatch.
@@ -151,7 +153,7 @@ pub(crate) enum Reply {
     Ids(Vec<String>),
     State(Option<ContainerState>),
     Exited(ExitStatus),
-    Executed(ExecResult),
+    Executed(ExecOutcome),
     /// Carries the daemon's ends of the process's streams.
     Running(SessionId),
     /// The exit code of a process in a container, or 128 plus the number of the signal that killed
@@ -175,19 +177,6 @@ pub(crate) struct SessionId {
     pub(crate) start_time: u64,
 }
 
-/// How a process in a container ended.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct ExecResult {
-    /// Its exit code, or 128 plus the number of the signal that killed it.
-    pub(crate) code: i32,
-    /// The first bytes of its output.
-    pub(crate) output: Vec<u8>,
-    /// Its output exceeded the limit.
-    pub(crate) truncated: bool,
-    /// It timed out and was killed.
-    pub(crate) timed_out: bool,
-}
-
 /// Why a request failed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Failure {
@@ -201,6 +190,18 @@ pub(crate) enum Failure {
     Step(String),
     /// A process in a container was killed because the supervisor is being upgraded.
     Interrupted,
+}
+
+impl Failure {
+    pub(crate) fn state(message: &str) -> Self {
+        Self::State(message.to_owned())
+    }
+}
+
+impl From<CgroupError> for Failure {
+    fn from(error: CgroupError) -> Self {
+        Self::Step(chain(&error))
+    }
 }
 
 /// Encodes a frame.

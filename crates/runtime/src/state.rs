@@ -75,3 +75,17 @@ pub struct ContainerState {
     #[serde(default)]
     pub paused: bool,
 }
+
+/// How a process ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExecOutcome {
+    /// Its exit code, or 128 plus the number of the signal that killed it.
+    #[serde(rename = "code")]
+    pub status: i32,
+    /// Its output.
+    pub output: Vec<u8>,
+    /// Its output exceeded the limit.
+    pub truncated: bool,
+    /// It timed out and was killed.
+    pub timed_out: bool,
+}

@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 
 use super::error::CgroupError;
 use super::group::{Cgroup, make_dir};
-use super::host::{CgroupHost, needed};
+use super::host::CgroupHost;
 use crate::plan::{DeviceRule, Limits};
 
 impl CgroupHost {
@@ -73,7 +73,7 @@ impl CgroupHost {
         limits: &Limits,
         devices: &[DeviceRule],
     ) -> Result<Cgroup, CgroupError> {
-        let group = self.make(name, needed(limits), devices)?;
+        let group = self.make(name, limits.extra_controllers(), devices)?;
         self.change_at(name, &group, limits)?;
         Ok(group)
     }

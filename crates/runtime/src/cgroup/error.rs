@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, thiserror::Error)]
 #[error("failed to {operation} cgroup path {}", path.display())]
 pub(crate) struct CgroupError {
-    pub(super) operation: &'static str,
-    pub(super) path: PathBuf,
+    operation: &'static str,
+    path: PathBuf,
     #[source]
     pub(super) source: io::Error,
 }

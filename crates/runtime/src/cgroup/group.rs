@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
+use std::io::ErrorKind::AlreadyExists;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -11,12 +12,13 @@ use rustix::fs::{Mode, OFlags};
 use rustix::process::Pid;
 
 use super::error::{CgroupError, failed};
+use crate::errors::ignore;
 
 /// The name prefix of the groups for a container's exec processes, below the container's group.
 const EXEC_PREFIX: &str = "shoal-exec-";
 
 /// The groups of one container.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Cgroup {
     pub(crate) v2: Option<PathBuf>,
     /// The directories in v1 hierarchies, each with its controllers.
@@ -30,10 +32,26 @@ impl Cgroup {
         self
     }
 
+    /// Returns all directories, the v2 one first.
+    pub(super) fn paths(&self) -> impl Iterator<Item = &PathBuf> {
+        self.v2.iter().chain(self.v1.iter().map(|(_, path)| path))
+    }
+
+    /// Returns the directory of a v1 controller.
+    pub(super) fn v1_path(&self, controller: &str) -> Option<&Path> {
+        let has = |names: &str| names.split(',').any(|name| name == controller);
+        let (_, path) = self.v1.iter().find(|(names, _)| has(names))?;
+        Some(path)
+    }
+
+    /// Reads a file of the v2 group.
+    pub(super) fn read_v2(&self, file: &str) -> Option<String> {
+        fs::read_to_string(self.v2.as_ref()?.join(file)).ok()
+    }
+
     /// All processes of the container.
     pub(crate) fn processes(&self) -> BTreeSet<u32> {
-        let path = self.v2.as_ref();
-        let path = path.or_else(|| self.v1.first().map(|(_, path)| path));
+        let path = self.paths().next();
         let pids = path.map(|path| pids_below(path)).unwrap_or_default();
         let number = |pid: &Pid| pid.as_raw_nonzero().get().cast_unsigned();
         pids.iter().map(number).collect()
@@ -43,10 +61,7 @@ impl Cgroup {
     /// else in the first v1 hierarchy. The container's limits apply.
     pub(crate) fn make_exec(&self, number: u64) -> Result<Self, CgroupError> {
         let name = format!("{EXEC_PREFIX}{number}");
-        let mut group = Self {
-            v2: self.v2.clone(),
-            v1: self.v1.clone(),
-        };
+        let mut group = self.clone();
         let ((Some(own), _) | (None, Some((_, own)))) = (&mut group.v2, group.v1.first_mut())
         else {
             return Ok(group);
@@ -59,8 +74,7 @@ impl Cgroup {
     /// Returns the groups that [`Self::make_exec`] created and that were left behind, by a dead supervisor or
     /// because they were busy.
     pub(crate) fn execs(&self) -> Vec<Self> {
-        let path = self.v2.as_ref();
-        let path = path.or_else(|| self.v1.first().map(|(_, path)| path));
+        let path = self.paths().next();
         let entries = path.and_then(|path| fs::read_dir(path).ok());
         let entries = entries.into_iter().flatten().flatten();
         let is_exec = |name: &std::ffi::OsStr| {
@@ -122,10 +136,8 @@ impl Cgroup {
     pub(crate) fn kill(&self) -> Result<(), CgroupError> {
         self.send_kill()?;
         // A process that the v1 freezer holds does not die. A nested engine freezes the containers that it pauses.
-        for (controllers, path) in &self.v1 {
-            if controllers.split(',').any(|name| name == "freezer") {
-                thaw(path);
-            }
+        if let Some(freezer) = self.v1_path("freezer") {
+            thaw(freezer);
         }
         Ok(())
     }
@@ -140,7 +152,7 @@ impl Cgroup {
             }
         }
         // No v2 tree, or a kernel before 5.14.
-        for directory in self.v2.iter().chain(self.v1.iter().map(|(_, path)| path)) {
+        for directory in self.paths() {
             for pid in pids_below(directory) {
                 let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
             }
@@ -151,11 +163,8 @@ impl Cgroup {
     /// Freezes or thaws every process of the container.
     pub(crate) fn freeze(&self, frozen: bool) -> Result<(), CgroupError> {
         let Some(v2) = &self.v2 else {
-            let source = io::Error::from(io::ErrorKind::Unsupported);
-            return Err(failed(
-                "use the cgroup v2 freezer for",
-                Path::new("/sys/fs/cgroup"),
-            )(source));
+            let failed = failed("use the cgroup v2 freezer for", Path::new("/sys/fs/cgroup"));
+            return Err(failed(io::ErrorKind::Unsupported.into()));
         };
         let file = v2.join("cgroup.freeze");
         fs::write(&file, if frozen { "1" } else { "0" }).map_err(failed("write", &file))
@@ -163,15 +172,13 @@ impl Cgroup {
 
     /// Whether all processes are frozen. Freezing is asynchronous.
     pub(crate) fn stands_still(&self) -> bool {
-        let file = self.v2.as_ref().map(|v2| v2.join("cgroup.events"));
-        let text = file.and_then(|file| fs::read_to_string(file).ok());
+        let text = self.read_v2("cgroup.events");
         text.is_some_and(|text| text.contains("frozen 1"))
     }
 
     /// Whether [`Self::freeze`] stopped the container's processes.
     pub(crate) fn is_frozen(&self) -> bool {
-        let file = self.v2.as_ref().map(|v2| v2.join("cgroup.freeze"));
-        let text = file.and_then(|file| fs::read_to_string(file).ok());
+        let text = self.read_v2("cgroup.freeze");
         text.is_some_and(|text| text.trim() == "1")
     }
 
@@ -209,14 +216,12 @@ impl Cgroup {
 
     /// Removes the groups, retrying for `patience` while the kernel still counts dying processes in them.
     pub(crate) fn remove(&self, patience: Duration) -> Result<(), CgroupError> {
-        let paths = self.v2.iter().chain(self.v1.iter().map(|(_, path)| path));
-        remove_all(paths, patience)
+        remove_all(self.paths(), patience)
     }
 
     /// Removes the groups, as well as the group of the exited keeper and the parent of both.
     pub(crate) fn remove_with_keeper(&self, patience: Duration) -> Result<(), CgroupError> {
-        let paths = self.v2.iter().chain(self.v1.iter().map(|(_, path)| path));
-        let paths = paths.clone().filter(|path| path.ends_with(INNER));
+        let paths = self.paths().filter(|path| path.ends_with(INNER));
         let around = paths.filter_map(|path| {
             let above = path.parent()?;
             Some([above.join(KEEPER), above.to_owned()])
@@ -240,11 +245,7 @@ impl Cgroup {
 fn thaw(group: &Path) {
     // The group may have been removed meanwhile.
     let _ = fs::write(group.join("freezer.state"), "THAWED");
-    for entry in fs::read_dir(group).into_iter().flatten().flatten() {
-        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            thaw(&entry.path());
-        }
-    }
+    children(group).for_each(|child| thaw(&child));
 }
 
 /// Moves all processes of a container into another of its groups, including those that are forked
@@ -300,11 +301,9 @@ fn remove_all<'a>(
 /// Removes the groups below `path`, deepest first. Returns whether it removed any.
 fn remove_children(path: &Path) -> bool {
     let mut removed = false;
-    for entry in fs::read_dir(path).into_iter().flatten().flatten() {
-        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            remove_children(&entry.path());
-            removed |= fs::remove_dir(entry.path()).is_ok();
-        }
+    for child in children(path) {
+        remove_children(&child);
+        removed |= fs::remove_dir(child).is_ok();
     }
     removed
 }
@@ -312,10 +311,15 @@ fn remove_children(path: &Path) -> bool {
 /// The processes of a group and of those below it.
 fn pids_below(group: &Path) -> Vec<Pid> {
     let mut all = pids(group);
-    let entries = fs::read_dir(group).into_iter().flatten().flatten();
-    let below = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-    all.extend(below.flat_map(|entry| pids_below(&entry.path())));
+    all.extend(children(group).flat_map(|child| pids_below(&child)));
     all
+}
+
+/// Returns the groups directly below a group.
+fn children(group: &Path) -> impl Iterator<Item = PathBuf> {
+    let entries = fs::read_dir(group).into_iter().flatten().flatten();
+    let groups = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+    groups.map(|entry| entry.path())
 }
 
 pub(super) fn pids(directory: &Path) -> Vec<Pid> {
@@ -332,12 +336,7 @@ pub(super) const INNER: &str = "shoal-inner";
 const KEEPER: &str = "shoal-keeper";
 
 pub(super) fn make_dir(path: &Path) -> Result<(), CgroupError> {
-    match fs::create_dir(path) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-            Err(failed("create", path)(error))
-        }
-        _ => Ok(()),
-    }
+    ignore(AlreadyExists, fs::create_dir(path)).map_err(failed("create", path))
 }
 
 pub(super) fn open_dir(path: &Path) -> Result<OwnedFd, CgroupError> {

@@ -175,8 +175,7 @@ impl CgroupHost {
         if self.v1.is_empty() {
             return None;
         }
-        let mut paths = group.v2.iter().chain(group.v1.iter().map(|(_, path)| path));
-        let path = paths.next()?;
+        let path = group.paths().next()?;
         let v2 = self.v2.iter().map(|(root, _)| root);
         let mut roots = v2.chain(self.v1.values());
         let place = roots.find_map(|root| path.strip_prefix(root).ok())?;
@@ -196,7 +195,7 @@ impl CgroupHost {
         limits: &Limits,
         devices: &[DeviceRule],
     ) -> Result<Cgroup, CgroupError> {
-        let group = self.make(name, needed(limits), devices)?;
+        let group = self.make(name, limits.extra_controllers(), devices)?;
         self.limit(&group, limits)?;
         Ok(group)
     }
@@ -221,7 +220,7 @@ impl CgroupHost {
     ) -> Result<(), CgroupError> {
         for (controllers, path) in self.of(name).v1 {
             let has = |wanted: &&str| controllers.split(',').any(|name| name == *wanted);
-            if path.is_dir() || !needed(limits).iter().any(has) {
+            if path.is_dir() || !limits.extra_controllers().iter().any(has) {
                 continue;
             }
             make_dirs(&path)?;
@@ -345,21 +344,6 @@ impl CgroupHost {
             let _ = fs::remove_dir(root.join(&self.parent));
         }
     }
-}
-
-/// The v1 controllers that these limits need beside [`REQUIRED`].
-pub(super) fn needed(limits: &Limits) -> Vec<&'static str> {
-    let mut needed = Vec::new();
-    if limits.cpuset_cpus.is_some() || limits.cpuset_mems.is_some() {
-        needed.push("cpuset");
-    }
-    if limits.blkio_weight.is_some()
-        || !limits.throttles.is_empty()
-        || !limits.device_weights.is_empty()
-    {
-        needed.push("blkio");
-    }
-    needed
 }
 
 /// Creates a group and its ancestors.

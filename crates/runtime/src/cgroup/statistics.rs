@@ -92,23 +92,17 @@ struct Files<'a>(&'a Cgroup);
 
 impl Files<'_> {
     fn v1(&self, controller: &str, file: &str) -> Option<String> {
-        let has = |names: &str| names.split(',').any(|name| name == controller);
-        let (_, path) = self.0.v1.iter().find(|(names, _)| has(names))?;
-        fs::read_to_string(path.join(file)).ok()
-    }
-
-    fn v2(&self, file: &str) -> Option<String> {
-        fs::read_to_string(self.0.v2.as_ref()?.join(file)).ok()
+        fs::read_to_string(self.0.v1_path(controller)?.join(file)).ok()
     }
 
     fn either(&self, controller: &str, v1: &str, v2: &str) -> Option<String> {
-        self.v1(controller, v1).or_else(|| self.v2(v2))
+        self.v1(controller, v1).or_else(|| self.0.read_v2(v2))
     }
 
     fn processor(&self) -> CpuStatistics {
         const PER_MICROSECOND: u64 = 1000;
         // This file exists in every v2 tree, even without controllers.
-        let all = keys(&self.v2("cpu.stat").unwrap_or_default());
+        let all = keys(&self.0.read_v2("cpu.stat").unwrap_or_default());
         let time = |file: &str, key: &str| {
             let microseconds = || {
                 all.get(key)
@@ -137,7 +131,7 @@ impl Files<'_> {
         /// The v1 value for no limit: the largest number, rounded down to whole pages of any size.
         const NO_LIMIT: u64 = i64::MAX as u64 >> 16 << 16;
         let value = |v1: &str, v2: &str| number(self.either("memory", v1, v2));
-        let events = || keys(&self.v2("memory.events").unwrap_or_default());
+        let events = || keys(&self.0.read_v2("memory.events").unwrap_or_default());
         let failures = number(self.v1("memory", "memory.failcnt"));
         let details = self.either("memory", "memory.stat", "memory.stat");
         MemoryStatistics {
@@ -156,7 +150,7 @@ impl Files<'_> {
         let all = v1("blkio.throttle.io_service_bytes_recursive")
             .zip(v1("blkio.throttle.io_serviced_recursive"));
         all.unwrap_or_else(|| {
-            let text = self.v2("io.stat").unwrap_or_default();
+            let text = self.0.read_v2("io.stat").unwrap_or_default();
             let keys = |names: [(&str, &str); 3]| block_v2(&text, names);
             (
                 keys([

@@ -1,7 +1,8 @@
 //! Writes resource limits to cgroup v1 and v2.
 
+use std::fmt::Display;
 use std::fs;
-use std::io;
+use std::io::{self, Write};
 use std::path::Path;
 
 use super::error::{CgroupError, failed};
@@ -14,21 +15,9 @@ pub(super) fn v2(
     limits: &Limits,
     has: impl Fn(&str) -> bool,
 ) -> Result<(), CgroupError> {
-    let put = |file: &str, text: String| put(group, file, &text);
-    let bytes = |value: i64| {
-        if value < 0 {
-            "max".to_owned()
-        } else {
-            value.to_string()
-        }
-    };
     if has("memory") {
-        if let Some(limit) = limits.memory {
-            put("memory.max", bytes(limit))?;
-        }
-        if let Some(reservation) = limits.memory_reservation {
-            put("memory.low", bytes(reservation))?;
-        }
+        put_some(group, "memory.max", limits.memory.map(or_max))?;
+        put_some(group, "memory.low", limits.memory_reservation.map(or_max))?;
         if let Some(swap) = limits.swap {
             // v2 counts swap alone; kernels without swap accounting have no such file.
             let memory = limits
@@ -39,59 +28,43 @@ pub(super) fn v2(
             } else {
                 (swap - memory.unwrap_or(0).max(0)).max(0)
             };
-            optional(put("memory.swap.max", bytes(alone)))?;
+            optional(put(group, "memory.swap.max", or_max(alone)))?;
         }
     }
     if has("cpu") {
-        let quota = limits.cpu_quota.map(bytes);
+        let quota = limits.cpu_quota.map(or_max);
         match (quota, limits.cpu_period) {
             (None, None) => {}
-            (Some(quota), None) => put("cpu.max", quota)?,
+            (Some(quota), None) => put(group, "cpu.max", quota)?,
             (quota, Some(period)) => {
                 let quota = quota.or_else(|| current(group, "cpu.max"));
                 let quota = quota.unwrap_or_else(|| "max".to_owned());
-                put("cpu.max", format!("{quota} {period}"))?;
+                put(group, "cpu.max", format!("{quota} {period}"))?;
             }
         }
-        if let Some(shares) = limits.cpu_shares {
-            put("cpu.weight", shares_to_weight(shares).to_string())?;
-        }
+        put_some(group, "cpu.weight", limits.cpu_shares.map(shares_to_weight))?;
         cpu_extras(group, "cpu.max.burst", limits)?;
     }
-    if let (true, Some(pids)) = (has("pids"), limits.pids) {
-        put("pids.max", bytes(pids))?;
+    if has("pids") {
+        put_some(group, "pids.max", limits.pids.map(or_max))?;
     }
     if has("cpuset") {
-        for (file, list) in [
-            ("cpuset.cpus", &limits.cpuset_cpus),
-            ("cpuset.mems", &limits.cpuset_mems),
-        ] {
-            if let Some(list) = list {
-                put(file, list.clone())?;
-            }
-        }
+        put_some(group, "cpuset.cpus", limits.cpuset_cpus.as_ref())?;
+        put_some(group, "cpuset.mems", limits.cpuset_mems.as_ref())?;
     }
     if has("io") {
-        if let Some(weight) = limits.blkio_weight {
+        let put_weight = |device: &str, weight: u16| {
+            let bfq = ("io.bfq.weight", format!("{device}{weight}"));
             first(
                 group,
-                [
-                    ("io.bfq.weight", weight.to_string()),
-                    ("io.weight", io_weight(weight).to_string()),
-                ],
-            )?;
+                [bfq, ("io.weight", format!("{device}{}", io_weight(weight)))],
+            )
+        };
+        if let Some(weight) = limits.blkio_weight {
+            put_weight("", weight)?;
         }
         for (major, minor, weight) in &limits.device_weights {
-            first(
-                group,
-                [
-                    ("io.bfq.weight", format!("{major}:{minor} {weight}")),
-                    (
-                        "io.weight",
-                        format!("{major}:{minor} {}", io_weight(*weight)),
-                    ),
-                ],
-            )?;
+            put_weight(&format!("{major}:{minor} "), *weight)?;
         }
         for throttle in &limits.throttles {
             let key = match throttle.kind {
@@ -106,11 +79,11 @@ pub(super) fn v2(
                 rate => rate.to_string(),
             };
             let (major, minor) = (throttle.major, throttle.minor);
-            put("io.max", format!("{major}:{minor} {key}={rate}"))?;
+            put(group, "io.max", format!("{major}:{minor} {key}={rate}"))?;
         }
     }
     for (file, value) in &limits.unified {
-        put(file, value.clone())?;
+        put(group, file, value)?;
     }
     Ok(())
 }
@@ -125,23 +98,16 @@ pub(super) fn protect_below(parent: &Path) -> Result<(), CgroupError> {
     });
     match promised.fold(0, u64::saturating_add) {
         u64::MAX => put(parent, "memory.low", "max"),
-        bytes => put(parent, "memory.low", &bytes.to_string()),
+        bytes => put(parent, "memory.low", bytes),
     }
 }
 
 /// Writes the limits of one v1 controller.
 pub(super) fn v1(controller: &str, group: &Path, limits: &Limits) -> Result<(), CgroupError> {
-    let put = |file: &str, text: String| put(group, file, &text);
     match controller {
         "memory" => {
-            let set_memory = || match limits.memory {
-                Some(limit) => put("memory.limit_in_bytes", limit.to_string()),
-                None => Ok(()),
-            };
-            let set_swap = || match limits.swap {
-                Some(swap) => optional(put("memory.memsw.limit_in_bytes", swap.to_string())),
-                None => Ok(()),
-            };
+            let set_memory = || put_some(group, "memory.limit_in_bytes", limits.memory);
+            let set_swap = || optional(put_some(group, "memory.memsw.limit_in_bytes", limits.swap));
             // The swap limit includes the memory limit and must never be below it, so it is written first
             // when both grow.
             if set_memory().is_err() {
@@ -149,40 +115,23 @@ pub(super) fn v1(controller: &str, group: &Path, limits: &Limits) -> Result<(), 
                 set_memory()?;
             }
             set_swap()?;
-            if let Some(reservation) = limits.memory_reservation {
-                put("memory.soft_limit_in_bytes", reservation.to_string())?;
-            }
-            if let Some(swappiness) = limits.swappiness {
-                put("memory.swappiness", swappiness.to_string())?;
-            }
+            put_some(
+                group,
+                "memory.soft_limit_in_bytes",
+                limits.memory_reservation,
+            )?;
+            put_some(group, "memory.swappiness", limits.swappiness)?;
             if limits.disable_oom_killer {
-                put("memory.oom_control", "1".to_owned())?;
+                put(group, "memory.oom_control", 1)?;
             }
         }
         "cpu" => {
-            if let Some(shares) = limits.cpu_shares {
-                put("cpu.shares", shares.to_string())?;
-            }
-            if let Some(period) = limits.cpu_period {
-                put("cpu.cfs_period_us", period.to_string())?;
-            }
-            if let Some(quota) = limits.cpu_quota {
-                put("cpu.cfs_quota_us", quota.to_string())?;
-            }
+            put_some(group, "cpu.shares", limits.cpu_shares)?;
+            put_some(group, "cpu.cfs_period_us", limits.cpu_period)?;
+            put_some(group, "cpu.cfs_quota_us", limits.cpu_quota)?;
             cpu_extras(group, "cpu.cfs_burst_us", limits)?;
         }
-        "pids" => {
-            if let Some(pids) = limits.pids {
-                put(
-                    "pids.max",
-                    if pids < 0 {
-                        "max".to_owned()
-                    } else {
-                        pids.to_string()
-                    },
-                )?;
-            }
-        }
+        "pids" => put_some(group, "pids.max", limits.pids.map(or_max))?,
         "cpuset" => {
             let parent = group.parent().expect("a container's group has a parent");
             for (file, list) in [
@@ -193,7 +142,7 @@ pub(super) fn v1(controller: &str, group: &Path, limits: &Limits) -> Result<(), 
                 // parent.
                 inherit(parent, file)?;
                 match list {
-                    Some(list) => put(file, list.clone())?,
+                    Some(list) => put(group, file, list)?,
                     None => inherit(group, file)?,
                 }
             }
@@ -216,10 +165,8 @@ pub(super) fn v1(controller: &str, group: &Path, limits: &Limits) -> Result<(), 
                     ThrottleKind::ReadOperations => "blkio.throttle.read_iops_device",
                     ThrottleKind::WriteOperations => "blkio.throttle.write_iops_device",
                 };
-                put(
-                    file,
-                    format!("{}:{} {}", throttle.major, throttle.minor, throttle.rate),
-                )?;
+                let (major, minor) = (throttle.major, throttle.minor);
+                put(group, file, format!("{major}:{minor} {}", throttle.rate))?;
             }
         }
         _ => {}
@@ -243,17 +190,13 @@ fn cpu_extras(group: &Path, burst_file: &str, limits: &Limits) -> Result<(), Cgr
 
 /// Writes huge page limits. Kubernetes sends a zero limit for every page size, which is accepted without the controller.
 pub(super) fn huge_pages(group: &Cgroup, limits: &Limits) -> Result<(), CgroupError> {
-    let has_controller = |names: &str| names.split(',').any(|name| name == "hugetlb");
-    let v1 = group.v1.iter().find(|(names, _)| has_controller(names));
-    let v1 = v1.map(|(_, path)| (path.as_path(), "limit_in_bytes"));
+    let v1 = group
+        .v1_path("hugetlb")
+        .map(|path| (path, "limit_in_bytes"));
     let v2 = group.v2.as_deref().map(|path| (path, "max"));
     for (size, bytes) in &limits.huge_pages {
         let written = if let Some((path, suffix)) = v1.or(v2) {
-            put(
-                path,
-                &format!("hugetlb.{size}.{suffix}"),
-                &bytes.to_string(),
-            )
+            put(path, &format!("hugetlb.{size}.{suffix}"), bytes)
         } else {
             let missing = io::Error::from(io::ErrorKind::NotFound);
             Err(failed("find", Path::new("/sys/fs/cgroup/hugetlb"))(missing))
@@ -284,9 +227,10 @@ fn first(group: &Path, files: [(&str, String); 2]) -> Result<(), CgroupError> {
 /// Completes a partial update with the current values that its settings depend on: swap depends on the memory limit, and
 /// the CPU quota and period on each other.
 pub(crate) fn with_current(group: &Cgroup, change: &Limits) -> Limits {
-    let groups = || group.v2.iter().chain(group.v1.iter().map(|(_, path)| path));
     let word = |file: &str, index: usize| {
-        let text = groups().find_map(|path| fs::read_to_string(path.join(file)).ok())?;
+        let text = group
+            .paths()
+            .find_map(|path| fs::read_to_string(path.join(file)).ok())?;
         match text.split_whitespace().nth(index)? {
             "max" => Some(-1),
             number => number.parse::<i64>().ok(),
@@ -348,18 +292,23 @@ fn optional(result: Result<(), CgroupError>) -> Result<(), CgroupError> {
     }
 }
 
-fn put(group: &Path, file: &str, text: &str) -> Result<(), CgroupError> {
+/// Formats a limit, with `max` for a negative one.
+fn or_max(limit: i64) -> String {
+    u64::try_from(limit).map_or_else(|_| "max".to_owned(), |limit| limit.to_string())
+}
+
+/// Writes a limit if it is set.
+fn put_some(group: &Path, file: &str, value: Option<impl Display>) -> Result<(), CgroupError> {
+    value.map_or(Ok(()), |value| put(group, file, value))
+}
+
+fn put(group: &Path, file: &str, value: impl Display) -> Result<(), CgroupError> {
     let path = group.join(file);
     // Never create the file: if it is missing, so is the controller.
-    fs::OpenOptions::new()
-        .write(true)
-        .open(&path)
-        .and_then(|mut file| io::Write::write_all(&mut file, text.as_bytes()))
-        .map_err(|source| CgroupError {
-            operation: "write a limit to",
-            path,
-            source,
-        })
+    let opened = fs::OpenOptions::new().write(true).open(&path);
+    opened
+        .and_then(|mut file| file.write_all(value.to_string().as_bytes()))
+        .map_err(failed("write a limit to", &path))
 }
 
 #[cfg(test)]

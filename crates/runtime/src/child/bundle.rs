@@ -26,8 +26,8 @@ use super::sources::{self, Source};
 use super::{devices, exec, in_root, rootfs, sysctl, terminal, user};
 use crate::cgroup::Cgroup;
 use crate::oci::hooks::{self, HookState};
-use crate::plan::{BundlePlan, BundleProcess, ProcessPlan};
-use crate::sys::mount::MountAttributes;
+use crate::plan::BundlePlan;
+use crate::sys::mount::{CLONE, MountAttributes, set_attributes};
 use crate::sys::process;
 
 /// The byte that asks the parent to run its hooks.
@@ -56,22 +56,16 @@ pub(crate) struct BundleSetup<'a> {
 pub(crate) fn run(making: BundleSetup<'_>) -> ! {
     process::reset_signals();
     let mut maker = fs::File::from(making.maker);
-    let keep: Vec<BorrowedFd<'_>> = [
-        Some(maker.as_fd()),
-        making.console.as_ref().map(AsFd::as_fd),
-    ]
-    .into_iter()
-    .flatten()
-    .collect();
+    let console = making.console.as_ref().map(AsFd::as_fd);
+    let keep: Vec<BorrowedFd<'_>> = [maker.as_fd()].into_iter().chain(console).collect();
     let closed = process::close_from_all_but(3 + making.kept, &keep);
     let plan = making.plan;
     let prepared = closed
-        .context(|| "close inherited file descriptors".to_owned())
+        .context("close inherited file descriptors")
         .and_then(|()| {
             let [start, report] = [making.start, making.report]
-                .map(|path| open_fifo(path).context(|| format!("open {}", path.display())));
+                .map(|path| open_fifo(path).context(format_args!("open {}", path.display())));
             let pipes = (start?, report?);
-            let console = making.console.as_ref().map(AsFd::as_fd);
             // The parent sends this byte after it has written the ID mappings.
             if maker.read_exact(&mut [0]).is_err() {
                 process::exit_now(255);
@@ -81,7 +75,7 @@ pub(crate) fn run(making: BundleSetup<'_>) -> ! {
             let user = settle(plan, console, making.own_keyring)?;
             unprotected.protect()?;
             // Report a missing command as early as possible.
-            exec::find(&plan.process.plan.args[0], &plan.process.plan.env)?;
+            exec::find(&plan.process.args[0], &plan.process.env)?;
             Ok((pipes, user))
         });
     let ((start, mut report), user) = match prepared {
@@ -96,7 +90,7 @@ pub(crate) fn run(making: BundleSetup<'_>) -> ! {
 
 /// Sends a byte to the parent and waits for the reply. Exits if the parent is gone, because nothing
 /// would track this process.
-fn ask(maker: &mut fs::File, byte: u8) {
+pub(super) fn ask(maker: &mut fs::File, byte: u8) {
     let answered = maker
         .write_all(&[byte])
         .and_then(|()| maker.read_exact(&mut [0]));
@@ -114,10 +108,10 @@ fn build(
     maker: &mut fs::File,
 ) -> Result<rootfs::DeferredReadOnly, ChildFailure> {
     let container = &plan.container;
-    rustix::process::setsid().context(|| "create a session".to_owned())?;
+    rustix::process::setsid().context("create a session")?;
     join_v1(cgroup)?;
     if container.namespaces.cgroup {
-        unshare(CloneFlags::CLONE_NEWCGROUP).context(|| "create a cgroup namespace".to_owned())?;
+        unshare(CloneFlags::CLONE_NEWCGROUP).context("create a cgroup namespace")?;
     }
     let sources = sources::sources(&container.mounts)?;
     // Devices cannot be created in a user namespace, so the host's are bind mounted.
@@ -129,10 +123,10 @@ fn build(
     rootfs::make_private()?;
     mount_root(&plan.root)?;
     if plan.mappings.is_some() {
-        process::set_ids(0, 0, &[]).context(|| "become root of the user namespace".to_owned())?;
+        process::set_ids(0, 0, &[]).context("become root of the user namespace")?;
     }
     names(container)?;
-    let root = in_root::open_directory(Path::new(".")).context(|| "open the root".to_owned())?;
+    let root = in_root::open_directory(Path::new(".")).context("open the root")?;
     let unprotected =
         rootfs::mount_all(root.as_fd(), &container.mounts, &sources, &groups, &|_| {
             false
@@ -154,9 +148,9 @@ fn build(
     let of_container = plan.hooks.create_container().as_deref();
     run_hooks("createContainer", of_container, state)?;
     if no_pivot {
-        rmount::mount_move(".", "/").context(|| "move the root".to_owned())?;
-        rustix::process::chroot(".").context(|| "change the root".to_owned())?;
-        rustix::process::chdir("/").context(|| "enter the new root".to_owned())?;
+        rmount::mount_move(".", "/").context("move the root")?;
+        rustix::process::chroot(".").context("change the root")?;
+        rustix::process::chdir("/").context("enter the new root")?;
     } else {
         rootfs::pivot(Path::new("."))?;
     }
@@ -165,17 +159,11 @@ fn build(
 
 /// Mounts a directory over itself, with what is mounted below it, and enters it.
 fn mount_root(path: &Path) -> Result<(), ChildFailure> {
-    let what = || format!("mount the root {}", path.display());
-    let flags = OpenTreeFlags::OPEN_TREE_CLONE
-        | OpenTreeFlags::OPEN_TREE_CLOEXEC
-        | OpenTreeFlags::AT_RECURSIVE;
+    let what = format_args!("mount the root {}", path.display());
+    let flags = CLONE | OpenTreeFlags::AT_RECURSIVE;
     let place = in_root::open_directory(path).context(what)?;
     let tree = rmount::open_tree(CWD, path, flags).context(what)?;
-    let private = MountAttributes {
-        propagation: libc::MS_PRIVATE,
-        ..MountAttributes::default()
-    };
-    crate::sys::mount::set_attributes(tree.as_fd(), private, true).context(what)?;
+    set_attributes(tree.as_fd(), MountAttributes::PRIVATE, true).context(what)?;
     in_root::attach_to(tree.as_fd(), place.as_fd()).context(what)?;
     rustix::process::fchdir(tree).context(what)
 }
@@ -216,13 +204,13 @@ fn settle(
     // The caller attaches networks before this point.
     sysctl::write(&container.sysctls, None)?.map_or(Ok(()), sysctl::Deferred::write)?;
     if container.namespaces.owns(libc::CLONE_NEWNET) {
-        process::loopback_up().context(|| "bring up the loopback interface".to_owned())?;
+        process::loopback_up().context("bring up the loopback interface")?;
     }
-    let cwd = &plan.process.plan.cwd;
+    let cwd = &plan.process.cwd;
     let made = fs::create_dir_all(cwd);
-    let user = user::of_numbers(&plan.process.plan);
+    let user = user::of_numbers(&plan.process);
     if let Some(console) = console {
-        terminal::make_for_caller(console, plan.process.plan.terminal_size, true)?;
+        terminal::make_for_caller(console, plan.process.terminal_size, true)?;
         give_terminal(&user)?;
     }
     rootfs::hide(&container.readonly_paths, &container.masked_paths)?;
@@ -230,17 +218,17 @@ fn settle(
         let flags = rmount::MountPropagationFlags::from_bits_retain(
             u32::try_from(flags).expect("mount flags fit 32 bits"),
         );
-        rmount::mount_change("/", flags).context(|| "set the root's propagation".to_owned())?;
+        rmount::mount_change("/", flags).context("set the root's propagation")?;
     }
     if container.readonly_root {
         rootfs::protect_root()?;
     }
     if !Path::new(cwd).is_dir() {
-        made.context(|| format!("create working directory {cwd:?}"))?;
+        made.context(format_args!("create working directory {cwd:?}"))?;
     }
     if own_keyring {
         process::new_session_keyring(&format!("_ses.{}", container.id))
-            .context(|| "create a session keyring".to_owned())?;
+            .context("create a session keyring")?;
     }
     // The program's path may be relative to the working directory.
     enter_cwd(cwd)?;
@@ -251,7 +239,7 @@ fn settle(
 pub(super) fn give_terminal(user: &user::User) -> Result<(), ChildFailure> {
     let owner = Some(rustix::fs::Uid::from_raw(user.uid));
     rustix::fs::fchown(rustix::stdio::stdin(), owner, None)
-        .context(|| "send the terminal's file descriptor".to_owned())
+        .context("send the terminal's file descriptor")
 }
 
 /// Waits for the start and becomes the program.
@@ -265,31 +253,13 @@ fn begin(
 ) -> Result<Infallible, ChildFailure> {
     start
         .read_exact(&mut [0])
-        .context(|| "wait for the start signal".to_owned())?;
+        .context("wait for the start signal")?;
     let hooks = plan.hooks.start_container().as_deref();
     let state = HookState {
         status: "created",
         ..*state
     };
     run_hooks("startContainer", hooks, &state)?;
-    become_program(
-        &plan.process,
-        plan.container.seccomp.as_ref(),
-        kept,
-        report,
-        user,
-    )
-}
-
-/// Drops the privileges that the program must not have, and executes it.
-pub(super) fn become_program(
-    process: &BundleProcess,
-    seccomp: Option<&crate::SeccompFilter>,
-    kept: u32,
-    report: &mut fs::File,
-    user: &user::User,
-) -> Result<Infallible, ChildFailure> {
-    let plan: &ProcessPlan = &process.plan;
-    confine(plan, seccomp, user, kept)?;
-    exec::become_program(plan, user, report)
+    confine(&plan.process, plan.container.seccomp.as_ref(), user, kept)?;
+    exec::become_program(&plan.process, user, report)
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use super::directories::RootDirectories;
 use super::failure::{ChildFailure, Context, READY, fail};
-use super::setup::{Pipes, confine, names, open_fifo, set_oom_score, set_rlimit, settle};
+use super::setup::{Pipes, confine, names, open_fifo, set_oom_score, set_rlimits, settle};
 use super::stage::Stage;
 use super::{exec, rootfs, sysctl, terminal, user};
 use crate::cgroup::Cgroup;
@@ -81,7 +81,7 @@ pub(super) fn complete(
     // The rest of the stage is dropped here, so that nothing of the host stays reachable.
     let deferred = sysctl::write(&plan.sysctls, stage.map(|stage| stage.sysctls))?;
     if plan.namespaces.owns(libc::CLONE_NEWNET) && !is_staged {
-        process::loopback_up().context(|| "bring up the loopback interface".to_owned())?;
+        process::loopback_up().context("bring up the loopback interface")?;
     }
     // Docker creates a missing working directory, as root, with the daemon's umask.
     let made = fs::create_dir_all(&plan.process.cwd);
@@ -101,9 +101,7 @@ pub(super) fn complete(
             describe(&error)
         )));
     }
-    for limit in [descriptors].into_iter().chain(&plan.process.rlimits) {
-        set_rlimit(limit.resource, limit.soft, limit.hard)?;
-    }
+    set_rlimits(descriptors, &plan.process)?;
     let terminal = match &pipes.relay {
         Some(relay) => Some(terminal::make(relay.as_fd(), plan.process.terminal_size)?),
         None => None,
@@ -113,7 +111,7 @@ pub(super) fn complete(
     let once = (plan.process.input == Input::Once)
         .then(io::pipe)
         .transpose();
-    let once = once.context(|| "create the stdin pipe".to_owned())?;
+    let once = once.context("create the stdin pipe")?;
     let once = once.map(|(reader, writer)| (fs::File::from(OwnedFd::from(reader)), writer));
     let own_input = once.as_ref().map_or(&pipes.input[0], |(reader, _)| reader);
     let [out, err] = &pipes.output;
@@ -127,17 +125,13 @@ pub(super) fn complete(
     for file in [own_input, out, err] {
         // Lets the program's user reopen /dev/stdout and the other standard streams.
         rustix::fs::fchown(file, Some(rustix::fs::Uid::from_raw(user.uid)), None)
-            .context(|| "change the owner of the FIFOs".to_owned())?;
+            .context("change the owner of the FIFOs")?;
     }
     process::new_session_keyring(&format!("_ses.{}", plan.id))
-        .context(|| "create a session keyring".to_owned())?;
-    rustix::stdio::dup2_stdin(input).context(|| "set stdin".to_owned())?;
-    rustix::stdio::dup2_stdout(out).context(|| "set stdout".to_owned())?;
-    rustix::stdio::dup2_stderr(err).context(|| "set stderr".to_owned())?;
+        .context("create a session keyring")?;
+    process::set_stdio(input, out, err).context("set the standard streams")?;
 
-    report
-        .write_all(&[READY])
-        .context(|| "report readiness".to_owned())?;
+    report.write_all(&[READY]).context("report readiness")?;
     // Release the pages now, because the exec would otherwise do it while a client waits. Those still needed are
     // faulted back in.
     memory::forget_program();
@@ -147,7 +141,7 @@ pub(super) fn complete(
         .then(|| confine(&plan.process, filter, &user, 0));
     (&pipes.start)
         .read_exact(&mut [0])
-        .context(|| "wait for the start signal".to_owned())?;
+        .context("wait for the start signal")?;
     deferred.map_or(Ok(()), sysctl::Deferred::write)?;
     confined.unwrap_or_else(|| confine(&plan.process, filter, &user, 0))?;
     exec::become_program(&plan.process, &user, report)

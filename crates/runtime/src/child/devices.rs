@@ -47,7 +47,7 @@ fn unless_existing(result: rustix::io::Result<()>) -> rustix::io::Result<()> {
 }
 
 pub(super) fn default_devices(root: BorrowedFd<'_>) -> Result<(), ChildFailure> {
-    let dev = ensure_directory(root, "/dev").context(|| "open /dev".to_owned())?;
+    let dev = ensure_directory(root, "/dev").context("open /dev")?;
     let umask = rustix::process::umask(Mode::empty());
     for (name, major, minor) in DEFAULT_DEVICES {
         let mode = Mode::from_raw_mode(0o666);
@@ -58,7 +58,7 @@ pub(super) fn default_devices(root: BorrowedFd<'_>) -> Result<(), ChildFailure> 
             mode,
             rustix::fs::makedev(major, minor),
         ))
-        .context(|| format!("create /dev/{name}"))?;
+        .context(format_args!("create /dev/{name}"))?;
     }
     rustix::process::umask(umask);
     link_devices(root)
@@ -66,10 +66,10 @@ pub(super) fn default_devices(root: BorrowedFd<'_>) -> Result<(), ChildFailure> 
 
 /// Creates the standard links in `/dev`.
 pub(super) fn link_devices(root: BorrowedFd<'_>) -> Result<(), ChildFailure> {
-    let dev = ensure_directory(root, "/dev").context(|| "open /dev".to_owned())?;
+    let dev = ensure_directory(root, "/dev").context("open /dev")?;
     for (name, to) in DEV_LINKS {
         unless_existing(rustix::fs::symlinkat(to, &dev, name))
-            .context(|| format!("link /dev/{name}"))?;
+            .context(format_args!("link /dev/{name}"))?;
     }
     Ok(())
 }
@@ -100,7 +100,7 @@ pub(super) fn make_device(root: BorrowedFd<'_>, device: &DeviceNode) -> Result<(
     if device.path == "/dev/ptmx" {
         return Ok(());
     }
-    let what = || format!("create device {}", device.path);
+    let what = format_args!("create device {}", device.path);
     let (parent, name) = split(&device.path);
     let parent = ensure_directory(root, parent).context(what)?;
     let kind = rustix::fs::FileType::from_raw_mode(device.mode);

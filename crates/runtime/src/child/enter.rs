@@ -5,13 +5,12 @@
 //! descriptors except its own pipes, and hides `/proc/<pid>` by becoming non-dumpable until the exec.
 
 use std::fs;
-use std::io::Write;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use nix::sched::{CloneFlags, setns};
 
-use super::failure::{ChildFailure, Context};
-use super::setup::{confine, join_v1, set_rlimit};
+use super::failure::{ChildFailure, Context, fail};
+use super::setup::{confine, join_v1, set_oom_score, set_rlimits};
 use super::{exec, terminal, user};
 use crate::cgroup::Cgroup;
 use crate::plan::{Confinement, ProcessPlan};
@@ -68,7 +67,7 @@ pub(crate) fn enter(entry: ExecSetup<'_>) -> ! {
         terminal @ Streams::Terminal(_) => terminal,
     };
     let mut report = fs::File::from(report);
-    let entered = hidden.context(|| "make the supervisor non-dumpable".to_owned());
+    let entered = hidden.context("make the supervisor non-dumpable");
     let Err(failure) = entered.and_then(|()| {
         go_in(
             entry.confinement,
@@ -84,10 +83,7 @@ pub(crate) fn enter(entry: ExecSetup<'_>) -> ! {
         })
         .and_then(|user| exec::become_program(entry.process, &user, &mut report))
     });
-    let text = serde_json::to_vec(&failure).unwrap_or_default();
-    // If the reader is gone, only the exit code reports the failure.
-    let _ = report.write_all(&text);
-    process::exit_now(failure.exit_code)
+    fail(&failure, &mut report)
 }
 
 fn go_in(
@@ -98,33 +94,30 @@ fn go_in(
     streams: &Streams,
     report: BorrowedFd<'_>,
 ) -> Result<user::User, ChildFailure> {
-    rustix::process::setsid().context(|| "create a session".to_owned())?;
+    rustix::process::setsid().context("create a session")?;
     // These steps need the host's files, which are inaccessible afterwards.
     join_v1(cgroup)?;
-    let score = plan.oom_score_adj.unwrap_or(0);
-    let _ = fs::write("/proc/self/oom_score_adj", score.to_string());
+    set_oom_score(plan.oom_score_adj.unwrap_or(0));
     let namespaces = CloneFlags::CLONE_NEWNS
         | CloneFlags::CLONE_NEWNET
         | CloneFlags::CLONE_NEWIPC
         | CloneFlags::CLONE_NEWUTS
         | CloneFlags::CLONE_NEWCGROUP;
     // The root of its mount namespace becomes our root and working directory.
-    setns(container, namespaces).context(|| "join the container's namespaces".to_owned())?;
-    process::close_all_but(&[report]).context(|| "close the container's pidfd".to_owned())?;
+    setns(container, namespaces).context("join the container's namespaces")?;
+    process::close_all_but(&[report]).context("close the container's pidfd")?;
     let user = user::resolve(plan)?;
-    for limit in [&confinement.descriptors].into_iter().chain(&plan.rlimits) {
-        set_rlimit(limit.resource, limit.soft, limit.hard)?;
-    }
+    set_rlimits(&confinement.descriptors, plan)?;
     if let Streams::Terminal(size) = streams {
         terminal::make_for_session(*size, report)?;
     }
-    hand_over(&user).context(|| "change the owner of the standard streams".to_owned())?;
+    hand_over(&user).context("change the owner of the standard streams")?;
     let mut go = [0];
     if !matches!(rustix::io::read(report, &mut go), Ok(1)) {
         // The supervisor has exited, so nothing would track this process.
         process::exit_now(255);
     }
-    process::new_session_keyring("_ses.exec").context(|| "create a session keyring".to_owned())?;
+    process::new_session_keyring("_ses.exec").context("create a session keyring")?;
     confine(plan, confinement.seccomp.as_ref(), &user, 0)?;
     Ok(user)
 }

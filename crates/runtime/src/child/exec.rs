@@ -3,10 +3,10 @@
 use std::convert::Infallible;
 use std::ffi::CString;
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::PermissionsExt;
 
-use super::failure::ChildFailure;
+use super::failure::{ChildFailure, fail};
 use super::user::User;
 use super::{init, loader};
 use crate::errors::describe;
@@ -37,10 +37,8 @@ pub(super) fn become_program(
     process::block_signals();
     if plan.init {
         init::start(&args, &env).map_err(|error| {
-            ChildFailure::new(format!(
-                "failed to fork the command from init: {}",
-                describe(&error)
-            ))
+            let reason = describe(&error);
+            ChildFailure::new(format!("failed to fork the command from init: {reason}"))
         })?;
     }
     process::restore_signals();
@@ -49,8 +47,7 @@ pub(super) fn become_program(
     if plan.init {
         // This is not the container's first process, so report the failure here and let init
         // forward the exit code.
-        let _ = report.write_all(&serde_json::to_vec(&failure).unwrap_or_default());
-        process::exit_now(failure.exit_code);
+        fail(&failure, report);
     }
     Err(failure)
 }

@@ -14,7 +14,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use oci_spec::runtime::User;
-use rustix::process::{Pid, WaitOptions, wait};
+use rustix::process::{Pid, WaitOptions, set_child_subreaper, wait};
 
 use super::directories::RootDirectories;
 use super::failure::{ChildFailure, Context, READY, fail};
@@ -82,7 +82,7 @@ fn begin(
     report: &mut fs::File,
 ) -> Result<Pid, ChildFailure> {
     let (plan, paths) = (keeping.plan, keeping.paths);
-    rustix::process::setsid().context(|| "create a session".to_owned())?;
+    rustix::process::setsid().context("create a session")?;
     set_oom_score(plan.process.oom_score_adj.unwrap_or(0));
     let view = RootDirectories::of_host(&plan.rootfs, paths);
     let (bound, user) = mount(plan, &view, &paths.bound())?;
@@ -98,18 +98,19 @@ fn begin(
     let config = keeping.other.config(&plan.mounts, place);
     let config = serde_json::to_vec(&config).expect("plain data always becomes JSON");
     let path = paths.bundle.join("config.json");
-    fs::write(&path, config).context(|| format!("write {}", path.display()))?;
+    fs::write(&path, config).context(format_args!("write {}", path.display()))?;
 
-    rustix::process::chdir(&paths.bundle).context(|| "enter the bundle".to_owned())?;
+    rustix::process::chdir(&paths.bundle).context("enter the bundle")?;
     let console = match &pipes.relay {
-        Some(_) => Some(UnixListener::bind(CONSOLE).context(|| "create a socket".to_owned())?),
+        Some(_) => Some(UnixListener::bind(CONSOLE).context("create a socket")?),
         None => None,
     };
     become_streams(plan, &pipes, user.uid)?;
-    process::take_in_orphans().context(|| "become a child subreaper".to_owned())?;
+    // Any PID turns the flag on.
+    set_child_subreaper(Some(Pid::INIT)).context("become a child subreaper")?;
     runtime.create(console.is_some())?;
     if let (Some(console), Some(relay)) = (console, &pipes.relay) {
-        hand_over(&console, relay.as_fd()).context(|| "receive the terminal".to_owned())?;
+        hand_over(&console, relay.as_fd()).context("receive the terminal")?;
     }
     let first = paths.first_process();
     let first = first.ok_or_else(|| {
@@ -118,20 +119,15 @@ fn begin(
     })?;
     let first = i32::try_from(first).ok().and_then(Pid::from_raw);
     let first = first.ok_or_else(|| ChildFailure::new("the container has no process"))?;
-    report
-        .write_all(&[READY])
-        .context(|| "report readiness".to_owned())?;
+    report.write_all(&[READY]).context("report readiness")?;
     let mut start = &pipes.start;
     start
         .read_exact(&mut [0])
-        .context(|| "wait for the start signal".to_owned())?;
+        .context("wait for the start signal")?;
     runtime.start()?;
     // Only the container's processes may keep its output open.
-    let null = &pipes.null;
-    rustix::stdio::dup2_stdin(null)
-        .and_then(|()| rustix::stdio::dup2_stdout(null))
-        .and_then(|()| rustix::stdio::dup2_stderr(null))
-        .context(|| "close the container's streams".to_owned())?;
+    process::set_stdio(&pipes.null, &pipes.null, &pipes.null)
+        .context("close the container's streams")?;
     Ok(first)
 }
 
@@ -146,15 +142,15 @@ fn mount(
     // The files stay on their tmpfs.
     drop(files::make(&plan.files, &view.files)?);
     super::overlay::mount(&plan.rootfs.lower, view, plan.layer)?;
-    let root = in_root::open_directory(&view.root).context(|| "open the root".to_owned())?;
+    let root = in_root::open_directory(&view.root).context("open the root")?;
     sources::complete_sources(&plan.mounts, &mut sources, root.as_fd(), view)?;
-    fs::create_dir_all(place).context(|| format!("create {}", place.display()))?;
+    fs::create_dir_all(place).context(format_args!("create {}", place.display()))?;
     let attach = |(number, source): (usize, &Option<sources::Source>)| {
         let Some(source) = source else {
             return Ok(None);
         };
         let path = place.join(number.to_string());
-        let what = || format!("mount {} of the container", path.display());
+        let what = format_args!("mount {} of the container", path.display());
         source.attach_at(&path).context(what)?;
         Ok(Some(path))
     };
@@ -202,12 +198,9 @@ fn become_streams(plan: &Plan, pipes: &Pipes, uid: u32) -> Result<(), ChildFailu
     };
     for file in [both_ways, out, err] {
         rustix::fs::fchown(file, Some(rustix::fs::Uid::from_raw(uid)), None)
-            .context(|| "change the owner of the FIFOs".to_owned())?;
+            .context("change the owner of the FIFOs")?;
     }
-    rustix::stdio::dup2_stdin(input)
-        .and_then(|()| rustix::stdio::dup2_stdout(out))
-        .and_then(|()| rustix::stdio::dup2_stderr(err))
-        .context(|| "set the standard streams".to_owned())
+    process::set_stdio(input, out, err).context("set the standard streams")
 }
 
 /// Passes the terminal that the external runtime created to the relay.

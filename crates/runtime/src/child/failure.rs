@@ -1,5 +1,6 @@
 //! How a container's process reports readiness and failures to its parent.
 
+use std::fmt::Display;
 use std::fs;
 use std::io::{self, Write};
 
@@ -42,12 +43,12 @@ impl ChildFailure {
 
 /// Adds the failed action to an I/O error.
 pub(super) trait Context<T> {
-    fn context(self, what: impl FnOnce() -> String) -> Result<T, ChildFailure>;
+    fn context(self, what: impl Display) -> Result<T, ChildFailure>;
 }
 
 impl<T, E: Into<io::Error>> Context<T> for Result<T, E> {
-    fn context(self, what: impl FnOnce() -> String) -> Result<T, ChildFailure> {
-        self.map_err(|error| ChildFailure::of_io(&format!("failed to {}", what()), &error.into()))
+    fn context(self, what: impl Display) -> Result<T, ChildFailure> {
+        self.map_err(|error| ChildFailure::of_io(&format!("failed to {what}"), &error.into()))
     }
 }
 

@@ -6,13 +6,12 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 
 use rustix::fs::{CWD, Gid, Mode, OFlags, Uid};
-use rustix::mount::{
-    self as rmount, FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFlags, OpenTreeFlags,
-};
+use rustix::mount::{self as rmount, FsOpenFlags, MountAttrFlags};
 
 use super::failure::{ChildFailure, Context};
+use super::in_root::attach;
 use crate::plan::ContainerFile;
-use crate::sys::mount::{self as attribute, MountAttributes, set_attributes};
+use crate::sys::mount::{CLONE, MountAttributes, RDONLY, create_mount, set_attributes};
 
 /// Writes the files, and returns a detached mount for each, in order.
 ///
@@ -22,24 +21,18 @@ pub(super) fn make(files: &[ContainerFile], place: &Path) -> Result<Vec<OwnedFd>
     if files.is_empty() {
         return Ok(Vec::new());
     }
-    let what = || "create a tmpfs for files".to_owned();
+    let what = "create a tmpfs for files";
     let tmpfs = make_tmpfs().context(what)?;
     for (number, file) in files.iter().enumerate() {
         write(tmpfs.as_fd(), &number.to_string(), file)
-            .context(|| format!("write the file {}", file.target))?;
+            .context(format_args!("write the file {}", file.target))?;
     }
     std::fs::create_dir(place).context(what)?;
-    let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
-    rmount::move_mount(tmpfs.as_fd(), "", CWD, place, flags).context(what)?;
+    attach(tmpfs.as_fd(), CWD, place).context(what)?;
     let clone = |(number, file): (usize, &ContainerFile)| {
-        let what = || format!("mount the file {}", file.target);
-        let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
-        let tree = rmount::open_tree(&tmpfs, number.to_string(), flags).context(what)?;
-        let attributes = MountAttributes {
-            set: attribute::RDONLY,
-            propagation: libc::MS_PRIVATE,
-            ..MountAttributes::default()
-        };
+        let what = format_args!("mount the file {}", file.target);
+        let tree = rmount::open_tree(&tmpfs, number.to_string(), CLONE).context(what)?;
+        let attributes = MountAttributes::new(RDONLY, libc::MS_PRIVATE);
         set_attributes(tree.as_fd(), attributes, false).context(what)?;
         Ok(tree)
     };
@@ -48,14 +41,12 @@ pub(super) fn make(files: &[ContainerFile], place: &Path) -> Result<Vec<OwnedFd>
 
 fn make_tmpfs() -> io::Result<OwnedFd> {
     let context = rmount::fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
-    rmount::fsconfig_set_string(context.as_fd(), "source", "tmpfs")?;
-    rmount::fsconfig_set_string(context.as_fd(), "mode", "0700")?;
+    rmount::fsconfig_set_string(&context, "source", "tmpfs")?;
+    rmount::fsconfig_set_string(&context, "mode", "0700")?;
     // Unsupported before Linux 6.4. The other options still apply.
-    let _ = rmount::fsconfig_set_flag(context.as_fd(), "noswap");
-    rmount::fsconfig_create(context.as_fd())?;
+    let _ = rmount::fsconfig_set_flag(&context, "noswap");
     let attributes = MountAttrFlags::MOUNT_ATTR_NOSUID | MountAttrFlags::MOUNT_ATTR_NODEV;
-    let flags = FsMountFlags::FSMOUNT_CLOEXEC;
-    Ok(rmount::fsmount(context.as_fd(), flags, attributes)?)
+    create_mount(&context, attributes)
 }
 
 fn write(directory: BorrowedFd<'_>, name: &str, file: &ContainerFile) -> io::Result<()> {

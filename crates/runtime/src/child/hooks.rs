@@ -32,9 +32,9 @@ pub(super) fn run(plan: &Plan, root: &Path) -> Result<(), ChildFailure> {
         "process": {"args": plan.process.args, "env": plan.process.env, "cwd": plan.process.cwd},
     });
     let path = bundle.join("config.json");
-    fs::write(&path, config.to_string()).context(|| format!("write {}", path.display()))?;
+    fs::write(&path, config.to_string()).context(format_args!("write {}", path.display()))?;
     // This is the host's pid, because the host's /proc is still mounted.
-    let pid = fs::read_link("/proc/self").context(|| "read /proc/self".to_owned())?;
+    let pid = fs::read_link("/proc/self").context("read /proc/self")?;
     let pid: Option<u32> = pid.to_str().and_then(|pid| pid.parse().ok());
     let state = json!({
         "ociVersion": VERSION,

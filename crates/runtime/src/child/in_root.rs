@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
-use rustix::mount as rmount;
-use rustix::mount::MoveMountFlags;
+use rustix::mount::{self as rmount, MoveMountFlags};
+use rustix::path::Arg;
 
 pub(super) fn open_directory(path: &Path) -> io::Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
@@ -21,14 +21,9 @@ pub(super) fn attach_to(tree: BorrowedFd<'_>, target: BorrowedFd<'_>) -> io::Res
     Ok(rmount::move_mount(tree, "", target, "", flags)?)
 }
 
-pub(super) fn attach(tree: BorrowedFd<'_>, at: BorrowedFd<'_>, path: &str) -> io::Result<()> {
-    Ok(rmount::move_mount(
-        tree,
-        "",
-        at,
-        path,
-        MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH,
-    )?)
+pub(super) fn attach(tree: BorrowedFd<'_>, at: BorrowedFd<'_>, path: impl Arg) -> io::Result<()> {
+    let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
+    Ok(rmount::move_mount(tree, "", at, path, flags)?)
 }
 
 pub(super) fn open_in_root(root: BorrowedFd<'_>, path: &str) -> io::Result<OwnedFd> {

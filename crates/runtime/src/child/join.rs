@@ -5,23 +5,22 @@
 
 use std::convert::Infallible;
 use std::fs;
-use std::io::{Read, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use nix::sched::{CloneFlags, setns};
 
-use super::bundle::{become_program, give_terminal};
+use super::bundle::{ask, give_terminal};
 use super::failure::{ChildFailure, Context, READY, fail};
-use super::setup::{enter_cwd, join_v1};
+use super::setup::{confine, enter_cwd, join_v1};
 use super::{exec, terminal, user};
 use crate::cgroup::Cgroup;
-use crate::plan::BundleProcess;
+use crate::plan::ProcessPlan;
 use crate::seccomp::SeccompFilter;
 use crate::sys::process;
 
 /// The inputs of an additional process in a bundle's container.
 pub(crate) struct BundleExecSetup<'a> {
-    pub(crate) process: &'a BundleProcess,
+    pub(crate) process: &'a ProcessPlan,
     pub(crate) seccomp: Option<&'a SeccompFilter>,
     /// The container's first process.
     pub(crate) container: OwnedFd,
@@ -40,14 +39,10 @@ pub(crate) fn join(joining: BundleExecSetup<'_>) -> ! {
     process::reset_signals();
     let mut maker = fs::File::from(joining.maker);
     let console = joining.console.as_ref().map(AsFd::as_fd);
-    let keep = [
-        Some(maker.as_fd()),
-        Some(joining.container.as_fd()),
-        console,
-    ];
-    let keep: Vec<BorrowedFd<'_>> = keep.into_iter().flatten().collect();
+    let keep = [maker.as_fd(), joining.container.as_fd()];
+    let keep: Vec<BorrowedFd<'_>> = keep.into_iter().chain(console).collect();
     let closed = process::close_from_all_but(3 + joining.kept, &keep)
-        .context(|| "close inherited file descriptors".to_owned());
+        .context("close inherited file descriptors");
     let entered = closed.and_then(|()| {
         go_in(
             joining.process,
@@ -61,33 +56,22 @@ pub(crate) fn join(joining: BundleExecSetup<'_>) -> ! {
     // then.
     drop(joining.container);
     let ended = entered.and_then(|user| -> Result<Infallible, ChildFailure> {
-        let answered = maker
-            .write_all(&[READY])
-            .and_then(|()| maker.read_exact(&mut [0]));
-        if answered.is_err() {
-            // The parent has exited, so nothing would track this process.
-            process::exit_now(255);
-        }
-        become_program(
-            joining.process,
-            joining.seccomp,
-            joining.kept,
-            &mut maker,
-            &user,
-        )
+        ask(&mut maker, READY);
+        confine(joining.process, joining.seccomp, &user, joining.kept)?;
+        exec::become_program(joining.process, &user, &mut maker)
     });
     let Err(failure) = ended;
     fail(&failure, &mut maker)
 }
 
 fn go_in(
-    process: &BundleProcess,
+    process: &ProcessPlan,
     container: BorrowedFd<'_>,
     other_users: bool,
     cgroup: &Cgroup,
     console: Option<BorrowedFd<'_>>,
 ) -> Result<user::User, ChildFailure> {
-    rustix::process::setsid().context(|| "create a session".to_owned())?;
+    rustix::process::setsid().context("create a session")?;
     join_v1(cgroup)?;
     let mut namespaces = CloneFlags::CLONE_NEWNS
         | CloneFlags::CLONE_NEWNET
@@ -97,17 +81,17 @@ fn go_in(
     // A process cannot join the user namespace that it is in.
     namespaces.set(CloneFlags::CLONE_NEWUSER, other_users);
     // The root of its mount namespace becomes our root and working directory.
-    setns(container, namespaces).context(|| "join the container's namespaces".to_owned())?;
+    setns(container, namespaces).context("join the container's namespaces")?;
     if other_users {
-        process::set_ids(0, 0, &[]).context(|| "become root of the user namespace".to_owned())?;
+        process::set_ids(0, 0, &[]).context("become root of the user namespace")?;
     }
-    let user = user::of_numbers(&process.plan);
+    let user = user::of_numbers(process);
     if let Some(console) = console {
-        terminal::make_for_caller(console, process.plan.terminal_size, false)?;
+        terminal::make_for_caller(console, process.terminal_size, false)?;
         give_terminal(&user)?;
     }
-    process::new_session_keyring("_ses.exec").context(|| "create a session keyring".to_owned())?;
-    enter_cwd(&process.plan.cwd)?;
-    exec::find(&process.plan.args[0], &process.plan.env)?;
+    process::new_session_keyring("_ses.exec").context("create a session keyring")?;
+    enter_cwd(&process.cwd)?;
+    exec::find(&process.args[0], &process.env)?;
     Ok(user)
 }

@@ -4,15 +4,13 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 
 use rustix::fs::CWD;
-use rustix::mount::{
-    self as rmount, FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFlags, OpenTreeFlags,
-    UnmountFlags,
-};
+use rustix::mount::{self as rmount, FsOpenFlags, MountAttrFlags, OpenTreeFlags, UnmountFlags};
 
 use super::directories::RootDirectories;
 use super::failure::{ChildFailure, Context};
-use super::in_root;
+use super::in_root::{self, attach};
 use crate::plan::MountPlan;
+use crate::sys::mount::{CLONE, create_mount};
 
 /// The kernel's length limit for one option.
 const LONGEST_OPTION: usize = 255;
@@ -25,7 +23,7 @@ pub(super) fn source(
     view: &RootDirectories,
     mount: &MountPlan,
 ) -> Result<OwnedFd, ChildFailure> {
-    let what = || format!("mount an image on {}", mount.target);
+    let what = format_args!("mount an image on {}", mount.target);
     let tree = match lower {
         // The kernel cannot create an overlay of a single directory.
         [only] => {
@@ -35,25 +33,25 @@ pub(super) fn source(
         _ => overlay(lower, view).and_then(|image| {
             // Before Linux 6.15, only attached mounts can be cloned. This mount over the root is private to this
             // namespace.
-            let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
-            rmount::move_mount(&image, "", CWD, &view.root, flags)?;
+            attach(image.as_fd(), CWD, &view.root)?;
             let tree = cloned(&image, path);
             rmount::unmount(&view.root, UnmountFlags::DETACH)?;
             tree
         }),
     };
-    tree.context(|| match path {
-        "" => what(),
-        path => format!("find {path} in the image for {}", mount.target),
-    })
+    match path {
+        "" => tree.context(what),
+        path => tree.context(format_args!(
+            "find {path} in the image for {}",
+            mount.target
+        )),
+    }
 }
 
 fn cloned(image: &OwnedFd, path: &str) -> io::Result<OwnedFd> {
     let path = if path.is_empty() { "." } else { path };
     let found = in_root::open_in_root(image.as_fd(), path)?;
-    let flags = OpenTreeFlags::OPEN_TREE_CLONE
-        | OpenTreeFlags::OPEN_TREE_CLOEXEC
-        | OpenTreeFlags::AT_EMPTY_PATH;
+    let flags = CLONE | OpenTreeFlags::AT_EMPTY_PATH;
     Ok(rmount::open_tree(&found, "", flags)?)
 }
 
@@ -63,17 +61,11 @@ fn overlay(lower: &[String], view: &RootDirectories) -> io::Result<OwnedFd> {
     let context = rmount::fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC)?;
     let all = lower.join(":");
     if all.len() <= LONGEST_OPTION {
-        rmount::fsconfig_set_string(context.as_fd(), "lowerdir", all)?;
+        rmount::fsconfig_set_string(&context, "lowerdir", all)?;
     } else {
         for name in lower {
-            rmount::fsconfig_set_string(context.as_fd(), "lowerdir+", name)?;
+            rmount::fsconfig_set_string(&context, "lowerdir+", name)?;
         }
     }
-    rmount::fsconfig_create(context.as_fd())?;
-    let mounted = rmount::fsmount(
-        context.as_fd(),
-        FsMountFlags::FSMOUNT_CLOEXEC,
-        MountAttrFlags::MOUNT_ATTR_RDONLY,
-    )?;
-    Ok(mounted)
+    create_mount(&context, MountAttrFlags::MOUNT_ATTR_RDONLY)
 }

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io;
+use std::io::ErrorKind::AlreadyExists;
 use std::os::fd::AsFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -9,11 +10,14 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::CWD;
 use rustix::io::Errno;
-use rustix::mount::{self as rmount, FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFlags};
+use rustix::mount::{self as rmount, FsOpenFlags, MountAttrFlags};
 
 use super::directories::RootDirectories;
 use super::failure::{ChildFailure, Context};
+use super::in_root::attach;
+use crate::errors::ignore;
 use crate::plan::Layer;
+use crate::sys::mount::create_mount;
 
 /// How long a layer may take to be unmounted: a slow disk may have much to write.
 const RELEASE_PATIENCE: Duration = Duration::from_mins(2);
@@ -69,7 +73,7 @@ fn renew(view: &RootDirectories) -> Result<(), ChildFailure> {
     for directory in [&view.upper, &view.work] {
         fs::remove_dir_all(directory)
             .and_then(|()| fs::DirBuilder::new().mode(0o755).create(directory))
-            .context(|| format!("recreate {}", directory.display()))?;
+            .context(format_args!("recreate {}", directory.display()))?;
     }
     Ok(())
 }
@@ -81,12 +85,14 @@ pub(super) fn mount(
     layer: Layer,
 ) -> Result<(), ChildFailure> {
     const OPTION_PAGE: usize = 4096;
-    let what = || format!("mount overlay of {} layers", lower.len());
+    let what = format_args!("mount overlay of {} layers", lower.len());
     if view.trial.exists() {
         await_release(view)?;
     }
-    rustix::process::chdir(&view.layers)
-        .context(|| format!("enter layers directory {}", view.layers.display()))?;
+    rustix::process::chdir(&view.layers).context(format_args!(
+        "enter layers directory {}",
+        view.layers.display()
+    ))?;
     let base = view.base.to_string_lossy();
     let lower = || lower.iter().map(String::as_str).chain([base.as_ref()]);
     let (upper, work) = (view.upper.to_string_lossy(), view.work.to_string_lossy());
@@ -106,40 +112,24 @@ pub(super) fn mount(
         let options = std::ffi::CString::new(options)
             .map_err(io::Error::from)
             .context(what)?;
-        return rmount::mount(
-            "overlay",
-            &view.root,
-            "overlay",
-            rmount::MountFlags::empty(),
-            options.as_c_str(),
-        )
-        .context(what);
+        let flags = rmount::MountFlags::empty();
+        return rmount::mount("overlay", &view.root, "overlay", flags, options.as_c_str())
+            .context(what);
     }
-    let by_parts = || -> rustix::io::Result<()> {
+    let by_parts = || -> io::Result<()> {
         let context = rmount::fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC)?;
         for name in lower() {
-            rmount::fsconfig_set_string(context.as_fd(), "lowerdir+", name)?;
+            rmount::fsconfig_set_string(&context, "lowerdir+", name)?;
         }
-        rmount::fsconfig_set_string(context.as_fd(), "upperdir", upper.as_ref())?;
-        rmount::fsconfig_set_string(context.as_fd(), "workdir", work.as_ref())?;
-        rmount::fsconfig_set_string(context.as_fd(), "redirect_dir", "off")?;
-        rmount::fsconfig_set_string(context.as_fd(), "metacopy", "off")?;
+        rmount::fsconfig_set_string(&context, "upperdir", upper.as_ref())?;
+        rmount::fsconfig_set_string(&context, "workdir", work.as_ref())?;
+        rmount::fsconfig_set_string(&context, "redirect_dir", "off")?;
+        rmount::fsconfig_set_string(&context, "metacopy", "off")?;
         if volatile {
-            rmount::fsconfig_set_flag(context.as_fd(), "volatile")?;
+            rmount::fsconfig_set_flag(&context, "volatile")?;
         }
-        rmount::fsconfig_create(context.as_fd())?;
-        let mount = rmount::fsmount(
-            context.as_fd(),
-            FsMountFlags::FSMOUNT_CLOEXEC,
-            MountAttrFlags::empty(),
-        )?;
-        rmount::move_mount(
-            mount.as_fd(),
-            "",
-            CWD,
-            &view.root,
-            MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH,
-        )
+        let mount = create_mount(&context, MountAttrFlags::empty())?;
+        attach(mount.as_fd(), CWD, &view.root)
     };
     by_parts().context(what)
 }
@@ -147,7 +137,7 @@ pub(super) fn mount(
 /// Waits until the writable layer is not mounted elsewhere. An earlier container's mount may still be flushing, and the kernel
 /// would only warn about a second mount.
 fn await_release(view: &RootDirectories) -> Result<(), ChildFailure> {
-    let what = || "wait until the container's layer is unmounted".to_owned();
+    let what = "wait until the container's layer is unmounted";
     let deadline = Instant::now() + RELEASE_PATIENCE;
     // Each check writes to the kernel log.
     let mut pause = Duration::from_millis(5);
@@ -167,21 +157,18 @@ fn await_release(view: &RootDirectories) -> Result<(), ChildFailure> {
 fn is_mounted(upper: &Path, trial: &Path) -> io::Result<bool> {
     let (own, work) = (trial.join("upper"), trial.join("work"));
     for directory in [&own, &work] {
-        match fs::create_dir(directory) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-            _ => {}
-        }
+        ignore(AlreadyExists, fs::create_dir(directory))?;
     }
     let mount = || -> rustix::io::Result<()> {
         let context = rmount::fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC)?;
         let lower = escape(&upper.to_string_lossy(), "\\:");
-        rmount::fsconfig_set_string(context.as_fd(), "lowerdir", lower)?;
+        rmount::fsconfig_set_string(&context, "lowerdir", lower)?;
         for (name, directory) in [("upperdir", &own), ("workdir", &work)] {
-            rmount::fsconfig_set_string(context.as_fd(), name, directory)?;
+            rmount::fsconfig_set_string(&context, name, directory)?;
         }
-        rmount::fsconfig_set_string(context.as_fd(), "index", "on")?;
-        rmount::fsconfig_set_flag(context.as_fd(), "volatile")?;
-        rmount::fsconfig_create(context.as_fd())
+        rmount::fsconfig_set_string(&context, "index", "on")?;
+        rmount::fsconfig_set_flag(&context, "volatile")?;
+        rmount::fsconfig_create(&context)
     };
     let is_mounted = mount() == Err(Errno::BUSY);
     // A work directory that a volatile mount used cannot be reused.

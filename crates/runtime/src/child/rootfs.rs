@@ -15,7 +15,7 @@ use std::path::Path;
 use nix::sched::{CloneFlags, unshare};
 use rustix::fs::{CWD, Mode, OFlags};
 use rustix::io::Errno;
-use rustix::mount::{self as rmount, FsMountFlags, FsOpenFlags, MountAttrFlags, OpenTreeFlags};
+use rustix::mount::{self as rmount, FsOpenFlags, MountAttrFlags, OpenTreeFlags};
 
 use super::devices::{self, default_devices, make_device};
 use super::directories::RootDirectories;
@@ -27,7 +27,7 @@ use super::{copy, init, overlay, target};
 use crate::cgroup::Cgroup;
 use crate::paths::ContainerPaths;
 use crate::plan::{ContainerFile, Layer, MountKind, MountPlan, Namespaces, Plan, Rootfs, STAGED};
-use crate::sys::mount::{self as attribute, MountAttributes, set_attributes};
+use crate::sys::mount::{self as attribute, CLONE, MountAttributes, create_mount, set_attributes};
 
 /// Files of [`crate::EtcFiles`], as they are named in the state directory and in `/etc`.
 pub(crate) const ETC: [&str; 3] = ["hostname", "hosts", "resolv.conf"];
@@ -89,11 +89,11 @@ pub(super) fn enter(
         Some(mounted) => mounted.become_of(&plan.rootfs.lower, view, plan.layer)?,
         None => overlay::mount(&plan.rootfs.lower, view, plan.layer)?,
     }
-    let root = open_directory(&view.root).context(|| "open the root".to_owned())?;
+    let root = open_directory(&view.root).context("open the root")?;
     complete_sources(mounts, &mut sources, root.as_fd(), view)?;
     if stage.is_some() {
         for top in STAGED {
-            let what = || format!("mount {top}");
+            let what = format_args!("mount {top}");
             let tree = open_directory(Path::new(top)).context(what)?;
             let target = target::open(root.as_fd(), top, tree.as_fd())?;
             attach_to(tree.as_fd(), target.as_fd()).context(what)?;
@@ -112,7 +112,7 @@ pub(super) fn enter(
         match target::open_link_into_proc(root.as_fd(), path) {
             Some(link) => source
                 .attach_to(link.as_fd())
-                .context(|| format!("bind mount on {path}"))?,
+                .context(format_args!("bind mount on {path}"))?,
             None => place(root.as_fd(), source, path)?,
         }
     }
@@ -149,23 +149,22 @@ fn is_leftover(path: &Path, rootfs: &Rootfs, view: &RootDirectories) -> bool {
 
 fn mount_file(root: BorrowedFd<'_>, tree: BorrowedFd<'_>, path: &str) -> Result<(), ChildFailure> {
     let target = target::open(root, path, tree)?;
-    attach_to(tree, target.as_fd()).context(|| format!("mount the file {path}"))
+    attach_to(tree, target.as_fd()).context(format_args!("mount the file {path}"))
 }
 
 /// Makes all mounts in this mount namespace private.
 pub(super) fn make_private() -> Result<(), ChildFailure> {
     let flags = rmount::MountPropagationFlags::PRIVATE | rmount::MountPropagationFlags::REC;
-    rmount::mount_change("/", flags).context(|| "make mounts private".to_owned())
+    rmount::mount_change("/", flags).context("make mounts private")
 }
 
 /// Makes a mounted directory the root, and detaches the old root.
 pub(super) fn pivot(root: &Path) -> Result<(), ChildFailure> {
-    rustix::process::chdir(root).context(|| "enter the root".to_owned())?;
+    rustix::process::chdir(root).context("enter the root")?;
     // With both arguments "." the old root is stacked on the new one, from where it can be detached (pivot_root(2)).
-    rustix::process::pivot_root(".", ".").context(|| "pivot_root".to_owned())?;
-    rmount::unmount(".", rmount::UnmountFlags::DETACH)
-        .context(|| "detach the old root".to_owned())?;
-    rustix::process::chdir("/").context(|| "enter the new root".to_owned())
+    rustix::process::pivot_root(".", ".").context("pivot_root")?;
+    rmount::unmount(".", rmount::UnmountFlags::DETACH).context("detach the old root")?;
+    rustix::process::chdir("/").context("enter the new root")
 }
 
 /// The tmpfs mounts that are to be read-only, but stay writable until mount points and devices have been created in them.
@@ -174,13 +173,10 @@ pub(super) struct DeferredReadOnly(Vec<OwnedFd>);
 
 impl DeferredReadOnly {
     pub(super) fn protect(self) -> Result<(), ChildFailure> {
-        let attributes = MountAttributes {
-            set: attribute::RDONLY,
-            ..MountAttributes::default()
-        };
+        let attributes = MountAttributes::READ_ONLY;
         let protect = |tree: &OwnedFd| set_attributes(tree.as_fd(), attributes, false);
         let protected = self.0.iter().try_for_each(protect);
-        protected.context(|| "make a tmpfs read-only".to_owned())
+        protected.context("make a tmpfs read-only")
     }
 }
 
@@ -250,47 +246,34 @@ pub(super) fn mount_staged(
 
 /// Bind mounts a host directory below a root.
 pub(super) fn show(root: BorrowedFd<'_>, source: &Path, target: &str) -> Result<(), ChildFailure> {
-    place(
-        root,
-        &clone_source(source, false, &own_mount(target))?,
-        target,
-    )
+    let source = clone_source(source, false, &own_mount(target))?;
+    place(root, &source, target)
 }
 
 /// Masks and write-protects paths in the container.
 pub(super) fn hide(readonly: &[String], masked: &[String]) -> Result<(), ChildFailure> {
     for path in readonly {
-        let what = || format!("make {path} read-only");
-        let flags = OpenTreeFlags::OPEN_TREE_CLONE
-            | OpenTreeFlags::OPEN_TREE_CLOEXEC
-            | OpenTreeFlags::AT_RECURSIVE;
+        let what = format_args!("make {path} read-only");
+        let flags = CLONE | OpenTreeFlags::AT_RECURSIVE;
         let tree = match rmount::open_tree(CWD, path.as_str(), flags) {
             Err(Errno::NOENT | Errno::NOTDIR) => continue,
             other => other.context(what)?,
         };
-        let attributes = MountAttributes {
-            set: attribute::RDONLY,
-            ..MountAttributes::default()
-        };
-        set_attributes(tree.as_fd(), attributes, true).context(what)?;
+        set_attributes(tree.as_fd(), MountAttributes::READ_ONLY, true).context(what)?;
         attach(tree.as_fd(), CWD, path).context(what)?;
     }
     let mut empty = None;
     for path in masked {
-        mask(path, &mut empty).context(|| format!("mask {path}"))?;
+        mask(path, &mut empty).context(format_args!("mask {path}"))?;
     }
     Ok(())
 }
 
 /// Makes the root itself read-only.
 pub(super) fn protect_root() -> Result<(), ChildFailure> {
-    let what = || "make the root read-only".to_owned();
+    let what = "make the root read-only";
     let root = open_directory(Path::new("/")).context(what)?;
-    let attributes = MountAttributes {
-        set: attribute::RDONLY,
-        ..MountAttributes::default()
-    };
-    set_attributes(root.as_fd(), attributes, false).context(what)
+    set_attributes(root.as_fd(), MountAttributes::READ_ONLY, false).context(what)
 }
 
 /// Covers a file with `/dev/null`, or a directory with an empty read-only tmpfs. All directories share one tmpfs, because
@@ -303,32 +286,22 @@ fn mask(path: &str, empty: &mut Option<OwnedFd>) -> io::Result<()> {
         }
         Err(error) => return Err(error),
     };
-    let clone_flags = OpenTreeFlags::OPEN_TREE_CLONE
-        | OpenTreeFlags::OPEN_TREE_CLOEXEC
-        | OpenTreeFlags::AT_EMPTY_PATH;
+    let clone_flags = CLONE | OpenTreeFlags::AT_EMPTY_PATH;
     if is_dir {
         if let Some(empty) = empty {
             let tree = rmount::open_tree(empty.as_fd(), "", clone_flags)?;
             return attach(tree.as_fd(), CWD, path);
         }
         let context = rmount::fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
-        rmount::fsconfig_set_string(context.as_fd(), "size", "0")?;
-        rmount::fsconfig_create(context.as_fd())?;
-        let tree = rmount::fsmount(
-            context.as_fd(),
-            FsMountFlags::FSMOUNT_CLOEXEC,
-            MountAttrFlags::MOUNT_ATTR_RDONLY,
-        )?;
+        rmount::fsconfig_set_string(&context, "size", "0")?;
+        let tree = create_mount(&context, MountAttrFlags::MOUNT_ATTR_RDONLY)?;
         attach(tree.as_fd(), CWD, path)?;
         // Before Linux 6.15, only attached mounts can be cloned.
         *empty = Some(tree);
         Ok(())
     } else {
-        let null = rustix::fs::open(
-            "/dev/null",
-            OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC,
-            Mode::empty(),
-        )?;
+        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let null = rustix::fs::open("/dev/null", flags, Mode::empty())?;
         // An image may bring its own /dev, and a link or regular file there must not be used as the
         // mask.
         if rustix::fs::fstat(&null)?.st_rdev != rustix::fs::makedev(1, 3) {
@@ -350,46 +323,34 @@ fn mount_filesystem(
     /// The length limit of an fsconfig(2) value. mount(2) accepts a page of options, which an overlay's layers may
     /// need.
     const MAX_VALUE: usize = 255;
-    let what = || format!("mount {kind} on {}", mount.target);
+    let what = format_args!("mount {kind} on {}", mount.target);
     if kind == "overlay" && data.split(',').any(|option| option.len() > MAX_VALUE) {
         // The root stands in for the mount: it is a directory, too.
         let target = target::open(root, &mount.target, root)?;
         let path = format!("/proc/self/fd/{}", target.as_raw_fd());
         let data = CString::new(data).map_err(io::Error::from).context(what)?;
-        rmount::mount(
-            source,
-            path,
-            kind,
-            rmount::MountFlags::empty(),
-            data.as_c_str(),
-        )
-        .context(what)?;
+        let flags = rmount::MountFlags::empty();
+        rmount::mount(source, path, kind, flags, data.as_c_str()).context(what)?;
         let tree = open_in_root(root, &mount.target).context(what)?;
         set_attributes(tree.as_fd(), mount.attributes, false).context(what)?;
         return Ok(tree);
     }
     let make = || -> io::Result<OwnedFd> {
         let context = rmount::fsopen(kind, FsOpenFlags::FSOPEN_CLOEXEC)?;
-        rmount::fsconfig_set_string(context.as_fd(), "source", source)?;
+        rmount::fsconfig_set_string(&context, "source", source)?;
         for option in data.split(',').filter(|option| !option.is_empty()) {
             match option.split_once('=') {
-                Some((key, value)) => rmount::fsconfig_set_string(context.as_fd(), key, value)?,
-                None => rmount::fsconfig_set_flag(context.as_fd(), option)?,
+                Some((key, value)) => rmount::fsconfig_set_string(&context, key, value)?,
+                None => rmount::fsconfig_set_flag(&context, option)?,
             }
         }
-        rmount::fsconfig_create(context.as_fd())?;
-        let tree = rmount::fsmount(
-            context.as_fd(),
-            FsMountFlags::FSMOUNT_CLOEXEC,
-            MountAttrFlags::empty(),
-        )?;
-        Ok(tree)
+        create_mount(&context, MountAttrFlags::empty())
     };
     let tree = make().context(what)?;
     let target = target::open(root, &mount.target, tree.as_fd())?;
     if mount.copy_up {
         copy::tree(target.as_fd(), tree.as_fd())
-            .context(|| format!("copy the image's files to {}", mount.target))?;
+            .context(format_args!("copy the image's files to {}", mount.target))?;
     }
     if !mount.attributes.is_empty() {
         set_attributes(tree.as_fd(), mount.attributes, false).context(what)?;
@@ -408,8 +369,7 @@ pub(super) fn clone_cgroups(
         return Ok(Vec::new());
     }
     let clone = |path: &Path| {
-        let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
-        rmount::open_tree(CWD, path, flags).context(|| format!("bind cgroup {}", path.display()))
+        rmount::open_tree(CWD, path, CLONE).context(format_args!("bind cgroup {}", path.display()))
     };
     if cgroup.v1.is_empty() {
         let is_of_host = !namespaces.cgroup && namespaces.joined.is_empty();
@@ -440,7 +400,7 @@ fn mount_cgroups(
     if let [(name, tree)] = groups
         && name.is_empty()
     {
-        let what = || format!("mount cgroup on {}", mount.target);
+        let what = format_args!("mount cgroup on {}", mount.target);
         set_attributes(tree.as_fd(), mount.attributes, false).context(what)?;
         let target = target::open(root, &mount.target, tree.as_fd())?;
         return attach_to(tree.as_fd(), target.as_fd()).context(what);
@@ -455,7 +415,7 @@ fn mount_cgroups(
     for (name, tree) in groups {
         let name = name.strip_prefix("name=").unwrap_or(name);
         let target = format!("{}/{name}", mount.target);
-        let what = || format!("mount cgroup on {target}");
+        let what = format_args!("mount cgroup on {target}");
         set_attributes(tree.as_fd(), mount.attributes, false).context(what)?;
         let directory = target::open(root, &target, tree.as_fd())?;
         attach_to(tree.as_fd(), directory.as_fd()).context(what)?;
@@ -465,16 +425,15 @@ fn mount_cgroups(
             let _ = rustix::fs::symlinkat(name, &parent, alias);
         }
     }
-    let what = || format!("protect {}", mount.target);
+    let what = format_args!("protect {}", mount.target);
     let top = open_in_root(root, &mount.target).context(what)?;
     set_attributes(top.as_fd(), mount.attributes, false).context(what)
 }
 
 /// Mounts a terminal on `/dev/console`. The container's root must have been entered.
 pub(super) fn show_as_console(terminal: &str) -> Result<(), ChildFailure> {
-    let what = || "mount /dev/console".to_owned();
-    let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
-    let tree = rmount::open_tree(CWD, terminal, flags).context(what)?;
+    let what = "mount /dev/console";
+    let tree = rmount::open_tree(CWD, terminal, CLONE).context(what)?;
     let root = open_directory(Path::new("/")).context(what)?;
     mount_file(root.as_fd(), tree.as_fd(), "/dev/console")
 }
@@ -489,7 +448,7 @@ pub(crate) fn mount_detached(
     paths: &ContainerPaths,
 ) -> Result<OwnedFd, ChildFailure> {
     // This also unshares the thread's working directory.
-    unshare(CloneFlags::CLONE_NEWNS).context(|| "create a mount namespace".to_owned())?;
+    unshare(CloneFlags::CLONE_NEWNS).context("create a mount namespace")?;
     make_private()?;
     let view = RootDirectories {
         // The mount over it is private to this namespace.
@@ -497,6 +456,5 @@ pub(crate) fn mount_detached(
         ..RootDirectories::of_host(rootfs, paths)
     };
     overlay::mount(&rootfs.lower, &view, Layer::Volatile)?;
-    let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
-    rmount::open_tree(CWD, &view.root, flags).context(|| "open the container's root".to_owned())
+    rmount::open_tree(CWD, &view.root, CLONE).context("open the container's root")
 }

@@ -78,9 +78,7 @@ fn go_on(
     let states = waiting.paths.state.parent().expect("a state has a parent");
     let stage = build(&waiting, states)?;
     set_oom_score(0);
-    report
-        .write_all(&[WARM])
-        .context(|| "report readiness".to_owned())?;
+    report.write_all(&[WARM]).context("report readiness")?;
     let mut fds = Vec::new();
     let _ = poll(&mut [PollFd::new(&waiting.wake, PollFlags::IN)], None);
     if !fdpass::receive(waiting.wake.as_fd(), &mut [0], &mut fds).is_ok_and(|count| count > 0) {
@@ -88,7 +86,7 @@ fn go_on(
         process::exit_now(0);
     }
     pipes.relay = fds.pop();
-    let plan = read_plan(&mut waiting.plan).context(|| "read the plan".to_owned())?;
+    let plan = read_plan(&mut waiting.plan).context("read the plan")?;
     let view = view(waiting.paths, plan.id.as_ref());
     let (cgroup, descriptors) = (waiting.cgroup, waiting.descriptors);
     complete(
@@ -137,23 +135,22 @@ fn build(waiting: &SandboxSetup<'_>, states: &Path) -> Result<Stage, ChildFailur
         rustix::mount::MountFlags::NOSUID | rustix::mount::MountFlags::NODEV,
         c"mode=0700",
     )
-    .context(|| "mount the sandbox's root".to_owned())?;
-    let root = in_root::open_directory(&place).context(|| "open the sandbox's root".to_owned())?;
+    .context("mount the sandbox's root")?;
+    let root = in_root::open_directory(&place).context("open the sandbox's root")?;
     rootfs::show(root.as_fd(), &shape.layers_dir, LAYERS)?;
     rootfs::show(root.as_fd(), states, STATES)?;
     rootfs::show(root.as_fd(), &waiting.paths.base, BASE)?;
     rootfs::mount_staged(root.as_fd(), &shape.mounts, &groups)?;
     rootfs::pivot(&place)?;
-    fs::create_dir(ROOT).context(|| format!("create {ROOT}"))?;
-    let sysctls = Procfs::sysctls().context(|| "open /proc/sys".to_owned())?;
-    let own =
-        fs::File::open("/proc/self/ns/mnt").context(|| "open the mount namespace".to_owned())?;
+    fs::create_dir(ROOT).context(format_args!("create {ROOT}"))?;
+    let sysctls = Procfs::sysctls().context("open /proc/sys")?;
+    let own = fs::File::open("/proc/self/ns/mnt").context("open the mount namespace")?;
     rootfs::hide(&shape.readonly_paths, &shape.masked_paths)?;
-    process::loopback_up().context(|| "bring up the loopback interface".to_owned())?;
+    process::loopback_up().context("bring up the loopback interface")?;
     let host = waiting
         .host
         .try_clone()
-        .context(|| "duplicate the host's mount namespace descriptor".to_owned())?;
+        .context("duplicate the host's mount namespace descriptor")?;
     let state = waiting.paths.state.file_name().expect("a state has a name");
     let view = view(waiting.paths, state.as_ref());
     Ok(Stage {

@@ -11,7 +11,7 @@ use super::failure::{ChildFailure, Context};
 use super::{procfs, user};
 use crate::cgroup::Cgroup;
 use crate::paths::ContainerPaths;
-use crate::plan::{Namespaces, Plan, ProcessPlan};
+use crate::plan::{Namespaces, Plan, ProcessPlan, Rlimit};
 use crate::seccomp::SeccompFilter;
 use crate::state::Stream;
 use crate::sys::process;
@@ -33,16 +33,16 @@ pub(super) struct Pipes {
 
 impl Pipes {
     pub(super) fn open(paths: &ContainerPaths) -> Result<Self, ChildFailure> {
-        let start = open_fifo(&paths.start_fifo()).context(|| "open the start FIFO".to_owned())?;
-        let null = fs::File::open("/dev/null").context(|| "open /dev/null".to_owned())?;
+        let start = open_fifo(&paths.start_fifo()).context("open the start FIFO")?;
+        let null = fs::File::open("/dev/null").context("open /dev/null")?;
         let output = [
-            open_fifo(&paths.fifo(Stream::Stdout)).context(|| "open the stdout FIFO".to_owned())?,
-            open_fifo(&paths.fifo(Stream::Stderr)).context(|| "open the stderr FIFO".to_owned())?,
+            open_fifo(&paths.fifo(Stream::Stdout)).context("open the stdout FIFO")?,
+            open_fifo(&paths.fifo(Stream::Stderr)).context("open the stderr FIFO")?,
         ];
         // The read-only end is opened second, because that blocks until there is a writer.
         let input = [
-            open_fifo(&paths.input()).context(|| "open the stdin FIFO".to_owned())?,
-            fs::File::open(paths.input()).context(|| "open the stdin FIFO".to_owned())?,
+            open_fifo(&paths.input()).context("open the stdin FIFO")?,
+            fs::File::open(paths.input()).context("open the stdin FIFO")?,
         ];
         Ok(Self {
             start,
@@ -56,13 +56,13 @@ impl Pipes {
 
 /// Creates a session, and joins the cgroups and namespaces.
 pub(super) fn settle(namespaces: &Namespaces, cgroup: &Cgroup) -> Result<(), ChildFailure> {
-    rustix::process::setsid().context(|| "create a session".to_owned())?;
+    rustix::process::setsid().context("create a session")?;
     join_v1(cgroup)?;
     if namespaces.cgroup {
-        unshare(CloneFlags::CLONE_NEWCGROUP).context(|| "create a cgroup namespace".to_owned())?;
+        unshare(CloneFlags::CLONE_NEWCGROUP).context("create a cgroup namespace")?;
     }
     for (flag, path) in &namespaces.joined {
-        let what = || format!("join the namespace {}", path.display());
+        let what = format_args!("join the namespace {}", path.display());
         let namespace = fs::File::open(path).context(what)?;
         // The flag makes the kernel reject a namespace of another type.
         let flag = i32::try_from(*flag)
@@ -82,29 +82,28 @@ pub(super) fn set_oom_score(score: i32) {
 pub(super) fn join_v1(cgroup: &Cgroup) -> Result<(), ChildFailure> {
     for (_, group) in &cgroup.v1 {
         let tasks = group.join("tasks");
-        fs::write(&tasks, "0").context(|| format!("join cgroup {}", tasks.display()))?;
+        fs::write(&tasks, "0").context(format_args!("join cgroup {}", tasks.display()))?;
     }
     Ok(())
 }
 
 pub(super) fn names(plan: &Plan) -> Result<(), ChildFailure> {
     if let Some(name) = &plan.hostname {
-        nix::unistd::sethostname(name).context(|| format!("set hostname {name:?}"))?;
+        nix::unistd::sethostname(name).context(format_args!("set hostname {name:?}"))?;
     }
     if let Some(name) = &plan.domainname {
-        process::set_domainname(name).context(|| format!("set domain name {name:?}"))?;
+        process::set_domainname(name).context(format_args!("set domain name {name:?}"))?;
     }
     Ok(())
 }
 
-/// Sets a limit. If raising limits is not permitted, it is capped at this process's hard limit.
-pub(super) fn set_rlimit(resource: u32, soft: u64, hard: u64) -> Result<(), ChildFailure> {
-    let result = match process::set_rlimit(resource, soft, hard) {
-        Err(error) if error.raw_os_error() == Some(libc::EPERM) => process::rlimit(resource)
-            .and_then(|(_, own)| process::set_rlimit(resource, soft.min(own), hard.min(own))),
-        other => other,
-    };
-    result.context(|| format!("set resource limit {resource}"))
+/// Sets the default open file limit, then the limits of the plan.
+pub(super) fn set_rlimits(descriptors: &Rlimit, plan: &ProcessPlan) -> Result<(), ChildFailure> {
+    for limit in [descriptors].into_iter().chain(&plan.rlimits) {
+        process::set_rlimit_capped(0, limit.resource, limit.soft, limit.hard)
+            .context(format_args!("set resource limit {}", limit.resource))?;
+    }
+    Ok(())
 }
 
 /// Tries to enter the working directory, and returns whether that succeeded.
@@ -134,31 +133,30 @@ pub(super) fn confine(
     kept: u32,
 ) -> Result<(), ChildFailure> {
     let load = || match seccomp {
-        Some(filter) => process::load_seccomp(&filter.program, filter.flags)
-            .context(|| "load the seccomp filter".to_owned()),
+        Some(filter) => {
+            process::load_seccomp(&filter.program, filter.flags).context("load the seccomp filter")
+        }
         None => Ok(()),
     };
     if let Some(profile) = &process.apparmor {
         // Set while this process still owns the file and has no filter. The profile applies from
         // the exec on.
         procfs::set_apparmor_profile(profile)
-            .context(|| format!("apply the AppArmor profile {profile:?}"))?;
+            .context(format_args!("apply the AppArmor profile {profile:?}"))?;
     }
     // As in runc, the runtime tries first: the program's user may lack access to its own working directory.
     let is_in_cwd = enter_cwd(&process.cwd)?;
     // Done before loading the filter, which may forbid it.
-    process::cloexec_from(3 + kept)
-        .context(|| "set close-on-exec on file descriptors".to_owned())?;
+    process::cloexec_from(3 + kept).context("set close-on-exec on file descriptors")?;
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(process.umask));
     if !process.no_new_privileges {
         load()?;
     }
-    process::drop_bounding(process.capabilities.bounding)
-        .context(|| "drop bounding capabilities".to_owned())?;
-    process::keep_capabilities_over_setuid().context(|| "keep capabilities".to_owned())?;
+    process::drop_bounding(process.capabilities.bounding).context("drop bounding capabilities")?;
+    rustix::thread::set_keep_capabilities(true).context("keep capabilities")?;
     process::set_ids(user.uid, user.gid, &user.groups)
-        .context(|| format!("switch to user {}:{}", user.uid, user.gid))?;
-    process::set_capabilities(process.capabilities).context(|| "set capabilities".to_owned())?;
+        .context(format_args!("switch to user {}:{}", user.uid, user.gid))?;
+    process::set_capabilities(process.capabilities).context("set capabilities")?;
     if !is_in_cwd {
         rustix::process::chdir(&process.cwd).map_err(|errno| {
             // runc's wording.
@@ -168,7 +166,7 @@ pub(super) fn confine(
         check_cwd(&process.cwd)?;
     }
     if process.no_new_privileges {
-        process::set_no_new_privs().context(|| "set no_new_privs".to_owned())?;
+        rustix::thread::set_no_new_privs(true).context("set no_new_privs")?;
         load()?;
     }
     Ok(())

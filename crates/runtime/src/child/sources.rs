@@ -14,7 +14,7 @@ use super::failure::{ChildFailure, Context};
 use super::in_root::{attach_to, open_directory, open_in_root, open_subpath};
 use super::{copy, layers, populate, target};
 use crate::plan::{MountKind, MountPlan};
-use crate::sys::mount::{MountAttributes, set_attributes};
+use crate::sys::mount::{CLONE, MountAttributes, set_attributes};
 
 /// A host path as a detached mount, with its attributes set.
 pub(super) struct Source {
@@ -86,7 +86,7 @@ pub(super) fn clone_source(
     let Some((namespace, path)) = among_others(source) else {
         return clone_path(source, recursive, mount);
     };
-    let what = || format!("find the mounts of {}", source.display());
+    let what = format_args!("find the mounts of {}", source.display());
     let home = fs::File::open("/proc/self/ns/mnt").context(what)?;
     let other = fs::File::open(namespace).context(what)?;
     setns(other, CloneFlags::CLONE_NEWNS).context(what)?;
@@ -115,17 +115,11 @@ fn clone_within(
     recursive: bool,
     mount: &MountPlan,
 ) -> Result<Source, ChildFailure> {
-    let what = || {
-        format!(
-            "find the subpath of the mount at {}: {path} must exist in {}",
-            mount.target,
-            directory.display()
-        )
-    };
+    let (target, shown) = (&mount.target, directory.display());
+    let what = format_args!("find the subpath {path} in {shown} for the mount at {target}");
     let top = open_directory(directory).context(what)?;
     let found = match open_subpath(top.as_fd(), path) {
         Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
-            let target = &mount.target;
             let text = format!("cannot mount {path} at {target}: {error}");
             return Err(ChildFailure::new(text));
         }
@@ -141,16 +135,15 @@ fn clone_within(
 }
 
 fn cloning(recursive: bool) -> OpenTreeFlags {
-    let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
     if recursive {
-        flags | OpenTreeFlags::AT_RECURSIVE
+        CLONE | OpenTreeFlags::AT_RECURSIVE
     } else {
-        flags
+        CLONE
     }
 }
 
 fn clone_path(source: &Path, recursive: bool, mount: &MountPlan) -> Result<Source, ChildFailure> {
-    let what = || format!("bind source {} for {}", source.display(), mount.target);
+    let what = format_args!("bind source {} for {}", source.display(), mount.target);
     let tree = rmount::open_tree(CWD, source, cloning(recursive)).context(what)?;
     let mut cloned = set_up(tree, mount)?;
     if mount.copy_up && mount.kind.is_bind() {
@@ -162,19 +155,13 @@ fn clone_path(source: &Path, recursive: bool, mount: &MountPlan) -> Result<Sourc
 
 /// Sets the attributes of a cloned mount.
 fn set_up(tree: OwnedFd, mount: &MountPlan) -> Result<Source, ChildFailure> {
-    let what = || format!("set up the mount on {}", mount.target);
-    let metadata = rustix::fs::fstat(&tree).context(what)?;
-    let is_dir = rustix::fs::FileType::from_raw_mode(metadata.st_mode).is_dir();
+    let what = format_args!("set up the mount on {}", mount.target);
+    let is_dir = target::is_directory(&tree).context(what)?;
     let mut attributes = mount.attributes;
-    let propagation = MountAttributes {
-        propagation: if attributes.propagation == 0 {
-            libc::MS_PRIVATE
-        } else {
-            attributes.propagation
-        },
-        ..MountAttributes::default()
+    let propagation = match std::mem::take(&mut attributes.propagation) {
+        0 => MountAttributes::PRIVATE,
+        kind => MountAttributes::new(0, kind),
     };
-    attributes.propagation = 0;
     set_attributes(tree.as_fd(), propagation, true).context(what)?;
     if mount.recursive_attributes {
         let below = MountAttributes {
@@ -212,7 +199,7 @@ pub(super) fn place(
     source: &Source,
     target: &str,
 ) -> Result<(), ChildFailure> {
-    let what = || format!("bind mount on {target}");
+    let what = format_args!("bind mount on {target}");
     let directory = target::open(root, target, source.tree.as_fd())?;
     let is_alike = target::is_directory(&directory).context(what)? == source.is_dir;
     let hint = if is_alike {
@@ -220,7 +207,7 @@ pub(super) fn place(
     } else {
         " (a directory onto a file, or a file onto a directory)"
     };
-    attach_to(source.tree.as_fd(), directory.as_fd()).context(|| what() + hint)
+    attach_to(source.tree.as_fd(), directory.as_fd()).context(format_args!("{what}{hint}"))
 }
 
 /// Copies the image's directory at the mount's target into `volume`, if that is empty. Concurrent copies are serialized.
@@ -229,11 +216,8 @@ pub(crate) fn copy_up(
     target: &str,
     volume: BorrowedFd<'_>,
 ) -> Result<(), ChildFailure> {
-    let what = || format!("copy the image's files from {target} to its mount");
-    let is_directory = |found: &OwnedFd| {
-        let stat = rustix::fs::fstat(found);
-        stat.is_ok_and(|stat| rustix::fs::FileType::from_raw_mode(stat.st_mode).is_dir())
-    };
+    let what = format_args!("copy the image's files from {target} to its mount");
+    let is_directory = |found: &OwnedFd| target::is_directory(found) == Ok(true);
     let of_image = match open_in_root(root, target) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         other => Some(other.context(what)?).filter(is_directory),

@@ -27,8 +27,7 @@ impl Stage {
         work: impl FnOnce() -> Result<T, ChildFailure>,
     ) -> Result<T, ChildFailure> {
         let enter = |namespace: &OwnedFd| {
-            setns(namespace, CloneFlags::CLONE_NEWNS)
-                .context(|| "change the mount namespace".to_owned())
+            setns(namespace, CloneFlags::CLONE_NEWNS).context("change the mount namespace")
         };
         enter(&self.host)?;
         let result = work();

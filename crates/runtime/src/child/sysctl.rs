@@ -1,5 +1,6 @@
 //! Writes a container's sysctls.
 
+use std::fmt;
 use std::io;
 
 use super::failure::{ChildFailure, Context};
@@ -23,7 +24,7 @@ pub(super) fn write(
         return Ok(None);
     }
     let sysctls = opened.map_or_else(Procfs::sysctls, Ok);
-    let sysctls = sysctls.context(|| "open /proc/sys".to_owned())?;
+    let sysctls = sysctls.context("open /proc/sys")?;
     let mut deferred = Vec::new();
     for setting @ (path, value) in settings {
         match sysctls.write(path, value) {
@@ -57,7 +58,7 @@ fn interface(path: &str) -> Option<&str> {
 }
 
 fn report(path: &str, result: io::Result<()>) -> Result<(), ChildFailure> {
-    let what = || format!("write sysctl {}", path.replace('/', "."));
+    let what = fmt::from_fn(|f| write!(f, "write sysctl {}", path.replace('/', ".")));
     match result {
         // Clients would mistake the OS error message for a missing program.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -65,7 +66,7 @@ fn report(path: &str, result: io::Result<()>) -> Result<(), ChildFailure> {
                 || "the kernel has no such sysctl for containers".to_owned(),
                 |name| format!("the container has no interface {name} with such a setting"),
             );
-            Err(ChildFailure::new(format!("failed to {}: {reason}", what())))
+            Err(ChildFailure::new(format!("failed to {what}: {reason}")))
         }
         other => other.context(what),
     }

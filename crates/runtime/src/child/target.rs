@@ -32,7 +32,7 @@ pub(super) fn open(
     target: &str,
     tree: BorrowedFd<'_>,
 ) -> Result<OwnedFd, ChildFailure> {
-    let what = || format!("create the mount point {target}");
+    let what = format_args!("create the mount point {target}");
     let resolved = in_root::resolve(root, target).context(what)?;
     let is_allowed = || {
         let mut allowed = ALLOWED_IN_PROC.iter();

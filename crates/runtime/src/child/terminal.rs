@@ -8,8 +8,8 @@ use rustix::fs::{Mode, OFlags};
 
 use super::failure::{ChildFailure, Context};
 use super::rootfs;
-use crate::sys::fdpass;
 use crate::sys::terminal::{self, TerminalSize};
+use crate::sys::{fdpass, process};
 
 /// Creates a terminal in the container's devpts, as the controlling terminal and as `/dev/console`, like Docker. Its master
 /// side is sent to `relay`.
@@ -18,18 +18,10 @@ pub(super) fn make(
     size: Option<TerminalSize>,
 ) -> Result<fs::File, ChildFailure> {
     let master = open_master()?;
-    let make = || -> io::Result<(OwnedFd, String)> {
-        // Opened before the relay reads, because a terminal that is not open reads as ended.
-        let own = terminal::open_peer(master.as_fd())?;
-        terminal::control(own.as_fd())?;
-        if let Some(size) = size {
-            terminal::set_size(master.as_fd(), size)?;
-        }
-        let name = format!("/dev/pts/{}", terminal::number(master.as_fd())?);
-        Ok((own, name))
-    };
-    let what = || "create a terminal".to_owned();
-    let (own, name) = make().context(what)?;
+    let what = "create a terminal";
+    // Opened before the relay reads, because a terminal that is not open reads as ended.
+    let own = open_controlling(master.as_fd(), size).context(what)?;
+    let name = name_of(master.as_fd()).context(what)?;
     rootfs::show_as_console(&name)?;
     fdpass::send(relay, &[0], &[master.as_fd()]).context(what)?;
     Ok(own.into())
@@ -43,7 +35,7 @@ pub(super) fn make_for_caller(
     is_first: bool,
 ) -> Result<(), ChildFailure> {
     let master = open_master()?;
-    let what = || "create a terminal".to_owned();
+    let what = "create a terminal";
     let name = become_terminal(master.as_fd(), size).context(what)?;
     if is_first {
         rootfs::show_as_console(&name)?;
@@ -55,14 +47,22 @@ pub(super) fn make_for_caller(
 
 /// Makes the terminal behind a master this process's standard streams, and returns its name.
 fn become_terminal(master: BorrowedFd<'_>, size: Option<TerminalSize>) -> io::Result<String> {
+    let own = open_controlling(master, size)?;
+    process::set_stdio(&own, &own, &own)?;
+    name_of(master)
+}
+
+/// Opens the terminal behind a master as this process's controlling terminal.
+fn open_controlling(master: BorrowedFd<'_>, size: Option<TerminalSize>) -> io::Result<OwnedFd> {
     let own = terminal::open_peer(master)?;
     terminal::control(own.as_fd())?;
     if let Some(size) = size {
         terminal::set_size(master, size)?;
     }
-    rustix::stdio::dup2_stdin(&own)?;
-    rustix::stdio::dup2_stdout(&own)?;
-    rustix::stdio::dup2_stderr(&own)?;
+    Ok(own)
+}
+
+fn name_of(master: BorrowedFd<'_>) -> io::Result<String> {
     Ok(format!("/dev/pts/{}", terminal::number(master)?))
 }
 
@@ -76,11 +76,10 @@ pub(super) fn make_for_session(
         become_terminal(master.as_fd(), size)?;
         fdpass::send(report, &[0], &[master.as_fd()]).map(drop)
     };
-    make().context(|| "create a terminal".to_owned())
+    make().context("create a terminal")
 }
 
 fn open_master() -> Result<OwnedFd, ChildFailure> {
     let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC;
-    rustix::fs::open("/dev/pts/ptmx", flags, Mode::empty())
-        .context(|| "open /dev/pts/ptmx".to_owned())
+    rustix::fs::open("/dev/pts/ptmx", flags, Mode::empty()).context("open /dev/pts/ptmx")
 }

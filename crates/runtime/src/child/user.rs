@@ -26,7 +26,7 @@ pub(super) struct User {
 }
 
 pub(super) fn resolve(process: &ProcessPlan) -> Result<User, ChildFailure> {
-    let root = in_root::open_directory(Path::new("/")).context(|| "open the root".to_owned())?;
+    let root = in_root::open_directory(Path::new("/")).context("open the root")?;
     resolve_below(process, root.as_fd())
 }
 
@@ -35,7 +35,7 @@ pub(super) fn resolve_below(
     process: &ProcessPlan,
     root: BorrowedFd<'_>,
 ) -> Result<User, ChildFailure> {
-    let read = |path: &str| read(root, path).context(|| format!("read {path}"));
+    let read = |path: &str| read(root, path).context(format_args!("read {path}"));
     resolve_in(process, &read("/etc/passwd")?, &read("/etc/group")?)
 }
 

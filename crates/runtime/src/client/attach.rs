@@ -93,7 +93,7 @@ impl Runtime {
             resumable: true,
         };
         let (reply, mut fds) = self.inner.ask(&request).await?;
-        let mut take = || fds.pop().ok_or(OpenError::Protocol(None));
+        let mut take = || fds.pop().ok_or(OpenError::Protocol);
         match reply {
             Reply::Descriptors => Ok(AttachReply::Plain(socket(take()?)?)),
             Reply::Attached { start, terminal } => Ok(AttachReply::Resumable(Source {

@@ -16,7 +16,7 @@ use tokio::sync::{oneshot, watch};
 use crate::protocol::{Decoder, Reply, Request, encode};
 use crate::sys::fdpass;
 
-type AttachReply = (Reply, Vec<OwnedFd>);
+type Answer = (Reply, Vec<OwnedFd>);
 
 /// The connection broke before the reply arrived. Retrying on a new connection is safe.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub(super) struct Connection {
     writer: tokio::sync::Mutex<OwnedWriteHalf>,
     next: AtomicU64,
     /// `None` once the connection is gone.
-    pending: Mutex<Option<HashMap<u64, oneshot::Sender<AttachReply>>>>,
+    pending: Mutex<Option<HashMap<u64, oneshot::Sender<Answer>>>>,
     end: watch::Sender<bool>,
 }
 
@@ -81,6 +81,7 @@ impl Connection {
                 Ok(None) => return true,
                 Ok(Some((frame, fds))) => {
                     let asker = self
+                        .pending
                         .lock()
                         .as_mut()
                         .and_then(|map| map.remove(&frame.sequence));
@@ -98,12 +99,12 @@ impl Connection {
     }
 
     pub(super) fn is_open(&self) -> bool {
-        self.lock().is_some()
+        self.pending.lock().is_some()
     }
 
     /// Fails all pending requests.
     fn close(&self) {
-        self.lock().take();
+        self.pending.lock().take();
         self.end.send_replace(true);
     }
 
@@ -113,17 +114,12 @@ impl Connection {
         let _ = self.end.subscribe().wait_for(|ended| *ended).await;
     }
 
-    fn lock(
-        &self,
-    ) -> parking_lot::MutexGuard<'_, Option<HashMap<u64, oneshot::Sender<AttachReply>>>> {
-        self.pending.lock()
-    }
-
     /// Sends a request and waits for its answer.
-    pub(super) async fn call(&self, request: &Request) -> Result<AttachReply, Disconnected> {
+    pub(super) async fn call(&self, request: &Request) -> Result<Answer, Disconnected> {
         let sequence = self.next.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
-        self.lock()
+        self.pending
+            .lock()
             .as_mut()
             .ok_or(Disconnected)?
             .insert(sequence, sender);
@@ -157,7 +153,7 @@ struct CancelOnDrop<'a> {
 
 impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
-        if let Some(map) = self.connection.lock().as_mut() {
+        if let Some(map) = self.connection.pending.lock().as_mut() {
             map.remove(&self.sequence);
         }
     }

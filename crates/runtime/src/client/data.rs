@@ -2,13 +2,17 @@
 
 use std::collections::HashSet;
 use std::io;
+use std::io::ErrorKind::NotFound;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use futures_util::future::BoxFuture;
+use tokio::task::spawn_blocking;
 
 use super::error::{DeleteError, OperationError};
+use super::executor::join;
 use super::runtime::Runtime;
+use crate::errors::ignore;
 use crate::protocol::Request;
 
 /// The data that [`Runtime::delete_keeping`] keeps.
@@ -63,16 +67,14 @@ impl Runtime {
             if crate::plan::check_id(id).is_err() {
                 return Err(OperationError::NotFound(id.to_owned()).into());
             }
-            self.done(id, &Request::Delete { id: id.to_owned() })
-                .await?;
+            self.done(id, |id| Request::Delete { id }).await?;
             self.inner.release(id);
             let own = self.inner.paths.container(id);
             let trash = self.inner.paths.trash();
             let number = self.inner.trash_number.fetch_add(1, Ordering::Relaxed);
             let aside = trash.join(format!("{id}.{}.{number}", std::process::id()));
             let work = move || remove_state(&own.state, &own.log(), &aside, keep);
-            let removed = tokio::task::spawn_blocking(work).await;
-            removed.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
+            join(spawn_blocking(work)).await
         })
     }
 
@@ -118,8 +120,7 @@ fn remove_state(state: &Path, log: &Path, aside: &Path, keep: Keep) -> Result<()
     };
     let remove = |path: &Path| match std::fs::remove_dir_all(path) {
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => std::fs::remove_file(path),
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
+        removed => ignore(NotFound, removed),
     };
     // A rename may fail on a full disk, where removal must still work.
     let put_aside = |from: &Path, to: &Path| std::fs::rename(from, to).or_else(|_| remove(from));

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::plan::InvalidSpec;
-use crate::protocol::{Failure, ProtocolError};
+use crate::protocol::Failure;
 
 /// Why no supervisor could be reached.
 #[derive(Debug, thiserror::Error)]
@@ -73,7 +73,7 @@ pub enum OpenError {
     Fake,
     /// The process behind the socket does not speak the supervisor's protocol.
     #[error("unexpected reply from the supervisor")]
-    Protocol(#[source] Option<Box<dyn std::error::Error + Send + Sync>>),
+    Protocol,
 }
 
 impl OpenError {
@@ -90,12 +90,6 @@ impl OpenError {
             ),
             _ => false,
         }
-    }
-}
-
-impl From<ProtocolError> for OpenError {
-    fn from(error: ProtocolError) -> Self {
-        Self::Protocol(Some(Box::new(error)))
     }
 }
 
@@ -202,11 +196,6 @@ pub enum HostMountError {
     Supervisor(#[from] OpenError),
 }
 
-/// Why a signal was not sent.
-pub type SignalError = OperationError;
-/// Why waiting for a container failed.
-pub type WaitError = OperationError;
-
 /// Why reading a log failed.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
@@ -234,6 +223,15 @@ impl OperationError {
             Failure::State(text) => Self::State(text),
             Failure::Step(text) | Failure::Start { message: text, .. } => Self::Step(text),
             Failure::Interrupted => Self::Step("the supervisor is being replaced".to_owned()),
+        }
+    }
+}
+
+impl From<HostMountError> for OperationError {
+    fn from(error: HostMountError) -> Self {
+        match error {
+            HostMountError::Kernel(error) => Self::Step(error.to_string()),
+            HostMountError::Supervisor(error) => error.into(),
         }
     }
 }

@@ -1,11 +1,14 @@
 //! Runs additional processes in containers.
 
+use std::os::fd::OwnedFd;
 use std::time::Duration;
 
+use super::connection::Disconnected;
 use super::error::{ExecError, OperationError};
 use super::runtime::{Runtime, unexpected};
 use crate::plan::ExecPlan;
 use crate::protocol::{Failure, Reply, Request};
+use crate::state::ExecOutcome;
 
 /// A process to be run in a running container.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -24,19 +27,6 @@ pub struct ExecSpec {
     pub output_limit: usize,
 }
 
-/// How a process ended.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ExecOutcome {
-    /// Its exit code, or 128 plus the number of the signal that killed it.
-    pub status: i32,
-    /// Its output.
-    pub output: Vec<u8>,
-    /// Its output exceeded the limit.
-    pub truncated: bool,
-    /// It timed out and was killed.
-    pub timed_out: bool,
-}
-
 impl Runtime {
     /// Runs a process in a running container, with the first process's namespaces, cgroups, root, environment,
     /// capabilities, seccomp filter and limits. Returns when the process and its descendants have exited.
@@ -49,23 +39,26 @@ impl Runtime {
             id: container.to_owned(),
             plan,
         };
-        match self
-            .ask_once(&request)
-            .await
-            .map_err(OperationError::from)?
-            .map(|(reply, _)| reply)
-        {
-            Some(Reply::Executed(executed)) => Ok(ExecOutcome {
-                status: executed.code,
-                output: executed.output,
-                truncated: executed.truncated,
-                timed_out: executed.timed_out,
-            }),
-            None | Some(Reply::Failed(Failure::Interrupted)) => Err(ExecError::Interrupted),
-            Some(Reply::Failed(Failure::Start { message, exit_code })) => {
+        match self.ask_to_exec(&request).await? {
+            (Reply::Executed(outcome), _) => Ok(outcome),
+            (other, _) => Err(unexpected(container, other).into()),
+        }
+    }
+
+    /// Sends a request that starts a process. It is not idempotent, so it is never retried.
+    pub(super) async fn ask_to_exec(
+        &self,
+        request: &Request,
+    ) -> Result<(Reply, Vec<OwnedFd>), ExecError> {
+        let connection = self.inner.connect().await.map_err(OperationError::from)?;
+        match connection.call(request).await {
+            Err(Disconnected) | Ok((Reply::Failed(Failure::Interrupted), _)) => {
+                Err(ExecError::Interrupted)
+            }
+            Ok((Reply::Failed(Failure::Start { message, exit_code }), _)) => {
                 Err(ExecError::Start { message, exit_code })
             }
-            Some(other) => Err(unexpected(container, other).into()),
+            Ok(answer) => Ok(answer),
         }
     }
 }

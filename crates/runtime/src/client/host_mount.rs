@@ -15,6 +15,7 @@ use rustix::mount::{self, MountFlags, MountPropagationFlags, UnmountFlags};
 
 use super::error::{HostMountError, OpenError};
 use super::runtime::Runtime;
+use crate::sys::mount::parse_propagation;
 
 /// A file system to mount on a directory of the node.
 #[derive(Clone, PartialEq, Eq)]
@@ -221,7 +222,8 @@ impl MountOptions {
                 "strictatime" => (true, MountFlags::STRICTATIME),
                 "nostrictatime" => (false, MountFlags::STRICTATIME),
                 _ => {
-                    match spread(word) {
+                    let bits = parse_propagation(word).and_then(|bits| u32::try_from(bits).ok());
+                    match bits.map(MountPropagationFlags::from_bits_retain) {
                         None => data.push(word),
                         kind => propagation = kind,
                     }
@@ -236,21 +238,6 @@ impl MountOptions {
             data: data.join(","),
         }
     }
-}
-
-fn spread(word: &str) -> Option<MountPropagationFlags> {
-    let (word, recursive) = match word.strip_prefix('r') {
-        Some(rest) => (rest, MountPropagationFlags::REC),
-        None => (word, MountPropagationFlags::empty()),
-    };
-    let kind = match word {
-        "private" => MountPropagationFlags::PRIVATE,
-        "shared" => MountPropagationFlags::SHARED,
-        "slave" => MountPropagationFlags::DOWNSTREAM,
-        "unbindable" => MountPropagationFlags::UNBINDABLE,
-        _ => return None,
-    };
-    Some(kind | recursive)
 }
 
 /// The fifth field of each line of `/proc/PID/mountinfo`, where some bytes are written in octal (proc_pid_mountinfo(5)).

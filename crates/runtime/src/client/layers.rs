@@ -10,6 +10,7 @@ use super::host_mount::enter;
 use super::runtime::Runtime;
 use crate::plan::Rootfs;
 use crate::state::Phase;
+use crate::sys::mount::CLONE;
 
 impl Runtime {
     /// Like [`Self::root`], but without the mounts below it, such as volumes, `/proc` and the engine's own files.
@@ -23,9 +24,7 @@ impl Runtime {
         let copy = move || {
             // Only mounts of one's own namespace can be copied.
             enter(pid)?;
-            let flags = OpenTreeFlags::OPEN_TREE_CLONE
-                | OpenTreeFlags::OPEN_TREE_CLOEXEC
-                | OpenTreeFlags::AT_EMPTY_PATH;
+            let flags = CLONE | OpenTreeFlags::AT_EMPTY_PATH;
             Ok(open_tree(&root, "", flags)?)
         };
         self.among_mounts(copy).await.map_err(|error| match error {

@@ -173,7 +173,7 @@ impl Inner {
             ..
         } = reply
         else {
-            return Err(OpenError::Protocol(None));
+            return Err(OpenError::Protocol);
         };
         self.supervisor_pid.store(pid, Ordering::Relaxed);
         *self.peer.lock() = Peer { protocol, build };
@@ -183,7 +183,7 @@ impl Inner {
         }
         let (reply, _) = connection.call(&Request::List).await.map_err(gone)?;
         let Reply::States(states) = reply else {
-            return Err(OpenError::Protocol(None));
+            return Err(OpenError::Protocol);
         };
         for state in states
             .into_iter()

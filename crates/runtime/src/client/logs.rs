@@ -11,15 +11,17 @@ use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
 
-use futures_util::Stream as AsyncStream;
+use futures_util::{Stream as AsyncStream, TryStreamExt, stream};
 use jiff::Timestamp;
 use serde::Deserialize;
+use tokio::task::spawn_blocking;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::error::{LogError, OperationError, WaitError};
+use super::error::{LogError, OperationError};
+use super::executor::join;
 use super::runtime::Runtime;
 use super::watches::Watch;
-use crate::paths::{Paths, rotated};
+use crate::paths::rotated;
 use crate::state::{ExitStatus, Stream};
 
 /// How much is read at a time.
@@ -55,45 +57,8 @@ pub struct LogLine {
     pub bytes: Vec<u8>,
 }
 
-pub(super) fn stream(
-    runtime: Runtime,
-    paths: Paths,
-    id: String,
-    options: LogOptions,
-) -> impl AsyncStream<Item = Result<LogLine, LogError>> + Send + 'static {
-    let state = State::Begin { runtime, paths, id };
-    futures_util::stream::unfold((state, options), |(mut state, options)| async move {
-        loop {
-            match state {
-                State::Begin { runtime, paths, id } => {
-                    match begin(runtime, &paths, &id, options).await {
-                        Ok(reader) => state = State::Reading(Box::new(reader)),
-                        Err(error) => return Some((Err(error), (State::Done, options))),
-                    }
-                }
-                State::Reading(mut reader) => match reader.next().await {
-                    Some(Ok(line)) => return Some((Ok(line), (State::Reading(reader), options))),
-                    Some(Err(error)) => return Some((Err(error), (State::Done, options))),
-                    None => return None,
-                },
-                State::Done => return None,
-            }
-        }
-    })
-}
-
-enum State {
-    Begin {
-        runtime: Runtime,
-        paths: Paths,
-        id: String,
-    },
-    Reading(Box<Reader>),
-    Done,
-}
-
 /// One wait request that is reused across polls, because the supervisor stores every wait that it receives.
-type Ending = Pin<Box<dyn Future<Output = Result<ExitStatus, WaitError>> + Send>>;
+type Ending = Pin<Box<dyn Future<Output = Result<ExitStatus, OperationError>> + Send>>;
 
 struct Reader {
     options: LogOptions,
@@ -114,14 +79,9 @@ struct Reader {
     past_end: bool,
 }
 
-async fn begin(
-    runtime: Runtime,
-    paths: &Paths,
-    id: &str,
-    options: LogOptions,
-) -> Result<Reader, LogError> {
-    crate::plan::check_id(id)?;
-    let own = paths.container(id);
+async fn begin(runtime: Runtime, id: String, options: LogOptions) -> Result<Reader, LogError> {
+    crate::plan::check_id(&id)?;
+    let own = runtime.inner.paths.container(&id);
     let path = own.log();
     let failed = |source| LogError::Read {
         path: path.clone(),
@@ -137,7 +97,6 @@ async fn begin(
     let files = open_from(&path, None).map_err(failed)?;
     let newest = files.back().map_or(Ok(0), |file| length(file));
     let newest = newest.map_err(failed)?;
-    let id = id.to_owned();
     let mut reader = Reader {
         options,
         path: path.clone(),
@@ -151,8 +110,7 @@ async fn begin(
         // could keep the connection locked and block all other requests.
         ending: Box::pin(async move {
             let wait = tokio::spawn(async move { runtime.wait(&id).await });
-            let ended = AbortOnDropHandle::new(wait).await;
-            ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
+            join(AbortOnDropHandle::new(wait)).await
         }),
         ended: false,
         past_end: false,
@@ -271,15 +229,12 @@ impl Reader {
     /// Skips the lines before the last `tail`, or before `since`.
     async fn seek(&mut self, newest: u64) -> Result<(), LogError> {
         let (files, options) = (self.files.clone(), self.options);
-        let found = tokio::task::spawn_blocking(move || match (options.tail, options.since) {
+        let found = spawn_blocking(move || match (options.tail, options.since) {
             (Some(tail), _) => start_of_tail(&files, newest, &options, tail),
             (None, Some(since)) => since::start(&files, newest, since),
             (None, None) => Ok(None),
         });
-        let found = found
-            .await
-            .unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
-        match found {
+        match join(found).await {
             Ok(Some((place, offset))) => {
                 self.files.drain(..place);
                 self.offset = offset;
@@ -292,25 +247,21 @@ impl Reader {
         }
     }
 
-    async fn next(&mut self) -> Option<Result<LogLine, LogError>> {
+    async fn next(&mut self) -> Result<Option<LogLine>, LogError> {
         loop {
             if let Some(line) = self.ready.pop_front() {
-                return Some(Ok(line));
+                return Ok(Some(line));
             }
             if self.past_end {
-                return None;
+                return Ok(None);
             }
-            match self.read_more().await {
-                Ok(true) => continue,
-                Ok(false) => {}
-                Err(error) => return Some(Err(error)),
+            if self.read_more().await? {
+                continue;
             }
             if !self.options.follow || self.ended {
-                return None;
+                return Ok(None);
             }
-            if let Err(error) = self.changed_or_ended().await {
-                return Some(Err(error));
-            }
+            self.changed_or_ended().await?;
         }
     }
 
@@ -336,7 +287,7 @@ impl Reader {
             }
             let wanted = usize::try_from(left).map_or(CHUNK, |left| left.min(CHUNK));
             let handle = Arc::clone(&file);
-            let read = tokio::task::spawn_blocking(move || {
+            let read = spawn_blocking(move || {
                 let mut buffer = vec![0; wanted];
                 let count = handle.read_at(&mut buffer, offset)?;
                 buffer.truncate(count);
@@ -344,10 +295,7 @@ impl Reader {
                 let length = length(&handle)?;
                 Ok((buffer, (count == 0 && length < offset).then_some(length)))
             });
-            let (bytes, shrunk) = match read.await {
-                Ok(result) => result.map_err(|source| self.failed(source))?,
-                Err(panic) => std::panic::resume_unwind(panic.into_panic()),
-            };
+            let (bytes, shrunk) = join(read).await.map_err(|source| self.failed(source))?;
             if let Some(length) = shrunk {
                 (self.offset, self.partial) = (0, Vec::new());
                 self.end = self.end.map(|_| length);
@@ -424,13 +372,8 @@ impl Reader {
             match until {
                 // Stop waiting at `until`.
                 Some(until) => {
-                    let left = until.duration_since(Timestamp::now()).unsigned_abs();
-                    tokio::time::sleep(if until < Timestamp::now() {
-                        std::time::Duration::ZERO
-                    } else {
-                        left
-                    })
-                    .await;
+                    let left = until.duration_since(Timestamp::now());
+                    tokio::time::sleep(left.try_into().unwrap_or_default()).await;
                 }
                 None => std::future::pending().await,
             }
@@ -472,11 +415,13 @@ impl Runtime {
         id: &str,
         options: LogOptions,
     ) -> impl AsyncStream<Item = Result<LogLine, LogError>> + Send + 'static {
-        stream(
-            self.clone(),
-            self.inner.paths.clone(),
-            id.to_owned(),
-            options,
-        )
+        let (runtime, id) = (self.clone(), id.to_owned());
+        let reader = stream::once(begin(runtime, id, options));
+        let lines = |reader| {
+            stream::try_unfold(reader, |mut reader: Reader| async move {
+                Ok(reader.next().await?.map(|line| (line, reader)))
+            })
+        };
+        reader.map_ok(lines).try_flatten()
     }
 }

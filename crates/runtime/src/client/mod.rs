@@ -29,9 +29,9 @@ pub use data::{DataPaths, Keep};
 pub use discovery::{RunningSupervisor, running_supervisors};
 pub use error::{
     CreateError, DeleteError, ExecError, HostMountError, LogError, OpenError, OperationError,
-    SignalError, StartError, WaitError,
+    StartError,
 };
-pub use exec::{ExecOutcome, ExecSpec};
+pub use exec::ExecSpec;
 pub use fake::FakeSupervisor;
 pub use host_mount::{HostMount, own_mounts_below};
 pub use logs::{LogLine, LogOptions};

@@ -5,13 +5,13 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::CWD;
-use rustix::mount::{self, MoveMountFlags, OpenTreeFlags, UnmountFlags};
+use rustix::mount::{self, MoveMountFlags, UnmountFlags};
 
 use super::error::OperationError;
 use super::host_mount::{enter, unescaped};
 use super::runtime::Runtime;
 use crate::state::Phase;
-use crate::sys::mount::{MountAttributes, set_attributes};
+use crate::sys::mount::{CLONE, MountAttributes, set_attributes};
 
 impl Runtime {
     /// Remounts `file` in the running containers that have a deleted file of the same path mounted. Failures are
@@ -67,13 +67,8 @@ fn of_earlier(mountinfo: &[u8], file: &Path) -> Vec<PathBuf> {
 
 /// Mounts a file over `target` in a process's mount namespace.
 fn replace(file: &Path, pid: u32, target: &Path) -> io::Result<()> {
-    let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
-    let tree = mount::open_tree(CWD, file, flags)?;
-    let own = MountAttributes {
-        propagation: libc::MS_PRIVATE,
-        ..MountAttributes::default()
-    };
-    set_attributes(tree.as_fd(), own, false)?;
+    let tree = mount::open_tree(CWD, file, CLONE)?;
+    set_attributes(tree.as_fd(), MountAttributes::PRIVATE, false)?;
     enter(pid)?;
     mount::unmount(target, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)?;
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;

@@ -2,8 +2,10 @@
 //! accounting and reclaiming memory can be slow.
 
 use oci_spec::runtime::LinuxResources;
+use tokio::task::spawn_blocking;
 
 use super::error::OperationError;
+use super::executor::join;
 use super::runtime::Runtime;
 use crate::cgroup::{Cgroup, CgroupError, CgroupHost, Statistics};
 use crate::errors::chain;
@@ -52,9 +54,7 @@ impl Runtime {
             let name = own.group();
             work(&host, &name, &host.of(&name).existing())
         };
-        let done = tokio::task::spawn_blocking(work).await;
-        let done = done.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
-        match done {
+        match join(spawn_blocking(work)).await {
             Ok(value) => Ok(value),
             Err(error) => {
                 // It may have ended meanwhile.

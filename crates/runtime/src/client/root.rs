@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use nix::sched::{CloneFlags, unshare};
 use rustix::fs::{Mode, OFlags};
 
-use super::error::{HostMountError, OpenError, OperationError};
+use super::error::{OpenError, OperationError};
 use super::runtime::{Runtime, unexpected};
 use crate::child::{copy_up, mount_detached, open_subpath};
 use crate::plan::Rootfs;
@@ -55,7 +55,7 @@ impl Runtime {
         }
         match self.inner.ask(&Request::Root { id: id.to_owned() }).await? {
             (Reply::Descriptors, mut fds) => {
-                return fds.pop().ok_or(OpenError::Protocol(None).into());
+                return Ok(fds.pop().ok_or(OpenError::Protocol)?);
             }
             (Reply::Done, _) => {}
             (other, _) => return Err(unexpected(id, other)),
@@ -69,11 +69,8 @@ impl Runtime {
             };
             Ok(with_layer(&own, mount))
         };
-        match self.among_mounts(mount).await {
-            Ok(root) => root.map_err(|failure| OperationError::from_failure(id, failure)),
-            Err(HostMountError::Kernel(error)) => Err(OperationError::Step(error.to_string())),
-            Err(HostMountError::Supervisor(error)) => Err(error.into()),
-        }
+        let root = self.among_mounts(mount).await?;
+        root.map_err(|failure| OperationError::from_failure(id, failure))
     }
 
     /// Populates empty volumes from a container that has not run yet, as its start would.
@@ -89,10 +86,7 @@ impl Runtime {
             unshare(CloneFlags::CLONE_FS)?;
             volumes.iter().try_for_each(|volume| volume.run(&root))
         });
-        copied.await.map_err(|error| match error {
-            HostMountError::Kernel(error) => OperationError::Step(error.to_string()),
-            HostMountError::Supervisor(error) => error.into(),
-        })
+        Ok(copied.await?)
     }
 
     /// Returns the path of a container's writable layer, which holds its changes in overlayfs format. It need not exist.

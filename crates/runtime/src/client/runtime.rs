@@ -1,6 +1,6 @@
 //! [`Runtime`], the handle for all operations on containers.
 
-use std::io;
+use std::io::ErrorKind::NotFound;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::Arc;
@@ -11,10 +11,11 @@ use futures_util::future::BoxFuture;
 
 use super::config::{RuntimeConfig, check};
 use super::connection::Disconnected;
-use super::error::{CreateError, OpenError, OperationError, SignalError, StartError, WaitError};
+use super::error::{CreateError, OpenError, OperationError, StartError};
 use super::fake::FakeSupervisor;
 use super::link::{FIRST_BACKOFF, Inner, LONGEST_BACKOFF, PATIENCE};
 use crate::Signal;
+use crate::errors::ignore;
 use crate::paths::Paths;
 use crate::plan::{CreateRequest, Plan};
 use crate::protocol::{Failure, PROTOCOL, Reply, Request, build_of};
@@ -154,7 +155,7 @@ impl Runtime {
             let (reply, mut fds) = self.inner.ask(&Request::Create(Box::new(plan))).await?;
             match reply {
                 Reply::Created { pid, root } => {
-                    let netns = fds.pop().ok_or(OpenError::Protocol(None))?;
+                    let netns = fds.pop().ok_or(OpenError::Protocol)?;
                     self.inner.hold(id, fds, root);
                     Ok(Sandbox { pid, netns })
                 }
@@ -165,7 +166,7 @@ impl Runtime {
                 Reply::Failed(failure) => Err(CreateError::Failed(
                     OperationError::from_failure(&id, failure).to_string(),
                 )),
-                _ => Err(OpenError::Protocol(None).into()),
+                _ => Err(OpenError::Protocol.into()),
             }
         })
     }
@@ -174,12 +175,7 @@ impl Runtime {
     /// again.
     pub fn start<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Started, StartError>> {
         Box::pin(async move {
-            let (reply, _) = self
-                .inner
-                .ask(&Request::Start { id: id.to_owned() })
-                .await
-                .map_err(OperationError::from)?;
-            match reply {
+            match self.ask(Request::Start { id: id.to_owned() }).await? {
                 Reply::Started(started) => Ok(started),
                 Reply::Failed(Failure::Start { message, exit_code }) => {
                     self.inner.release(id);
@@ -191,50 +187,32 @@ impl Runtime {
     }
 
     /// Sends a signal to the container's first process.
-    pub async fn signal(&self, id: &str, signal: Signal) -> Result<(), SignalError> {
-        self.done(
-            id,
-            &Request::Signal {
-                id: id.to_owned(),
-                signal: signal.as_raw(),
-            },
-        )
-        .await
+    pub async fn signal(&self, id: &str, signal: Signal) -> Result<(), OperationError> {
+        let signal = signal.as_raw();
+        self.done(id, |id| Request::Signal { id, signal }).await
     }
 
     /// Sends SIGKILL to every process of the container. Succeeds if the container has already
     /// exited.
     pub async fn kill(&self, id: &str) -> Result<(), OperationError> {
-        self.done(id, &Request::Kill { id: id.to_owned() }).await
+        self.done(id, |id| Request::Kill { id }).await
     }
 
     /// Freezes every process of the container.
     pub async fn pause(&self, id: &str) -> Result<(), OperationError> {
-        self.done(
-            id,
-            &Request::Freeze {
-                id: id.to_owned(),
-                frozen: true,
-            },
-        )
-        .await
+        self.done(id, |id| Request::Freeze { id, frozen: true })
+            .await
     }
 
     /// Resumes a paused container.
     pub async fn unpause(&self, id: &str) -> Result<(), OperationError> {
-        self.done(
-            id,
-            &Request::Freeze {
-                id: id.to_owned(),
-                frozen: false,
-            },
-        )
-        .await
+        self.done(id, |id| Request::Freeze { id, frozen: false })
+            .await
     }
 
     /// Lists all containers, in the order they were created or adopted.
     pub async fn list(&self) -> Result<Vec<ContainerState>, OperationError> {
-        match self.inner.ask(&Request::List).await?.0 {
+        match self.ask(Request::List).await? {
             Reply::States(states) => Ok(states),
             other => Err(unexpected("", other)),
         }
@@ -243,7 +221,7 @@ impl Runtime {
     /// Lists the ids that have state on disk (a log, a writable layer) but no container: kept by
     /// [`Self::delete_keeping`], or left by a reboot. Their logs can be read, and [`Self::delete`] removes them.
     pub async fn remains(&self) -> Result<Vec<String>, OperationError> {
-        match self.inner.ask(&Request::Remains).await?.0 {
+        match self.ask(Request::Remains).await? {
             Reply::Ids(ids) => Ok(ids),
             other => Err(unexpected("", other)),
         }
@@ -251,26 +229,16 @@ impl Runtime {
 
     /// Returns a container's state, or `None` if it does not exist.
     pub async fn state(&self, id: &str) -> Result<Option<ContainerState>, OperationError> {
-        match self
-            .inner
-            .ask(&Request::State { id: id.to_owned() })
-            .await?
-            .0
-        {
+        match self.ask(Request::State { id: id.to_owned() }).await? {
             Reply::State(state) => Ok(state),
             other => Err(unexpected(id, other)),
         }
     }
 
     /// Waits until the container exits, even across supervisor restarts. Returns immediately if it has already exited.
-    pub fn wait<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<ExitStatus, WaitError>> {
+    pub fn wait<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<ExitStatus, OperationError>> {
         Box::pin(async move {
-            match self
-                .inner
-                .ask(&Request::Wait { id: id.to_owned() })
-                .await?
-                .0
-            {
+            match self.ask(Request::Wait { id: id.to_owned() }).await? {
                 Reply::Exited(status) => {
                     self.inner.release(id);
                     Ok(status)
@@ -283,25 +251,17 @@ impl Runtime {
     /// Opens the container's network namespace, while its first process lives. It is available as soon as [`Self::create`]
     /// has sent its request, unless an external runtime creates the container.
     pub async fn netns(&self, id: &str) -> Result<OwnedFd, OperationError> {
-        match self
-            .inner
-            .ask(&Request::Netns { id: id.to_owned() })
-            .await?
-        {
-            (Reply::Descriptors, mut fds) => fds.pop().ok_or(OpenError::Protocol(None).into()),
+        let request = Request::Netns { id: id.to_owned() };
+        match self.inner.ask(&request).await? {
+            (Reply::Descriptors, mut fds) => Ok(fds.pop().ok_or(OpenError::Protocol)?),
             (other, _) => Err(unexpected(id, other)),
         }
     }
 
     /// Returns the pid of the most recently connected supervisor, or `None` if it has exited.
     pub async fn supervisor_pid(&self) -> Option<u32> {
-        let connected = self
-            .inner
-            .connection
-            .lock()
-            .await
-            .as_ref()
-            .is_some_and(|c| c.is_open());
+        let connection = self.inner.connection.lock().await;
+        let connected = connection.as_ref().is_some_and(|open| open.is_open());
         connected.then(|| self.inner.supervisor_pid())
     }
 
@@ -338,7 +298,7 @@ impl Runtime {
         Box::pin(async move {
             let connection = self.inner.connect().await?;
             self.inner.stopping.store(true, Ordering::Relaxed);
-            let result = self.done("", &Request::Shutdown).await;
+            let result = self.done("", |_| Request::Shutdown).await;
             match result {
                 // The connection closes when the supervisor exits.
                 Ok(()) => connection.closed().await,
@@ -348,38 +308,34 @@ impl Runtime {
         })
     }
 
-    /// Sends a non-idempotent request once. Returns `None` if the connection broke; the operation may have begun.
-    pub(super) async fn ask_once(
+    /// Sends a request about a container, and expects [`Reply::Done`].
+    pub(super) async fn done(
         &self,
-        request: &Request,
-    ) -> Result<Option<(Reply, Vec<OwnedFd>)>, OpenError> {
-        let connection = self.inner.connect().await?;
-        Ok(connection.call(request).await.ok())
-    }
-
-    pub(super) async fn done(&self, id: &str, request: &Request) -> Result<(), OperationError> {
-        match self.inner.ask(request).await?.0 {
+        id: &str,
+        request: impl FnOnce(String) -> Request,
+    ) -> Result<(), OperationError> {
+        match self.ask(request(id.to_owned())).await? {
             Reply::Done => Ok(()),
             other => Err(unexpected(id, other)),
         }
+    }
+
+    /// Sends a request whose reply carries no descriptors.
+    pub(super) async fn ask(&self, request: Request) -> Result<Reply, OperationError> {
+        Ok(self.inner.ask(&request).await?.0)
     }
 }
 
 pub(super) fn unexpected(id: &str, reply: Reply) -> OperationError {
     match reply {
         Reply::Failed(failure) => OperationError::from_failure(id, failure),
-        _ => OpenError::Protocol(None).into(),
+        _ => OpenError::Protocol.into(),
     }
 }
 
 /// Removes the leftovers of interrupted deletions.
 fn empty_trash(paths: &Paths) -> Result<(), OpenError> {
-    let trash = paths.trash();
-    match std::fs::remove_dir_all(&trash) {
-        Err(source) if source.kind() != io::ErrorKind::NotFound => Err(OpenError::Prepare {
-            path: trash,
-            source,
-        }),
-        _ => Ok(()),
-    }
+    let path = paths.trash();
+    let removed = ignore(NotFound, std::fs::remove_dir_all(&path));
+    removed.map_err(|source| OpenError::Prepare { path, source })
 }

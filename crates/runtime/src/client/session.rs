@@ -16,7 +16,7 @@ use super::exec::{ExecSpec, plan};
 use super::executor::watched;
 use super::runtime::{Runtime, unexpected};
 use crate::plan::SessionPlan;
-use crate::protocol::{Failure, Reply, Request, SessionId};
+use crate::protocol::{Reply, Request, SessionId};
 use crate::sys::terminal::{self, TerminalSize};
 
 /// A process to be started in a running container.
@@ -104,40 +104,30 @@ impl Runtime {
                 id: container.to_owned(),
                 plan: Box::new(session_plan(spec)?),
             };
-            let answer = self.ask_once(&request).await;
-            match answer.map_err(OperationError::from)? {
-                Some((Reply::Running(session), fds)) => {
-                    let streams = if terminal {
-                        terminal_of(fds)
-                    } else {
-                        pipes_of(fds, wanted)
-                    };
-                    let streams = streams.map_err(|error| {
-                        OperationError::Step(format!(
-                            "failed to connect the process's streams: {error}"
-                        ))
-                    })?;
-                    let terminal = match &streams {
-                        ExecStreams::Terminal(terminal) => Arc::downgrade(&terminal.0),
-                        ExecStreams::Pipes { .. } => Weak::new(),
-                    };
-                    Ok(RunningExec {
-                        pid: session.pid,
-                        streams,
-                        runtime: self.clone(),
-                        container: container.to_owned(),
-                        session,
-                        terminal,
-                    })
-                }
-                None | Some((Reply::Failed(Failure::Interrupted), _)) => {
-                    Err(ExecError::Interrupted)
-                }
-                Some((Reply::Failed(Failure::Start { message, exit_code }), _)) => {
-                    Err(ExecError::Start { message, exit_code })
-                }
-                Some((other, _)) => Err(unexpected(container, other).into()),
-            }
+            let (session, fds) = match self.ask_to_exec(&request).await? {
+                (Reply::Running(session), fds) => (session, fds),
+                (other, _) => return Err(unexpected(container, other).into()),
+            };
+            let streams = if terminal {
+                terminal_of(fds)
+            } else {
+                pipes_of(fds, wanted)
+            };
+            let streams = streams.map_err(|error| {
+                OperationError::Step(format!("failed to connect the process's streams: {error}"))
+            })?;
+            let terminal = match &streams {
+                ExecStreams::Terminal(terminal) => Arc::downgrade(&terminal.0),
+                ExecStreams::Pipes { .. } => Weak::new(),
+            };
+            Ok(RunningExec {
+                pid: session.pid,
+                streams,
+                runtime: self.clone(),
+                container: container.to_owned(),
+                session,
+                terminal,
+            })
         })
     }
 }
@@ -149,9 +139,7 @@ impl RunningExec {
         let (runtime, session) = (self.runtime.clone(), self.session);
         let container = self.container.clone();
         Box::pin(async move {
-            let request = Request::WaitForSession(session);
-            let answer = runtime.inner.ask(&request).await;
-            match answer.map_err(OperationError::from)?.0 {
+            match runtime.ask(Request::WaitForSession(session)).await? {
                 Reply::Ended(code) => Ok(code),
                 other => Err(unexpected(&container, other).into()),
             }

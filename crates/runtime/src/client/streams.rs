@@ -3,10 +3,7 @@
 use std::fs::OpenOptions;
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
-use std::pin::Pin;
-use std::task::{Context, Poll};
 
-use tokio::io::AsyncWrite;
 use tokio::net::unix::pipe;
 
 use super::error::OperationError;
@@ -16,8 +13,7 @@ use crate::state::Phase;
 use crate::sys::terminal::TerminalSize;
 
 /// Writes to a container's input. Fails with [`io::ErrorKind::BrokenPipe`] once no reader is left.
-#[derive(Debug)]
-pub struct InputWriter(pipe::Sender);
+pub type InputWriter = pipe::Sender;
 
 impl Runtime {
     /// Opens the container's standard input, or its terminal, for writing. With [`crate::Input::Once`], the input ends
@@ -34,7 +30,7 @@ impl Runtime {
             path = stdin.into();
         }
         match pipe::OpenOptions::new().open_sender(path) {
-            Ok(sender) => Ok(InputWriter(sender)),
+            Ok(sender) => Ok(sender),
             Err(error) => Err(self.refusal(id, "has no open stdin", error).await),
         }
     }
@@ -77,23 +73,5 @@ impl Runtime {
             }
             _ => OperationError::Step(format!("failed to write to the container: {error}")),
         }
-    }
-}
-
-impl AsyncWrite for InputWriter {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(context, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(context)
     }
 }

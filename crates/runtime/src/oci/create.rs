@@ -52,7 +52,7 @@ impl Containers {
         let mut plan = BundlePlan::new(id, &bundle, spec)?;
         plan.root = absolute(&plan.root)?;
         let kept = parent::keep(options.preserve_fds, &mut plan.process)?;
-        let way = ConsoleSockets::open(&options.console, plan.process.plan.terminal)?;
+        let way = ConsoleSockets::open(&options.console, plan.process.terminal)?;
         let (cgroup, scope) = self.cgroup(id, &plan)?;
         let record = Record {
             version,
@@ -112,7 +112,7 @@ impl Containers {
 
 fn read_spec(bundle: &Path) -> Result<(Spec, Vec<String>), BundleError> {
     let path = bundle.join("config.json");
-    let text = fs::read(&path).context(|| format!("read {}", path.display()))?;
+    let text = fs::read(&path).context(format_args!("read {}", path.display()))?;
     super::document::read_spec(&text).map_err(|source| BundleError::Config { path, source })
 }
 
@@ -184,15 +184,15 @@ impl PendingContainer<'_> {
         directory: Option<OwnedFd>,
     ) -> Result<(File, SpawnedProcess), BundleError> {
         let plan = &self.plan;
-        if !plan.process.plan.terminal {
-            let uid = plan.process.plan.uid;
+        if !plan.process.terminal {
+            let uid = plan.process.uid;
             let mapped = plan.mappings.as_ref();
             let uid = mapped.map_or(Some(uid), |mappings| mappings.host_uid(uid));
             uid.into_iter().for_each(parent::hand_over_streams);
         }
         // The child is visible before it can hide itself, and its memory is a copy of ours.
-        process::set_not_dumpable().context(|| "make the runtime non-dumpable".to_owned())?;
-        let (own, other) = UnixStream::pair().context(|| "create a socket".to_owned())?;
+        process::set_not_dumpable().context("make the runtime non-dumpable")?;
+        let (own, other) = UnixStream::pair().context("create a socket")?;
         let mut flags = plan.container.namespaces.clone_flags;
         if plan.mappings.is_some() {
             flags |= u64::from(libc::CLONE_NEWUSER.cast_unsigned());
@@ -215,20 +215,8 @@ impl PendingContainer<'_> {
         }
         visit.end()?;
         self.way.console = None;
-        match cloned.context(|| "clone the container's process".to_owned())? {
-            Cloned::Parent { pid, pidfd } => {
-                let terminal = None;
-                let socket = File::from(OwnedFd::from(own));
-                let made = SpawnedProcess {
-                    pid,
-                    pidfd,
-                    terminal,
-                    warnings: Vec::new(),
-                };
-                Ok((socket, made))
-            }
-            Cloned::Child => unreachable!("the child has become the container"),
-        }
+        let cloned = cloned.context("clone the container's process")?;
+        Ok((OwnedFd::from(own).into(), SpawnedProcess::new(cloned)))
     }
 
     fn run_hooks(&mut self, pid: u32) -> Result<(), BundleError> {

@@ -1,5 +1,6 @@
 //! The errors of the OCI runtime's commands.
 
+use std::fmt::Display;
 use std::io;
 use std::path::PathBuf;
 
@@ -49,18 +50,9 @@ pub enum BundleError {
     /// A hook failed.
     #[error(transparent)]
     Hook(#[from] super::hooks::HookError),
-    /// A step that does not depend on the spec failed.
-    #[error(transparent)]
-    Step(#[from] StepError),
-}
-
-/// A system call or file operation that failed.
-#[derive(Debug, thiserror::Error)]
-#[error("failed to {context}: {}", crate::errors::describe(source))]
-pub struct StepError {
-    context: String,
-    #[source]
-    source: io::Error,
+    /// A system call or file operation failed.
+    #[error("failed to {0}: {reason}", reason = crate::errors::describe(.1))]
+    Step(String, #[source] io::Error),
 }
 
 impl From<CgroupError> for BundleError {
@@ -71,14 +63,11 @@ impl From<CgroupError> for BundleError {
 
 /// Adds the failed action to an I/O error.
 pub(super) trait Context<T> {
-    fn context(self, what: impl FnOnce() -> String) -> Result<T, BundleError>;
+    fn context(self, what: impl Display) -> Result<T, BundleError>;
 }
 
 impl<T, E: Into<io::Error>> Context<T> for Result<T, E> {
-    fn context(self, what: impl FnOnce() -> String) -> Result<T, BundleError> {
-        self.map_err(|error| {
-            let (context, source) = (what(), error.into());
-            StepError { context, source }.into()
-        })
+    fn context(self, what: impl Display) -> Result<T, BundleError> {
+        self.map_err(|error| BundleError::Step(what.to_string(), error.into()))
     }
 }

@@ -7,13 +7,13 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 
 use oci_spec::runtime::Process;
-use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
 use super::error::{BundleError, Context};
+use super::lifecycle::open_process;
 use super::parent::{self, Console, ConsoleSockets, NamespaceGuard, SpawnedProcess, told};
 use super::record::{BundleStatus, Containers, Record};
 use crate::child::{BundleExecSetup, join};
-use crate::plan::BundleProcess;
+use crate::plan::ProcessPlan;
 use crate::sys::process::{self, Cloned, clone_child};
 
 /// The options for running an additional process.
@@ -48,17 +48,16 @@ impl Containers {
             }
             _ => {}
         }
-        let mut process = BundleProcess::new(&options.process)?;
+        let mut process = ProcessPlan::of_bundle(&options.process)?;
         let kept = parent::keep(options.preserve_fds, &mut process)?;
-        let way = ConsoleSockets::open(&options.console, process.plan.terminal)?;
-        if !process.plan.terminal && !record.own_users {
-            parent::hand_over_streams(process.plan.uid);
+        let mut way = ConsoleSockets::open(&options.console, process.terminal)?;
+        if !process.terminal && !record.own_users {
+            parent::hand_over_streams(process.uid);
         }
-        let (mut socket, made) = clone_process(&record, &process, way, kept)?;
-        let (terminal, made) = made;
+        let (mut socket, made) = clone_process(&record, &process, &mut way, kept)?;
         parent::hear(&mut socket)?;
         parent::set_limits(made.pid, &process)?;
-        let terminal = terminal.terminal()?;
+        let terminal = way.terminal()?;
         if let Some(file) = &options.pid_file {
             parent::write_pid(file, made.pid)?;
         }
@@ -66,7 +65,7 @@ impl Containers {
         let mut text = Vec::new();
         socket
             .read_to_end(&mut text)
-            .context(|| "wait for the program".to_owned())?;
+            .context("wait for the program")?;
         if !text.is_empty() {
             return Err(BundleError::Process(told(&text)));
         }
@@ -76,15 +75,12 @@ impl Containers {
 
 fn clone_process(
     record: &Record,
-    plan: &BundleProcess,
-    mut way: ConsoleSockets,
+    plan: &ProcessPlan,
+    way: &mut ConsoleSockets,
     kept: u32,
-) -> Result<(File, (ConsoleSockets, SpawnedProcess)), BundleError> {
+) -> Result<(File, SpawnedProcess), BundleError> {
     let first = record.process.ok_or(BundleError::Missing)?;
-    let number = i32::try_from(first.pid).ok().and_then(Pid::from_raw);
-    let number = number.ok_or(BundleError::Missing)?;
-    let container = pidfd_open(number, PidfdFlags::empty())
-        .context(|| "open the container's process".to_owned())?;
+    let container = open_process(first.pid)?;
     if !first.is_alive() {
         let text = "cannot exec in a stopped container";
         return Err(BundleError::State(text.to_owned()));
@@ -93,8 +89,8 @@ fn clone_process(
     let group = group.of_process(first.pid);
     let directory = group.open_v2()?;
     // The container's processes can see the child immediately, and its memory is a copy of ours.
-    process::set_not_dumpable().context(|| "make the runtime non-dumpable".to_owned())?;
-    let (own, other) = UnixStream::pair().context(|| "create a socket".to_owned())?;
+    process::set_not_dumpable().context("make the runtime non-dumpable")?;
+    let (own, other) = UnixStream::pair().context("create a socket")?;
     let visit = NamespaceGuard::pids_of(container.as_fd())?;
     let cloned = clone_child(0, directory.as_ref().map(AsFd::as_fd));
     if matches!(cloned, Ok(Cloned::Child)) {
@@ -111,16 +107,6 @@ fn clone_process(
     }
     visit.end()?;
     way.console = None;
-    match cloned.context(|| "clone the process".to_owned())? {
-        Cloned::Parent { pid, pidfd } => {
-            let made = SpawnedProcess {
-                pid,
-                pidfd,
-                terminal: None,
-                warnings: Vec::new(),
-            };
-            Ok((File::from(OwnedFd::from(own)), (way, made)))
-        }
-        Cloned::Child => unreachable!("the child has become the process"),
-    }
+    let cloned = cloned.context("clone the process")?;
+    Ok((OwnedFd::from(own).into(), SpawnedProcess::new(cloned)))
 }

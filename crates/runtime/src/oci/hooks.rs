@@ -15,40 +15,23 @@ const INTERVAL: Duration = Duration::from_millis(2);
 
 /// A hook that failed.
 #[derive(Debug, thiserror::Error)]
-pub enum HookError {
-    /// It could not be run.
-    #[error("error running {name} hook {}: {}", path.display(), crate::errors::describe(source))]
-    Run {
-        /// The lifecycle stage.
-        name: &'static str,
-        /// The program.
-        path: PathBuf,
-        /// The OS error.
-        #[source]
-        source: io::Error,
-    },
-    /// It ended with an error.
-    #[error("error running {name} hook {}: {status}, output: {said}", path.display())]
-    Failed {
-        /// The lifecycle stage.
-        name: &'static str,
-        /// The program.
-        path: PathBuf,
-        /// How it ended.
-        status: ExitStatus,
-        /// Its standard error.
-        said: String,
-    },
-    /// It timed out and was killed.
-    #[error("error running {name} hook {}: timed out after {seconds} s", path.display())]
-    Late {
-        /// The lifecycle stage.
-        name: &'static str,
-        /// The program.
-        path: PathBuf,
-        /// The timeout from the spec.
-        seconds: u64,
-    },
+#[error("error running {name} hook {}: {reason}", path.display())]
+pub struct HookError {
+    /// The lifecycle stage.
+    name: &'static str,
+    path: PathBuf,
+    reason: HookFailure,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum HookFailure {
+    #[error("{}", crate::errors::describe(.0))]
+    Run(io::Error),
+    /// The hook's exit status and standard error.
+    #[error("{0}, output: {1}")]
+    Failed(ExitStatus, String),
+    #[error("timed out after {0} s")]
+    TimedOut(u64),
 }
 
 /// The container state that hooks receive, except for the PID.
@@ -92,27 +75,14 @@ pub(crate) fn run(name: &'static str, hooks: &[Hook], state: &str) -> Result<(),
 }
 
 fn run_one(name: &'static str, hook: &Hook, state: &str) -> Result<(), HookError> {
-    let path = hook.path();
-    let failed = |source| HookError::Run {
-        name,
-        path: path.clone(),
-        source,
+    let reason = match execute(hook, state) {
+        Ok((Some(status), _)) if status.success() => return Ok(()),
+        Ok((Some(status), stderr)) => HookFailure::Failed(status, stderr.trim_end().to_owned()),
+        Ok((None, _)) => HookFailure::TimedOut(hook.timeout().unwrap_or_default().unsigned_abs()),
+        Err(error) => HookFailure::Run(error),
     };
-    let (status, said) = execute(hook, state).map_err(failed)?;
-    match status {
-        Some(status) if status.success() => Ok(()),
-        Some(status) => Err(HookError::Failed {
-            name,
-            path: path.clone(),
-            status,
-            said: said.trim_end().to_owned(),
-        }),
-        None => Err(HookError::Late {
-            name,
-            path: path.clone(),
-            seconds: hook.timeout().unwrap_or_default().unsigned_abs(),
-        }),
-    }
+    let path = hook.path().clone();
+    Err(HookError { name, path, reason })
 }
 
 /// Runs a hook until it exits. The status is `None` if it timed out and was killed.
@@ -209,10 +179,7 @@ mod tests {
     fn hooks_are_killed_at_their_timeout() {
         let slow = hook(json!({"path": "/bin/sleep", "args": ["sleep", "100"], "timeout": 1}));
         let error = run("createRuntime", &[slow], "{}").expect_err("it takes too long");
-        assert!(
-            matches!(error, HookError::Late { seconds: 1, .. }),
-            "{error}"
-        );
+        assert!(matches!(error.reason, HookFailure::TimedOut(1)), "{error}");
         let missing = hook(json!({"path": "/nowhere/hook"}));
         let error = run("createRuntime", &[missing], "{}").expect_err("there is none");
         let expected = "error running createRuntime hook /nowhere/hook: no such file or directory";

@@ -39,7 +39,7 @@ impl Containers {
             }
             BundleStatus::Stopped => return refused("cannot start a container that has stopped"),
         }
-        let what = || "start the container".to_owned();
+        let what = "start the container";
         // Non-blocking, because the container's process may just have been killed and would never open the FIFO.
         let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let report = rustix::fs::open(place.report(), flags, Mode::empty()).context(what)?;
@@ -72,12 +72,12 @@ impl Containers {
             return Err(is_over());
         }
         let process = record.process.ok_or_else(is_over)?;
-        let pidfd = open(process.pid)?;
+        let pidfd = open_process(process.pid)?;
         // The PID may have been reused before it was opened.
         if !process.is_alive() {
             return Err(is_over());
         }
-        pidfd_send_signal(pidfd.as_fd(), signal).context(|| "signal the container".to_owned())
+        pidfd_send_signal(pidfd.as_fd(), signal).context("signal the container")
     }
 
     /// Removes a container that is not running. With `force`, it also removes a running container and ignores a missing
@@ -174,10 +174,10 @@ impl Containers {
     }
 }
 
-fn open(pid: u32) -> Result<std::os::fd::OwnedFd, BundleError> {
+pub(super) fn open_process(pid: u32) -> Result<std::os::fd::OwnedFd, BundleError> {
     let number = i32::try_from(pid).ok().and_then(Pid::from_raw);
     let number = number.ok_or(BundleError::Missing)?;
-    pidfd_open(number, PidfdFlags::empty()).context(|| format!("open the process {pid}"))
+    pidfd_open(number, PidfdFlags::empty()).context(format_args!("open the process {pid}"))
 }
 
 fn kill_all(group: &Cgroup, signal: Signal) -> Result<(), BundleError> {
@@ -186,7 +186,7 @@ fn kill_all(group: &Cgroup, signal: Signal) -> Result<(), BundleError> {
     }
     for pid in group.processes() {
         // The process may have exited since.
-        if let Ok(pidfd) = open(pid) {
+        if let Ok(pidfd) = open_process(pid) {
             let _ = pidfd_send_signal(pidfd, signal);
         }
     }
@@ -215,7 +215,8 @@ pub(super) fn clear(record: &Record) -> Result<(), BundleError> {
     if let Some(process) = record.process {
         if process.is_alive() {
             // The process may have left its cgroups, or joined them after they were killed.
-            let killed = open(process.pid).map(|pidfd| pidfd_send_signal(pidfd, Signal::KILL));
+            let killed =
+                open_process(process.pid).map(|pidfd| pidfd_send_signal(pidfd, Signal::KILL));
             drop(killed);
         }
         await_end(|| process.is_alive())?;

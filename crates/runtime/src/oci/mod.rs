@@ -28,7 +28,7 @@ mod systemd;
 
 pub use create::CreateOptions;
 pub use document::{read_process, read_resources};
-pub use error::{BundleError, StepError};
+pub use error::BundleError;
 pub use exec::ExecOptions;
 pub use parent::{Console, SpawnedProcess};
 pub use record::{BundleState, BundleStatus, Containers};

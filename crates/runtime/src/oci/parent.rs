@@ -12,8 +12,9 @@ use rustix::fs::{Mode, OFlags};
 
 use super::error::{BundleError, Context};
 use crate::child::{ChildFailure, READY};
-use crate::plan::{BundleProcess, Mappings, Namespaces};
-use crate::sys::{fdpass, process};
+use crate::plan::{Mappings, Namespaces, ProcessPlan};
+use crate::sys::fdpass;
+use crate::sys::process::{self, Cloned};
 
 /// How long a killed process may take to exit.
 const ENDING: Duration = Duration::from_secs(10);
@@ -42,6 +43,21 @@ pub struct SpawnedProcess {
     pub warnings: Vec<String>,
 }
 
+impl SpawnedProcess {
+    /// Returns the parent's handle to a cloned process.
+    pub(super) fn new(cloned: Cloned) -> Self {
+        let Cloned::Parent { pid, pidfd } = cloned else {
+            unreachable!("the child never returns from its setup");
+        };
+        Self {
+            pid,
+            pidfd,
+            terminal: None,
+            warnings: Vec::new(),
+        }
+    }
+}
+
 /// The two sockets over which a terminal is passed.
 pub(super) struct ConsoleSockets {
     /// The child's socket.
@@ -64,11 +80,11 @@ impl ConsoleSockets {
                 ));
             }
             (Console::Socket(path), true) => {
-                let what = || format!("connect to the console socket {}", path.display());
+                let what = format_args!("connect to the console socket {}", path.display());
                 (Some(connect(path).context(what)?.into()), None)
             }
             (Console::Caller, true) => {
-                let (console, own) = UnixStream::pair().context(|| "create a socket".to_owned())?;
+                let (console, own) = UnixStream::pair().context("create a socket")?;
                 (Some(console.into()), Some(own.into()))
             }
         };
@@ -81,8 +97,7 @@ impl ConsoleSockets {
             return Ok(None);
         };
         let mut fds = Vec::new();
-        fdpass::receive(own.as_fd(), &mut [0; 64], &mut fds)
-            .context(|| "receive the terminal".to_owned())?;
+        fdpass::receive(own.as_fd(), &mut [0; 64], &mut fds).context("receive the terminal")?;
         Ok(fds.pop())
     }
 }
@@ -104,11 +119,11 @@ fn connect(path: &Path) -> io::Result<UnixStream> {
 
 /// Returns the number of extra file descriptors that the command inherits: those from systemd (sd_listen_fds(3)), which
 /// its environment announces, and then `count` more.
-pub(super) fn keep(count: u32, process: &mut BundleProcess) -> Result<u32, BundleError> {
+pub(super) fn keep(count: u32, process: &mut ProcessPlan) -> Result<u32, BundleError> {
     let given = std::env::var("LISTEN_FDS").ok();
     let given = given.and_then(|text| text.parse::<u32>().ok()).unwrap_or(0);
     if given > 0 {
-        let env = &mut process.plan.env;
+        let env = &mut process.env;
         env.extend([format!("LISTEN_FDS={given}"), "LISTEN_PID=1".to_owned()]);
     }
     let kept = given.saturating_add(count);
@@ -151,7 +166,7 @@ impl NamespaceGuard {
         let joined = namespaces.joined.iter().map(|(flag, path)| (*flag, path));
         let mut visit = Self { home: Vec::new() };
         for (flag, path) in joined.chain(pids) {
-            let what = || format!("join the namespace {}", path.display());
+            let what = format_args!("join the namespace {}", path.display());
             // Opening a FIFO must not block.
             let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
             let namespace = rustix::fs::open(path, flags, Mode::empty()).context(what)?;
@@ -169,7 +184,7 @@ impl NamespaceGuard {
         let flag = u64::from(libc::CLONE_NEWPID.cast_unsigned());
         visit
             .enter(flag, process)
-            .context(|| "join the container's pid namespace".to_owned())?;
+            .context("join the container's pid namespace")?;
         Ok(visit)
     }
 
@@ -193,7 +208,7 @@ impl NamespaceGuard {
 
     pub(super) fn end(self) -> Result<(), BundleError> {
         for (flag, home) in self.home {
-            setns(home, flag).context(|| "return from a container's namespaces".to_owned())?;
+            setns(home, flag).context("return from a container's namespaces")?;
         }
         Ok(())
     }
@@ -204,40 +219,32 @@ pub(super) fn map_users(pid: u32, mappings: &Mappings) -> Result<(), BundleError
     let files = [("uid_map", &mappings.uids), ("gid_map", &mappings.gids)];
     for (name, ranges) in files {
         let path = format!("/proc/{pid}/{name}");
-        fs::write(&path, Mappings::lines(ranges)).context(|| format!("write {path}"))?;
+        fs::write(&path, Mappings::lines(ranges)).context(format_args!("write {path}"))?;
     }
     Ok(())
 }
 
 /// Sets the limits that a process in a user namespace may not set itself.
-pub(super) fn set_limits(pid: u32, process: &BundleProcess) -> Result<(), BundleError> {
-    for limit in &process.plan.rlimits {
-        let set = |soft, hard| process::set_rlimit_of(pid, limit.resource, soft, hard);
-        let result = match set(limit.soft, limit.hard) {
-            // If the limit cannot be raised, the child keeps this process's limit.
-            Err(error) if error.raw_os_error() == Some(libc::EPERM) => {
-                process::rlimit(limit.resource)
-                    .and_then(|(_, own)| set(limit.soft.min(own), limit.hard.min(own)))
-            }
-            other => other,
-        };
-        result.context(|| format!("set resource limit {}", limit.resource))?;
+pub(super) fn set_limits(pid: u32, process: &ProcessPlan) -> Result<(), BundleError> {
+    for limit in &process.rlimits {
+        process::set_rlimit_capped(pid, limit.resource, limit.soft, limit.hard)
+            .context(format_args!("set resource limit {}", limit.resource))?;
     }
-    let Some(score) = process.plan.oom_score_adj else {
+    let Some(score) = process.oom_score_adj else {
         return Ok(());
     };
     let path = format!("/proc/{pid}/oom_score_adj");
     match fs::write(&path, score.to_string()) {
         // Lowering it needs `CAP_SYS_RESOURCE`, which a caller in a container may lack.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
-        other => other.context(|| format!("write {path}")),
+        other => other.context(format_args!("write {path}")),
     }
 }
 
 /// Reads the child's next message: `true` for [`READY`], `false` if the parent must act first.
 pub(super) fn hear(socket: &mut File) -> Result<bool, BundleError> {
     let mut byte = [0];
-    let what = || "read from the container's process".to_owned();
+    let what = "read from the container's process";
     if socket.read(&mut byte).context(what)? == 0 {
         let reason = "it ended before it was ready; has the kernel killed it for want of memory?";
         return Err(BundleError::Process(reason.to_owned()));
@@ -264,7 +271,7 @@ pub(super) fn told(text: &[u8]) -> String {
 pub(super) fn answer(socket: &mut File) -> Result<(), BundleError> {
     socket
         .write_all(&[0])
-        .context(|| "write to the container's process".to_owned())
+        .context("write to the container's process")
 }
 
 /// Writes a PID file atomically.
@@ -274,7 +281,7 @@ pub(super) fn write_pid(file: &Path, pid: u32) -> Result<(), BundleError> {
     let fresh = file.with_file_name(name);
     fs::write(&fresh, pid.to_string())
         .and_then(|()| fs::rename(&fresh, file))
-        .context(|| format!("write {}", file.display()))
+        .context(format_args!("write {}", file.display()))
 }
 
 /// Waits until a killed process has exited.

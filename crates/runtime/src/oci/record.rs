@@ -5,6 +5,7 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::io::ErrorKind::NotFound;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
@@ -15,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::error::{BundleError, Context};
 use super::hooks::HookState;
 use crate::cgroup::{Cgroup, CgroupHost};
+use crate::errors::ignore;
 use crate::plan::DeviceRule;
 use crate::process_info;
 use crate::seccomp::SeccompFilter;
@@ -202,7 +204,7 @@ impl StateDirectory {
                 Err(_) => fs::rename(fresh, &path),
             }
         };
-        save().context(|| format!("write {}", path.display()))
+        save().context(format_args!("write {}", path.display()))
     }
 
     fn read(&self) -> Result<Record, BundleError> {
@@ -211,7 +213,7 @@ impl StateDirectory {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Err(BundleError::Missing);
             }
-            other => other.context(|| format!("read {}", path.display()))?,
+            other => other.context(format_args!("read {}", path.display()))?,
         };
         serde_json::from_slice(&text).map_err(|error| {
             let source = shoal_go_json::ReadError::Syntax(error);
@@ -226,12 +228,8 @@ impl StateDirectory {
         for path in [self.record(), self.start(), self.report()] {
             let _ = fs::remove_file(path);
         }
-        match fs::remove_dir_all(&self.0) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(error).context(|| format!("remove {}", self.0.display()))
-            }
-            _ => Ok(()),
-        }
+        ignore(NotFound, fs::remove_dir_all(&self.0))
+            .context(format_args!("remove {}", self.0.display()))
     }
 }
 
@@ -268,7 +266,7 @@ impl Containers {
     /// Finds a container and locks it against concurrent changes.
     pub(super) fn lock(&self, id: &str) -> Result<(StateDirectory, Record, Lock), BundleError> {
         let place = self.place(id)?;
-        let what = || format!("lock {}", place.0.display());
+        let what = format_args!("lock {}", place.0.display());
         let directory = match File::open(&place.0) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Err(BundleError::Missing);
@@ -300,12 +298,12 @@ impl Containers {
             Ok(())
         };
         let made = make()
-            .context(|| format!("create {}", fresh.0.display()))
+            .context(format_args!("create {}", fresh.0.display()))
             .and_then(|()| fresh.save(record))
             .and_then(|()| match fs::rename(&fresh.0, &place.0) {
                 // It replaces an empty directory, which a killed command may have left.
                 Err(error) if is_taken(&error) => Err(BundleError::Exists),
-                other => other.context(|| format!("create {}", place.0.display())),
+                other => other.context(format_args!("create {}", place.0.display())),
             });
         if made.is_err() {
             let _ = fs::remove_dir_all(&fresh.0);
@@ -317,7 +315,7 @@ impl Containers {
     pub fn list(&self) -> Result<Vec<BundleState>, BundleError> {
         let entries = match fs::read_dir(&self.root) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            other => other.context(|| format!("read {}", self.root.display()))?,
+            other => other.context(format_args!("read {}", self.root.display()))?,
         };
         let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
         let mut names: Vec<String> = names.filter(|name| check_id(name).is_ok()).collect();
@@ -367,5 +365,5 @@ fn check_id(id: &str) -> Result<(), BundleError> {
 
 /// Canonicalizes a path, for [`Record::rootfs`] and similar fields.
 pub(super) fn absolute(path: &Path) -> Result<PathBuf, BundleError> {
-    fs::canonicalize(path).context(|| format!("open {}", path.display()))
+    fs::canonicalize(path).context(format_args!("open {}", path.display()))
 }

@@ -75,7 +75,7 @@ impl Scope {
 
     /// Creates the scope, with a process in it.
     pub(super) fn start(&self, pid: u32, limits: &[Property]) -> Result<(), BundleError> {
-        let what = || format!("create the systemd unit {}", self.unit);
+        let what = format_args!("create the systemd unit {}", self.unit);
         let mut call = Body::default();
         call.text(&self.unit);
         call.text("replace");
@@ -125,7 +125,7 @@ pub(super) fn set_properties(unit: &str, limits: &[Property]) -> Result<(), Bund
     call.number(1); // runtime only
     call.array(8, |properties| properties.limits(limits));
     manager("SetUnitProperties", "sba(sv)", &call.bytes)
-        .context(|| format!("set the limits of {unit} in systemd"))
+        .context(format_args!("set the limits of {unit} in systemd"))
 }
 
 /// Stops a unit. It has no processes, so systemd may have stopped it already.

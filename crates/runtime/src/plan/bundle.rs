@@ -14,13 +14,14 @@ use super::types::{
     DeviceRule, EtcFiles, Input, Layer, LogConfig, MountPlan, Namespaces, Plan, ProcessPlan, Rootfs,
 };
 use super::{default, limits, mounts, sysctl};
+use crate::sys::mount::parse_propagation;
 
 /// A container whose root is a directory that the caller provides.
 #[derive(Debug)]
 pub(crate) struct BundlePlan {
     /// Its layers, `/etc` files and log are unused here.
     pub(crate) container: Plan,
-    pub(crate) process: BundleProcess,
+    pub(crate) process: ProcessPlan,
     pub(crate) root: PathBuf,
     /// The requested path of the container's cgroups; empty for the default.
     pub(crate) cgroups_path: String,
@@ -29,12 +30,6 @@ pub(crate) struct BundlePlan {
     /// The ID mappings, if the container has its own user namespace.
     pub(crate) mappings: Option<Mappings>,
     pub(crate) hooks: Hooks,
-}
-
-/// Any process of such a container.
-#[derive(Clone, Debug)]
-pub(crate) struct BundleProcess {
-    pub(crate) plan: ProcessPlan,
 }
 
 /// Maps the users and groups of a user namespace to those of the host.
@@ -48,12 +43,12 @@ impl BundlePlan {
     /// Checks and resolves the spec of the bundle in the directory `bundle`, which is absolute.
     pub(crate) fn new(id: &str, bundle: &Path, mut spec: Spec) -> Result<Self, InvalidSpec> {
         check_version(spec.version())?;
-        let missing = |field| InvalidSpec::invalid(field, "is missing".to_owned());
+        let missing = |field| InvalidSpec::invalid(field, "is missing");
         let root = spec.root().as_ref().ok_or_else(|| missing("root"))?;
         let root = bundle.join(root.path());
         let process = spec.process().as_ref();
         let process = process.ok_or_else(|| missing("process"))?;
-        let own = BundleProcess::new(process)?;
+        let own = ProcessPlan::of_bundle(process)?;
         let hooks = spec.hooks_mut().take().unwrap_or_default();
         check_hooks(&hooks)?;
         let mut plan_mounts = Vec::new();
@@ -72,12 +67,12 @@ impl BundlePlan {
         let mut container = Plan::new(request(spec))?;
         id.clone_into(&mut container.id);
         container.mounts = plan_mounts;
-        container.process = own.plan.clone();
+        container.process = own.clone();
         container.device_rules = device_rules(&container)?;
         let reached = reached(&container.namespaces);
         if (hostname.is_some() || domainname.is_some()) && !reached.owns(libc::CLONE_NEWUTS) {
             let reason = "would be the host's: there is no UTS namespace for the container";
-            return Err(InvalidSpec::invalid("hostname", reason.to_owned()));
+            return Err(InvalidSpec::invalid("hostname", reason));
         }
         (container.hostname, container.domainname) = (hostname, domainname);
         let mut asked = Linux::default();
@@ -98,14 +93,15 @@ impl BundlePlan {
     }
 }
 
-impl BundleProcess {
-    pub(crate) fn new(process: &Process) -> Result<Self, InvalidSpec> {
+impl ProcessPlan {
+    /// Checks and resolves any process of a bundle's container.
+    pub(crate) fn of_bundle(process: &Process) -> Result<Self, InvalidSpec> {
         let mut plan = prepare::process_plan(process, String::new(), Vec::new())?;
         // The kernel rejects other ambient capabilities, and runc's default spec contains some.
         let sets = &mut plan.capabilities;
         sets.ambient &= sets.permitted & sets.inheritable;
         plan.env = without_duplicates(&plan.env);
-        Ok(Self { plan })
+        Ok(plan)
     }
 }
 
@@ -160,7 +156,7 @@ fn check_hooks(hooks: &Hooks) -> Result<(), InvalidSpec> {
         }
         if hook.timeout().is_some_and(|seconds| seconds <= 0) {
             let reason = "the timeout must be more than 0 seconds";
-            return Err(InvalidSpec::invalid(field, reason.to_owned()));
+            return Err(InvalidSpec::invalid(field, reason));
         }
     }
     Ok(())
@@ -212,7 +208,7 @@ fn mappings(linux: &mut Linux) -> Result<Option<Mappings>, InvalidSpec> {
     let has_own = namespaces.iter().any(is_own);
     namespaces.retain(|namespace| !is_own(namespace));
     linux.set_namespaces(Some(namespaces));
-    let invalid = |field, reason: &str| Err(InvalidSpec::invalid(field, reason.to_owned()));
+    let invalid = |field, reason: &str| Err(InvalidSpec::invalid(field, reason));
     match (has_own, uids.is_empty(), gids.is_empty()) {
         (false, true, true) => Ok(None),
         (false, ..) => invalid(
@@ -247,21 +243,8 @@ fn reached(namespaces: &Namespaces) -> Namespaces {
 }
 
 fn flags(word: &str) -> Result<u64, InvalidSpec> {
-    let flags = match word {
-        "private" => libc::MS_PRIVATE,
-        "rprivate" => libc::MS_PRIVATE | libc::MS_REC,
-        "slave" => libc::MS_SLAVE,
-        "rslave" => libc::MS_SLAVE | libc::MS_REC,
-        "shared" => libc::MS_SHARED,
-        "rshared" => libc::MS_SHARED | libc::MS_REC,
-        "unbindable" => libc::MS_UNBINDABLE,
-        "runbindable" => libc::MS_UNBINDABLE | libc::MS_REC,
-        other => {
-            let reason = format!("unknown mount propagation {other:?}");
-            return Err(InvalidSpec::invalid("linux.rootfsPropagation", reason));
-        }
-    };
-    Ok(flags)
+    let reason = || format!("unknown mount propagation {word:?}");
+    parse_propagation(word).ok_or_else(|| InvalidSpec::invalid("linux.rootfsPropagation", reason()))
 }
 
 /// Wraps the remainder of a spec in an engine request.

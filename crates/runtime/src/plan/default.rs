@@ -30,7 +30,6 @@ pub fn default_spec() -> Spec {
 fn process() -> Process {
     let mut process = Process::default();
     process
-        .set_args(None)
         .set_env(Some(vec![
             "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin".to_owned(),
         ]))
@@ -76,64 +75,42 @@ fn capabilities() -> LinuxCapabilities {
 }
 
 fn mounts() -> Vec<Mount> {
-    let mount = |target: &str, kind: &str, source: &str, options: &[&str]| {
+    let mount = |target: &str, kind: &str, source: &str, options: &str| {
         MountBuilder::default()
             .destination(target)
             .typ(kind)
             .source(source)
-            .options(
-                options
-                    .iter()
-                    .map(|word| (*word).to_owned())
-                    .collect::<Vec<_>>(),
-            )
+            .options(options.split(',').map(str::to_owned).collect::<Vec<_>>())
             .build()
             .expect("a mount of constants is valid")
     };
     vec![
-        mount("/proc", "proc", "proc", &["nosuid", "noexec", "nodev"]),
+        mount("/proc", "proc", "proc", "nosuid,noexec,nodev"),
         mount(
             "/dev",
             "tmpfs",
             "tmpfs",
-            &["nosuid", "strictatime", "mode=755", "size=65536k"],
+            "nosuid,strictatime,mode=755,size=65536k",
         ),
         mount(
             "/dev/pts",
             "devpts",
             "devpts",
-            &[
-                "nosuid",
-                "noexec",
-                "newinstance",
-                "ptmxmode=0666",
-                "mode=0620",
-                "gid=5",
-            ],
+            "nosuid,noexec,newinstance,ptmxmode=0666,mode=0620,gid=5",
         ),
-        mount(
-            "/sys",
-            "sysfs",
-            "sysfs",
-            &["nosuid", "noexec", "nodev", "ro"],
-        ),
+        mount("/sys", "sysfs", "sysfs", "nosuid,noexec,nodev,ro"),
         mount(
             "/sys/fs/cgroup",
             "cgroup",
             "cgroup",
-            &["ro", "nosuid", "noexec", "nodev"],
+            "ro,nosuid,noexec,nodev",
         ),
-        mount(
-            "/dev/mqueue",
-            "mqueue",
-            "mqueue",
-            &["nosuid", "noexec", "nodev"],
-        ),
+        mount("/dev/mqueue", "mqueue", "mqueue", "nosuid,noexec,nodev"),
         mount(
             "/dev/shm",
             "tmpfs",
             "shm",
-            &["nosuid", "noexec", "nodev", "mode=1777", "size=67108864"],
+            "nosuid,noexec,nodev,mode=1777,size=67108864",
         ),
     ]
 }

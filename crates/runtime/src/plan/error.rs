@@ -22,15 +22,12 @@ pub enum InvalidSpec {
 }
 
 impl InvalidSpec {
-    pub(super) fn unsupported(field: &str) -> Self {
-        Self::Unsupported(field.to_owned())
+    pub(super) fn unsupported(field: impl Into<String>) -> Self {
+        Self::Unsupported(field.into())
     }
 
-    pub(super) fn unsupported_text(field: String) -> Self {
-        Self::Unsupported(field)
-    }
-
-    pub(crate) fn invalid(field: &'static str, reason: String) -> Self {
+    pub(crate) fn invalid(field: &'static str, reason: impl Into<String>) -> Self {
+        let reason = reason.into();
         Self::Invalid { field, reason }
     }
 }

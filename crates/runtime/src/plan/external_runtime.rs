@@ -10,7 +10,7 @@ use oci_spec::runtime::{
 };
 
 use super::types::{ExternalRuntime, MountPlan, Rlimit};
-use crate::sys::mount::RDONLY;
+use crate::sys::mount::{RDONLY, parse_propagation};
 
 /// The paths of a container that are known only when it is created.
 pub(crate) struct HostPaths<'a> {
@@ -50,7 +50,9 @@ impl ExternalRuntime {
                 Some(source) => {
                     let read_only = mount.attributes.set & RDONLY != 0;
                     let words = asked.options().iter().flatten();
-                    let spread = words.filter(|word| is_propagation(word)).cloned();
+                    let spread = words
+                        .filter(|word| parse_propagation(word).is_some())
+                        .cloned();
                     bind(&source, &mount.target, read_only, spread.collect())
                 }
                 None => asked,
@@ -88,11 +90,6 @@ impl ExternalRuntime {
         }
         spec
     }
-}
-
-fn is_propagation(word: &str) -> bool {
-    let kind = word.strip_prefix('r').unwrap_or(word);
-    matches!(kind, "private" | "slave" | "shared" | "unbindable")
 }
 
 /// The source has its attributes already, but some runtimes drop the read-only flag.

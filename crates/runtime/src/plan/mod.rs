@@ -16,7 +16,7 @@ mod shape;
 mod sysctl;
 mod types;
 
-pub(crate) use bundle::{BundlePlan, BundleProcess, Mappings};
+pub(crate) use bundle::{BundlePlan, Mappings};
 pub use default::default_spec;
 pub use error::InvalidSpec;
 pub(crate) use external_runtime::{HostPaths, PrivateFile};

@@ -6,7 +6,7 @@ use oci_spec::runtime::Mount;
 
 use super::error::InvalidSpec;
 use super::types::{MountKind, MountPlan};
-use crate::sys::mount::{self as attribute, MountAttributes};
+use crate::sys::mount::{self as attribute, MountAttributes, parse_propagation};
 
 /// The file systems that engine containers may mount. Any other could expose the host's disks or kernel state.
 pub(super) const FILESYSTEMS: [&str; 5] = ["proc", "sysfs", "tmpfs", "devpts", "mqueue"];
@@ -17,11 +17,9 @@ pub(super) fn mount_plan(
     allows: impl Fn(&str) -> bool,
 ) -> Result<MountPlan, InvalidSpec> {
     let target = mount.destination().to_string_lossy().into_owned();
-    let invalid = |why: String| InvalidSpec::invalid("mounts", format!("{target}: {why}"));
+    let invalid = |why: &str| InvalidSpec::invalid("mounts", format!("{target}: {why}"));
     if !mount.destination().is_absolute() {
-        return Err(invalid(
-            "the destination must be an absolute path".to_owned(),
-        ));
+        return Err(invalid("the destination must be an absolute path"));
     }
     if mount.uid_mappings().is_some() || mount.gid_mappings().is_some() {
         return Err(InvalidSpec::unsupported("mounts.uidMappings/gidMappings"));
@@ -48,15 +46,13 @@ pub(super) fn mount_plan(
                 path: words.subpath.clone().unwrap_or_default(),
             },
             _ => {
-                return Err(invalid(
-                    "an image mount takes only the lowerdir option".to_owned(),
-                ));
+                return Err(invalid("an image mount takes only the lowerdir option"));
             }
         },
         _ if words.bind || kind == "bind" => {
             let source = source
                 .filter(|source| source.is_absolute())
-                .ok_or_else(|| invalid("a bind mount needs an absolute source path".to_owned()))?;
+                .ok_or_else(|| invalid("a bind mount needs an absolute source path"))?;
             // As in mount(2), file system options have no effect on a bind mount.
             match words.subpath.clone() {
                 Some(path) => MountKind::Within {
@@ -79,20 +75,20 @@ pub(super) fn mount_plan(
             data: [&words.superblock[..], &words.data].concat().join(","),
         },
         other => {
-            return Err(InvalidSpec::unsupported_text(format!(
+            return Err(InvalidSpec::unsupported(format!(
                 "mounts.type {other:?} ({target})"
             )));
         }
     };
     let is_tmpfs = matches!(&kind, MountKind::Filesystem { kind, .. } if kind == "tmpfs");
     if words.tmpfs_copy_up && !is_tmpfs {
-        return Err(invalid("tmpcopyup is for tmpfs only".to_owned()));
+        return Err(invalid("tmpcopyup is for tmpfs only"));
     }
     if words.bind_copy_up && !matches!(kind, MountKind::Bind { .. } | MountKind::Within { .. }) {
-        return Err(invalid("copyup is for bind mounts only".to_owned()));
+        return Err(invalid("copyup is for bind mounts only"));
     }
     if words.subpath.is_some() && !kind.is_bind() {
-        return Err(invalid("subpath is for bind mounts only".to_owned()));
+        return Err(invalid("subpath is for bind mounts only"));
     }
     // A recursive option overrides the plain one, whatever their order.
     let (top, recursive) = (words.top, words.recursive);
@@ -215,12 +211,10 @@ impl MountOptions {
             }
             // This cancels an earlier `ro`. It does not make a read-only source writable.
             "rw" => self.top.set &= !attribute::RDONLY,
-            "private" | "rprivate" => self.top.propagation = libc::MS_PRIVATE,
-            "slave" | "rslave" => self.top.propagation = libc::MS_SLAVE,
-            "shared" | "rshared" => self.top.propagation = libc::MS_SHARED,
-            "unbindable" | "runbindable" => self.top.propagation = libc::MS_UNBINDABLE,
             _ => {
-                if let Some(change) = attribute_change(option) {
+                if let Some(flags) = parse_propagation(option) {
+                    self.top.propagation = flags & !libc::MS_REC;
+                } else if let Some(change) = attribute_change(option) {
                     apply(&mut self.top, change);
                 } else if let Some(change) = option.strip_prefix('r').and_then(attribute_change) {
                     apply(&mut self.recursive, change);

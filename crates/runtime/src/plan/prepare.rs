@@ -43,8 +43,7 @@ impl Plan {
         let spec = &request.spec;
         refuse_top_level(spec)?;
         let process = spec.process().as_ref();
-        let process =
-            process.ok_or_else(|| InvalidSpec::invalid("process", "is missing".to_owned()))?;
+        let process = process.ok_or_else(|| InvalidSpec::invalid("process", "is missing"))?;
         let none = Linux::default();
         let linux = spec.linux().as_ref().unwrap_or(&none);
         refuse_linux(linux)?;
@@ -70,14 +69,11 @@ impl Plan {
             if name.is_some() && !namespaces.owns(libc::CLONE_NEWUTS) {
                 let reason =
                     "would be that of others too: the UTS namespace is not the container's own";
-                return Err(InvalidSpec::invalid(field, reason.to_owned()));
+                return Err(InvalidSpec::invalid(field, reason));
             }
         }
         if request.log.max_files == 0 {
-            return Err(InvalidSpec::invalid(
-                "log.max_files",
-                "must be at least 1".to_owned(),
-            ));
+            return Err(InvalidSpec::invalid("log.max_files", "must be at least 1"));
         }
         let seccomp = linux
             .seccomp()
@@ -87,13 +83,13 @@ impl Plan {
         if seccomp.is_some() && request.seccomp.is_some() {
             return Err(InvalidSpec::invalid(
                 "seccomp",
-                "set either a compiled filter or linux.seccomp, not both".to_owned(),
+                "set either a compiled filter or linux.seccomp, not both",
             ));
         }
         let other = match request.runtime {
             Some(_) if request.init => {
                 let reason = "the init process is Shoal's own: leave it out with another runtime";
-                return Err(InvalidSpec::invalid("init", reason.to_owned()));
+                return Err(InvalidSpec::invalid("init", reason));
             }
             Some(program) => Some(ExternalRuntime {
                 program,
@@ -165,41 +161,14 @@ fn refuse_top_level(spec: &Spec) -> Result<(), InvalidSpec> {
 
 fn refuse_linux(linux: &Linux) -> Result<(), InvalidSpec> {
     refuse_first(&[
-        (
-            "linux.netDevices",
-            linux
-                .net_devices()
-                .as_ref()
-                .is_some_and(|map| !map.is_empty()),
-        ),
-        (
-            "linux.uidMappings",
-            linux
-                .uid_mappings()
-                .as_ref()
-                .is_some_and(|list| !list.is_empty()),
-        ),
-        (
-            "linux.gidMappings",
-            linux
-                .gid_mappings()
-                .as_ref()
-                .is_some_and(|list| !list.is_empty()),
-        ),
+        ("linux.netDevices", has_items(linux.net_devices())),
+        ("linux.uidMappings", has_items(linux.uid_mappings())),
+        ("linux.gidMappings", has_items(linux.gid_mappings())),
         (
             "linux.rootfsPropagation",
-            linux
-                .rootfs_propagation()
-                .as_ref()
-                .is_some_and(|p| !p.is_empty()),
+            has_text(linux.rootfs_propagation()),
         ),
-        (
-            "linux.mountLabel",
-            linux
-                .mount_label()
-                .as_ref()
-                .is_some_and(|label| !label.is_empty()),
-        ),
+        ("linux.mountLabel", has_text(linux.mount_label())),
         ("linux.intelRdt", linux.intel_rdt().is_some()),
         ("linux.memoryPolicy", linux.memory_policy().is_some()),
         (
@@ -209,21 +178,28 @@ fn refuse_linux(linux: &Linux) -> Result<(), InvalidSpec> {
                 has_flags || personality.domain() != LinuxPersonalityDomain::PerLinux
             }),
         ),
-        (
-            "linux.timeOffsets",
-            linux
-                .time_offsets()
-                .as_ref()
-                .is_some_and(|map| !map.is_empty()),
-        ),
+        ("linux.timeOffsets", has_items(linux.time_offsets())),
     ])
 }
 
 fn refuse_first(fields: &[(&str, bool)]) -> Result<(), InvalidSpec> {
     match fields.iter().find(|(_, present)| *present) {
-        Some((field, _)) => Err(InvalidSpec::unsupported(field)),
+        Some((field, _)) => Err(InvalidSpec::unsupported(*field)),
         None => Ok(()),
     }
+}
+
+/// Whether an optional list or map is present and not empty.
+fn has_items<'a, T>(field: &'a Option<T>) -> bool
+where
+    &'a T: IntoIterator,
+{
+    field.iter().flatten().next().is_some()
+}
+
+/// Whether an optional string is present and not empty.
+fn has_text(field: &Option<String>) -> bool {
+    field.as_ref().is_some_and(|text| !text.is_empty())
 }
 
 /// Returns the container's cgroup path, relative to the root of each hierarchy.
@@ -274,12 +250,12 @@ fn namespaces(linux: &Linux) -> Result<Namespaces, InvalidSpec> {
                 Some(path),
             ) => namespaces.joined.push((typ as u64, path)),
             (typ, Some(_)) => {
-                return Err(InvalidSpec::unsupported_text(format!(
+                return Err(InvalidSpec::unsupported(format!(
                     "linux.namespaces.path of {typ:?}"
                 )));
             }
             (typ @ (LinuxNamespaceType::User | LinuxNamespaceType::Time), None) => {
-                return Err(InvalidSpec::unsupported_text(format!(
+                return Err(InvalidSpec::unsupported(format!(
                     "linux.namespaces.type {typ:?}"
                 )));
             }
@@ -323,41 +299,23 @@ pub(super) fn process_plan(
     groups: Vec<String>,
 ) -> Result<ProcessPlan, InvalidSpec> {
     refuse_first(&[
-        (
-            "process.selinuxLabel",
-            process
-                .selinux_label()
-                .as_ref()
-                .is_some_and(|l| !l.is_empty()),
-        ),
+        ("process.selinuxLabel", has_text(process.selinux_label())),
         ("process.ioPriority", process.io_priority().is_some()),
         ("process.scheduler", process.scheduler().is_some()),
         (
             "process.execCPUAffinity",
             process.exec_cpu_affinity().is_some(),
         ),
-        (
-            "process.commandLine",
-            process
-                .command_line()
-                .as_ref()
-                .is_some_and(|line| !line.is_empty()),
-        ),
+        ("process.commandLine", has_text(process.command_line())),
     ])?;
     let args = process.args().clone().unwrap_or_default();
     if args.first().is_none_or(String::is_empty) {
-        return Err(InvalidSpec::invalid(
-            "process.args",
-            "no command specified".to_owned(),
-        ));
+        return Err(InvalidSpec::invalid("process.args", "no command specified"));
     }
     let env = process.env().clone().unwrap_or_default();
     for (field, texts) in [("process.args", &args), ("process.env", &env)] {
         if texts.iter().any(|text| text.contains('\0')) {
-            return Err(InvalidSpec::invalid(
-                field,
-                "contains a NUL character".to_owned(),
-            ));
+            return Err(InvalidSpec::invalid(field, "contains a NUL character"));
         }
     }
     let cwd = process.cwd().to_string_lossy().into_owned();

@@ -38,13 +38,7 @@ impl Shape {
             return None;
         }
         // A sandbox lacks the groups of these controllers if their hierarchies are read-only.
-        let limits = &plan.limits;
-        if limits.cpuset_cpus.is_some()
-            || limits.cpuset_mems.is_some()
-            || limits.blkio_weight.is_some()
-            || !limits.throttles.is_empty()
-            || !limits.device_weights.is_empty()
-        {
+        if !plan.limits.extra_controllers().is_empty() {
             return None;
         }
         let staged = |mount: &&MountPlan| {

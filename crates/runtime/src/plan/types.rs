@@ -356,6 +356,23 @@ pub(crate) struct Limits {
     pub(crate) unified: Vec<(String, String)>,
 }
 
+impl Limits {
+    /// Returns the optional cgroup v1 controllers that these limits need.
+    pub(crate) fn extra_controllers(&self) -> Vec<&'static str> {
+        let mut needed = Vec::new();
+        if self.cpuset_cpus.is_some() || self.cpuset_mems.is_some() {
+            needed.push("cpuset");
+        }
+        if self.blkio_weight.is_some()
+            || !self.throttles.is_empty()
+            || !self.device_weights.is_empty()
+        {
+            needed.push("blkio");
+        }
+        needed
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Throttle {
     pub(crate) major: i64,

@@ -19,7 +19,7 @@ pub enum ProfileError {
     Invalid(String),
     /// A rule cannot be compiled.
     #[error(transparent)]
-    Seccomp(SeccompError),
+    Seccomp(#[from] SeccompError),
 }
 
 #[derive(Deserialize)]
@@ -87,9 +87,8 @@ struct Filter {
 pub(super) fn rules(json: &str, capabilities: u64) -> Result<(Rules, Action, u32), ProfileError> {
     let profile: Profile =
         shoal_go_json::from_slice(json.as_bytes()).map_err(ProfileError::Decode)?;
-    let default =
-        action(profile.default_action, profile.default_errno_ret).map_err(ProfileError::Seccomp)?;
-    let flags = flags(Some(&profile.flags)).map_err(ProfileError::Seccomp)?;
+    let default = action(profile.default_action, profile.default_errno_ret)?;
+    let flags = flags(Some(&profile.flags))?;
     let kernel = running_kernel();
     let mut rules = Rules::none(profile.is_for_older().then_some(Programs::OLDER));
     for syscall in profile.syscalls {
@@ -101,9 +100,8 @@ pub(super) fn rules(json: &str, capabilities: u64) -> Result<(Rules, Action, u32
         if !applies(&syscall, capabilities, kernel)? {
             continue;
         }
-        let action = action(syscall.action, syscall.errno_ret).map_err(ProfileError::Seccomp)?;
-        let pushed = rules.push_rule(syscall.names(), action, &syscall.args);
-        pushed.map_err(ProfileError::Seccomp)?;
+        let action = action(syscall.action, syscall.errno_ret)?;
+        rules.push_rule(syscall.names(), action, &syscall.args)?;
     }
     Ok((rules, default, flags))
 }

@@ -13,7 +13,7 @@ use rustix::event::epoll;
 
 use super::container::Stage;
 use super::replay::{self, END};
-use super::server::{Server, Source, data};
+use super::server::{Server, Source};
 use crate::protocol::{Failure, Reply};
 use crate::state::Stream;
 
@@ -72,15 +72,11 @@ impl Server {
         let failed =
             |error: io::Error| Failure::Step(format!("failed to attach to the container: {error}"));
         let owner = self.key(id)?;
-        let container = self
-            .containers
-            .get_mut(&owner)
-            .expect("both maps name the same containers");
+        let container = self.containers.get_mut(&owner).ok_or(Failure::NotFound)?;
         let (ours, theirs) = UnixStream::pair().map_err(failed)?;
         match container.stage {
             Stage::Creating => {
-                let text = "the container is still being created".to_owned();
-                return Err(Failure::State(text));
+                return Err(Failure::state("the container is still being created"));
             }
             // Dropping our end closes the client's stream.
             Stage::Exited => return Ok((Reply::Descriptors, vec![theirs.into()])),
@@ -102,7 +98,7 @@ impl Server {
         self.next_key += 1;
         // epoll always reports a hangup.
         let nothing = epoll::EventFlags::empty();
-        epoll::add(&self.epoll, &ours, data(Source::Client(key)), nothing)
+        epoll::add(&self.epoll, &ours, Source::Client(key).pack(), nothing)
             .map_err(|errno| failed(errno.into()))?;
         container.clients.push(key);
         let client = Client {
@@ -169,7 +165,7 @@ impl Server {
             } else {
                 epoll::EventFlags::empty()
             };
-            let source = data(Source::Client(key));
+            let source = Source::Client(key).pack();
             let _ = epoll::modify(&self.epoll, &client.socket, source, flags);
         }
     }

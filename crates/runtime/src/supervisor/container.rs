@@ -17,6 +17,7 @@ use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
 
 use super::journal::Output;
+use super::log::note;
 use crate::cgroup::{Cgroup, CgroupHost};
 use crate::paths::ContainerPaths;
 use crate::plan::{Layer, LogConfig, Plan};
@@ -205,7 +206,7 @@ impl Container {
 
     /// Returns a pidfd of the container's first process, which gives access to its namespaces.
     pub(super) fn first_process(&self) -> Result<OwnedFd, Failure> {
-        let ended = || Failure::State("the container is not running".to_owned());
+        let ended = || Failure::state("the container is not running");
         let keeper = self.pidfd.as_ref().ok_or_else(ended)?;
         let failed = |error: io::Error| {
             Failure::Step(format!("failed to find the container's process: {error}"))
@@ -225,9 +226,14 @@ impl Container {
         }
     }
 
-    /// Replaces the record on disk atomically.
-    pub(super) fn save(&self) -> io::Result<()> {
-        save(&self.paths, &self.record)
+    /// Replaces the record on disk atomically, and logs a failure.
+    pub(super) fn save(&self) {
+        if let Err(error) = save(&self.paths, &self.record) {
+            let id = &self.record.id;
+            note(&format!(
+                "failed to save the record of container {id}: {error}"
+            ));
+        }
     }
 }
 

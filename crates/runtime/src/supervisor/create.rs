@@ -4,7 +4,6 @@ use std::fs;
 use std::os::fd::{AsFd, OwnedFd};
 
 use rustix::fs::{Mode, OFlags};
-use rustix::process::{Signal, WaitId, WaitIdOptions, pidfd_send_signal, waitid};
 
 use super::container::{self, Container, Record, Stage};
 use super::directories::{
@@ -13,14 +12,14 @@ use super::directories::{
 use super::journal::Output;
 use super::log::note;
 use super::sandbox::Sandbox;
-use super::spawn::clone_inside;
+use super::spawn::{clone_inside, failed};
 use super::{adopt, relay};
-use crate::cgroup::{Cgroup, CgroupHost};
+use crate::cgroup::CgroupHost;
 use crate::errors::chain;
 use crate::paths::{ContainerPaths, Paths};
 use crate::plan::{Confinement, Plan, Rlimit};
 use crate::protocol::Failure;
-use crate::sys::process::{Cloned, clone_child};
+use crate::sys::process::{self, Cloned, clone_child};
 use crate::{child, process_info};
 
 /// Creates the directories, cgroups and process, or takes them from the sandbox. On failure, removes everything
@@ -30,24 +29,16 @@ pub(super) fn make(
     paths: &Paths,
     cgroups: &mut CgroupHost,
     descriptors: &Rlimit,
-    sandbox: Option<Sandbox>,
+    mut sandbox: Option<Sandbox>,
 ) -> Result<Container, Failure> {
     let own = paths.container(&plan.id);
     // This id is unknown, so an existing bundle is a leftover or could not be adopted.
     if own.bundle.exists() {
         adopt::discard(&plan.id, paths, cgroups);
     }
-    let mut sandbox = sandbox;
-    let data = sandbox.as_mut().and_then(Sandbox::take_data);
-    let (made_state, of_request) = match make_state(plan, &own, data) {
-        Ok(made) => made,
-        Err(failure) => {
-            if let Some(sandbox) = sandbox {
-                sandbox.retire();
-            }
-            return Err(failure);
-        }
-    };
+    let data = sandbox.as_mut().and_then(|sandbox| sandbox.data.take());
+    let (made_state, of_request) =
+        make_state(plan, &own, data).inspect_err(|_| sandbox.iter().for_each(Sandbox::retire))?;
     let moved = sandbox.and_then(|sandbox| {
         let moved = move_in(plan, &own, cgroups, descriptors, made_state, sandbox);
         let failed = |failure: &Failure| {
@@ -120,21 +111,20 @@ fn make_at_once(
             message: chain(&error),
             exit_code: 128,
         },
-        None => Failure::Step(chain(&error)),
+        None => error.into(),
     })?;
     let report =
         container::open_reader(&own.report_fifo()).map_err(step("open", &own.report_fifo()))?;
-    let (output, outputs) = open_output(plan, own)?;
+    let (output, fifos) = open_output(plan, own)?;
     let relay = if plan.process.terminal {
         Some(relay::start(own).map_err(step("relay the terminal of", &own.bundle))?)
     } else {
         None
     };
     let directory = match plan.other {
-        Some(_) => group.open_keeper(),
-        None => group.open_v2(),
+        Some(_) => group.open_keeper()?,
+        None => group.open_v2()?,
     };
-    let directory = directory.map_err(|error| Failure::Step(chain(&error)))?;
     // An external runtime creates the container's namespaces itself.
     let flags = match plan.other {
         Some(_) => u64::from(libc::CLONE_NEWNS.cast_unsigned()),
@@ -151,9 +141,7 @@ fn make_at_once(
         }
         _ => clone_child(flags, directory),
     };
-    let cloned = cloned.map_err(|error| {
-        Failure::Step(format!("failed to clone the container's process: {error}"))
-    })?;
+    let cloned = cloned.map_err(|error| failed("clone the container's process", error))?;
     let Cloned::Parent { pid, pidfd } = cloned else {
         match &plan.other {
             None => child::run(plan, own, &group, descriptors, relay),
@@ -170,13 +158,12 @@ fn make_at_once(
     };
     record.pid = pid;
     record.start_time = process_info::start_time(pid).unwrap_or(0);
-    let made = CreatedProcess {
-        record,
-        group,
-        pidfd,
-        report,
-    };
-    Ok(container(own, made, output, outputs))
+    Ok(Container {
+        pidfd: Some(pidfd),
+        fifos,
+        report: Some(report),
+        ..Container::new(own.clone(), record, group, output, Stage::Creating)
+    })
 }
 
 /// Turns a sandbox into a container. Until its bundle is renamed, it is still a sandbox and is cleaned up as one.
@@ -207,31 +194,20 @@ fn move_in(
         .and_then(|()| {
             cgroups
                 .limit(&sandbox.cgroup, &plan.limits)
-                .map_err(|error| Failure::Step(chain(&error)))
+                .map_err(Failure::from)
         })
         .and_then(|()| {
             fs::rename(&sandbox.paths.bundle, &own.bundle).map_err(step("create", &own.bundle))
         });
-    if let Err(failure) = moved {
-        sandbox.retire();
-        return Err(failure);
-    }
+    moved.inspect_err(|_| sandbox.retire())?;
     sandbox.paths = own.clone();
-    match open_output(plan, own) {
-        Ok((output, outputs)) => {
-            let made = CreatedProcess {
-                record,
-                group: sandbox.cgroup,
-                pidfd: sandbox.pidfd,
-                report: sandbox.report,
-            };
-            Ok(container(own, made, output, outputs))
-        }
-        Err(failure) => {
-            sandbox.retire();
-            Err(failure)
-        }
-    }
+    let (output, fifos) = open_output(plan, own).inspect_err(|_| sandbox.retire())?;
+    Ok(Container {
+        pidfd: Some(sandbox.pidfd),
+        fifos,
+        report: Some(sandbox.report),
+        ..Container::new(own.clone(), record, sandbox.cgroup, output, Stage::Creating)
+    })
 }
 
 fn record(plan: &Plan, made_state: bool) -> Record {
@@ -273,49 +249,25 @@ fn write_records(
     fs::write(place.confinement(), confinement).map_err(step("write", &place.confinement()))
 }
 
-type Outputs = [Option<OwnedFd>; 2];
-
-fn open_output(plan: &Plan, own: &ContainerPaths) -> Result<(Output, Outputs), Failure> {
+fn open_output(
+    plan: &Plan,
+    own: &ContainerPaths,
+) -> Result<(Output, [Option<OwnedFd>; 2]), Failure> {
     let output = Output::open(&plan.id, own, &plan.log).map_err(step("open log", &own.log()))?;
     let outputs = container::open_outputs(own).map_err(step("open", &own.bundle))?;
     Ok((output, outputs))
 }
 
-/// The first process of a container, with its record and handles.
-struct CreatedProcess {
-    record: Record,
-    group: Cgroup,
-    pidfd: OwnedFd,
-    report: OwnedFd,
-}
-
-fn container(
-    own: &ContainerPaths,
-    made: CreatedProcess,
-    output: Output,
-    outputs: Outputs,
-) -> Container {
-    let container = Container::new(
-        own.clone(),
-        made.record,
-        made.group,
-        output,
-        Stage::Creating,
-    );
-    Container {
-        pidfd: Some(made.pidfd),
-        fifos: outputs,
-        report: Some(made.report),
-        ..container
-    }
-}
-
 /// Kills a newly created container, waits for its process and removes its resources.
 pub(super) fn abandon(container: &Container) {
     if let Some(pidfd) = &container.pidfd {
-        let _ = pidfd_send_signal(pidfd, Signal::KILL);
-        let _ = waitid(WaitId::PidFd(pidfd.as_fd()), WaitIdOptions::EXITED);
+        process::kill_and_reap(pidfd.as_fd());
     }
+    remove(container);
+}
+
+/// Removes the resources of a container whose creation failed, and logs any errors.
+pub(super) fn remove(container: &Container) {
     for error in directories::remove(&container.paths, &container.cgroup) {
         note(&error);
     }

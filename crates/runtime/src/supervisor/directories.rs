@@ -1,6 +1,7 @@
 //! Creates and removes the bundle and state directories of containers and sandboxes.
 
 use std::fs;
+use std::io::ErrorKind::{AlreadyExists, NotFound};
 use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
@@ -10,7 +11,7 @@ use rustix::fs::{CWD, FileType, Mode, RenameFlags, renameat_with};
 
 use crate::cgroup::Cgroup;
 use crate::child::ETC;
-use crate::errors::{PathError, at, chain};
+use crate::errors::{PathError, at, chain, ignore};
 use crate::paths::ContainerPaths;
 use crate::plan::{Layer, Plan};
 use crate::process_info;
@@ -28,24 +29,26 @@ pub(super) fn make_state(
     data: Option<SandboxData>,
 ) -> Result<(bool, bool), Failure> {
     if !plan.rootfs.layers_dir.is_dir() {
-        let missing = io::Error::from(io::ErrorKind::NotFound);
-        return Err(step("open layers directory", &plan.rootfs.layers_dir)(
-            missing,
-        ));
+        let failed = step("open layers directory", &plan.rootfs.layers_dir);
+        return Err(failed(NotFound.into()));
     }
     if data.is_some_and(|data| data.become_of(own)) {
         return Ok((true, false));
     }
-    let made = match mkdir(&own.state, 0o710) {
-        Ok(()) => true,
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => false,
-        Err(error) => return Err(step("create", &own.state)(error)),
-    };
+    let made = ensure_state(own)?;
     let filled = fill_state(plan, own, made);
     if filled.is_err() && made {
         let _ = fs::remove_dir_all(&own.state);
     }
     filled.map(|()| (made, true))
+}
+
+/// Creates the state directory if it is missing, and returns whether it is new.
+fn ensure_state(own: &ContainerPaths) -> Result<bool, Failure> {
+    match mkdir(&own.state, 0o710) {
+        Err(error) if error.kind() == AlreadyExists => Ok(false),
+        made => made.map(|()| true).map_err(step("create", &own.state)),
+    }
 }
 
 fn fill_state(plan: &Plan, own: &ContainerPaths, made: bool) -> Result<(), Failure> {
@@ -60,16 +63,9 @@ fn fill_state(plan: &Plan, own: &ContainerPaths, made: bool) -> Result<(), Failu
 /// Removes the `/etc` files of an earlier start, which may have any size and mode.
 fn remove_etc(own: &ContainerPaths) -> Result<(), Failure> {
     let files = ETC.map(|name| fs::remove_file(own.state.join(name)));
-    for removed in files
-        .into_iter()
-        .chain([fs::remove_dir_all(own.legacy_etc())])
-    {
-        match removed {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(step("remove the /etc files in", &own.state)(error));
-            }
-            _ => {}
-        }
+    let legacy = fs::remove_dir_all(own.legacy_etc());
+    for removed in files.into_iter().chain([legacy]) {
+        ignore(NotFound, removed).map_err(step("remove the /etc files in", &own.state))?;
     }
     Ok(())
 }
@@ -82,21 +78,11 @@ fn renew_layer(own: &ContainerPaths, layer: Layer) -> Result<(), Failure> {
     let is_whole = layer == Layer::Kept || of_this_boot();
     let outdated = [Some(own.work()), (!is_whole).then(|| own.upper())];
     for directory in outdated.into_iter().flatten() {
-        match fs::remove_dir_all(&directory) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(step("remove", &directory)(error));
-            }
-            _ => {}
-        }
+        ignore(NotFound, fs::remove_dir_all(&directory)).map_err(step("remove", &directory))?;
     }
     if layer == Layer::Kept {
         // The container's process checks that the layer is not mounted elsewhere.
-        match mkdir(&own.trial(), 0o700) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-                return Err(step("create", &own.trial())(error));
-            }
-            _ => {}
-        }
+        ignore(AlreadyExists, mkdir(&own.trial(), 0o700)).map_err(step("create", &own.trial()))?;
     }
     Ok(())
 }
@@ -107,11 +93,7 @@ pub(crate) fn with_layer<T>(
     own: &ContainerPaths,
     work: impl FnOnce() -> Result<T, Failure>,
 ) -> Result<T, Failure> {
-    let made = match mkdir(&own.state, 0o710) {
-        Ok(()) => true,
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => false,
-        Err(error) => return Err(step("create", &own.state)(error)),
-    };
+    let made = ensure_state(own)?;
     let done = renew_layer(own, Layer::Kept)
         .and_then(|()| make_directories(own))
         .and_then(|()| work());
@@ -132,12 +114,7 @@ pub(super) fn renew_state(own: &ContainerPaths) -> Result<(), Failure> {
 /// Creates the contents of a container's state directory.
 fn make_directories(own: &ContainerPaths) -> Result<(), Failure> {
     for directory in [own.upper(), own.work()] {
-        match mkdir(&directory, 0o755) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-                return Err(step("create", &directory)(error));
-            }
-            _ => {}
-        }
+        ignore(AlreadyExists, mkdir(&directory, 0o755)).map_err(step("create", &directory))?;
     }
     fs::write(own.boot(), process_info::boot_id()).map_err(step("write", &own.boot()))
 }
@@ -225,14 +202,8 @@ pub(super) fn remove(paths: &ContainerPaths, cgroup: &Cgroup) -> Vec<String> {
     if let Err(error) = cgroup.remove_with_keeper(CGROUP_PATIENCE) {
         errors.push(chain(&error));
     }
-    match fs::remove_dir_all(&paths.bundle) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            errors.push(format!(
-                "failed to remove {}: {error}",
-                paths.bundle.display()
-            ));
-        }
-        _ => {}
+    if let Err(error) = ignore(NotFound, fs::remove_dir_all(&paths.bundle)) {
+        errors.push(chain(&at("remove", &paths.bundle)(error)));
     }
     errors
 }

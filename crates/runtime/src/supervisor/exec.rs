@@ -5,6 +5,7 @@
 //! commands through their cgroups (`adopt`). An upgrade waits until all have exited, because an unreaped child would keep
 //! its container's pid namespace alive.
 
+use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
@@ -15,13 +16,14 @@ use rustix::process::{Signal, WaitId, WaitIdOptions, pidfd_send_signal, waitid};
 
 use super::container::{Stage, Waiter};
 use super::log::note;
-use super::server::{Server, exec_data};
-use super::spawn::{Report, clone_inside, confinement, failed, open_group};
+use super::server::{Server, Source};
+use super::spawn::{Report, clone_inside, confinement, failed};
 use crate::cgroup::Cgroup;
 use crate::child::{self, ExecSetup, Streams};
 use crate::errors::chain;
 use crate::plan::{Confinement, ExecPlan};
-use crate::protocol::{ExecResult, Failure, Reply};
+use crate::protocol::{Failure, Reply};
+use crate::state::ExecOutcome;
 use crate::sys::process::{self, Cloned};
 
 /// How often the cgroup of an exited process is polled until it is empty.
@@ -104,8 +106,8 @@ impl Exec {
         {
             return Reply::Failed(failure);
         }
-        Reply::Executed(ExecResult {
-            code,
+        Reply::Executed(ExecOutcome {
+            status: code,
             output: self.captured,
             truncated: self.truncated,
             timed_out: self.timed_out,
@@ -120,22 +122,16 @@ impl Server {
         if self.upgrade.is_some() {
             return Err(Failure::Interrupted);
         }
-        let container = self
-            .containers
-            .get_mut(&key)
-            .expect("both maps name the same containers");
+        let container = self.containers.get_mut(&key).ok_or(Failure::NotFound)?;
         container.look_for_groups(&self.cgroups);
         if container.stage != Stage::Running {
-            return Err(Failure::State("the container is not running".to_owned()));
+            return Err(Failure::state("the container is not running"));
         }
         let first = container.first_process()?;
         let confinement = confinement(&container.paths)?;
         let number = self.next_key;
         self.next_key += 1;
-        let groups = container
-            .cgroup
-            .make_exec(number)
-            .map_err(|error| Failure::Step(chain(&error)))?;
+        let groups = container.cgroup.make_exec(number)?;
         let own = groups.own_part();
         let exec = make(asker, &first, &groups, &confinement, plan).inspect_err(|_| {
             let _ = own.remove(Duration::ZERO);
@@ -145,17 +141,13 @@ impl Server {
         if let Err(error) = watched {
             // The process cannot be monitored without events.
             self.kill_now(number);
-            return Err(Failure::Step(format!(
-                "failed to watch the process: {error}"
-            )));
+            return Err(failed("watch the process", error));
         }
         Ok(())
     }
 
-    fn watch_exec(&self, key: u64, exec: &Exec) -> Result<(), rustix::io::Errno> {
-        let add = |fd: &OwnedFd, part| {
-            epoll::add(&self.epoll, fd, exec_data(key, part), epoll::EventFlags::IN)
-        };
+    fn watch_exec(&self, key: u64, exec: &Exec) -> io::Result<()> {
+        let add = |fd: &OwnedFd, part| Source::Exec(key, part).watch(&self.epoll, fd);
         add(&exec.pidfd, EventSource::Process)?;
         add(&exec.report.socket, EventSource::Report)?;
         exec.output
@@ -227,11 +219,8 @@ impl Server {
         exec.read_output();
         exec.read_output();
         exec.report.read();
-        if let Err(error) = exec.group.remove(Duration::ZERO)
-            && !late
-        {
+        if exec.group.remove(Duration::ZERO).is_err() && !late {
             // Dying processes keep the cgroup busy a little longer.
-            let _ = error;
             return;
         }
         if let Some(exec) = self.execs.remove(&key) {
@@ -298,7 +287,7 @@ fn make(
     let errors = output_writer
         .try_clone()
         .map_err(|error| failed("duplicate a pipe", error))?;
-    let directory = open_group(groups)?;
+    let directory = groups.open_v2()?;
     let process = confinement.process_of(plan);
     let cloned = clone_inside(container.as_fd(), 0, directory.as_ref().map(AsFd::as_fd))?;
     let Cloned::Parent { pidfd, .. } =

@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs;
 use std::io;
+use std::io::ErrorKind::NotFound;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use jiff::{SignedDuration, Timestamp};
 
+use crate::errors::ignore;
 use crate::paths::rotated;
 use crate::plan::LogConfig;
 use crate::state::Stream;
@@ -209,15 +211,10 @@ impl LogFile {
             let file = open(&fresh)?;
             file.set_len(0)?;
             for n in (2..self.config.max_files).rev() {
-                match fs::rename(rotated(&self.path, n - 1), rotated(&self.path, n)) {
-                    Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                    _ => {}
-                }
+                let (from, to) = (rotated(&self.path, n - 1), rotated(&self.path, n));
+                ignore(NotFound, fs::rename(from, to))?;
             }
-            match fs::rename(&self.path, rotated(&self.path, 1)) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => {}
-            }
+            ignore(NotFound, fs::rename(&self.path, rotated(&self.path, 1)))?;
             fs::rename(fresh, &self.path)?;
             self.file = Some(file);
         }

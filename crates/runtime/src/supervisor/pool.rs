@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs;
+use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
@@ -17,9 +18,9 @@ use super::container;
 use super::directories::{self, SandboxData};
 use super::log::note;
 use super::sandbox::{SANDBOX_PREFIX, Sandbox};
-use super::server::{Server, sandbox_data};
+use super::server::{Server, Source};
+use super::spawn::failed;
 use crate::child::{self, SandboxSetup, WARM};
-use crate::errors::chain;
 use crate::paths::ContainerPaths;
 use crate::plan::{Layer, Plan, Shape};
 use crate::process_info;
@@ -237,8 +238,6 @@ impl Server {
         let Some(shape) = self.pool.shape.clone() else {
             return Ok(());
         };
-        let step =
-            |what: &'static str| move |error| Failure::Step(format!("failed to {what}: {error}"));
         let uuid = fs::read_to_string("/proc/sys/kernel/random/uuid")
             .map_err(step("generate a sandbox name"))?;
         let name = format!("{SANDBOX_PREFIX}{}", uuid.trim());
@@ -251,10 +250,9 @@ impl Server {
         let key = self.next_key;
         self.next_key += 1;
         for fd in [&sandbox.pidfd, &sandbox.report] {
-            let watched = epoll::add(&self.epoll, fd, sandbox_data(key), epoll::EventFlags::IN);
-            if let Err(errno) = watched {
+            if let Err(error) = Source::Sandbox(key).watch(&self.epoll, fd) {
                 sandbox.retire();
-                return Err(step("watch the sandbox")(errno.into()));
+                return Err(step("watch the sandbox")(error));
             }
         }
         self.pool.sandboxes.insert(key, sandbox);
@@ -267,14 +265,9 @@ impl Server {
         paths: &ContainerPaths,
         shape: &Shape,
     ) -> Result<Sandbox, Failure> {
-        let step =
-            |what: &'static str| move |error| Failure::Step(format!("failed to {what}: {error}"));
         directories::make_bundle(paths)?;
         fs::write(paths.group_name(), &name).map_err(step("write the sandbox's name"))?;
-        let cgroup = self
-            .cgroups
-            .make(&name, Vec::new(), &shape.device_rules)
-            .map_err(|error| Failure::Step(chain(&error)))?;
+        let cgroup = self.cgroups.make(&name, Vec::new(), &shape.device_rules)?;
         let report = container::open_reader(&paths.report_fifo())
             .map_err(step("open the sandbox's report FIFO"))?;
         let host = fs::File::open("/proc/self/ns/mnt")
@@ -282,9 +275,7 @@ impl Server {
         let plan = rustix::fs::memfd_create("plan", MemfdFlags::CLOEXEC)
             .map_err(|errno| step("create the sandbox's plan file")(errno.into()))?;
         let (wake, woken) = UnixStream::pair().map_err(step("create a socket"))?;
-        let directory = cgroup
-            .open_v2()
-            .map_err(|error| Failure::Step(chain(&error)))?;
+        let directory = cgroup.open_v2()?;
         let data = SandboxData::make(paths)?;
         let flags = shape.namespaces.clone_flags;
         let lower = self.pool.lower.clone();
@@ -324,6 +315,10 @@ impl Server {
             sandbox.retire();
         }
     }
+}
+
+fn step(what: &'static str) -> impl FnOnce(io::Error) -> Failure {
+    move |error| failed(what, error)
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use std::path::Path;
 use rustix::fs::{MemfdFlags, SealFlags, StatVfsMountFlags, Timespec, Timestamps};
 use rustix::mount::{OpenTreeFlags, open_tree};
 
-use crate::sys::mount::{MountAttributes, RDONLY, set_attributes};
+use crate::sys::mount::{CLONE, MountAttributes, RDONLY, set_attributes};
 use crate::sys::process;
 
 /// The path of this process's executable.
@@ -89,15 +89,9 @@ fn clone(exe: &Path) -> io::Result<OwnedFd> {
 
 /// Shares the file's pages, so it costs no memory. Fails if the file's mount is in another mount namespace.
 fn read_only_mount(file: &fs::File) -> io::Result<OwnedFd> {
-    let flags = OpenTreeFlags::OPEN_TREE_CLONE
-        | OpenTreeFlags::OPEN_TREE_CLOEXEC
-        | OpenTreeFlags::AT_EMPTY_PATH;
+    let flags = CLONE | OpenTreeFlags::AT_EMPTY_PATH;
     let tree = open_tree(file.as_fd(), "", flags)?;
-    let attributes = MountAttributes {
-        set: RDONLY,
-        propagation: libc::MS_PRIVATE,
-        ..MountAttributes::default()
-    };
+    let attributes = MountAttributes::new(RDONLY, libc::MS_PRIVATE);
     set_attributes(tree.as_fd(), attributes, false)?;
     Ok(tree)
 }

@@ -5,135 +5,113 @@ use std::io::Write;
 use std::os::fd::{AsFd, OwnedFd};
 
 use jiff::Timestamp;
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::{Access, Mode, OFlags, access};
 use rustix::process::pidfd_send_signal;
 
 use super::container::{Container, Stage, Waiter};
 use super::log::note;
-use super::server::Server;
+use super::server::{Rejected, Server};
+use super::spawn::failed;
 use super::{adopt, create};
 use crate::errors::chain;
 use crate::plan::{Layer, Plan, check_id};
 use crate::process_info;
 use crate::protocol::{Failure, PROTOCOL, Reply, Request};
+use crate::state::ExitStatus;
 use crate::sys::process;
+
+/// A reply with the descriptors that it carries.
+type Answer = (Reply, Vec<OwnedFd>);
 
 impl Server {
     pub(super) fn request(&mut self, asker: Waiter, request: Request) {
         self.postpone_pool();
-        match request {
+        if let Some(result) = self.handle(asker, request).transpose() {
+            self.answer(asker, result);
+        }
+    }
+
+    /// Handles a request. Returns `None` if a later event sends the reply.
+    fn handle(&mut self, asker: Waiter, request: Request) -> Result<Option<Answer>, Failure> {
+        let reply = match request {
             Request::Hello { exits } => {
                 for (id, status) in exits {
                     self.told_status(&id, status);
                 }
-                self.reply(
-                    asker,
-                    &Reply::Hello {
-                        pid: std::process::id(),
-                        protocol: PROTOCOL,
-                        build: self.build.clone(),
-                        exec: true,
-                    },
-                    Vec::new(),
-                );
+                Some(Reply::Hello {
+                    pid: std::process::id(),
+                    protocol: PROTOCOL,
+                    build: self.build.clone(),
+                    exec: true,
+                })
             }
-            Request::Create(plan) => self.create(asker, &plan),
-            Request::Start { id } => self.start(asker, &id),
+            Request::Create(plan) => return self.create(asker, &plan),
+            Request::Start { id } => self.start(asker, &id)?,
             Request::Signal { id, signal } => {
-                let result = self.signal(&id, signal);
-                self.answer(asker, result);
+                self.signal(&id, signal).map(|()| Some(Reply::Done))?
             }
-            Request::Kill { id } => {
-                let result = self.kill(&id);
-                self.answer(asker, result);
-            }
+            Request::Kill { id } => self.kill(&id).map(|()| Some(Reply::Done))?,
             Request::Freeze { id, frozen } => {
-                let result = self.freeze(&id, frozen);
-                self.answer(asker, result);
+                self.freeze(&id, frozen).map(|()| Some(Reply::Done))?
             }
             Request::List => {
-                let states = self
-                    .containers
-                    .values()
-                    .filter_map(super::container::Container::state);
-                let states = Reply::States(states.collect());
-                self.reply(asker, &states, Vec::new());
+                let states = self.containers.values().filter_map(Container::state);
+                Some(Reply::States(states.collect()))
             }
             Request::State { id } => {
-                let state = self
-                    .key(&id)
-                    .ok()
-                    .and_then(|key| self.containers[&key].state());
-                self.reply(asker, &Reply::State(state), Vec::new());
+                let key = self.key(&id).ok();
+                Some(Reply::State(
+                    key.and_then(|key| self.containers[&key].state()),
+                ))
             }
-            Request::Remains => {
-                let remains = self.remains();
-                let result = remains.map(|ids| (Reply::Ids(ids), Vec::new()));
-                self.answer_with(asker, result);
-            }
-            Request::Wait { id } => self.wait(asker, &id),
+            Request::Remains => Some(Reply::Ids(self.remains()?)),
+            Request::Wait { id } => self.wait(asker, &id)?,
             Request::Hold { id } => {
-                let result = self.key(&id).and_then(|key| self.held(key));
-                let held = |(root, fds)| (Reply::Held { root }, fds);
-                self.answer_with(asker, result.map(held));
+                let (root, fds) = self.held(self.key(&id)?)?;
+                return Ok(Some((Reply::Held { root }, fds)));
             }
             Request::Netns { id } => {
-                let result = self.key(&id).and_then(|key| self.netns(key));
-                self.answer_with(asker, result.map(|fd| (Reply::Descriptors, vec![fd])));
+                let netns = self.netns(self.key(&id)?)?;
+                return Ok(Some((Reply::Descriptors, vec![netns])));
             }
-            Request::Root { id } => {
-                let result = self.root(&id).map(|root| match root {
-                    Some(root) => (Reply::Descriptors, vec![root]),
-                    None => (Reply::Done, Vec::new()),
-                });
-                self.answer_with(asker, result);
-            }
+            Request::Root { id } => match self.root(&id)? {
+                Some(root) => return Ok(Some((Reply::Descriptors, vec![root]))),
+                None => Some(Reply::Done),
+            },
             Request::Attach {
                 id,
                 stdout,
                 stderr,
                 resumable,
-            } => {
-                let result = self.attach(&id, [stdout, stderr], resumable);
-                self.answer_with(asker, result);
-            }
-            Request::Delete { id } => self.delete(asker, &id),
-            Request::Exec { id, plan } => {
-                if let Err(failure) = self.exec(asker, &id, &plan) {
-                    self.answer(asker, Err(failure));
-                }
-            }
+            } => return self.attach(&id, [stdout, stderr], resumable).map(Some),
+            Request::Delete { id } => self.delete(asker, &id)?,
+            Request::Exec { id, plan } => self.exec(asker, &id, &plan).map(|()| None)?,
             Request::StartSession { id, plan } => {
-                if let Err(failure) = self.start_session(asker, &id, &plan) {
-                    self.answer(asker, Err(failure));
-                }
+                self.start_session(asker, &id, &plan).map(|()| None)?
             }
-            Request::WaitForSession(session) => self.wait_for_session(asker, session),
+            Request::WaitForSession(session) => self.wait_for_session(asker, session)?,
             Request::Upgrade {
                 exe,
                 adopts_sessions,
             } => {
-                use rustix::fs::{Access, access};
-                let result = access(&exe, Access::EXEC_OK).map_err(|errno| {
-                    Failure::Step(format!("failed to execute {}: {errno}", exe.display()))
-                });
-                if result.is_ok() {
-                    self.upgrade = Some(exe);
-                    self.successor_adopts_sessions = adopts_sessions;
-                    self.kill_execs(|_| true);
-                    self.kill_sessions_for(adopts_sessions);
-                }
-                self.answer(asker, result);
+                access(&exe, Access::EXEC_OK)
+                    .map_err(|errno| failed(&format!("execute {}", exe.display()), errno))?;
+                self.upgrade = Some(exe);
+                self.successor_adopts_sessions = adopts_sessions;
+                self.kill_execs(|_| true);
+                self.kill_sessions_for(adopts_sessions);
+                Some(Reply::Done)
             }
             Request::Shutdown => {
-                let result = match self.containers.len() {
-                    0 => Ok(()),
-                    count => Err(Failure::State(format!("{count} containers still exist"))),
-                };
-                self.stopping = result.is_ok();
-                self.answer(asker, result);
+                let count = self.containers.len();
+                self.stopping = count == 0;
+                if !self.stopping {
+                    return Err(Failure::State(format!("{count} containers still exist")));
+                }
+                Some(Reply::Done)
             }
-        }
+        };
+        Ok(reply.map(|reply| (reply, Vec::new())))
     }
 
     /// The ids of state directories that belong to no container.
@@ -153,11 +131,7 @@ impl Server {
         Ok(ids)
     }
 
-    fn answer(&mut self, asker: Waiter, result: Result<(), Failure>) {
-        self.answer_with(asker, result.map(|()| (Reply::Done, Vec::new())));
-    }
-
-    fn answer_with(&mut self, asker: Waiter, result: Result<(Reply, Vec<OwnedFd>), Failure>) {
+    pub(super) fn answer(&mut self, asker: Waiter, result: Result<Answer, Failure>) {
         match result {
             Ok((reply, fds)) => self.reply(asker, &reply, fds),
             Err(failure) => self.reply(asker, &Reply::Failed(failure), Vec::new()),
@@ -168,19 +142,16 @@ impl Server {
         self.by_id.get(id).copied().ok_or(Failure::NotFound)
     }
 
-    fn create(&mut self, asker: Waiter, plan: &Plan) {
+    fn create(&mut self, asker: Waiter, plan: &Plan) -> Result<Option<Answer>, Failure> {
         if let Ok(key) = self.key(&plan.id) {
-            let container = self
-                .containers
-                .get_mut(&key)
-                .expect("both maps name the same containers");
+            let container = self.containers.get_mut(&key).ok_or(Failure::NotFound)?;
             return match container.stage {
-                Stage::Creating => container.creating.push(asker),
-                Stage::Exited => {
-                    let failure = Failure::State("the container has already exited".to_owned());
-                    self.answer(asker, Err(failure));
+                Stage::Creating => {
+                    container.creating.push(asker);
+                    Ok(None)
                 }
-                _ => self.reply_created(asker, key),
+                Stage::Exited => Err(Failure::state("the container has already exited")),
+                _ => self.created(key).map(Some),
             };
         }
         self.postponed.remove(&plan.id);
@@ -189,31 +160,23 @@ impl Server {
             Some(_) => None,
         };
         let (cgroups, descriptors) = (&mut self.cgroups, &self.open_files);
-        let made = create::make(plan, &self.paths, cgroups, descriptors, sandbox);
-        match made {
-            Err(failure) => self.answer(asker, Err(failure)),
-            Ok(mut container) => {
-                container.creating.push(asker);
-                if let Err(rejected) = self.insert(container) {
-                    // Out of descriptors or memory. The container cannot be monitored without events.
-                    let error = &rejected.error;
-                    note(&format!("failed to watch container {}: {error}", plan.id));
-                    let failure = Failure::Step(format!("failed to watch the container: {error}"));
-                    create::abandon(&rejected.container);
-                    self.answer(asker, Err(failure));
-                }
-            }
+        let mut container = create::make(plan, &self.paths, cgroups, descriptors, sandbox)?;
+        container.creating.push(asker);
+        if let Err(Rejected { container, error }) = self.insert(container) {
+            // Out of descriptors or memory. The container cannot be monitored without events.
+            note(&format!("failed to watch container {}: {error}", plan.id));
+            create::abandon(&container);
+            return Err(failed("watch the container", error));
         }
+        Ok(None)
     }
 
-    /// Replies to a create request with the pid and the descriptors that the daemon holds.
-    pub(super) fn reply_created(&mut self, asker: Waiter, key: u64) {
-        let result = self.held(key).and_then(|(root, mut fds)| {
-            fds.push(self.netns(key)?);
-            let (pid, _) = self.containers[&key].record.first_process();
-            Ok((Reply::Created { pid, root }, fds))
-        });
-        self.answer_with(asker, result);
+    /// Returns the reply to a create request: the pid and the descriptors that the daemon holds.
+    pub(super) fn created(&self, key: u64) -> Result<Answer, Failure> {
+        let (root, mut fds) = self.held(key)?;
+        fds.push(self.netns(key)?);
+        let (pid, _) = self.containers[&key].record.first_process();
+        Ok((Reply::Created { pid, root }, fds))
     }
 
     /// Returns the container's descriptors that the daemon holds, and whether they include its
@@ -223,13 +186,11 @@ impl Server {
         let all = [&container.pidfd, &container.fifos[0], &container.fifos[1]];
         let mut fds = Vec::new();
         for fd in all.into_iter().flatten() {
-            let copy = fd.try_clone().map_err(|error| {
-                Failure::Step(format!("failed to duplicate a file descriptor: {error}"))
-            })?;
-            fds.push(copy);
+            let copy = fd.try_clone();
+            fds.push(copy.map_err(|error| failed("duplicate a file descriptor", error))?);
         }
         if container.pidfd.is_none() {
-            return Err(Failure::State("the container has exited".to_owned()));
+            return Err(Failure::state("the container has exited"));
         }
         let root = container.record.layer == Layer::Kept;
         if root {
@@ -241,19 +202,18 @@ impl Server {
     fn netns(&self, key: u64) -> Result<OwnedFd, Failure> {
         let container = &self.containers[&key];
         if container.pidfd.is_none() {
-            return Err(Failure::State("the container has exited".to_owned()));
+            return Err(Failure::state("the container has exited"));
         }
         if container.record.kept && container.record.first.is_none() {
             // Its keeper is in the host's network namespace.
-            let text = "the container is still being created".to_owned();
-            return Err(Failure::State(text));
+            return Err(Failure::state("the container is still being created"));
         }
         let (pid, start_time) = container.record.first_process();
         let path = format!("/proc/{pid}/ns/net");
         let file = fs::File::open(&path)
             .map_err(|error| Failure::Step(format!("failed to open {path}: {error}")))?;
         if process_info::start_time(pid) != Some(start_time) {
-            return Err(Failure::State("the container has exited".to_owned()));
+            return Err(Failure::state("the container has exited"));
         }
         Ok(file.into())
     }
@@ -264,35 +224,21 @@ impl Server {
             return Ok(None);
         };
         if container.stage == Stage::Creating {
-            let text = "the container is still being created".to_owned();
-            return Err(Failure::State(text));
+            return Err(Failure::state("the container is still being created"));
         }
         open_root(container).map(Some)
     }
 
-    fn start(&mut self, asker: Waiter, id: &str) {
-        let key = match self.key(id) {
-            Ok(key) => key,
-            Err(failure) => return self.answer(asker, Err(failure)),
-        };
-        let container = self
-            .containers
-            .get_mut(&key)
-            .expect("both maps name the same containers");
+    fn start(&mut self, asker: Waiter, id: &str) -> Result<Option<Reply>, Failure> {
+        let key = self.key(id)?;
+        let container = self.containers.get_mut(&key).ok_or(Failure::NotFound)?;
         match container.stage {
-            Stage::Creating => {
-                let failure = Failure::State("the container is still being created".to_owned());
-                self.answer(asker, Err(failure));
-            }
+            Stage::Creating => return Err(Failure::state("the container is still being created")),
             Stage::Created => {
                 container.stage = Stage::Starting;
                 container.starting.push(asker);
                 container.record.started_at = Some(Timestamp::now());
-                if let Err(error) = container.save() {
-                    note(&format!(
-                        "failed to save the record of container {id}: {error}"
-                    ));
-                }
+                container.save();
                 self.release(key);
                 self.allow_pool();
             }
@@ -301,24 +247,26 @@ impl Server {
                 let started = container
                     .started()
                     .expect("a running container was started");
-                self.reply(asker, &Reply::Started(started), Vec::new());
+                return Ok(Some(Reply::Started(started)));
             }
             Stage::Exited => {
                 // The request is a retry after a lost reply, so repeat the original result.
                 let exit = container.record.exit.clone();
-                let result = match (
-                    exit.and_then(|exit| exit.reason.map(|reason| (reason, exit.code))),
-                    container.started(),
-                ) {
-                    (Some((message, exit_code)), _) => Err(Failure::Start { message, exit_code }),
-                    (None, Some(started)) => Ok((Reply::Started(started), Vec::new())),
-                    (None, None) => Err(Failure::State(
-                        "the container exited before it was started".to_owned(),
-                    )),
+                if let Some(ExitStatus {
+                    reason: Some(message),
+                    code: exit_code,
+                    ..
+                }) = exit
+                {
+                    return Err(Failure::Start { message, exit_code });
+                }
+                return match container.started() {
+                    Some(started) => Ok(Some(Reply::Started(started))),
+                    None => Err(Failure::state("the container exited before it was started")),
                 };
-                self.answer_with(asker, result);
             }
         }
+        Ok(None)
     }
 
     /// Tells a created container to execute its command.
@@ -348,7 +296,7 @@ impl Server {
         };
         pidfd_send_signal(first.as_fd(), signal).map_err(|errno| match errno {
             // The process has exited, but the event has not arrived yet.
-            rustix::io::Errno::SRCH => Failure::State("the container is not running".to_owned()),
+            rustix::io::Errno::SRCH => Failure::state("the container is not running"),
             errno => Failure::Step(format!("failed to send the signal: {errno}")),
         })
     }
@@ -358,45 +306,28 @@ impl Server {
         if container.stage == Stage::Exited {
             return Ok(());
         }
-        container
-            .cgroup
-            .kill()
-            .map_err(|error| Failure::Step(chain(&error)))
+        Ok(container.cgroup.kill()?)
     }
 
     fn freeze(&mut self, id: &str, frozen: bool) -> Result<(), Failure> {
         let key = self.key(id)?;
-        let container = self
-            .containers
-            .get_mut(&key)
-            .expect("both maps name the same containers");
+        let container = self.containers.get_mut(&key).ok_or(Failure::NotFound)?;
         if container.stage == Stage::Exited {
-            return Err(Failure::State("the container is not running".to_owned()));
+            return Err(Failure::state("the container is not running"));
         }
-        container
-            .cgroup
-            .freeze(frozen)
-            .map_err(|error| Failure::Step(chain(&error)))?;
+        container.cgroup.freeze(frozen)?;
         container.paused = frozen;
         Ok(())
     }
 
-    fn wait(&mut self, asker: Waiter, id: &str) {
-        let key = match self.key(id) {
-            Ok(key) => key,
-            Err(failure) => return self.answer(asker, Err(failure)),
-        };
-        let container = self
-            .containers
-            .get_mut(&key)
-            .expect("both maps name the same containers");
-        match &container.record.exit {
-            Some(status) => {
-                let reply = Reply::Exited(status.clone());
-                self.reply(asker, &reply, Vec::new());
-            }
-            None => container.waiting.push(asker),
+    fn wait(&mut self, asker: Waiter, id: &str) -> Result<Option<Reply>, Failure> {
+        let key = self.key(id)?;
+        let container = self.containers.get_mut(&key).ok_or(Failure::NotFound)?;
+        let exit = container.record.exit.clone();
+        if exit.is_none() {
+            container.waiting.push(asker);
         }
+        Ok(exit.map(Reply::Exited))
     }
 
     /// Kills and removes a container that could not be adopted.
@@ -414,15 +345,11 @@ impl Server {
     }
 
     /// Kills a container, and replies once it is removed. An unknown id counts as already deleted.
-    fn delete(&mut self, asker: Waiter, id: &str) {
+    fn delete(&mut self, asker: Waiter, id: &str) -> Result<Option<Reply>, Failure> {
         let Ok(key) = self.key(id) else {
-            let result = self.delete_unadopted(id);
-            return self.answer(asker, result);
+            return self.delete_unadopted(id).map(|()| Some(Reply::Done));
         };
-        let container = self
-            .containers
-            .get_mut(&key)
-            .expect("both maps name the same containers");
+        let container = self.containers.get_mut(&key).ok_or(Failure::NotFound)?;
         container.deleting.push(asker);
         if container.stage != Stage::Exited
             && let Err(error) = container.cgroup.kill()
@@ -430,6 +357,7 @@ impl Server {
             note(&chain(&error));
         }
         self.delete_if_asked(key);
+        Ok(None)
     }
 }
 
@@ -441,7 +369,7 @@ fn open_root(container: &Container) -> Result<OwnedFd, Failure> {
     let root = rustix::fs::open(&path, flags, Mode::empty());
     // Checked after opening the root, so that the result applies to the process that owns it.
     if process_info::start_time(pid) != Some(start_time) {
-        return Err(Failure::State("the container has exited".to_owned()));
+        return Err(Failure::state("the container has exited"));
     }
     root.map_err(|errno| Failure::Step(format!("failed to open {path}: {errno}")))
 }

@@ -5,14 +5,14 @@ use std::io::{self, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 
-use rustix::process::{Signal, WaitId, WaitIdOptions, pidfd_send_signal, waitid};
+use rustix::process::{WaitId, WaitIdOptions, waitid};
 
 use super::directories::{self, SandboxData};
 use super::log::note;
 use crate::cgroup::Cgroup;
 use crate::paths::ContainerPaths;
 use crate::plan::Plan;
-use crate::sys::fdpass;
+use crate::sys::{fdpass, process};
 
 /// The prefix of sandbox names. No container id has it.
 pub(super) const SANDBOX_PREFIX: &str = "warm-";
@@ -44,15 +44,9 @@ impl Sandbox {
         fdpass::send(self.wake.as_fd(), &[1], &relay).map(drop)
     }
 
-    /// Takes the state directory that was prepared for the container.
-    pub(super) fn take_data(&mut self) -> Option<SandboxData> {
-        self.data.take()
-    }
-
     /// Kills the process and removes its resources.
     pub(super) fn retire(&self) {
-        let _ = pidfd_send_signal(&self.pidfd, Signal::KILL);
-        let _ = waitid(WaitId::PidFd(self.pidfd.as_fd()), WaitIdOptions::EXITED);
+        process::kill_and_reap(self.pidfd.as_fd());
         for error in directories::remove(&self.paths, &self.cgroup) {
             note(&error);
         }

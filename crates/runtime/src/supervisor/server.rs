@@ -52,7 +52,7 @@ pub(super) enum Source {
 }
 
 impl Source {
-    fn pack(self) -> u64 {
+    pub(super) fn pack(self) -> epoll::EventData {
         let (kind, key) = match self {
             Self::Listener => (0, 0),
             Self::Connection(key) => (1, key),
@@ -68,7 +68,12 @@ impl Source {
             Self::Session(key, session::EventSource::Process) => (11, key),
             Self::Session(key, session::EventSource::Report) => (12, key),
         };
-        key << 4 | kind
+        epoll::EventData::new_u64(key << 4 | kind)
+    }
+
+    /// Registers a descriptor of this source, to be reported when it is readable.
+    pub(super) fn watch(self, epoll: &OwnedFd, fd: impl AsFd) -> io::Result<()> {
+        Ok(epoll::add(epoll, fd, self.pack(), epoll::EventFlags::IN)?)
     }
 
     fn unpack(data: u64) -> Self {
@@ -236,12 +241,7 @@ impl Server {
 
     pub(super) fn listen(&mut self, listener: UnixListener) -> io::Result<()> {
         listener.set_nonblocking(true)?;
-        epoll::add(
-            &self.epoll,
-            &listener,
-            data(Source::Listener),
-            epoll::EventFlags::IN,
-        )?;
+        Source::Listener.watch(&self.epoll, &listener)?;
         self.listener = Some(listener);
         Ok(())
     }
@@ -383,8 +383,7 @@ impl Server {
     }
 
     fn watch(&self, key: u64, container: &Container) -> io::Result<()> {
-        let input = epoll::EventFlags::IN;
-        let add = |fd: &OwnedFd, source| epoll::add(&self.epoll, fd, data(source), input);
+        let add = |fd: &OwnedFd, source: Source| source.watch(&self.epoll, fd);
         if let Some(pidfd) = &container.pidfd {
             add(pidfd, Source::Process(key))?;
         }
@@ -403,15 +402,9 @@ impl Server {
         while let Some(Ok((stream, _))) = self.listener.as_ref().map(UnixListener::accept) {
             let key = self.next_key;
             self.next_key += 1;
-            let added = stream.set_nonblocking(true).and_then(|()| {
-                let flags = epoll::EventFlags::IN;
-                Ok(epoll::add(
-                    &self.epoll,
-                    &stream,
-                    data(Source::Connection(key)),
-                    flags,
-                )?)
-            });
+            let added = stream
+                .set_nonblocking(true)
+                .and_then(|()| Source::Connection(key).watch(&self.epoll, &stream));
             match added {
                 Ok(()) => {
                     let connection = Connection {
@@ -437,17 +430,11 @@ impl Server {
         let mut fds = Vec::new();
         loop {
             match fdpass::receive(connection.stream.as_fd(), &mut buffer, &mut fds) {
-                Ok(0) => {
-                    self.disconnect(key);
-                    return;
-                }
+                Ok(0) => return self.disconnect(key),
                 Ok(count) => connection.decoder.bytes.extend_from_slice(&buffer[..count]),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(_) => {
-                    self.disconnect(key);
-                    return;
-                }
+                Err(_) => return self.disconnect(key),
             }
         }
         while let Some(connection) = self.connections.get_mut(&key) {
@@ -503,22 +490,15 @@ impl Server {
                     }
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                Err(_) => {
-                    self.disconnect(key);
-                    return;
-                }
+                Err(_) => return self.disconnect(key),
             }
         }
         let mut flags = epoll::EventFlags::IN;
         if !connection.outgoing.is_empty() {
             flags |= epoll::EventFlags::OUT;
         }
-        let _ = epoll::modify(
-            &self.epoll,
-            &connection.stream,
-            data(Source::Connection(key)),
-            flags,
-        );
+        let source = Source::Connection(key).pack();
+        let _ = epoll::modify(&self.epoll, &connection.stream, source, flags);
     }
 }
 
@@ -526,18 +506,6 @@ impl Server {
 pub(super) struct Rejected {
     pub(super) container: Box<Container>,
     pub(super) error: io::Error,
-}
-
-pub(super) fn sandbox_data(key: u64) -> epoll::EventData {
-    data(Source::Sandbox(key))
-}
-
-pub(super) fn exec_data(key: u64, part: exec::EventSource) -> epoll::EventData {
-    data(Source::Exec(key, part))
-}
-
-pub(super) fn data(source: Source) -> epoll::EventData {
-    epoll::EventData::new_u64(source.pack())
 }
 
 /// Returns the default open file limit of containers. It matches systemd's default for services, and therefore Docker's.

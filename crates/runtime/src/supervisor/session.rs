@@ -12,13 +12,13 @@ use std::time::{Duration, Instant};
 
 use rustix::event::epoll;
 use rustix::pipe::{PipeFlags, pipe_with};
-use rustix::process::{Signal, WaitId, WaitIdOptions, pidfd_send_signal, waitid};
+use rustix::process::{Signal, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
 
 use super::container::{Container, Stage, UNKNOWN_CODE, Waiter};
 use super::log::note;
-use super::server::{Server, Source, data};
-use super::spawn::{Report, clone_inside, confinement, failed, open_group};
+use super::server::{Server, Source};
+use super::spawn::{Report, clone_inside, confinement, failed};
 use crate::child::{self, ExecSetup, Streams};
 use crate::paths::ContainerPaths;
 use crate::plan::SessionPlan;
@@ -64,6 +64,14 @@ impl Session {
         fs::write(self.place.session(self.record.session.pid), text)
     }
 
+    fn save_or_log(&self) {
+        if let Err(error) = self.save() {
+            note(&format!(
+                "failed to save the record of an exec process: {error}"
+            ));
+        }
+    }
+
     /// Removes the record once the client has the exit code.
     fn remove_record(&self) {
         // On failure, the record is removed with its container.
@@ -90,10 +98,7 @@ impl Server {
             return Err(Failure::Interrupted);
         }
         self.forget_sessions();
-        let container = self
-            .containers
-            .get_mut(&owner)
-            .expect("both maps name the same containers");
+        let container = self.containers.get_mut(&owner).ok_or(Failure::NotFound)?;
         container.look_for_groups(&self.cgroups);
         let mut session = make(asker, container, plan)?;
         let key = self.next_key;
@@ -107,9 +112,9 @@ impl Server {
                 None => Ok(()),
             });
         if let Err(error) = begun {
-            session.kill();
-            let pidfd = session.pidfd.take();
-            let _ = pidfd.map(|pidfd| waitid(WaitId::PidFd(pidfd.as_fd()), WaitIdOptions::EXITED));
+            if let Some(pidfd) = session.pidfd.take() {
+                process::kill_and_reap(pidfd.as_fd());
+            }
             session.remove_record();
             return Err(failed("watch the process", error));
         }
@@ -118,10 +123,7 @@ impl Server {
     }
 
     fn watch_session(&self, key: u64, session: &Session) -> io::Result<()> {
-        let add = |fd: &OwnedFd, part| {
-            let source = data(Source::Session(key, part));
-            epoll::add(&self.epoll, fd, source, epoll::EventFlags::IN)
-        };
+        let add = |fd: &OwnedFd, part| Source::Session(key, part).watch(&self.epoll, fd);
         if let Some(pidfd) = &session.pidfd {
             add(pidfd, EventSource::Process)?;
         }
@@ -167,11 +169,7 @@ impl Server {
         // Saved only after the reply, because the next supervisor kills sessions that no client
         // knows about.
         session.record.started = true;
-        if let Err(error) = session.save() {
-            note(&format!(
-                "failed to save the record of an exec process: {error}"
-            ));
-        }
+        session.save_or_log();
     }
 
     fn session_ended(&mut self, key: u64) {
@@ -212,32 +210,27 @@ impl Server {
         session.ended = Some(Instant::now());
         let waiting = std::mem::take(&mut session.waiting);
         if waiting.is_empty() {
-            if let Err(error) = session.save() {
-                note(&format!(
-                    "failed to save the record of an exec process: {error}"
-                ));
-            }
+            session.save_or_log();
         } else {
             session.remove_record();
         }
         self.reply_all(waiting, &Reply::Ended(code));
     }
 
-    /// Replies when the process exits, or immediately with its saved exit code.
-    pub(super) fn wait_for_session(&mut self, asker: Waiter, wanted: SessionId) {
+    /// Returns the saved exit code of a process, or registers a request to be answered when it exits.
+    pub(super) fn wait_for_session(
+        &mut self,
+        asker: Waiter,
+        wanted: SessionId,
+    ) -> Result<Option<Reply>, Failure> {
         let mut sessions = self.sessions.values_mut();
-        let found = sessions.find(|session| session.record.session == wanted);
-        let reply = match found {
-            None => Reply::Failed(Failure::NotFound),
-            Some(session) => match session.record.code {
-                Some(code) => {
-                    session.remove_record();
-                    Reply::Ended(code)
-                }
-                None => return session.waiting.push(asker),
-            },
-        };
-        self.reply(asker, &reply, Vec::new());
+        let session = sessions.find(|session| session.record.session == wanted);
+        let session = session.ok_or(Failure::NotFound)?;
+        match session.record.code {
+            Some(_) => session.remove_record(),
+            None => session.waiting.push(asker),
+        }
+        Ok(session.record.code.map(Reply::Ended))
     }
 
     /// Drops the requests of a closed connection, and kills the sessions that it was still
@@ -334,18 +327,18 @@ fn recorded(container: &Container) -> Vec<Session> {
 /// Creates the process, which waits for a byte on its report socket.
 fn make(asker: Waiter, container: &Container, plan: &SessionPlan) -> Result<Session, Failure> {
     if container.stage != Stage::Running {
-        return Err(Failure::State("the container is not running".to_owned()));
+        return Err(Failure::state("the container is not running"));
     }
     let first = container.first_process()?;
     if container.paused {
-        return Err(Failure::State("the container is paused".to_owned()));
+        return Err(Failure::state("the container is paused"));
     }
     let confinement = confinement(&container.paths)?;
     let mut process = confinement.process_of(&plan.exec);
     if plan.privileged {
-        let all = process::permitted_capabilities();
+        let all = rustix::thread::capabilities(None).map_err(io::Error::from);
         let all = all.map_err(|error| failed("read the supervisor's capabilities", error))?;
-        process.capabilities.grant(all);
+        process.capabilities.grant(all.permitted.bits());
     }
     let (streams, theirs) = streams(plan)?;
     let (report, their_report) =
@@ -353,14 +346,14 @@ fn make(asker: Waiter, container: &Container, plan: &SessionPlan) -> Result<Sess
     report
         .set_nonblocking(true)
         .map_err(|error| failed("configure a socket", error))?;
-    let directory = open_group(&container.cgroup)?;
+    let directory = container.cgroup.open_v2()?;
     let mut cloned = clone_inside(first.as_fd(), 0, directory.as_ref().map(AsFd::as_fd))?;
     // The container has created child cgroups, as systemd does, so its own cgroup cannot contain processes.
     if matches!(&cloned, Err(error) if error.raw_os_error() == Some(libc::EBUSY)) {
         let group = container
             .cgroup
             .of_process(container.record.first_process().0);
-        let directory = open_group(&group)?;
+        let directory = group.open_v2()?;
         cloned = clone_inside(first.as_fd(), 0, directory.as_ref().map(AsFd::as_fd))?;
     }
     match cloned.map_err(|error| failed("clone the process", error))? {

@@ -4,10 +4,10 @@ use std::fs;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
+use nix::sched::{CloneFlags, setns};
+
 use super::log::note;
-use crate::cgroup::Cgroup;
 use crate::child::ChildFailure;
-use crate::errors::chain;
 use crate::paths::ContainerPaths;
 use crate::plan::Confinement;
 use crate::protocol::Failure;
@@ -35,14 +35,14 @@ pub(super) fn clone_inside(
     directory: Option<BorrowedFd<'_>>,
 ) -> Result<io::Result<Cloned>, Failure> {
     // Joining a pid namespace affects only children. The supervisor returns to its own right after the clone.
+    let join = |of: BorrowedFd<'_>| setns(of, CloneFlags::CLONE_NEWPID).map_err(io::Error::from);
     let home = fs::File::open("/proc/self/ns/pid").map_err(|error| failed("open", error))?;
-    process::set_pid_namespace_of_children(pids_of)
-        .map_err(|error| failed("join a pid namespace", error))?;
+    join(pids_of).map_err(|error| failed("join a pid namespace", error))?;
     let cloned = clone_child(flags, directory);
     if matches!(cloned, Ok(Cloned::Child)) {
         return Ok(cloned);
     }
-    if let Err(error) = process::set_pid_namespace_of_children(home.as_fd()) {
+    if let Err(error) = join(home.as_fd()) {
         // New containers would be nested in that namespace, so exit and let the next supervisor adopt them all.
         note(&format!(
             "failed to leave a container's pid namespace: {error}"
@@ -50,13 +50,6 @@ pub(super) fn clone_inside(
         process::exit_now(1);
     }
     Ok(cloned)
-}
-
-/// Opens the v2 directory of a cgroup for a new process.
-pub(super) fn open_group(group: &Cgroup) -> Result<Option<OwnedFd>, Failure> {
-    group
-        .open_v2()
-        .map_err(|error| Failure::Step(chain(&error)))
 }
 
 /// The messages of a process before it executes its command: a failure, or the master side of its terminal.
@@ -93,14 +86,21 @@ impl Report {
 
     /// Returns the reason why the command was not started.
     pub(super) fn failure(&self) -> Option<Failure> {
-        let failure: ChildFailure = serde_json::from_slice(&self.text).ok()?;
-        Some(Failure::Start {
-            message: failure.message,
-            exit_code: failure.exit_code,
-        })
+        serde_json::from_slice::<ChildFailure>(&self.text)
+            .ok()
+            .map(Failure::from)
     }
 }
 
 pub(super) fn failed(what: &str, error: impl std::fmt::Display) -> Failure {
     Failure::Step(format!("failed to {what}: {error}"))
+}
+
+impl From<ChildFailure> for Failure {
+    fn from(failure: ChildFailure) -> Self {
+        Self::Start {
+            message: failure.message,
+            exit_code: failure.exit_code,
+        }
+    }
 }

@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 use std::fs;
+use std::io::ErrorKind::NotFound;
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::os::unix::net::UnixListener;
@@ -15,7 +16,7 @@ use super::log::note;
 use super::protect;
 use super::server::{self, RESUME};
 use crate::child;
-use crate::errors::{PathError, at, chain};
+use crate::errors::{PathError, at, chain, ignore};
 use crate::paths::Paths;
 use crate::plan::Rlimit;
 use crate::sys::process;
@@ -207,12 +208,7 @@ fn start(paths: &Paths, cgroup_parent: &str, resumed: bool) -> Result<server::Se
         .map_err(at("adopt the containers in", &paths.bundles()))?;
 
     let socket = paths.socket();
-    match fs::remove_file(&socket) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(at("remove", &socket)(error).into());
-        }
-        _ => {}
-    }
+    ignore(NotFound, fs::remove_file(&socket)).map_err(at("remove", &socket))?;
     let listener = UnixListener::bind(&socket).map_err(at("listen on", &socket))?;
     fs::set_permissions(&socket, fs::Permissions::from_mode(0o600))
         .map_err(at("protect", &socket))?;
@@ -258,9 +254,7 @@ pub(crate) fn whole_file_lock() -> libc::flock {
 fn redirect_stdio(log: &Path) -> io::Result<()> {
     let null = fs::File::open("/dev/null")?;
     let log = fs::OpenOptions::new().append(true).create(true).open(log)?;
-    rustix::stdio::dup2_stdin(&null)?;
-    rustix::stdio::dup2_stdout(&log)?;
-    Ok(rustix::stdio::dup2_stderr(&log)?)
+    process::set_stdio(&null, &log, &log)
 }
 
 /// Raises the open file limit, because each container needs five descriptors. Returns the previous

@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 
 use rustix::event::epoll;
 
+use super::container::Container;
 use super::journal::{PumpError, Pumped};
 use super::log::note;
-use super::server::{RETRY_INTERVAL, Server, Source, data};
+use super::server::{RETRY_INTERVAL, Server, Source};
 use crate::state::Stream;
 
 /// The minimum interval between error messages about one container's log.
@@ -65,17 +66,15 @@ impl Server {
                 continue;
             }
             let changed = if wanted {
-                let source = data(Source::Output(key, stream));
-                epoll::add(&self.epoll, fifo, source, epoll::EventFlags::IN)
+                Source::Output(key, stream).watch(&self.epoll, fifo)
             } else {
-                epoll::delete(&self.epoll, fifo)
+                epoll::delete(&self.epoll, fifo).map_err(io::Error::from)
             };
             match changed {
                 Ok(()) => container.listening[place] = wanted,
-                Err(errno) => {
+                Err(error) => {
                     container.retries[place] = Some(Instant::now() + RETRY_INTERVAL);
-                    let id = &container.record.id;
-                    log_trouble(&mut container.log_noted, id, &errno.into());
+                    log_trouble(container, &error);
                 }
             }
         }
@@ -106,7 +105,7 @@ impl Server {
         }
         container.retries[stream as usize] = None;
         if let Err(error) = self.journal.flush(stream, &mut container.output) {
-            log_trouble(&mut container.log_noted, &container.record.id, &error);
+            log_trouble(container, &error);
         }
     }
 
@@ -120,13 +119,7 @@ impl Server {
         };
         let mut left = match rustix::io::ioctl_fionread(fifo) {
             Ok(left) => usize::try_from(left).unwrap_or(usize::MAX),
-            Err(error) => {
-                return log_trouble(
-                    &mut container.log_noted,
-                    &container.record.id,
-                    &error.into(),
-                );
-            }
+            Err(error) => return log_trouble(container, &error.into()),
         };
         while left > 0 {
             let moved = match self.pump(key, stream) {
@@ -144,18 +137,19 @@ impl Server {
 
     fn trouble(&mut self, key: u64, error: &io::Error) {
         if let Some(container) = self.containers.get_mut(&key) {
-            log_trouble(&mut container.log_noted, &container.record.id, error);
+            log_trouble(container, error);
         }
     }
 }
 
 /// Reports an error of a container's log, with rate limiting.
-fn log_trouble(noted: &mut Option<Instant>, id: &str, error: &io::Error) {
+fn log_trouble(container: &mut Container, error: &io::Error) {
     let recently = |at: Instant| at.elapsed() < NOTE_INTERVAL;
-    if noted.is_some_and(recently) {
+    if container.log_noted.is_some_and(recently) {
         return;
     }
-    *noted = Some(Instant::now());
+    container.log_noted = Some(Instant::now());
+    let id = &container.record.id;
     note(&format!(
         "failed to write the log of container {id}: {error}"
     ));

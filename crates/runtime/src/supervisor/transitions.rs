@@ -1,6 +1,5 @@
 //! Handles a container becoming ready, and its exit.
 
-use std::fs;
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
@@ -9,9 +8,9 @@ use rustix::event::epoll;
 use rustix::process::{Signal, pidfd_send_signal};
 
 use super::container::{Container, Ending, Stage, UNKNOWN_CODE};
-use super::directories;
 use super::log::note;
 use super::server::Server;
+use super::{create, directories};
 use crate::child::{ChildFailure, READY};
 use crate::process_info::{self, code_of_wait_status, status_of_other};
 use crate::protocol::{Failure, Reply};
@@ -92,14 +91,9 @@ impl Server {
         }
         container.stage = Stage::Created;
         container.record.ready = true;
-        if let Err(error) = container.save() {
-            note(&format!(
-                "failed to save the record of container {}: {error}",
-                container.record.id
-            ));
-        }
+        container.save();
         for asker in std::mem::take(&mut container.creating) {
-            self.reply_created(asker, key);
+            self.answer(asker, self.created(key));
         }
     }
 
@@ -197,12 +191,7 @@ impl Server {
         {
             // The process was reaped, so only this record has its status.
             container.record.code = Some(code);
-            if let Err(error) = container.save() {
-                note(&format!(
-                    "failed to save the record of container {}: {error}",
-                    container.record.id
-                ));
-            }
+            container.save();
         }
     }
 
@@ -263,11 +252,7 @@ impl Server {
         container.paused = false;
         if !made {
             let failure = match failure {
-                Some(ChildFailure {
-                    message,
-                    exit_code,
-                    is_lasting: true,
-                }) => Failure::Start { message, exit_code },
+                Some(failure) if failure.is_lasting => failure.into(),
                 Some(passing) => Failure::Step(passing.message),
                 None => Failure::Step(format!(
                     "the container's process exited with code {code} before it was ready"
@@ -288,32 +273,18 @@ impl Server {
             reason,
         };
         container.record.exit = Some(status.clone());
-        if let Err(error) = container.save() {
-            note(&format!(
-                "failed to save the record of container {}: {error}",
-                container.record.id
-            ));
-        }
+        container.save();
         let starting = std::mem::take(&mut container.starting);
         let waiting = std::mem::take(&mut container.waiting);
         let started = container.started();
-        match (failure, started) {
-            (Some(failure), _) => {
-                let failure = Failure::Start {
-                    message: failure.message,
-                    exit_code: failure.exit_code,
-                };
-                self.reply_all(starting, &Reply::Failed(failure));
-            }
-            (None, Some(started)) if was_starting => {
-                self.reply_all(starting, &Reply::Started(started));
-            }
+        let reply = match (failure, started) {
+            (Some(failure), _) => Reply::Failed(failure.into()),
+            (None, Some(started)) if was_starting => Reply::Started(started),
             (None, _) => {
-                let failure =
-                    Failure::State("the container was killed before it started".to_owned());
-                self.reply_all(starting, &Reply::Failed(failure));
+                Reply::Failed(Failure::state("the container was killed before it started"))
             }
-        }
+        };
+        self.reply_all(starting, &reply);
         self.reply_all(waiting, &Reply::Exited(status));
         self.release_clients(key);
         // The cgroups are no longer needed. Any that are still busy are removed with the container.
@@ -328,12 +299,7 @@ impl Server {
             return;
         };
         self.by_id.remove(&container.record.id);
-        for error in directories::remove(&container.paths, &container.cgroup) {
-            note(&error);
-        }
-        if container.record.made_state {
-            let _ = fs::remove_dir_all(&container.paths.state);
-        }
+        create::remove(&container);
         self.reply_all(container.creating, &Reply::Failed(failure));
         self.reply_all(container.deleting, &Reply::Done);
         self.reply_all(container.waiting, &Reply::Failed(Failure::NotFound));

@@ -22,10 +22,9 @@ pub(crate) mod terminal;
 use std::io;
 
 /// Turns the result of a system call into a `Result`.
-fn check(result: libc::c_long) -> io::Result<libc::c_long> {
-    if result < 0 {
-        Err(io::Error::last_os_error())
-    } else {
-        Ok(result)
+fn check(result: impl Into<libc::c_long>) -> io::Result<libc::c_long> {
+    match result.into() {
+        ..0 => Err(io::Error::last_os_error()),
+        value => Ok(value),
     }
 }

@@ -1,7 +1,9 @@
-//! `mount_setattr(2)`, which rustix does not offer.
+//! Helpers for the mount API, and `mount_setattr(2)`, which rustix does not offer.
 
 use std::io;
-use std::os::fd::{AsRawFd, BorrowedFd};
+use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
+
+use rustix::mount::{FsMountFlags, MountAttrFlags, OpenTreeFlags, fsconfig_create, fsmount};
 
 use super::check;
 
@@ -26,7 +28,25 @@ pub(crate) const STRICTATIME: u64 = 0x20;
 pub(crate) const NODIRATIME: u64 = 0x80;
 pub(crate) const NOSYMFOLLOW: u64 = 0x20_0000;
 
+/// The flags of open_tree(2) that clone a mount.
+pub(crate) const CLONE: OpenTreeFlags =
+    OpenTreeFlags::OPEN_TREE_CLONE.union(OpenTreeFlags::OPEN_TREE_CLOEXEC);
+
 impl MountAttributes {
+    /// Makes a mount read-only.
+    pub(crate) const READ_ONLY: Self = Self::new(RDONLY, 0);
+    /// Makes a mount private.
+    pub(crate) const PRIVATE: Self = Self::new(0, libc::MS_PRIVATE);
+
+    pub(crate) const fn new(set: u64, propagation: u64) -> Self {
+        Self {
+            set,
+            clear: 0,
+            propagation,
+            userns: 0,
+        }
+    }
+
     pub(crate) fn is_empty(self) -> bool {
         self == Self::default()
     }
@@ -68,4 +88,25 @@ pub(crate) fn set_attributes(
         )
     })
     .map(drop)
+}
+
+/// Creates the file system that was configured on `context`, and returns a detached mount of it.
+pub(crate) fn create_mount(context: &OwnedFd, attributes: MountAttrFlags) -> io::Result<OwnedFd> {
+    fsconfig_create(context)?;
+    Ok(fsmount(context, FsMountFlags::FSMOUNT_CLOEXEC, attributes)?)
+}
+
+/// Parses a mount propagation option such as `rshared` into `MS_*` flags.
+pub(crate) fn parse_propagation(option: &str) -> Option<u64> {
+    let (name, recursive) = option
+        .strip_prefix('r')
+        .map_or((option, 0), |name| (name, libc::MS_REC));
+    let kind = match name {
+        "private" => libc::MS_PRIVATE,
+        "shared" => libc::MS_SHARED,
+        "slave" => libc::MS_SLAVE,
+        "unbindable" => libc::MS_UNBINDABLE,
+        _ => return None,
+    };
+    Some(kind | recursive)
 }

@@ -2,9 +2,14 @@
 
 use std::ffi::CString;
 use std::io;
-use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 
-use rustix::process::{Signal, WaitId, WaitIdOptions, waitid};
+use nix::sys::signal::{SigSet, SigmaskHow, sigprocmask};
+use rustix::process::{
+    DumpableBehavior, Signal, WaitId, WaitIdOptions, pidfd_send_signal, set_dumpable_behavior,
+    waitid,
+};
+use rustix::thread::{self, CapabilitySet};
 
 use super::check;
 
@@ -76,7 +81,7 @@ pub(crate) fn clone_child(flags: u64, cgroup: Option<BorrowedFd<'_>>) -> io::Res
 /// fork(2) for the container's own init; the caller has one thread. Returns the child's pid, or `None` in the child.
 pub(crate) fn fork() -> io::Result<Option<i32>> {
     // SAFETY: the calling process is single-threaded, so no lock can be held by a thread that does not exist in the child.
-    let pid = check(libc::c_long::from(unsafe { libc::fork() }))?;
+    let pid = check(unsafe { libc::fork() })?;
     Ok((pid != 0).then(|| i32::try_from(pid).expect("a pid fits an int")))
 }
 
@@ -117,13 +122,6 @@ pub(crate) fn close_from_all_but(first: u32, keep: &[BorrowedFd<'_>]) -> io::Res
         first = first.max(number.saturating_add(1));
     }
     Ok(())
-}
-
-/// Makes future children start in the pid namespace of a process or a namespace file.
-pub(crate) fn set_pid_namespace_of_children(of: BorrowedFd<'_>) -> io::Result<()> {
-    // SAFETY: setns(2) with CLONE_NEWPID changes only the namespace of future children.
-    let result = unsafe { libc::setns(of.as_raw_fd(), libc::CLONE_NEWPID) };
-    check(libc::c_long::from(result)).map(drop)
 }
 
 /// Marks every descriptor from `first` on close-on-exec.
@@ -171,6 +169,19 @@ pub(crate) fn wait(child: BorrowedFd<'_>) -> io::Result<Option<i32>> {
     }))
 }
 
+/// Kills a child and blocks until it is reaped.
+pub(crate) fn kill_and_reap(child: BorrowedFd<'_>) {
+    let _ = pidfd_send_signal(child, Signal::KILL);
+    let _ = waitid(WaitId::PidFd(child), WaitIdOptions::EXITED);
+}
+
+/// Replaces this process's standard input, output and error, in that order.
+pub(crate) fn set_stdio(input: impl AsFd, output: impl AsFd, errors: impl AsFd) -> io::Result<()> {
+    rustix::stdio::dup2_stdin(input)?;
+    rustix::stdio::dup2_stdout(output)?;
+    Ok(rustix::stdio::dup2_stderr(errors)?)
+}
+
 /// Gives the process its own session keyring, so that it cannot see our keys. Succeeds on kernels without
 /// keyrings.
 pub(crate) fn new_session_keyring(name: &str) -> io::Result<()> {
@@ -203,117 +214,43 @@ impl CapabilitySets {
     }
 }
 
-/// Returns this process's permitted capabilities.
-pub(crate) fn permitted_capabilities() -> io::Result<u64> {
-    let header = Header {
-        version: VERSION_3,
-        pid: 0,
-    };
-    let mut data = [Data::default(), Data::default()];
-    // SAFETY: header and both data elements have the layout of capget(2), version 3, and outlive the call.
-    check(unsafe { libc::syscall(libc::SYS_capget, &raw const header, data.as_mut_ptr()) })?;
-    Ok(u64::from(data[1].permitted) << 32 | u64::from(data[0].permitted))
-}
-
-/// As in `<linux/capability.h>`.
-#[repr(C)]
-struct Header {
-    version: u32,
-    pid: i32,
-}
-
-/// Half of each set.
-#[repr(C)]
-#[derive(Default)]
-struct Data {
-    effective: u32,
-    permitted: u32,
-    inheritable: u32,
-}
-
-const VERSION_3: u32 = 0x2008_0522;
-
 /// Drops all capabilities except `keep` from the bounding set.
 pub(crate) fn drop_bounding(keep: u64) -> io::Result<()> {
-    for capability in 0..64 {
-        if keep & (1 << capability) != 0 {
-            continue;
-        }
-        // SAFETY: prctl with integer arguments.
-        let result = unsafe { libc::prctl(libc::PR_CAPBSET_DROP, capability, 0, 0, 0) };
-        match check(libc::c_long::from(result)) {
-            Ok(_) => {}
+    for capability in capabilities_in(!keep) {
+        match thread::remove_capability_from_bounding_set(capability) {
             // The first number beyond the kernel's last capability.
-            Err(error) if error.raw_os_error() == Some(libc::EINVAL) => break,
-            Err(error) => return Err(error),
+            Err(rustix::io::Errno::INVAL) => break,
+            other => other?,
         }
     }
     Ok(())
 }
 
-/// Keeps the permitted capabilities across the next setuid(2).
-pub(crate) fn keep_capabilities_over_setuid() -> io::Result<()> {
-    // SAFETY: prctl with integer arguments.
-    check(libc::c_long::from(unsafe {
-        libc::prctl(libc::PR_SET_KEEPCAPS, 1, 0, 0, 0)
-    }))
-    .map(drop)
+/// Returns the capabilities of a bit mask one at a time, in ascending order.
+fn capabilities_in(mask: u64) -> impl Iterator<Item = CapabilitySet> {
+    let bits = (0..64)
+        .map(|number| 1_u64 << number)
+        .filter(move |bit| mask & bit != 0);
+    bits.map(CapabilitySet::from_bits_retain)
 }
 
 /// Sets the thread's effective, permitted, inheritable and ambient sets.
 pub(crate) fn set_capabilities(sets: CapabilitySets) -> io::Result<()> {
-    let half = |shift: u32| Data {
-        effective: (sets.effective >> shift) as u32,
-        permitted: (sets.permitted >> shift) as u32,
-        inheritable: (sets.inheritable >> shift) as u32,
+    let base = thread::CapabilitySets {
+        effective: CapabilitySet::from_bits_retain(sets.effective),
+        permitted: CapabilitySet::from_bits_retain(sets.permitted),
+        inheritable: CapabilitySet::from_bits_retain(sets.inheritable),
     };
-    let header = Header {
-        version: VERSION_3,
-        pid: 0,
-    };
-    let data = [half(0), half(32)];
-    // SAFETY: header and both data elements have the layout of capset(2), version 3, and outlive the call.
-    check(unsafe { libc::syscall(libc::SYS_capset, &raw const header, data.as_ptr()) })?;
-    for capability in (0..64).filter(|number| sets.ambient & (1 << number) != 0) {
-        // SAFETY: prctl with integer arguments.
-        check(libc::c_long::from(unsafe {
-            libc::prctl(
-                libc::PR_CAP_AMBIENT,
-                libc::PR_CAP_AMBIENT_RAISE,
-                capability,
-                0,
-                0,
-            )
-        }))?;
+    thread::set_capabilities(None, base)?;
+    for capability in capabilities_in(sets.ambient) {
+        thread::configure_capability_in_ambient_set(capability, true)?;
     }
     Ok(())
 }
 
-/// Prevents later execve(2) calls from granting privileges.
-pub(crate) fn set_no_new_privs() -> io::Result<()> {
-    // SAFETY: prctl with integer arguments.
-    check(libc::c_long::from(unsafe {
-        libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
-    }))
-    .map(drop)
-}
-
-/// Makes this process a child subreaper, the new parent of its orphaned descendants.
-pub(crate) fn take_in_orphans() -> io::Result<()> {
-    // SAFETY: prctl with integer arguments.
-    check(libc::c_long::from(unsafe {
-        libc::prctl(libc::PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
-    }))
-    .map(drop)
-}
-
 /// Hides `/proc/<pid>` of this process (its executable above all) from everyone without `CAP_SYS_PTRACE` on the host.
 pub(crate) fn set_not_dumpable() -> io::Result<()> {
-    // SAFETY: prctl with integer arguments.
-    check(libc::c_long::from(unsafe {
-        libc::prctl(libc::PR_SET_DUMPABLE, 0, 0, 0, 0)
-    }))
-    .map(drop)
+    Ok(set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
 }
 
 /// Loads a seccomp filter for this process. Each instruction is one classic BPF instruction as the kernel lays it out.
@@ -361,7 +298,7 @@ pub(crate) fn set_rlimit(resource: u32, soft: u64, hard: u64) -> io::Result<()> 
 }
 
 /// Sets a resource limit of the process `pid`; 0 is this one.
-pub(crate) fn set_rlimit_of(pid: u32, resource: u32, soft: u64, hard: u64) -> io::Result<()> {
+fn set_rlimit_of(pid: u32, resource: u32, soft: u64, hard: u64) -> io::Result<()> {
     let limit = libc::rlimit64 {
         rlim_cur: soft,
         rlim_max: hard,
@@ -377,6 +314,17 @@ pub(crate) fn set_rlimit_of(pid: u32, resource: u32, soft: u64, hard: u64) -> io
         )
     })
     .map(drop)
+}
+
+/// Sets a resource limit of the process `pid`. Caps it at this process's hard limit if raising it is not permitted.
+pub(crate) fn set_rlimit_capped(pid: u32, resource: u32, soft: u64, hard: u64) -> io::Result<()> {
+    match set_rlimit_of(pid, resource, soft, hard) {
+        Err(error) if error.raw_os_error() == Some(libc::EPERM) => {
+            let (_, own) = rlimit(resource)?;
+            set_rlimit_of(pid, resource, soft.min(own), hard.min(own))
+        }
+        other => other,
+    }
 }
 
 /// The soft and the hard limit of this process for a resource.
@@ -409,7 +357,7 @@ pub fn signal(number: i32) -> Option<Signal> {
 
 /// Puts every signal back to its default action and unblocks all of them: both survive execve(2) otherwise.
 pub(crate) fn reset_signals() {
-    // SAFETY: SIG_DFL is a valid disposition, the set is initialised before it is used; failures (SIGKILL) are harmless.
+    // SAFETY: SIG_DFL is a valid disposition; failures (SIGKILL) are harmless.
     unsafe {
         for signal in 1..=libc::SIGRTMAX() {
             // A raw call, because the C library skips its two reserved signals. All zeros means the default action.
@@ -422,22 +370,16 @@ pub(crate) fn reset_signals() {
                 8_usize,
             );
         }
-        let mut set: libc::sigset_t = std::mem::zeroed();
-        libc::sigemptyset(&raw mut set);
-        libc::sigprocmask(libc::SIG_SETMASK, &raw const set, std::ptr::null_mut());
     }
+    set_signal_mask(&SigSet::empty());
 }
 
 /// Undoes [`ignore_sigpipe`] and [`block_signals`]. This restores the defaults if those were the only changes since all
 /// signals were reset.
 pub(crate) fn restore_signals() {
-    // SAFETY: SIG_DFL is a valid disposition, and the set is initialised before it is used.
-    unsafe {
-        libc::signal(libc::SIGPIPE, libc::SIG_DFL);
-        let mut set: libc::sigset_t = std::mem::zeroed();
-        libc::sigemptyset(&raw mut set);
-        libc::sigprocmask(libc::SIG_SETMASK, &raw const set, std::ptr::null_mut());
-    }
+    // SAFETY: SIG_DFL is a valid disposition.
+    unsafe { libc::signal(libc::SIGPIPE, libc::SIG_DFL) };
+    set_signal_mask(&SigSet::empty());
 }
 
 /// Makes a write to a closed pipe or socket fail instead of killing this process.
@@ -448,48 +390,42 @@ pub(crate) fn ignore_sigpipe() {
 
 /// Blocks all signals, so that they can be taken with [`wait_signal`].
 pub(crate) fn block_signals() {
-    // SAFETY: the set is initialised before it is used.
-    unsafe {
-        let mut set: libc::sigset_t = std::mem::zeroed();
-        libc::sigfillset(&raw mut set);
-        libc::sigprocmask(libc::SIG_SETMASK, &raw const set, std::ptr::null_mut());
-    }
+    set_signal_mask(&SigSet::all());
+}
+
+fn set_signal_mask(blocked: &SigSet) {
+    // This fails only for invalid arguments.
+    let _ = sigprocmask(SigmaskHow::SIG_SETMASK, Some(blocked), None);
 }
 
 /// Waits for the next blocked signal.
 pub(crate) fn wait_signal() -> io::Result<i32> {
-    // SAFETY: the set is initialised before it is used; no siginfo is asked for.
-    unsafe {
-        let mut set: libc::sigset_t = std::mem::zeroed();
-        libc::sigfillset(&raw mut set);
-        check(libc::c_long::from(libc::sigwaitinfo(
-            &raw const set,
-            std::ptr::null_mut(),
-        )))
-        .map(|signal| signal as i32)
-    }
+    let all = SigSet::all();
+    // SAFETY: the set outlives the call, and no siginfo is requested.
+    let signal = unsafe { libc::sigwaitinfo(all.as_ref(), std::ptr::null_mut()) };
+    check(signal).map(|_| signal)
 }
 
 /// Brings up the loopback interface of the current network namespace, which gives it 127.0.0.1 and `::1`.
 pub(crate) fn loopback_up() -> io::Result<()> {
     // SAFETY: plain socket and ioctl calls on a zeroed `ifreq` that holds the NUL-terminated name "lo".
     unsafe {
-        let socket = check(libc::c_long::from(libc::socket(
+        let socket = check(libc::socket(
             libc::AF_INET,
             libc::SOCK_DGRAM | libc::SOCK_CLOEXEC,
             0,
-        )))? as i32;
+        ))? as i32;
         let socket = OwnedFd::from_raw_fd(socket);
         let mut request: libc::ifreq = std::mem::zeroed();
         for (slot, byte) in request.ifr_name.iter_mut().zip(*b"lo") {
             *slot = byte as libc::c_char;
         }
         request.ifr_ifru.ifru_flags = (libc::IFF_UP | libc::IFF_RUNNING) as libc::c_short;
-        check(libc::c_long::from(libc::ioctl(
+        check(libc::ioctl(
             socket.as_raw_fd(),
             libc::SIOCSIFFLAGS,
             &raw mut request,
-        )))
+        ))
         .map(drop)
     }
 }
@@ -497,10 +433,7 @@ pub(crate) fn loopback_up() -> io::Result<()> {
 /// Sets the NIS domain name of the current UTS namespace.
 pub(crate) fn set_domainname(name: &str) -> io::Result<()> {
     // SAFETY: the pointer and the length are those of `name`.
-    check(libc::c_long::from(unsafe {
-        libc::setdomainname(name.as_ptr().cast(), name.len())
-    }))
-    .map(drop)
+    check(unsafe { libc::setdomainname(name.as_ptr().cast(), name.len()) }).map(drop)
 }
 
 /// Pointers to strings, ended by NULL, as the exec family takes them.

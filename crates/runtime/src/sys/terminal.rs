@@ -10,11 +10,11 @@ pub(crate) fn open_peer(master: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     let unlocked: libc::c_int = 0;
     // SAFETY: `unlocked` outlives the call, which reads an int.
     let result = unsafe { libc::ioctl(master.as_raw_fd(), libc::TIOCSPTLCK, &raw const unlocked) };
-    check(libc::c_long::from(result))?;
+    check(result)?;
     let flags = libc::O_RDWR | libc::O_NOCTTY | libc::O_CLOEXEC;
     // SAFETY: takes flags by value and returns a new descriptor.
     let peer = unsafe { libc::ioctl(master.as_raw_fd(), libc::TIOCGPTPEER, flags) };
-    check(libc::c_long::from(peer))?;
+    check(peer)?;
     // SAFETY: the kernel has just created this descriptor for us, and it has no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(peer) })
 }
@@ -24,7 +24,7 @@ pub(crate) fn number(master: BorrowedFd<'_>) -> io::Result<u32> {
     let mut number: libc::c_uint = 0;
     // SAFETY: `number` outlives the call, which writes an unsigned int.
     let result = unsafe { libc::ioctl(master.as_raw_fd(), libc::TIOCGPTN, &raw mut number) };
-    check(libc::c_long::from(result)).map(|_| number)
+    check(result).map(|_| number)
 }
 
 /// Resizes a terminal, which notifies its programs.
@@ -37,14 +37,14 @@ pub(crate) fn set_size(terminal: BorrowedFd<'_>, size: TerminalSize) -> io::Resu
     };
     // SAFETY: `size` outlives the call, which reads a `winsize`.
     let result = unsafe { libc::ioctl(terminal.as_raw_fd(), libc::TIOCSWINSZ, &raw const size) };
-    check(libc::c_long::from(result)).map(drop)
+    check(result).map(drop)
 }
 
 /// Makes a terminal the controlling terminal of the session that this process leads.
 pub(crate) fn control(terminal: BorrowedFd<'_>) -> io::Result<()> {
     // SAFETY: the argument is a number: 0, to take no other session's terminal away.
     let result = unsafe { libc::ioctl(terminal.as_raw_fd(), libc::TIOCSCTTY, 0) };
-    check(libc::c_long::from(result)).map(drop)
+    check(result).map(drop)
 }
 
 /// How many characters a terminal shows.

@@ -27,7 +27,7 @@ fn a_program_that_is_there_and_does_not_start_says_why() {
     shoal(&host, &format!("build --quiet --tag app:1 {place}"));
     for (program, code, why) in [
         ("windows", 127, "CRLF"),
-        ("bash", 127, "asks for \"/bin/bash\""),
+        ("bash", 127, "names the interpreter \"/bin/bash\""),
         ("bare", 125, "first line such as #!/bin/sh"),
     ] {
         let output = try_shoal(&host, &format!("run --rm app:1 /app/{program}"));

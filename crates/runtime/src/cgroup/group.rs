@@ -171,7 +171,7 @@ impl Cgroup {
     }
 
     /// Whether all processes are frozen. Freezing is asynchronous.
-    pub(crate) fn stands_still(&self) -> bool {
+    pub(crate) fn is_fully_frozen(&self) -> bool {
         let text = self.read_v2("cgroup.events");
         text.is_some_and(|text| text.contains("frozen 1"))
     }
@@ -214,21 +214,21 @@ impl Cgroup {
             })
     }
 
-    /// Removes the groups, retrying for `patience` while the kernel still counts dying processes in them.
-    pub(crate) fn remove(&self, patience: Duration) -> Result<(), CgroupError> {
-        remove_all(self.paths(), patience)
+    /// Removes the groups, retrying for `timeout` while the kernel still counts dying processes in them.
+    pub(crate) fn remove(&self, timeout: Duration) -> Result<(), CgroupError> {
+        remove_all(self.paths(), timeout)
     }
 
     /// Removes the groups, as well as the group of the exited keeper and the parent of both.
-    pub(crate) fn remove_with_keeper(&self, patience: Duration) -> Result<(), CgroupError> {
+    pub(crate) fn remove_with_keeper(&self, timeout: Duration) -> Result<(), CgroupError> {
         let paths = self.paths().filter(|path| path.ends_with(INNER));
         let around = paths.filter_map(|path| {
             let above = path.parent()?;
             Some([above.join(KEEPER), above.to_owned()])
         });
         let around: Vec<PathBuf> = around.flatten().collect();
-        self.remove(patience)?;
-        remove_all(around.iter(), patience)
+        self.remove(timeout)?;
+        remove_all(around.iter(), timeout)
     }
 
     /// Whether any process is left in the v2 group (or in any v1 group, without a v2 tree).
@@ -275,9 +275,9 @@ pub(super) fn move_processes(from: &Cgroup, into: &Path) -> Result<(), CgroupErr
 /// Removes groups, one after the other.
 fn remove_all<'a>(
     paths: impl Iterator<Item = &'a PathBuf>,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<(), CgroupError> {
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + timeout;
     for path in paths {
         loop {
             match fs::remove_dir(path) {

@@ -124,7 +124,7 @@ impl CgroupHost {
     }
 
     /// Returns the path of a named group, relative to the root of a tree.
-    fn place(&self, name: &str) -> PathBuf {
+    fn relative_path(&self, name: &str) -> PathBuf {
         match name.strip_prefix('/') {
             Some(path) => path.into(),
             None => Path::new(&self.parent).join(name),
@@ -133,22 +133,22 @@ impl CgroupHost {
 
     /// Returns the group name for an external runtime's container: its path from the root of each tree.
     pub(crate) fn name_of_inner(&self, name: &str) -> String {
-        let path = Path::new("/").join(self.place(name)).join(INNER);
+        let path = Path::new("/").join(self.relative_path(name)).join(INNER);
         path.to_string_lossy().into_owned()
     }
 
     /// Returns the direct child of our parent that is or contains a group, or `None` if the group
     /// is elsewhere.
     pub(crate) fn leftover(&self, name: &str) -> Option<String> {
-        let place = self.place(name);
-        let below = place.strip_prefix(&self.parent).ok()?;
+        let relative_path = self.relative_path(name);
+        let below = relative_path.strip_prefix(&self.parent).ok()?;
         Some(below.iter().next()?.to_str()?.to_owned())
     }
 
-    /// The groups the container `id` has or would have.
+    /// Returns the groups of the container `id`. They need not exist.
     pub(crate) fn of(&self, id: &str) -> Cgroup {
-        let place = self.place(id);
-        let below = |root: &Path| root.join(&place);
+        let relative_path = self.relative_path(id);
+        let below = |root: &Path| root.join(&relative_path);
         let mut v1: Vec<(String, PathBuf)> = Vec::new();
         for controller in CONTROLLERS {
             let Some(root) = self.v1.get(controller) else {
@@ -178,8 +178,8 @@ impl CgroupHost {
         let path = group.paths().next()?;
         let v2 = self.v2.iter().map(|(root, _)| root);
         let mut roots = v2.chain(self.v1.values());
-        let place = roots.find_map(|root| path.strip_prefix(root).ok())?;
-        Some(self.of(&format!("/{}", place.to_str()?)).existing())
+        let relative_path = roots.find_map(|root| path.strip_prefix(root).ok())?;
+        Some(self.of(&format!("/{}", relative_path.to_str()?)).existing())
     }
 
     pub(crate) fn v2_has(&self, controller: &str) -> bool {
@@ -241,7 +241,7 @@ impl CgroupHost {
     ) -> Result<Cgroup, CgroupError> {
         needed.extend(REQUIRED);
         let all = self.of(name);
-        if let Some(parent) = self.place(name).parent()
+        if let Some(parent) = self.relative_path(name).parent()
             && parent != Path::new(&self.parent)
         {
             self.make_parent(parent)?;
@@ -434,14 +434,14 @@ mod tests {
             v1: [("pids".to_owned(), "/one".into())].into(),
             programs: HashMap::new(),
         };
-        for (name, place, leftover) in [
+        for (name, relative_path, leftover) in [
             ("id", "shoal/id", Some("id")),
             ("/web/id", "web/id", None),
             ("/shoal/web/id", "shoal/web/id", Some("web")),
         ] {
             let group = host.of(name);
-            assert_eq!(group.v2, Some(Path::new("/two").join(place)));
-            assert_eq!(group.v1[0].1, Path::new("/one").join(place));
+            assert_eq!(group.v2, Some(Path::new("/two").join(relative_path)));
+            assert_eq!(group.v1[0].1, Path::new("/one").join(relative_path));
             assert_eq!(host.leftover(name).as_deref(), leftover);
         }
     }

@@ -39,7 +39,7 @@ pub(crate) struct BundleSetup<'a> {
     /// The container's groups. Some of them may not exist.
     pub(crate) cgroup: Cgroup,
     /// The socket to the parent.
-    pub(crate) maker: OwnedFd,
+    pub(crate) parent: OwnedFd,
     pub(crate) start: &'a Path,
     pub(crate) report: &'a Path,
     /// Receives the master side of the terminal, if there is one.
@@ -53,26 +53,26 @@ pub(crate) struct BundleSetup<'a> {
 }
 
 /// Becomes the container. Never returns; a failure is reported to the parent, or after creation to the report FIFO.
-pub(crate) fn run(making: BundleSetup<'_>) -> ! {
+pub(crate) fn run(setup: BundleSetup<'_>) -> ! {
     process::reset_signals();
-    let mut maker = fs::File::from(making.maker);
-    let console = making.console.as_ref().map(AsFd::as_fd);
-    let keep: Vec<BorrowedFd<'_>> = [maker.as_fd()].into_iter().chain(console).collect();
-    let closed = process::close_from_all_but(3 + making.kept, &keep);
-    let plan = making.plan;
+    let mut parent = fs::File::from(setup.parent);
+    let console = setup.console.as_ref().map(AsFd::as_fd);
+    let keep: Vec<BorrowedFd<'_>> = [parent.as_fd()].into_iter().chain(console).collect();
+    let closed = process::close_from_all_but(3 + setup.kept, &keep);
+    let plan = setup.plan;
     let prepared = closed
         .context("close inherited file descriptors")
         .and_then(|()| {
-            let [start, report] = [making.start, making.report]
+            let [start, report] = [setup.start, setup.report]
                 .map(|path| open_fifo(path).context(format_args!("open {}", path.display())));
             let pipes = (start?, report?);
             // The parent sends this byte after it has written the ID mappings.
-            if maker.read_exact(&mut [0]).is_err() {
+            if parent.read_exact(&mut [0]).is_err() {
                 process::exit_now(255);
             }
-            let cgroup = making.cgroup.existing();
-            let unprotected = build(plan, &cgroup, &making.state, making.no_pivot, &mut maker)?;
-            let user = settle(plan, console, making.own_keyring)?;
+            let cgroup = setup.cgroup.existing();
+            let unprotected = build(plan, &cgroup, &setup.state, setup.no_pivot, &mut parent)?;
+            let user = settle(plan, console, setup.own_keyring)?;
             unprotected.protect()?;
             // Report a missing command as early as possible.
             exec::find(&plan.process.args[0], &plan.process.env)?;
@@ -80,20 +80,20 @@ pub(crate) fn run(making: BundleSetup<'_>) -> ! {
         });
     let ((start, mut report), user) = match prepared {
         Ok(prepared) => prepared,
-        Err(failure) => fail(&failure, &mut maker),
+        Err(failure) => fail(&failure, &mut parent),
     };
-    ask(&mut maker, READY);
-    drop(maker);
-    let Err(failure) = begin(plan, &making.state, making.kept, &start, &mut report, &user);
+    ask(&mut parent, READY);
+    drop(parent);
+    let Err(failure) = begin(plan, &setup.state, setup.kept, &start, &mut report, &user);
     fail(&failure, &mut report)
 }
 
 /// Sends a byte to the parent and waits for the reply. Exits if the parent is gone, because nothing
 /// would track this process.
-pub(super) fn ask(maker: &mut fs::File, byte: u8) {
-    let answered = maker
+pub(super) fn ask(parent: &mut fs::File, byte: u8) {
+    let answered = parent
         .write_all(&[byte])
-        .and_then(|()| maker.read_exact(&mut [0]));
+        .and_then(|()| parent.read_exact(&mut [0]));
     if answered.is_err() {
         process::exit_now(255);
     }
@@ -105,7 +105,7 @@ fn build(
     cgroup: &Cgroup,
     state: &HookState<'_>,
     no_pivot: bool,
-    maker: &mut fs::File,
+    parent: &mut fs::File,
 ) -> Result<rootfs::DeferredReadOnly, ChildFailure> {
     let container = &plan.container;
     rustix::process::setsid().context("create a session")?;
@@ -133,7 +133,7 @@ fn build(
         })?;
     let own_dev = devices::are_needed(&container.mounts);
     if let Some(devices) = &devices {
-        show_devices(root.as_fd(), own_dev, devices)?;
+        bind_devices(root.as_fd(), own_dev, devices)?;
     } else {
         if own_dev {
             devices::default_devices(root.as_fd())?;
@@ -143,7 +143,7 @@ fn build(
         }
     }
     if hooks::has_any_before_pivot(&plan.hooks) {
-        ask(maker, HOOKS);
+        ask(parent, HOOKS);
     }
     let of_container = plan.hooks.create_container().as_deref();
     run_hooks("createContainer", of_container, state)?;
@@ -168,7 +168,7 @@ fn mount_root(path: &Path) -> Result<(), ChildFailure> {
     rustix::process::fchdir(tree).context(what)
 }
 
-fn show_devices(
+fn bind_devices(
     root: BorrowedFd<'_>,
     own_dev: bool,
     devices: &[(Source, String, bool)],
@@ -239,7 +239,7 @@ fn settle(
 pub(super) fn give_terminal(user: &user::User) -> Result<(), ChildFailure> {
     let owner = Some(rustix::fs::Uid::from_raw(user.uid));
     rustix::fs::fchown(rustix::stdio::stdin(), owner, None)
-        .context("send the terminal's file descriptor")
+        .context("change the owner of the terminal")
 }
 
 /// Waits for the start and becomes the program.

@@ -15,7 +15,7 @@ pub(super) struct RootDirectories {
     pub(super) trial: PathBuf,
     /// The directory with the files of [`crate::EtcFiles`].
     pub(super) etc: PathBuf,
-    /// The lowest layer; see [`make_base`].
+    /// The lowest layer; see [`super::make_base`].
     pub(super) base: PathBuf,
     /// The mount point of the root.
     pub(super) root: PathBuf,

@@ -67,9 +67,9 @@ pub(crate) fn enter(entry: ExecSetup<'_>) -> ! {
         terminal @ Streams::Terminal(_) => terminal,
     };
     let mut report = fs::File::from(report);
-    let entered = hidden.context("make the supervisor non-dumpable");
+    let entered = hidden.context("isolate the process from the supervisor");
     let Err(failure) = entered.and_then(|()| {
-        go_in(
+        enter_container(
             entry.confinement,
             entry.process,
             entry.container.as_fd(),
@@ -86,7 +86,7 @@ pub(crate) fn enter(entry: ExecSetup<'_>) -> ! {
     fail(&failure, &mut report)
 }
 
-fn go_in(
+fn enter_container(
     confinement: &Confinement,
     plan: &ProcessPlan,
     container: BorrowedFd<'_>,

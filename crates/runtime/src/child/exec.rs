@@ -114,7 +114,7 @@ fn exec_failure(path: &str, error: &io::Error) -> ChildFailure {
     let mut failure = not_executable(&format!("exec {path}"), error);
     if let Some(why) = error
         .raw_os_error()
-        .and_then(|errno| loader::why_not(path, errno))
+        .and_then(|errno| loader::explain_failure(path, errno))
     {
         failure.message = format!("{}: {why}", failure.message);
     }

@@ -42,23 +42,23 @@ pub(crate) struct KeeperSetup<'a> {
 }
 
 /// Runs a container until it exits. Never returns; a failure is written to the report FIFO.
-pub(crate) fn keep(mut keeping: KeeperSetup<'_>) -> ! {
-    let relay = keeping.relay.take();
+pub(crate) fn keep(mut setup: KeeperSetup<'_>) -> ! {
+    let relay = setup.relay.take();
     let kept: Vec<BorrowedFd<'_>> = relay.iter().map(AsFd::as_fd).collect();
     let opened = process::set_not_dumpable()
         .and_then(|()| process::close_all_but(&kept))
-        .and_then(|()| open_fifo(&keeping.paths.report_fifo()));
+        .and_then(|()| open_fifo(&setup.paths.report_fifo()));
     let Ok(mut report) = opened else {
         process::exit_now(128)
     };
-    let runtime = Runtime::new(&keeping);
-    let begun = Pipes::open(keeping.paths)
-        .and_then(|pipes| begin(&keeping, &runtime, Pipes { relay, ..pipes }, &mut report));
+    let runtime = Runtime::new(&setup);
+    let begun = Pipes::open(setup.paths)
+        .and_then(|pipes| begin(&setup, &runtime, Pipes { relay, ..pipes }, &mut report));
     let first = match begun {
         Ok(first) => first,
         Err(failure) => {
             runtime.delete();
-            remove_groups(&keeping.group);
+            remove_groups(&setup.group);
             fail(&failure, &mut report)
         }
     };
@@ -66,22 +66,22 @@ pub(crate) fn keep(mut keeping: KeeperSetup<'_>) -> ! {
     drop(report);
     let code = follow(first);
     // Deleting the container also removes its cgroups and their OOM counter.
-    if keeping.cgroup.oom_killed() {
-        let _ = fs::write(keeping.paths.oom_killed(), "");
+    if setup.cgroup.oom_killed() {
+        let _ = fs::write(setup.paths.oom_killed(), "");
     }
     runtime.delete();
-    remove_groups(&keeping.group);
+    remove_groups(&setup.group);
     process::exit_now(code)
 }
 
 /// Creates and starts the container, and returns its first process.
 fn begin(
-    keeping: &KeeperSetup<'_>,
+    setup: &KeeperSetup<'_>,
     runtime: &Runtime<'_>,
     pipes: Pipes,
     report: &mut fs::File,
 ) -> Result<Pid, ChildFailure> {
-    let (plan, paths) = (keeping.plan, keeping.paths);
+    let (plan, paths) = (setup.plan, setup.paths);
     rustix::process::setsid().context("create a session")?;
     set_oom_score(plan.process.oom_score_adj.unwrap_or(0));
     let view = RootDirectories::of_host(&plan.rootfs, paths);
@@ -90,12 +90,12 @@ fn begin(
         root: view.root.clone(),
         bound,
         files: own_files(plan, &view),
-        cgroup: keeping.group.clone(),
+        cgroup: setup.group.clone(),
         user: numbers(plan, &user),
         home: &user.home,
-        descriptors: keeping.descriptors,
+        descriptors: setup.descriptors,
     };
-    let config = keeping.other.config(&plan.mounts, place);
+    let config = setup.other.config(&plan.mounts, place);
     let config = serde_json::to_vec(&config).expect("plain data always becomes JSON");
     let path = paths.bundle.join("config.json");
     fs::write(&path, config).context(format_args!("write {}", path.display()))?;
@@ -150,7 +150,7 @@ fn mount(
             return Ok(None);
         };
         let path = place.join(number.to_string());
-        let what = format_args!("mount {} of the container", path.display());
+        let what = format_args!("mount a bind source on {}", path.display());
         source.attach_at(&path).context(what)?;
         Ok(Some(path))
     };
@@ -255,11 +255,11 @@ struct Runtime<'a> {
 }
 
 impl<'a> Runtime<'a> {
-    fn new(keeping: &KeeperSetup<'a>) -> Self {
+    fn new(setup: &KeeperSetup<'a>) -> Self {
         Self {
-            program: &keeping.other.program,
-            paths: keeping.paths,
-            id: &keeping.plan.id,
+            program: &setup.other.program,
+            paths: setup.paths,
+            id: &setup.plan.id,
         }
     }
 
@@ -319,7 +319,7 @@ impl<'a> Runtime<'a> {
         }
         let log = fs::read_to_string(self.log()).unwrap_or_default();
         let message = last_error(&log).unwrap_or_else(|| format!("{name} failed with {status}"));
-        let message = as_go_says(&message);
+        let message = lowercase_os_errors(&message);
         Err(ChildFailure {
             exit_code: code_of(&message),
             ..ChildFailure::new(message)
@@ -337,7 +337,7 @@ fn last_error(log: &str) -> Option<String> {
 }
 
 /// Lowercases OS errors as Go does, because Docker's CLI derives its exit status from them.
-fn as_go_says(message: &str) -> String {
+fn lowercase_os_errors(message: &str) -> String {
     let words = [
         ("No such file or directory", "no such file or directory"),
         ("Permission denied", "permission denied"),

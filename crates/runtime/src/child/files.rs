@@ -15,20 +15,23 @@ use crate::sys::mount::{CLONE, MountAttributes, RDONLY, create_mount, set_attrib
 
 /// Writes the files, and returns a detached mount for each, in order.
 ///
-/// The tmpfs stays mounted at `place`, only in this mount namespace, until the host's root is detached.
+/// The tmpfs stays mounted at `mount_point`, only in this mount namespace, until the host's root is detached.
 /// Before Linux 6.15, only attached mounts can be cloned.
-pub(super) fn make(files: &[ContainerFile], place: &Path) -> Result<Vec<OwnedFd>, ChildFailure> {
+pub(super) fn make(
+    files: &[ContainerFile],
+    mount_point: &Path,
+) -> Result<Vec<OwnedFd>, ChildFailure> {
     if files.is_empty() {
         return Ok(Vec::new());
     }
-    let what = "create a tmpfs for files";
+    let what = "create a tmpfs for secrets and configs";
     let tmpfs = make_tmpfs().context(what)?;
     for (number, file) in files.iter().enumerate() {
         write(tmpfs.as_fd(), &number.to_string(), file)
             .context(format_args!("write the file {}", file.target))?;
     }
-    std::fs::create_dir(place).context(what)?;
-    attach(tmpfs.as_fd(), CWD, place).context(what)?;
+    std::fs::create_dir(mount_point).context(what)?;
+    attach(tmpfs.as_fd(), CWD, mount_point).context(what)?;
     let clone = |(number, file): (usize, &ContainerFile)| {
         let what = format_args!("mount the file {}", file.target);
         let tree = rmount::open_tree(&tmpfs, number.to_string(), CLONE).context(what)?;

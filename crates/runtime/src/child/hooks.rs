@@ -47,14 +47,14 @@ pub(super) fn run(plan: &Plan, root: &Path) -> Result<(), ChildFailure> {
         let name = hook.path.display();
         let ran = run_one(hook, &state.to_string());
         // A retry would fail too.
-        let (status, said) = ran.map_err(|error| {
+        let (status, stderr) = ran.map_err(|error| {
             ChildFailure::new(format!(
                 "failed to run the hook {name}: {}",
                 describe(&error)
             ))
         })?;
         if !status.success() {
-            let text = format!("the hook {name} failed: {status}: {}", said.trim());
+            let text = format!("the hook {name} failed: {status}: {}", stderr.trim());
             return Err(ChildFailure::new(text));
         }
     }
@@ -82,10 +82,10 @@ fn run_one(hook: &HookPlan, state: &str) -> io::Result<(ExitStatus, String)> {
         let _ = input.write_all(state.as_bytes());
     }
     let status = wait(&mut child, hook.timeout)?;
-    let mut said = Vec::new();
+    let mut stderr = Vec::new();
     errors.rewind()?;
-    errors.take(4096).read_to_end(&mut said)?;
-    Ok((status, String::from_utf8_lossy(&said).into_owned()))
+    errors.take(4096).read_to_end(&mut stderr)?;
+    Ok((status, String::from_utf8_lossy(&stderr).into_owned()))
 }
 
 fn wait(child: &mut Child, timeout: Option<u32>) -> io::Result<ExitStatus> {
@@ -93,11 +93,11 @@ fn wait(child: &mut Child, timeout: Option<u32>) -> io::Result<ExitStatus> {
         let number = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
         let number = number.ok_or(io::ErrorKind::NotFound)?;
         let pidfd = pidfd_open(number, PidfdFlags::empty())?;
-        let patience = Timespec {
+        let timeout = Timespec {
             tv_sec: seconds.into(),
             tv_nsec: 0,
         };
-        if poll(&mut [PollFd::new(&pidfd, PollFlags::IN)], Some(&patience))? == 0 {
+        if poll(&mut [PollFd::new(&pidfd, PollFlags::IN)], Some(&timeout))? == 0 {
             child.kill()?;
             child.wait()?;
             let text = format!("timed out after {seconds} seconds");

@@ -38,7 +38,7 @@ pub(super) fn start(args: &[CString], env: &[CString]) -> io::Result<()> {
     process::set_not_dumpable()?;
     // Hide the supervisor's arguments, which contain the node's paths. Without /proc this fails, but they are
     // unreadable too.
-    let _ = process::show_as(PATH.as_bytes());
+    let _ = process::set_title(PATH.as_bytes());
     let (mut reader, writer) = io::pipe()?;
     let Some(program) = process::fork()? else {
         drop(writer);

@@ -28,43 +28,43 @@ pub(crate) struct BundleExecSetup<'a> {
     pub(crate) other_users: bool,
     pub(crate) cgroup: &'a Cgroup,
     /// The socket to the parent. It closes when the program is executed.
-    pub(crate) maker: OwnedFd,
+    pub(crate) parent: OwnedFd,
     pub(crate) console: Option<OwnedFd>,
     /// How many descriptors after the standard ones the program keeps.
     pub(crate) kept: u32,
 }
 
 /// Becomes the program. Never returns; a failure is reported to the parent.
-pub(crate) fn join(joining: BundleExecSetup<'_>) -> ! {
+pub(crate) fn join(setup: BundleExecSetup<'_>) -> ! {
     process::reset_signals();
-    let mut maker = fs::File::from(joining.maker);
-    let console = joining.console.as_ref().map(AsFd::as_fd);
-    let keep = [maker.as_fd(), joining.container.as_fd()];
+    let mut parent = fs::File::from(setup.parent);
+    let console = setup.console.as_ref().map(AsFd::as_fd);
+    let keep = [parent.as_fd(), setup.container.as_fd()];
     let keep: Vec<BorrowedFd<'_>> = keep.into_iter().chain(console).collect();
-    let closed = process::close_from_all_but(3 + joining.kept, &keep)
+    let closed = process::close_from_all_but(3 + setup.kept, &keep)
         .context("close inherited file descriptors");
     let entered = closed.and_then(|()| {
-        go_in(
-            joining.process,
-            joining.container.as_fd(),
-            joining.other_users,
-            joining.cgroup,
+        enter_container(
+            setup.process,
+            setup.container.as_fd(),
+            setup.other_users,
+            setup.cgroup,
             console,
         )
     });
     // This descriptor belongs to the host. The others close on exec, and the process cannot be inspected before
     // then.
-    drop(joining.container);
+    drop(setup.container);
     let ended = entered.and_then(|user| -> Result<Infallible, ChildFailure> {
-        ask(&mut maker, READY);
-        confine(joining.process, joining.seccomp, &user, joining.kept)?;
-        exec::become_program(joining.process, &user, &mut maker)
+        ask(&mut parent, READY);
+        confine(setup.process, setup.seccomp, &user, setup.kept)?;
+        exec::become_program(setup.process, &user, &mut parent)
     });
     let Err(failure) = ended;
-    fail(&failure, &mut maker)
+    fail(&failure, &mut parent)
 }
 
-fn go_in(
+fn enter_container(
     process: &ProcessPlan,
     container: BorrowedFd<'_>,
     other_users: bool,

@@ -1,6 +1,7 @@
 //! Explains why an existing file cannot be executed. The kernel's errors mislead: ENOENT can refer to the interpreter.
 
-use std::{fs::File, io::Read as _};
+use std::fs::File;
+use std::io::Read as _;
 
 /// Enough bytes for the first line of a script, or for a program's headers with the name of its
 /// loader.
@@ -9,7 +10,7 @@ const ELF: &[u8] = b"\x7fELF";
 const PT_INTERP: usize = 3;
 
 /// `errno` is that of execve(2).
-pub(super) fn why_not(path: &str, errno: i32) -> Option<String> {
+pub(super) fn explain_failure(path: &str, errno: i32) -> Option<String> {
     // These errors imply a regular file. Opening a FIFO would block.
     if !matches!(errno, libc::ENOENT | libc::ENOEXEC) {
         return None;
@@ -36,13 +37,13 @@ fn explain(head: &[u8], errno: i32) -> Option<String> {
             Some(if name.ends_with('\r') {
                 "it has Windows line endings (CRLF): save it with LF".to_owned()
             } else {
-                format!("its first line asks for {name:?}, which is not in the image")
+                format!("its first line names the interpreter {name:?}, which is not in the image")
             })
         }
         libc::ENOEXEC if head.starts_with(ELF) => {
-            let (made_for, here) = (processor(number(head, 18, 2)?), std::env::consts::ARCH);
-            (made_for != here)
-                .then(|| format!("it is built for {made_for}, but this node is {here}"))
+            let (built_for, here) = (processor(number(head, 18, 2)?), std::env::consts::ARCH);
+            (built_for != here)
+                .then(|| format!("it is built for {built_for}, but this node is {here}"))
         }
         libc::ENOEXEC if head.starts_with("\u{feff}#!".as_bytes()) => {
             Some("it begins with a byte-order mark: save it without one".to_owned())

@@ -20,7 +20,7 @@ use crate::plan::Layer;
 use crate::sys::mount::create_mount;
 
 /// How long a layer may take to be unmounted: a slow disk may have much to write.
-const RELEASE_PATIENCE: Duration = Duration::from_mins(2);
+const RELEASE_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// An overlay that was mounted before its container was known, identified by the device and inode of its directories, the
 /// writable one last. These numbers are not reused while it is mounted, even if a directory is removed.
@@ -43,7 +43,7 @@ impl PremountedOverlay {
     }
 
     /// Mounts another overlay over this one, unless it already matches the container.
-    pub(super) fn become_of(
+    pub(super) fn assign_to(
         &self,
         lower: &[String],
         view: &RootDirectories,
@@ -138,7 +138,7 @@ pub(super) fn mount(
 /// would only warn about a second mount.
 fn await_release(view: &RootDirectories) -> Result<(), ChildFailure> {
     let what = "wait until the container's layer is unmounted";
-    let deadline = Instant::now() + RELEASE_PATIENCE;
+    let deadline = Instant::now() + RELEASE_TIMEOUT;
     // Each check writes to the kernel log.
     let mut pause = Duration::from_millis(5);
     while is_mounted(&view.upper, &view.trial).context(what)? {

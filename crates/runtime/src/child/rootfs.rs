@@ -86,7 +86,7 @@ pub(super) fn enter(
     let files: Vec<ContainerFile> = plan.files.iter().cloned().chain(init).collect();
     let mut files = super::files::make(&files, &view.files)?.into_iter();
     match stage.and_then(|stage| stage.overlay.as_ref()) {
-        Some(mounted) => mounted.become_of(&plan.rootfs.lower, view, plan.layer)?,
+        Some(mounted) => mounted.assign_to(&plan.rootfs.lower, view, plan.layer)?,
         None => overlay::mount(&plan.rootfs.lower, view, plan.layer)?,
     }
     let root = open_directory(&view.root).context("open the root")?;
@@ -162,7 +162,7 @@ pub(super) fn make_private() -> Result<(), ChildFailure> {
 pub(super) fn pivot(root: &Path) -> Result<(), ChildFailure> {
     rustix::process::chdir(root).context("enter the root")?;
     // With both arguments "." the old root is stacked on the new one, from where it can be detached (pivot_root(2)).
-    rustix::process::pivot_root(".", ".").context("pivot_root")?;
+    rustix::process::pivot_root(".", ".").context("change the root with pivot_root")?;
     rmount::unmount(".", rmount::UnmountFlags::DETACH).context("detach the old root")?;
     rustix::process::chdir("/").context("enter the new root")
 }
@@ -425,13 +425,13 @@ fn mount_cgroups(
             let _ = rustix::fs::symlinkat(name, &parent, alias);
         }
     }
-    let what = format_args!("protect {}", mount.target);
+    let what = format_args!("set the mount options of {}", mount.target);
     let top = open_in_root(root, &mount.target).context(what)?;
     set_attributes(top.as_fd(), mount.attributes, false).context(what)
 }
 
 /// Mounts a terminal on `/dev/console`. The container's root must have been entered.
-pub(super) fn show_as_console(terminal: &str) -> Result<(), ChildFailure> {
+pub(super) fn mount_console(terminal: &str) -> Result<(), ChildFailure> {
     let what = "mount /dev/console";
     let tree = rmount::open_tree(CWD, terminal, CLONE).context(what)?;
     let root = open_directory(Path::new("/")).context(what)?;

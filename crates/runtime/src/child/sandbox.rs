@@ -54,41 +54,41 @@ pub(crate) struct SandboxSetup<'a> {
 }
 
 /// Waits for a plan and becomes its container. Never returns; a failure is written to the report FIFO.
-pub(crate) fn wait(waiting: SandboxSetup<'_>) -> ! {
+pub(crate) fn wait(sandbox: SandboxSetup<'_>) -> ! {
     let keep = [
-        waiting.host.as_fd(),
-        waiting.plan.as_fd(),
-        waiting.wake.as_fd(),
+        sandbox.host.as_fd(),
+        sandbox.plan.as_fd(),
+        sandbox.wake.as_fd(),
     ];
     let opened =
-        process::close_all_but(&keep).and_then(|()| open_fifo(&waiting.paths.report_fifo()));
+        process::close_all_but(&keep).and_then(|()| open_fifo(&sandbox.paths.report_fifo()));
     let Ok(mut report) = opened else {
         process::exit_now(128)
     };
-    let Err(failure) = go_on(waiting, &mut report);
+    let Err(failure) = prepare_and_run(sandbox, &mut report);
     fail(&failure, &mut report)
 }
 
-fn go_on(
-    mut waiting: SandboxSetup<'_>,
+fn prepare_and_run(
+    mut sandbox: SandboxSetup<'_>,
     report: &mut fs::File,
 ) -> Result<std::convert::Infallible, ChildFailure> {
-    let mut pipes = Pipes::open(waiting.paths)?;
-    settle(&waiting.shape.namespaces, waiting.cgroup)?;
-    let states = waiting.paths.state.parent().expect("a state has a parent");
-    let stage = build(&waiting, states)?;
+    let mut pipes = Pipes::open(sandbox.paths)?;
+    settle(&sandbox.shape.namespaces, sandbox.cgroup)?;
+    let states = sandbox.paths.state.parent().expect("a state has a parent");
+    let stage = build(&sandbox, states)?;
     set_oom_score(0);
     report.write_all(&[WARM]).context("report readiness")?;
     let mut fds = Vec::new();
-    let _ = poll(&mut [PollFd::new(&waiting.wake, PollFlags::IN)], None);
-    if !fdpass::receive(waiting.wake.as_fd(), &mut [0], &mut fds).is_ok_and(|count| count > 0) {
+    let _ = poll(&mut [PollFd::new(&sandbox.wake, PollFlags::IN)], None);
+    if !fdpass::receive(sandbox.wake.as_fd(), &mut [0], &mut fds).is_ok_and(|count| count > 0) {
         // The supervisor has exited or discarded the sandbox.
         process::exit_now(0);
     }
     pipes.relay = fds.pop();
-    let plan = read_plan(&mut waiting.plan).context("read the plan")?;
-    let view = view(waiting.paths, plan.id.as_ref());
-    let (cgroup, descriptors) = (waiting.cgroup, waiting.descriptors);
+    let plan = read_plan(&mut sandbox.plan).context("read the plan")?;
+    let view = view(sandbox.paths, plan.id.as_ref());
+    let (cgroup, descriptors) = (sandbox.cgroup, sandbox.descriptors);
     complete(
         &plan,
         &view,
@@ -124,40 +124,40 @@ fn read_plan(file: &mut fs::File) -> io::Result<Plan> {
 }
 
 /// Replaces the host's root with a minimal temporary root.
-fn build(waiting: &SandboxSetup<'_>, states: &Path) -> Result<Stage, ChildFailure> {
-    let (shape, place) = (waiting.shape, waiting.paths.rootfs());
-    let groups = rootfs::clone_cgroups(&shape.mounts, waiting.cgroup, &shape.namespaces)?;
+fn build(sandbox: &SandboxSetup<'_>, states: &Path) -> Result<Stage, ChildFailure> {
+    let (shape, root_path) = (sandbox.shape, sandbox.paths.rootfs());
+    let groups = rootfs::clone_cgroups(&shape.mounts, sandbox.cgroup, &shape.namespaces)?;
     rootfs::make_private()?;
     rustix::mount::mount(
         "tmpfs",
-        &place,
+        &root_path,
         "tmpfs",
         rustix::mount::MountFlags::NOSUID | rustix::mount::MountFlags::NODEV,
         c"mode=0700",
     )
     .context("mount the sandbox's root")?;
-    let root = in_root::open_directory(&place).context("open the sandbox's root")?;
+    let root = in_root::open_directory(&root_path).context("open the sandbox's root")?;
     rootfs::show(root.as_fd(), &shape.layers_dir, LAYERS)?;
     rootfs::show(root.as_fd(), states, STATES)?;
-    rootfs::show(root.as_fd(), &waiting.paths.base, BASE)?;
+    rootfs::show(root.as_fd(), &sandbox.paths.base, BASE)?;
     rootfs::mount_staged(root.as_fd(), &shape.mounts, &groups)?;
-    rootfs::pivot(&place)?;
+    rootfs::pivot(&root_path)?;
     fs::create_dir(ROOT).context(format_args!("create {ROOT}"))?;
     let sysctls = Procfs::sysctls().context("open /proc/sys")?;
     let own = fs::File::open("/proc/self/ns/mnt").context("open the mount namespace")?;
     rootfs::hide(&shape.readonly_paths, &shape.masked_paths)?;
     process::loopback_up().context("bring up the loopback interface")?;
-    let host = waiting
+    let host = sandbox
         .host
         .try_clone()
         .context("duplicate the host's mount namespace descriptor")?;
-    let state = waiting.paths.state.file_name().expect("a state has a name");
-    let view = view(waiting.paths, state.as_ref());
+    let state = sandbox.paths.state.file_name().expect("a state has a name");
+    let view = view(sandbox.paths, state.as_ref());
     Ok(Stage {
         mounts: shape.mounts.len(),
         sysctls,
         host,
         own: own.into(),
-        overlay: PremountedOverlay::ahead(waiting.lower, &view)?,
+        overlay: PremountedOverlay::ahead(sandbox.lower, &view)?,
     })
 }

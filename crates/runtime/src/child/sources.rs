@@ -83,10 +83,10 @@ pub(super) fn clone_source(
     recursive: bool,
     mount: &MountPlan,
 ) -> Result<Source, ChildFailure> {
-    let Some((namespace, path)) = among_others(source) else {
+    let Some((namespace, path)) = split_proc_root(source) else {
         return clone_path(source, recursive, mount);
     };
-    let what = format_args!("find the mounts of {}", source.display());
+    let what = format_args!("enter the mount namespace of {}", source.display());
     let home = fs::File::open("/proc/self/ns/mnt").context(what)?;
     let other = fs::File::open(namespace).context(what)?;
     setns(other, CloneFlags::CLONE_NEWNS).context(what)?;
@@ -96,7 +96,7 @@ pub(super) fn clone_source(
 }
 
 /// The mount namespace that a path below `/proc/PID/root` is in, and the path there.
-fn among_others(source: &Path) -> Option<(PathBuf, PathBuf)> {
+fn split_proc_root(source: &Path) -> Option<(PathBuf, PathBuf)> {
     let (process, path) = source
         .strip_prefix("/proc")
         .ok()?
@@ -143,7 +143,7 @@ fn cloning(recursive: bool) -> OpenTreeFlags {
 }
 
 fn clone_path(source: &Path, recursive: bool, mount: &MountPlan) -> Result<Source, ChildFailure> {
-    let what = format_args!("bind source {} for {}", source.display(), mount.target);
+    let what = format_args!("bind mount {} on {}", source.display(), mount.target);
     let tree = rmount::open_tree(CWD, source, cloning(recursive)).context(what)?;
     let mut cloned = set_up(tree, mount)?;
     if mount.copy_up && mount.kind.is_bind() {
@@ -205,7 +205,7 @@ pub(super) fn place(
     let hint = if is_alike {
         ""
     } else {
-        " (a directory onto a file, or a file onto a directory)"
+        " (cannot mount a directory on a file, or a file on a directory)"
     };
     attach_to(source.tree.as_fd(), directory.as_fd()).context(format_args!("{what}{hint}"))
 }
@@ -232,7 +232,7 @@ mod tests {
     #[test]
     fn paths_of_other_processes_are_told_from_the_hosts() {
         let of = |path: &str| {
-            let (namespace, path) = among_others(Path::new(path))?;
+            let (namespace, path) = split_proc_root(Path::new(path))?;
             Some(format!("{} {}", namespace.display(), path.display()))
         };
         let expected = "/proc/12/ns/mnt /dev/shm";

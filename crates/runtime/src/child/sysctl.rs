@@ -64,7 +64,7 @@ fn report(path: &str, result: io::Result<()>) -> Result<(), ChildFailure> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let reason = interface(path).map_or_else(
                 || "the kernel has no such sysctl for containers".to_owned(),
-                |name| format!("the container has no interface {name} with such a setting"),
+                |name| format!("the container has no interface {name}, or that interface has no such setting"),
             );
             Err(ChildFailure::new(format!("failed to {what}: {reason}")))
         }

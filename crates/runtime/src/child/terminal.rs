@@ -22,7 +22,7 @@ pub(super) fn make(
     // Opened before the relay reads, because a terminal that is not open reads as ended.
     let own = open_controlling(master.as_fd(), size).context(what)?;
     let name = name_of(master.as_fd()).context(what)?;
-    rootfs::show_as_console(&name)?;
+    rootfs::mount_console(&name)?;
     fdpass::send(relay, &[0], &[master.as_fd()]).context(what)?;
     Ok(own.into())
 }
@@ -38,7 +38,7 @@ pub(super) fn make_for_caller(
     let what = "create a terminal";
     let name = become_terminal(master.as_fd(), size).context(what)?;
     if is_first {
-        rootfs::show_as_console(&name)?;
+        rootfs::mount_console(&name)?;
     }
     fdpass::send(caller, name.as_bytes(), &[master.as_fd()])
         .map(drop)

@@ -80,14 +80,14 @@ impl Connection {
             match decoder.next::<Reply>() {
                 Ok(None) => return true,
                 Ok(Some((frame, fds))) => {
-                    let asker = self
+                    let waiter = self
                         .pending
                         .lock()
                         .as_mut()
                         .and_then(|map| map.remove(&frame.sequence));
-                    if let Some(asker) = asker {
+                    if let Some(waiter) = waiter {
                         // The caller may have stopped waiting.
-                        let _ = asker.send((frame.body, fds));
+                        let _ = waiter.send((frame.body, fds));
                     }
                 }
                 Err(error) => {

@@ -69,7 +69,7 @@ pub enum OpenError {
     #[error("timed out after {0:?} waiting for a supervisor")]
     GaveUp(Duration),
     /// The operation needs a supervisor process, which a fake runtime does not have.
-    #[error("the containers of this node exist in memory only")]
+    #[error("this node only simulates its containers, so it has no supervisor")]
     Fake,
     /// The process behind the socket does not speak the supervisor's protocol.
     #[error("unexpected reply from the supervisor")]
@@ -78,7 +78,7 @@ pub enum OpenError {
 
 impl OpenError {
     /// Whether a retry may succeed, because the supervisor exited or does not listen yet.
-    pub(super) fn is_passing(&self) -> bool {
+    pub(super) fn is_transient(&self) -> bool {
         match self {
             Self::Ended => true,
             Self::Connect { source, .. } => matches!(
@@ -114,7 +114,7 @@ pub enum OperationError {
 #[derive(Debug, thiserror::Error)]
 pub enum CreateError {
     /// The request is invalid. Nothing was created.
-    #[error("invalid container")]
+    #[error("invalid container configuration")]
     Invalid(#[from] InvalidSpec),
     /// Creation failed permanently, for example because the image lacks the user. Everything created was removed.
     #[error("failed to create the container: {0}")]

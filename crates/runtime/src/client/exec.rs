@@ -70,7 +70,9 @@ pub(super) fn plan(spec: ExecSpec) -> Result<ExecPlan, ExecError> {
         return Err(ExecError::Invalid("no command specified"));
     }
     if texts.any(|text| text.contains('\0')) {
-        return Err(ExecError::Invalid("it contains a NUL character"));
+        return Err(ExecError::Invalid(
+            "an argument, variable, user or directory contains a NUL character",
+        ));
     }
     if spec.cwd.as_ref().is_some_and(|cwd| !cwd.starts_with('/')) {
         return Err(ExecError::Invalid(

@@ -45,7 +45,7 @@ impl Runtime {
     /// Mounts a file system for containers that are created from now on. This can take minutes if a server does not
     /// respond, and cancelling the call does not cancel the mount.
     pub async fn mount(&self, wanted: HostMount) -> Result<(), HostMountError> {
-        self.among_mounts(move || mount(&wanted)).await
+        self.in_mount_namespace(move || mount(&wanted)).await
     }
 
     /// Unmounts all mounts on `target`. Containers that use them keep them until they exit.
@@ -58,12 +58,12 @@ impl Runtime {
                 Err(errno) => return Err(errno.into()),
             }
         };
-        self.among_mounts(work).await
+        self.in_mount_namespace(work).await
     }
 
     /// Opens the mount on `target`. It stays usable while the descriptor is open.
     pub async fn open_mounted(&self, target: PathBuf) -> Result<OwnedFd, HostMountError> {
-        self.among_mounts(move || {
+        self.in_mount_namespace(move || {
             let root = File::open(target)?;
             let status = statx(&root, "", AtFlags::EMPTY_PATH, StatxFlags::empty())?;
             if !status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT) {
@@ -86,7 +86,7 @@ impl Runtime {
     }
 
     /// Runs `work` in the supervisor's mount namespace, on a dedicated thread.
-    pub(super) async fn among_mounts<T: Send + 'static>(
+    pub(super) async fn in_mount_namespace<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> Result<T, HostMountError> {

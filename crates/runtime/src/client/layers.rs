@@ -27,12 +27,14 @@ impl Runtime {
             let flags = CLONE | OpenTreeFlags::AT_EMPTY_PATH;
             Ok(open_tree(&root, "", flags)?)
         };
-        self.among_mounts(copy).await.map_err(|error| match error {
-            HostMountError::Kernel(error) => OperationError::Step(format!(
-                "failed to clone the container's root mount: {error}"
-            )),
-            HostMountError::Supervisor(error) => error.into(),
-        })
+        self.in_mount_namespace(copy)
+            .await
+            .map_err(|error| match error {
+                HostMountError::Kernel(error) => OperationError::Step(format!(
+                    "failed to clone the container's root mount: {error}"
+                )),
+                HostMountError::Supervisor(error) => error.into(),
+            })
     }
 
     /// Returns the base layer below every image, which contains the standard mount points.

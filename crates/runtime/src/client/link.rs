@@ -26,7 +26,7 @@ use crate::supervisor::{ALREADY_RUNNING, TRY_AGAIN};
 use crate::sys::process::pidfd_exit_status;
 
 /// How long a request is retried on new connections.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) const FIRST_BACKOFF: Duration = Duration::from_millis(5);
 pub(super) const LONGEST_BACKOFF: Duration = Duration::from_secs(1);
 
@@ -100,8 +100,8 @@ impl Inner {
                 },
                 Err(error @ (OpenError::Path { .. } | OpenError::Run { .. })) => return Err(error),
                 Err(error) => {
-                    tracing::debug!(error = %error, "supervisor not reachable yet");
-                    if failing_since.is_some_and(|since| since.elapsed() > PATIENCE) {
+                    tracing::debug!(error = %error, "failed to reach the supervisor; retrying");
+                    if failing_since.is_some_and(|since| since.elapsed() > TIMEOUT) {
                         return Err(error);
                     }
                 }
@@ -110,8 +110,8 @@ impl Inner {
             if attempt.elapsed() > LONGEST_BACKOFF {
                 (failing_since, backoff) = (None, FIRST_BACKOFF);
             }
-            if failing_since.get_or_insert(attempt).elapsed() > PATIENCE {
-                return Err(OpenError::GaveUp(PATIENCE));
+            if failing_since.get_or_insert(attempt).elapsed() > TIMEOUT {
+                return Err(OpenError::GaveUp(TIMEOUT));
             }
             tokio::time::sleep(backoff).await;
             backoff = (backoff * 2).min(LONGEST_BACKOFF);
@@ -131,7 +131,7 @@ impl Inner {
         let socket = self.paths.socket();
         let connection = match self.dial(&socket).await {
             Err(error) if is_absent(&error) => {
-                self.end_lost().await?;
+                self.kill_unreachable().await?;
                 self.start_supervisor().await?;
                 self.dial(&socket).await
             }
@@ -236,7 +236,7 @@ impl Inner {
 
     /// Kills the supervisors that clients cannot use, because their exec root was emptied or their state root was moved.
     /// The next supervisor adopts the containers that still have records, and kills the others.
-    pub(super) async fn end_lost(&self) -> Result<(), OpenError> {
+    pub(super) async fn kill_unreachable(&self) -> Result<(), OpenError> {
         let config = &self.config;
         for supervisor in running_supervisors().map_err(OpenError::Find)? {
             let has_state = supervisor.has_state_root(&config.state_root);
@@ -250,7 +250,7 @@ impl Inner {
                 pid = supervisor.pid,
                 exec_root = %supervisor.exec_root.display(),
                 state_root = %supervisor.state_root.display(),
-                "stopping a supervisor whose directories were deleted, and its containers that have no record"
+                "killing a supervisor whose directories were deleted; containers whose records were deleted are killed too"
             );
             supervisor.end().await.map_err(OpenError::Find)?;
         }

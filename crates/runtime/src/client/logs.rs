@@ -169,8 +169,8 @@ fn start_of_tail(
     let mut left = tail;
     // Whether a line ending was seen, for each stream.
     let mut seen = [false; 2];
-    for (place, file) in files.iter().enumerate().rev() {
-        let is_newest = place + 1 == files.len();
+    for (index, file) in files.iter().enumerate().rev() {
+        let is_newest = index + 1 == files.len();
         let mut start = if is_newest { newest } else { length(file)? };
         // The unscanned bytes from `start` on. Once a newline was found, they end with one.
         let mut rest = Vec::new();
@@ -191,14 +191,14 @@ fn start_of_tail(
             let line = is_line.then(|| parse(&rest[first..end])).flatten();
             if let Some(line) = line {
                 if options.since.is_some_and(|since| line.at < since) {
-                    return Ok(Some((place, start + first as u64)));
+                    return Ok(Some((index, start + first as u64)));
                 }
                 let seen = &mut seen[usize::from(line.stream == Stream::Stderr)];
                 // The earlier pieces of a long line belong to its last one, which was counted.
                 let is_end = line.bytes.ends_with(b"\n") || !*seen;
                 if options.wants(&line) && is_end {
                     if left == 0 {
-                        return Ok(Some((place, start + end as u64 + 1)));
+                        return Ok(Some((index, start + end as u64 + 1)));
                     }
                     left -= 1;
                 }
@@ -235,8 +235,8 @@ impl Reader {
             (None, None) => Ok(None),
         });
         match join(found).await {
-            Ok(Some((place, offset))) => {
-                self.files.drain(..place);
+            Ok(Some((index, offset))) => {
+                self.files.drain(..index);
                 self.offset = offset;
                 Ok(())
             }

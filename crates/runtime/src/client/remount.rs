@@ -27,7 +27,7 @@ impl Runtime {
             for target in of_earlier(&mounts, file) {
                 let (file, shown) = (file.to_owned(), target.display().to_string());
                 let replaced = self
-                    .among_mounts(move || replace(&file, pid, &target))
+                    .in_mount_namespace(move || replace(&file, pid, &target))
                     .await;
                 match replaced {
                     Ok(()) => tracing::debug!(

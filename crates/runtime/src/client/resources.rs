@@ -46,7 +46,7 @@ impl Runtime {
         id: &str,
         work: impl FnOnce(&CgroupHost, &str, &Cgroup) -> Result<T, CgroupError> + Send + 'static,
     ) -> Result<T, OperationError> {
-        self.check_living(id).await?;
+        self.check_running(id).await?;
         let own = self.inner.paths.container(id);
         let parent = self.inner.config.cgroup_parent.clone();
         let work = move || {
@@ -58,13 +58,13 @@ impl Runtime {
             Ok(value) => Ok(value),
             Err(error) => {
                 // It may have ended meanwhile.
-                self.check_living(id).await?;
+                self.check_running(id).await?;
                 Err(OperationError::Step(chain(&error)))
             }
         }
     }
 
-    async fn check_living(&self, id: &str) -> Result<(), OperationError> {
+    async fn check_running(&self, id: &str) -> Result<(), OperationError> {
         match self.state(id).await? {
             None => Err(OperationError::NotFound(id.to_owned())),
             Some(state) if matches!(state.phase, Phase::Exited(_)) => Err(OperationError::State(

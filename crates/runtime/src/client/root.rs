@@ -69,7 +69,7 @@ impl Runtime {
             };
             Ok(with_layer(&own, mount))
         };
-        let root = self.among_mounts(mount).await?;
+        let root = self.in_mount_namespace(mount).await?;
         root.map_err(|failure| OperationError::from_failure(id, failure))
     }
 
@@ -81,7 +81,7 @@ impl Runtime {
         volumes: Vec<Population>,
     ) -> Result<(), OperationError> {
         let root = self.root(id, rootfs).await?;
-        let copied = self.among_mounts(move || {
+        let copied = self.in_mount_namespace(move || {
             // Copying changes the umask, which this thread must not share.
             unshare(CloneFlags::CLONE_FS)?;
             volumes.iter().try_for_each(|volume| volume.run(&root))

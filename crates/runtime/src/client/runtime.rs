@@ -13,7 +13,7 @@ use super::config::{RuntimeConfig, check};
 use super::connection::Disconnected;
 use super::error::{CreateError, OpenError, OperationError, StartError};
 use super::fake::FakeSupervisor;
-use super::link::{FIRST_BACKOFF, Inner, LONGEST_BACKOFF, PATIENCE};
+use super::link::{FIRST_BACKOFF, Inner, LONGEST_BACKOFF, TIMEOUT};
 use crate::Signal;
 use crate::errors::ignore;
 use crate::paths::Paths;
@@ -22,7 +22,7 @@ use crate::protocol::{Failure, PROTOCOL, Reply, Request, build_of};
 use crate::state::{ContainerState, ExitStatus, Started};
 
 /// The interval between warnings while the supervisor does not respond.
-const SILENCE: Duration = Duration::from_secs(10);
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A container that waits to be started.
 #[derive(Debug)]
@@ -55,13 +55,13 @@ impl Runtime {
     pub fn open(config: RuntimeConfig) -> BoxFuture<'static, Result<Self, OpenError>> {
         Box::pin(async move {
             let runtime = Self::new(config, None)?;
-            let deadline = Instant::now() + PATIENCE;
+            let deadline = Instant::now() + TIMEOUT;
             let mut backoff = FIRST_BACKOFF;
             loop {
-                match runtime.find_supervisor_patiently().await {
+                match runtime.wait_for_supervisor().await {
                     Ok(()) => return Ok(runtime),
-                    Err(error) if error.is_passing() && Instant::now() < deadline => {
-                        tracing::debug!(%error, "supervisor not reachable yet");
+                    Err(error) if error.is_transient() && Instant::now() < deadline => {
+                        tracing::debug!(%error, "failed to reach the supervisor; retrying");
                     }
                     Err(error) => return Err(error),
                 }
@@ -73,10 +73,10 @@ impl Runtime {
 
     /// Waits without a timeout for an unresponsive supervisor, because it owns the containers. Logs the reason
     /// while waiting.
-    async fn find_supervisor_patiently(&self) -> Result<(), OpenError> {
+    async fn wait_for_supervisor(&self) -> Result<(), OpenError> {
         let mut found = std::pin::pin!(self.find_supervisor());
         loop {
-            match tokio::time::timeout(SILENCE, &mut found).await {
+            match tokio::time::timeout(WARNING_INTERVAL, &mut found).await {
                 Ok(result) => return result,
                 Err(_elapsed) => tracing::warn!(
                     exec_root = %self.inner.config.exec_root.display(),
@@ -87,7 +87,7 @@ impl Runtime {
     }
 
     async fn find_supervisor(&self) -> Result<(), OpenError> {
-        self.inner.end_lost().await?;
+        self.inner.kill_unreachable().await?;
         self.inner.connect().await?;
         self.upgrade_if_other().await
     }
@@ -131,7 +131,7 @@ impl Runtime {
         let result = self.upgrade(exe).await;
         match result {
             Ok(()) => tracing::info!(exe = %exe.display(), "supervisor upgraded"),
-            Err(OperationError::Supervisor(error)) if error.is_passing() => return Err(error),
+            Err(OperationError::Supervisor(error)) if error.is_transient() => return Err(error),
             Err(error) if understood => {
                 tracing::warn!(%error, exe = %exe.display(), "failed to upgrade the supervisor");
             }

@@ -52,7 +52,7 @@ impl Containers {
         let mut plan = BundlePlan::new(id, &bundle, spec)?;
         plan.root = absolute(&plan.root)?;
         let kept = parent::keep(options.preserve_fds, &mut plan.process)?;
-        let way = ConsoleSockets::open(&options.console, plan.process.terminal)?;
+        let sockets = ConsoleSockets::open(&options.console, plan.process.terminal)?;
         let (cgroup, scope) = self.cgroup(id, &plan)?;
         let record = Record {
             version,
@@ -72,20 +72,20 @@ impl Containers {
             hooks: plan.hooks.clone(),
             devices: Some(devices),
         };
-        let place = self.begin(&record)?;
-        let mut making = PendingContainer {
+        let state_dir = self.begin(&record)?;
+        let mut pending = PendingContainer {
             plan,
             options,
             kept,
-            way,
+            sockets,
             scope,
             record,
-            place,
+            state_dir,
             ran_hooks: false,
         };
-        let made = making.make();
+        let made = pending.make();
         if made.is_err() {
-            making.undo();
+            pending.undo();
         }
         made.map(|made| SpawnedProcess { warnings, ..made })
     }
@@ -121,10 +121,10 @@ struct PendingContainer<'a> {
     plan: BundlePlan,
     options: &'a CreateOptions,
     kept: u32,
-    way: ConsoleSockets,
+    sockets: ConsoleSockets,
     scope: Option<Scope>,
     record: Record,
-    place: StateDirectory,
+    state_dir: StateDirectory,
     ran_hooks: bool,
 }
 
@@ -154,14 +154,14 @@ impl PendingContainer<'_> {
             self.make_groups(&mut host, &name)?;
         }
         parent::answer(&mut socket)?;
-        while !parent::hear(&mut socket)? {
+        while !parent::read_ready(&mut socket)? {
             self.run_hooks(made.pid)?;
             parent::answer(&mut socket)?;
         }
         parent::set_limits(made.pid, &self.plan.process)?;
-        let terminal = self.way.terminal()?;
+        let terminal = self.sockets.terminal()?;
         self.record.process = ProcessId::of(made.pid);
-        self.place.save(&self.record)?;
+        self.state_dir.save(&self.record)?;
         if let Some(file) = &self.options.pid_file {
             parent::write_pid(file, made.pid)?;
         }
@@ -197,24 +197,24 @@ impl PendingContainer<'_> {
         if plan.mappings.is_some() {
             flags |= u64::from(libc::CLONE_NEWUSER.cast_unsigned());
         }
-        let visit = NamespaceGuard::begin(&plan.container.namespaces)?;
+        let guard = NamespaceGuard::begin(&plan.container.namespaces)?;
         let cloned = clone_child(flags, directory.as_ref().map(AsFd::as_fd));
         if matches!(cloned, Ok(Cloned::Child)) {
             become_bundle(BundleSetup {
                 plan,
                 cgroup: group,
-                maker: other.into(),
-                start: &self.place.start(),
-                report: &self.place.report(),
-                console: self.way.console.take(),
+                parent: other.into(),
+                start: &self.state_dir.start(),
+                report: &self.state_dir.report(),
+                console: self.sockets.console.take(),
                 kept: self.kept,
                 no_pivot: self.options.no_pivot,
                 own_keyring: !self.options.no_new_keyring,
                 state: self.record.hook_state("creating"),
             })
         }
-        visit.end()?;
-        self.way.console = None;
+        guard.end()?;
+        self.sockets.console = None;
         let cloned = cloned.context("clone the container's process")?;
         Ok((OwnedFd::from(own).into(), SpawnedProcess::new(cloned)))
     }
@@ -239,6 +239,6 @@ impl PendingContainer<'_> {
         if self.ran_hooks {
             let _ = super::lifecycle::poststop(&self.record);
         }
-        let _ = self.place.remove();
+        let _ = self.state_dir.remove();
     }
 }

@@ -10,7 +10,9 @@ use oci_spec::runtime::Process;
 
 use super::error::{BundleError, Context};
 use super::lifecycle::open_process;
-use super::parent::{self, Console, ConsoleSockets, NamespaceGuard, SpawnedProcess, told};
+use super::parent::{
+    self, Console, ConsoleSockets, NamespaceGuard, SpawnedProcess, failure_message,
+};
 use super::record::{BundleStatus, Containers, Record};
 use crate::child::{BundleExecSetup, join};
 use crate::plan::ProcessPlan;
@@ -34,9 +36,9 @@ pub struct ExecOptions {
 impl Containers {
     /// Starts a process in a container, and waits until its program runs.
     pub fn exec(&self, id: &str, options: &ExecOptions) -> Result<SpawnedProcess, BundleError> {
-        let (place, record) = self.find(id)?;
+        let (state_dir, record) = self.find(id)?;
         let refused = |text: &str| Err(BundleError::State(text.to_owned()));
-        match record.status(&place) {
+        match record.status(&state_dir) {
             BundleStatus::Stopped => return refused("cannot exec in a stopped container"),
             BundleStatus::Creating => {
                 return refused("cannot exec in a container that is being created");
@@ -50,14 +52,14 @@ impl Containers {
         }
         let mut process = ProcessPlan::of_bundle(&options.process)?;
         let kept = parent::keep(options.preserve_fds, &mut process)?;
-        let mut way = ConsoleSockets::open(&options.console, process.terminal)?;
+        let mut sockets = ConsoleSockets::open(&options.console, process.terminal)?;
         if !process.terminal && !record.own_users {
             parent::hand_over_streams(process.uid);
         }
-        let (mut socket, made) = clone_process(&record, &process, &mut way, kept)?;
-        parent::hear(&mut socket)?;
+        let (mut socket, made) = clone_process(&record, &process, &mut sockets, kept)?;
+        parent::read_ready(&mut socket)?;
         parent::set_limits(made.pid, &process)?;
-        let terminal = way.terminal()?;
+        let terminal = sockets.terminal()?;
         if let Some(file) = &options.pid_file {
             parent::write_pid(file, made.pid)?;
         }
@@ -67,7 +69,7 @@ impl Containers {
             .read_to_end(&mut text)
             .context("wait for the program")?;
         if !text.is_empty() {
-            return Err(BundleError::Process(told(&text)));
+            return Err(BundleError::Process(failure_message(&text)));
         }
         Ok(SpawnedProcess { terminal, ..made })
     }
@@ -76,7 +78,7 @@ impl Containers {
 fn clone_process(
     record: &Record,
     plan: &ProcessPlan,
-    way: &mut ConsoleSockets,
+    sockets: &mut ConsoleSockets,
     kept: u32,
 ) -> Result<(File, SpawnedProcess), BundleError> {
     let first = record.process.ok_or(BundleError::Missing)?;
@@ -91,7 +93,7 @@ fn clone_process(
     // The container's processes can see the child immediately, and its memory is a copy of ours.
     process::set_not_dumpable().context("make the runtime non-dumpable")?;
     let (own, other) = UnixStream::pair().context("create a socket")?;
-    let visit = NamespaceGuard::pids_of(container.as_fd())?;
+    let guard = NamespaceGuard::pids_of(container.as_fd())?;
     let cloned = clone_child(0, directory.as_ref().map(AsFd::as_fd));
     if matches!(cloned, Ok(Cloned::Child)) {
         join(BundleExecSetup {
@@ -100,13 +102,13 @@ fn clone_process(
             container,
             other_users: record.own_users,
             cgroup: &group,
-            maker: other.into(),
-            console: way.console.take(),
+            parent: other.into(),
+            console: sockets.console.take(),
             kept,
         })
     }
-    visit.end()?;
-    way.console = None;
+    guard.end()?;
+    sockets.console = None;
     let cloned = cloned.context("clone the process")?;
     Ok((OwnedFd::from(own).into(), SpawnedProcess::new(cloned)))
 }

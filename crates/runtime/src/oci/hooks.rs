@@ -123,11 +123,11 @@ fn execute(hook: &Hook, state: &str) -> io::Result<(Option<ExitStatus>, String)>
             std::thread::sleep(INTERVAL);
         },
     };
-    let mut said = String::new();
+    let mut stderr = String::new();
     errors.rewind()?;
     // Output that is not UTF-8 is left out of the message.
-    let _ = errors.read_to_string(&mut said);
-    Ok((status, said))
+    let _ = errors.read_to_string(&mut stderr);
+    Ok((status, stderr))
 }
 
 #[cfg(test)]

@@ -9,27 +9,27 @@ use rustix::fs::{Mode, OFlags};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 use super::error::{BundleError, Context};
-use super::parent::{await_end, told};
+use super::parent::{await_end, failure_message};
 use super::record::{BundleStatus, Containers, Record};
 use super::{hooks, properties, systemd};
 use crate::cgroup::{Cgroup, Statistics, with_current};
 use crate::plan;
 
 /// How long processes may take to freeze.
-const FREEZING: Duration = Duration::from_secs(10);
+const FREEZE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The parent cgroup of containers whose spec names no cgroup.
 pub(super) const CGROUPS: &str = "shoal-oci";
 
-/// How long the groups of an ended container may be busy.
-const CGROUP_PATIENCE: Duration = Duration::from_secs(5);
+/// How long the cgroups of an exited container may stay busy.
+const CGROUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Containers {
     /// Starts the command of a created container, and waits until it runs.
     pub fn start(&self, id: &str) -> Result<(), BundleError> {
-        let (place, record, _lock) = self.lock(id)?;
+        let (state_dir, record, _lock) = self.lock(id)?;
         let refused = |text: &str| Err(BundleError::State(text.to_owned()));
-        match record.status(&place) {
+        match record.status(&state_dir) {
             BundleStatus::Created => {}
             BundleStatus::Creating => {
                 return refused("cannot start a container that is being created");
@@ -42,15 +42,16 @@ impl Containers {
         let what = "start the container";
         // Non-blocking, because the container's process may just have been killed and would never open the FIFO.
         let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let report = rustix::fs::open(place.report(), flags, Mode::empty()).context(what)?;
-        std::io::Write::write_all(&mut place.open_start().context(what)?, &[0]).context(what)?;
+        let report = rustix::fs::open(state_dir.report(), flags, Mode::empty()).context(what)?;
+        std::io::Write::write_all(&mut state_dir.open_start().context(what)?, &[0])
+            .context(what)?;
         rustix::fs::fcntl_setfl(&report, OFlags::empty()).context(what)?;
         let mut text = Vec::new();
         std::fs::File::from(report)
             .read_to_end(&mut text)
             .context(what)?;
         if !text.is_empty() {
-            return Err(BundleError::Process(told(&text)));
+            return Err(BundleError::Process(failure_message(&text)));
         }
         let list = record.hooks.poststart().as_deref().unwrap_or_default();
         let pid = record.process.map_or(0, |process| process.pid);
@@ -60,7 +61,7 @@ impl Containers {
 
     /// Sends a signal to the container's first process, or to all.
     pub fn kill(&self, id: &str, signal: Signal, all: bool) -> Result<(), BundleError> {
-        let (place, record) = self.find(id)?;
+        let (state_dir, record) = self.find(id)?;
         // In a shared pid namespace, the other processes do not exit with the first one.
         let all = all || (signal == Signal::KILL && !record.own_pids);
         if all {
@@ -68,7 +69,7 @@ impl Containers {
             return kill_all(&group, signal);
         }
         let is_over = || BundleError::State("container not running".to_owned());
-        if record.status(&place) == BundleStatus::Stopped {
+        if record.status(&state_dir) == BundleStatus::Stopped {
             return Err(is_over());
         }
         let process = record.process.ok_or_else(is_over)?;
@@ -91,11 +92,11 @@ impl Containers {
                 Err(error) => return Err(error),
             }
         }
-        let (place, record, _lock) = match self.lock(id) {
+        let (state_dir, record, _lock) = match self.lock(id) {
             Err(BundleError::Missing) if force => return Ok(()),
             other => other?,
         };
-        let status = record.status(&place);
+        let status = record.status(&state_dir);
         let is_needed = !matches!(status, BundleStatus::Created | BundleStatus::Stopped);
         if is_needed && !force {
             let text = format!("cannot delete container {id} that is not stopped: {status}");
@@ -103,14 +104,14 @@ impl Containers {
         }
         clear(&record)?;
         let ended = poststop(&record);
-        place.remove()?;
+        state_dir.remove()?;
         ended
     }
 
     /// Freezes all processes of a container.
     pub fn pause(&self, id: &str) -> Result<(), BundleError> {
-        let (place, record, _lock) = self.lock(id)?;
-        match record.status(&place) {
+        let (state_dir, record, _lock) = self.lock(id)?;
+        match record.status(&state_dir) {
             BundleStatus::Created | BundleStatus::Running => freeze(&record, true),
             status => Err(BundleError::State(format!(
                 "container not running or created: {status}"
@@ -120,8 +121,8 @@ impl Containers {
 
     /// Thaws the processes of a paused container.
     pub fn resume(&self, id: &str) -> Result<(), BundleError> {
-        let (place, record, _lock) = self.lock(id)?;
-        match record.status(&place) {
+        let (state_dir, record, _lock) = self.lock(id)?;
+        match record.status(&state_dir) {
             BundleStatus::Paused => freeze(&record, false),
             _ => Err(BundleError::State("container not paused".to_owned())),
         }
@@ -129,7 +130,7 @@ impl Containers {
 
     /// Changes a container's limits. A limit that is `None` is left unchanged.
     pub fn update(&self, id: &str, resources: &LinuxResources) -> Result<(), BundleError> {
-        let (place, record, _lock) = self.lock(id)?;
+        let (state_dir, record, _lock) = self.lock(id)?;
         // Callers send the container's whole `resources` section with each update.
         let (mut resources, devices) = (resources.clone(), plan::device_rules(resources)?);
         if record
@@ -140,7 +141,7 @@ impl Containers {
             resources.set_devices(None);
         }
         let limits = plan::change(&resources)?;
-        if record.status(&place) == BundleStatus::Stopped {
+        if record.status(&state_dir) == BundleStatus::Stopped {
             return Err(BundleError::State("container not running".to_owned()));
         }
         let (host, group) = record.groups()?;
@@ -166,8 +167,8 @@ impl Containers {
 
     /// Returns a container's resource usage.
     pub fn statistics(&self, id: &str) -> Result<Statistics, BundleError> {
-        let (place, record) = self.find(id)?;
-        if record.status(&place) == BundleStatus::Stopped {
+        let (state_dir, record) = self.find(id)?;
+        if record.status(&state_dir) == BundleStatus::Stopped {
             return Err(BundleError::State("container is not running".to_owned()));
         }
         Ok(Statistics::of(&record.groups()?.1))
@@ -196,8 +197,8 @@ fn kill_all(group: &Cgroup, signal: Signal) -> Result<(), BundleError> {
 fn freeze(record: &Record, frozen: bool) -> Result<(), BundleError> {
     let (_, group) = record.groups()?;
     group.freeze(frozen)?;
-    let deadline = Instant::now() + FREEZING;
-    while frozen && !group.stands_still() {
+    let deadline = Instant::now() + FREEZE_TIMEOUT;
+    while frozen && !group.is_fully_frozen() {
         if Instant::now() > deadline {
             group.freeze(false)?;
             let text = "failed to freeze the container: a process is blocked in the kernel";
@@ -221,7 +222,7 @@ pub(super) fn clear(record: &Record) -> Result<(), BundleError> {
         }
         await_end(|| process.is_alive())?;
     }
-    group.remove(CGROUP_PATIENCE)?;
+    group.remove(CGROUP_TIMEOUT)?;
     if record.cgroup.starts_with(CGROUPS) {
         host.remove_parent();
     }

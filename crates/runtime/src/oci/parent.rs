@@ -17,7 +17,7 @@ use crate::sys::fdpass;
 use crate::sys::process::{self, Cloned};
 
 /// How long a killed process may take to exit.
-const ENDING: Duration = Duration::from_secs(10);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The receiver of the master side of a process's terminal.
 #[derive(Clone, Debug)]
@@ -71,7 +71,7 @@ impl ConsoleSockets {
             (Console::None | Console::Caller, false) => (None, None),
             (Console::None, true) => {
                 return Err(BundleError::Options(
-                    "cannot allocate a terminal without --console-socket: its master side needs a receiver",
+                    "cannot allocate a terminal without --console-socket",
                 ));
             }
             (Console::Socket(_), false) => {
@@ -164,28 +164,28 @@ impl NamespaceGuard {
         let pids = namespaces.pids_of.as_ref();
         let pids = pids.map(|path| (u64::from(libc::CLONE_NEWPID.cast_unsigned()), path));
         let joined = namespaces.joined.iter().map(|(flag, path)| (*flag, path));
-        let mut visit = Self { home: Vec::new() };
+        let mut guard = Self { home: Vec::new() };
         for (flag, path) in joined.chain(pids) {
             let what = format_args!("join the namespace {}", path.display());
             // Opening a FIFO must not block.
             let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
             let namespace = rustix::fs::open(path, flags, Mode::empty()).context(what)?;
-            if let Err(error) = visit.enter(flag, namespace.as_fd()) {
-                visit.end()?;
+            if let Err(error) = guard.enter(flag, namespace.as_fd()) {
+                guard.end()?;
                 return Err(error).context(what);
             }
         }
-        Ok(visit)
+        Ok(guard)
     }
 
     /// Enters the pid namespace of a process.
     pub(super) fn pids_of(process: BorrowedFd<'_>) -> Result<Self, BundleError> {
-        let mut visit = Self { home: Vec::new() };
+        let mut guard = Self { home: Vec::new() };
         let flag = u64::from(libc::CLONE_NEWPID.cast_unsigned());
-        visit
+        guard
             .enter(flag, process)
             .context("join the container's pid namespace")?;
-        Ok(visit)
+        Ok(guard)
     }
 
     fn enter(&mut self, flag: u64, namespace: BorrowedFd<'_>) -> io::Result<()> {
@@ -242,25 +242,25 @@ pub(super) fn set_limits(pid: u32, process: &ProcessPlan) -> Result<(), BundleEr
 }
 
 /// Reads the child's next message: `true` for [`READY`], `false` if the parent must act first.
-pub(super) fn hear(socket: &mut File) -> Result<bool, BundleError> {
+pub(super) fn read_ready(socket: &mut File) -> Result<bool, BundleError> {
     let mut byte = [0];
     let what = "read from the container's process";
     if socket.read(&mut byte).context(what)? == 0 {
-        let reason = "it ended before it was ready; has the kernel killed it for want of memory?";
+        let reason = "it exited before it was ready; it may have run out of memory";
         return Err(BundleError::Process(reason.to_owned()));
     }
     match byte {
         [b'{'] => {
             let mut text = byte.to_vec();
             socket.read_to_end(&mut text).context(what)?;
-            Err(BundleError::Process(told(&text)))
+            Err(BundleError::Process(failure_message(&text)))
         }
         [byte] => Ok(byte == READY),
     }
 }
 
 /// Decodes the child's report of a failure.
-pub(super) fn told(text: &[u8]) -> String {
+pub(super) fn failure_message(text: &[u8]) -> String {
     serde_json::from_slice::<ChildFailure>(text).map_or_else(
         |_| String::from_utf8_lossy(text).into_owned(),
         |failure| failure.message,
@@ -286,7 +286,7 @@ pub(super) fn write_pid(file: &Path, pid: u32) -> Result<(), BundleError> {
 
 /// Waits until a killed process has exited.
 pub(super) fn await_end(is_alive: impl Fn() -> bool) -> Result<(), BundleError> {
-    let deadline = Instant::now() + ENDING;
+    let deadline = Instant::now() + EXIT_TIMEOUT;
     while is_alive() {
         if Instant::now() > deadline {
             let text = "the container's process did not exit after SIGKILL".to_owned();

@@ -138,8 +138,8 @@ impl Record {
         Ok((host, group))
     }
 
-    pub(super) fn state(&self, place: &StateDirectory) -> BundleState {
-        let status = self.status(place);
+    pub(super) fn state(&self, state_dir: &StateDirectory) -> BundleState {
+        let status = self.status(state_dir);
         let has_ended = status == BundleStatus::Stopped;
         let process = self.process.filter(|_| !has_ended);
         BundleState {
@@ -155,7 +155,7 @@ impl Record {
         }
     }
 
-    pub(super) fn status(&self, place: &StateDirectory) -> BundleStatus {
+    pub(super) fn status(&self, state_dir: &StateDirectory) -> BundleStatus {
         match self.process {
             None if self.maker.is_alive() => BundleStatus::Creating,
             None => BundleStatus::Stopped,
@@ -163,7 +163,7 @@ impl Record {
             Some(_) if self.groups().is_ok_and(|(_, group)| group.is_frozen()) => {
                 BundleStatus::Paused
             }
-            Some(_) if place.open_start().is_ok() => BundleStatus::Created,
+            Some(_) if state_dir.open_start().is_ok() => BundleStatus::Created,
             Some(_) => BundleStatus::Running,
         }
     }
@@ -252,22 +252,22 @@ impl Containers {
         Self { root, uses_systemd }
     }
 
-    pub(super) fn place(&self, id: &str) -> Result<StateDirectory, BundleError> {
+    pub(super) fn state_dir(&self, id: &str) -> Result<StateDirectory, BundleError> {
         check_id(id)?;
         Ok(StateDirectory(self.root.join(id)))
     }
 
     pub(super) fn find(&self, id: &str) -> Result<(StateDirectory, Record), BundleError> {
-        let place = self.place(id)?;
-        let record = place.read()?;
-        Ok((place, record))
+        let state_dir = self.state_dir(id)?;
+        let record = state_dir.read()?;
+        Ok((state_dir, record))
     }
 
     /// Finds a container and locks it against concurrent changes.
     pub(super) fn lock(&self, id: &str) -> Result<(StateDirectory, Record, Lock), BundleError> {
-        let place = self.place(id)?;
-        let what = format_args!("lock {}", place.0.display());
-        let directory = match File::open(&place.0) {
+        let state_dir = self.state_dir(id)?;
+        let what = format_args!("lock {}", state_dir.0.display());
+        let directory = match File::open(&state_dir.0) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Err(BundleError::Missing);
             }
@@ -275,16 +275,16 @@ impl Containers {
         };
         rustix::fs::flock(&directory, FlockOperation::LockExclusive).context(what)?;
         // The previous holder of the lock may have removed the container.
-        let record = place.read()?;
+        let record = state_dir.read()?;
         let lock = Lock {
             _directory: directory,
         };
-        Ok((place, record, lock))
+        Ok((state_dir, record, lock))
     }
 
     /// Creates the directory of a container with its first record.
     pub(super) fn begin(&self, record: &Record) -> Result<StateDirectory, BundleError> {
-        let place = self.place(&record.id)?;
+        let state_dir = self.state_dir(&record.id)?;
         let fresh = StateDirectory(self.root.join(format!(".new-{}", std::process::id())));
         let make = || -> io::Result<()> {
             let mut builder = fs::DirBuilder::new();
@@ -300,15 +300,15 @@ impl Containers {
         let made = make()
             .context(format_args!("create {}", fresh.0.display()))
             .and_then(|()| fresh.save(record))
-            .and_then(|()| match fs::rename(&fresh.0, &place.0) {
+            .and_then(|()| match fs::rename(&fresh.0, &state_dir.0) {
                 // It replaces an empty directory, which a killed command may have left.
                 Err(error) if is_taken(&error) => Err(BundleError::Exists),
-                other => other.context(format_args!("create {}", place.0.display())),
+                other => other.context(format_args!("create {}", state_dir.0.display())),
             });
         if made.is_err() {
             let _ = fs::remove_dir_all(&fresh.0);
         }
-        made.map(|()| place)
+        made.map(|()| state_dir)
     }
 
     /// All containers, by their ids.
@@ -332,8 +332,8 @@ impl Containers {
 
     /// Returns the state of a container.
     pub fn state(&self, id: &str) -> Result<BundleState, BundleError> {
-        let (place, record) = self.find(id)?;
-        Ok(record.state(&place))
+        let (state_dir, record) = self.find(id)?;
+        Ok(record.state(&state_dir))
     }
 
     /// Returns the spec of the container's first process, as a template for additional processes.

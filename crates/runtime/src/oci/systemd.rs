@@ -15,7 +15,7 @@ use crate::plan::InvalidSpec;
 const SOCKET: &str = "/run/systemd/private";
 
 /// The timeout for systemd's reply, and then for the scope to appear.
-const PATIENCE: Duration = Duration::from_secs(25);
+const TIMEOUT: Duration = Duration::from_secs(25);
 
 /// The scope of a container.
 #[derive(Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ impl Scope {
         };
         let parts: Vec<&str> = path.split(':').collect();
         let [slice, prefix, name] = parts[..] else {
-            return invalid("is not slice:prefix:name, which --systemd-cgroup needs");
+            return invalid("must have the form slice:prefix:name with --systemd-cgroup");
         };
         let is_unit = |text: &str| !text.is_empty() && !text.contains('/');
         let slice = if slice.is_empty() {
@@ -46,10 +46,10 @@ impl Scope {
             slice
         };
         if !is_unit(slice) || slice.strip_suffix(".slice").is_none() {
-            return invalid("does not begin with the name of a slice");
+            return invalid("must start with a slice name, such as system.slice");
         }
         if !is_unit(name) || prefix.contains('/') || name.strip_suffix(".slice").is_some() {
-            return invalid("does not name a scope");
+            return invalid("must end with a scope name, without slashes");
         }
         let dash = if prefix.is_empty() { "" } else { "-" };
         Ok(Self {
@@ -103,7 +103,7 @@ impl Scope {
         manager("StartTransientUnit", "ssa(sv)a(sa(sv))", &call.bytes).context(what)?;
         // The reply only confirms that the job was queued.
         let file = format!("/proc/{pid}/cgroup");
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let place = format!("/{}", self.unit);
         while !fs::read_to_string(&file).context(what)?.contains(&place) {
             if Instant::now() > deadline {
@@ -139,7 +139,7 @@ pub(super) fn forget(unit: &str) {
 /// Calls a method of systemd's manager, and waits for the answer.
 fn manager(method: &str, signature: &str, body: &[u8]) -> io::Result<()> {
     let mut socket = UnixStream::connect(SOCKET)?;
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
     let user = rustix::process::getuid().as_raw().to_string();
     // Hex-encode the ASCII digits, which puts a 3 before each.
     let user: String = user.chars().flat_map(|digit| ['3', digit]).collect();
@@ -149,7 +149,7 @@ fn manager(method: &str, signature: &str, body: &[u8]) -> io::Result<()> {
     reader.read_line(&mut line)?;
     if !line.starts_with("OK ") {
         return Err(io::Error::other(format!(
-            "unexpected reply {:?}",
+            "systemd rejected the authentication: {:?}",
             line.trim_end()
         )));
     }

@@ -71,7 +71,7 @@ impl BundlePlan {
         container.device_rules = device_rules(&container)?;
         let reached = reached(&container.namespaces);
         if (hostname.is_some() || domainname.is_some()) && !reached.owns(libc::CLONE_NEWUTS) {
-            let reason = "would be the host's: there is no UTS namespace for the container";
+            let reason = "cannot be set without a UTS namespace";
             return Err(InvalidSpec::invalid("hostname", reason));
         }
         (container.hostname, container.domainname) = (hostname, domainname);
@@ -213,7 +213,7 @@ fn mappings(linux: &mut Linux) -> Result<Option<Mappings>, InvalidSpec> {
         (false, true, true) => Ok(None),
         (false, ..) => invalid(
             "linux.uidMappings/gidMappings",
-            "need a new user namespace; joining an existing one is not supported",
+            "ID mappings need a new user namespace; joining an existing one is not supported",
         ),
         (true, true, _) => invalid("linux.uidMappings", "required for a user namespace"),
         (true, _, true) => invalid("linux.gidMappings", "required for a user namespace"),
@@ -331,7 +331,10 @@ mod tests {
         assert_eq!(made.sysctls.len(), 1);
         joined["linux"]["namespaces"] = json!([{"type": "mount"}]);
         let text = plan(joined.clone()).expect_err("refused").to_string();
-        assert!(text.starts_with("hostname: would be the host's"), "{text}");
+        assert!(
+            text.starts_with("hostname: cannot be set without a UTS namespace"),
+            "{text}"
+        );
         joined["hostname"] = json!("");
         let text = plan(joined).expect_err("refused").to_string();
         assert!(text.contains("net.ipv4.ping_group_range"), "{text}");

@@ -36,15 +36,15 @@ pub(crate) struct PrivateFile {
 
 impl ExternalRuntime {
     /// The `config.json` of a container with these mounts.
-    pub(crate) fn config(&self, mounts: &[MountPlan], place: HostPaths<'_>) -> Spec {
+    pub(crate) fn config(&self, mounts: &[MountPlan], host: HostPaths<'_>) -> Spec {
         let mut spec = self.spec.clone();
         // No newer feature is used, and some runtimes reject newer versions.
         spec.set_version("1.0.2".to_owned());
         if let Some(root) = spec.root_mut() {
-            root.set_path(place.root);
+            root.set_path(host.root);
         }
         let asked = spec.mounts().clone().unwrap_or_default();
-        let asked = asked.into_iter().zip(mounts).zip(place.bound);
+        let asked = asked.into_iter().zip(mounts).zip(host.bound);
         let mut all: Vec<Mount> = asked
             .map(|((asked, mount), bound)| match bound {
                 Some(source) => {
@@ -58,7 +58,7 @@ impl ExternalRuntime {
                 None => asked,
             })
             .collect();
-        let files = place.files.iter();
+        let files = host.files.iter();
         let files = files.map(|file| bind(&file.source, &file.target, file.read_only, Vec::new()));
         all.extend(files);
         let spread = |kind: &str| {
@@ -77,7 +77,7 @@ impl ExternalRuntime {
         };
         spec.set_mounts(Some(all));
         if let Some(process) = spec.process_mut() {
-            settle(process, place.user, place.home, place.descriptors);
+            settle(process, host.user, host.home, host.descriptors);
         }
         if let Some(linux) = spec.linux_mut() {
             let devices = linux.resources().as_ref();
@@ -85,7 +85,7 @@ impl ExternalRuntime {
             let mut resources = LinuxResources::default();
             resources.set_devices(devices);
             linux.set_resources(Some(resources));
-            linux.set_cgroups_path(Some(place.cgroup));
+            linux.set_cgroups_path(Some(host.cgroup));
             linux.set_rootfs_propagation(propagation.map(str::to_owned));
         }
         spec
@@ -162,7 +162,7 @@ mod tests {
         let bound = |mount: &MountPlan| {
             matches!(mount.kind, MountKind::Bind { .. }).then(|| PathBuf::from("/run/c/mounts/7"))
         };
-        let place = HostPaths {
+        let host = HostPaths {
             root: "/run/c/rootfs".into(),
             bound: plans.iter().map(bound).collect(),
             files: vec![PrivateFile {
@@ -179,7 +179,7 @@ mod tests {
                 hard: 4096,
             },
         };
-        let config = serde_json::to_value(other.config(&plans, place)).expect("plain data");
+        let config = serde_json::to_value(other.config(&plans, host)).expect("plain data");
         let mounts = config["mounts"].as_array().expect("mounts");
         let [.., data, hosts] = &mounts[..] else {
             panic!("two mounts at least: {mounts:?}");

@@ -51,7 +51,7 @@ pub(super) fn check(file: &ContainerFile) -> Result<(), InvalidSpec> {
         return Err(invalid("contains a NUL character"));
     }
     if file.mode > 0o7777 {
-        return Err(invalid("the mode has more than permission bits"));
+        return Err(invalid("the mode must be at most 07777"));
     }
     // The kernel treats the largest ID as "leave unchanged".
     if file.uid == u32::MAX || file.gid == u32::MAX {

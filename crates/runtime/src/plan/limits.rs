@@ -70,7 +70,7 @@ pub(super) fn limits(resources: &LinuxResources) -> Result<Limits, InvalidSpec> 
         if limits.swappiness.is_some_and(|value| value > 100) {
             return Err(InvalidSpec::invalid(
                 "linux.resources.memory.swappiness",
-                "must be 0 to 100",
+                "must be between 0 and 100",
             ));
         }
     }

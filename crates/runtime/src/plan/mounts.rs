@@ -82,13 +82,13 @@ pub(super) fn mount_plan(
     };
     let is_tmpfs = matches!(&kind, MountKind::Filesystem { kind, .. } if kind == "tmpfs");
     if words.tmpfs_copy_up && !is_tmpfs {
-        return Err(invalid("tmpcopyup is for tmpfs only"));
+        return Err(invalid("the tmpcopyup option requires a tmpfs mount"));
     }
     if words.bind_copy_up && !matches!(kind, MountKind::Bind { .. } | MountKind::Within { .. }) {
-        return Err(invalid("copyup is for bind mounts only"));
+        return Err(invalid("the copyup option requires a bind mount"));
     }
     if words.subpath.is_some() && !kind.is_bind() {
-        return Err(invalid("subpath is for bind mounts only"));
+        return Err(invalid("the subpath option requires a bind mount"));
     }
     // A recursive option overrides the plain one, whatever their order.
     let (top, recursive) = (words.top, words.recursive);
@@ -362,8 +362,8 @@ mod tests {
         assert!(text("ext4", "/dev/vda", &[]).contains("mounts.type \"ext4\""));
         assert!(text("bind", "relative", &["bind"]).contains("absolute source"));
         assert!(text("bind", "/srv", &["bind", "idmap"]).contains("idmap"));
-        assert!(text("bind", "/srv", &["bind", "tmpcopyup"]).contains("tmpfs only"));
-        assert!(text("tmpfs", "tmpfs", &["copyup"]).contains("bind mounts only"));
-        assert!(text("tmpfs", "tmpfs", &["subpath=x"]).contains("bind mounts only"));
+        assert!(text("bind", "/srv", &["bind", "tmpcopyup"]).contains("requires a tmpfs mount"));
+        assert!(text("tmpfs", "tmpfs", &["copyup"]).contains("requires a bind mount"));
+        assert!(text("tmpfs", "tmpfs", &["subpath=x"]).contains("requires a bind mount"));
     }
 }

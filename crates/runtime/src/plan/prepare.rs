@@ -67,8 +67,7 @@ impl Plan {
         let domainname = spec.domainname().clone().filter(|name| !name.is_empty());
         for (field, name) in [("hostname", &hostname), ("domainname", &domainname)] {
             if name.is_some() && !namespaces.owns(libc::CLONE_NEWUTS) {
-                let reason =
-                    "would be that of others too: the UTS namespace is not the container's own";
+                let reason = "cannot be set unless the container has its own UTS namespace";
                 return Err(InvalidSpec::invalid(field, reason));
             }
         }
@@ -88,7 +87,7 @@ impl Plan {
         }
         let other = match request.runtime {
             Some(_) if request.init => {
-                let reason = "the init process is Shoal's own: leave it out with another runtime";
+                let reason = "cannot be used with an external runtime";
                 return Err(InvalidSpec::invalid("init", reason));
             }
             Some(program) => Some(ExternalRuntime {
@@ -217,7 +216,7 @@ fn group(linux: &Linux) -> Result<Option<String>, InvalidSpec> {
         }
         _ => Err(InvalidSpec::invalid(
             "linux.cgroupsPath",
-            format!("{} is not an absolute path without \"..\"", path.display()),
+            format!("{} must be an absolute path without \"..\"", path.display()),
         )),
     }
 }
@@ -332,7 +331,7 @@ pub(super) fn process_plan(
     {
         return Err(InvalidSpec::invalid(
             "process.oomScoreAdj",
-            format!("{score} is not in -1000..=1000"),
+            format!("{score} must be between -1000 and 1000"),
         ));
     }
     let mut rlimits = Vec::new();

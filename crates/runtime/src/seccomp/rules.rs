@@ -118,7 +118,7 @@ pub enum SeccompError {
     #[error("linux.seccomp.{0} is not supported")]
     Unsupported(&'static str),
     /// An argument index beyond a call's sixth argument.
-    #[error("linux.seccomp.syscalls: argument index {0} is not in 0..=5")]
+    #[error("linux.seccomp.syscalls: argument index {0} must be between 0 and 5")]
     Argument(usize),
     /// The profile needs more instructions than the kernel takes (`BPF_MAXINSNS`, 4096).
     #[error(

@@ -18,10 +18,10 @@ use crate::paths::Paths;
 use crate::process_info::{self, process_of};
 
 /// How long the killed processes of a partly created container may take to exit.
-const DEATH_PATIENCE: Duration = Duration::from_secs(2);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long the killed processes of an exec may take to exit.
-const EXEC_PATIENCE: Duration = Duration::from_millis(200);
+const EXEC_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The result of adoption.
 #[derive(Default)]
@@ -118,7 +118,7 @@ pub(super) fn adopt_one(
         // No client waits for these execs any more. A busy cgroup is removed later with the
         // container's.
         let _ = exec.kill();
-        let _ = exec.remove(EXEC_PATIENCE);
+        let _ = exec.remove(EXEC_TIMEOUT);
     }
     let is_child = process_info::parent(record.pid) == Some(std::process::id());
     let mut container = Container::new(own, record, cgroup, output, Stage::Exited);
@@ -174,7 +174,7 @@ pub(super) fn discard(id: &str, paths: &Paths, cgroups: &CgroupHost) -> Vec<Stri
         if let Err(error) = cgroup.kill() {
             errors.push(chain(&error));
         }
-        let deadline = Instant::now() + DEATH_PATIENCE;
+        let deadline = Instant::now() + EXIT_TIMEOUT;
         while cgroup.is_populated() && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(1));
         }

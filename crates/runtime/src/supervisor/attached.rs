@@ -115,7 +115,7 @@ impl Server {
     }
 
     /// Sends the latest batch to the container's clients.
-    pub(super) fn hand_out(&mut self, owner: u64, stream: Stream) {
+    pub(super) fn broadcast(&mut self, owner: u64, stream: Stream) {
         let Some(container) = self.containers.get(&owner) else {
             return;
         };
@@ -134,7 +134,7 @@ impl Server {
                 }
             }
         }
-        self.keep_pace(owner);
+        self.apply_backpressure(owner);
     }
 
     pub(super) fn client_ready(&mut self, key: u64, flags: epoll::EventFlags) {
@@ -145,7 +145,7 @@ impl Server {
             self.send_to(key);
         }
         if let Some(owner) = owner {
-            self.keep_pace(owner);
+            self.apply_backpressure(owner);
         }
     }
 
@@ -182,7 +182,7 @@ impl Server {
     }
 
     /// Suspends or resumes reading a container's output, depending on its slowest client.
-    fn keep_pace(&mut self, owner: u64) {
+    fn apply_backpressure(&mut self, owner: u64) {
         let Some(container) = self.containers.get_mut(&owner) else {
             return;
         };

@@ -220,7 +220,7 @@ impl Container {
     }
 
     /// Looks up the container's cgroups again; see [`CgroupHost::again`].
-    pub(super) fn look_for_groups(&mut self, cgroups: &CgroupHost) {
+    pub(super) fn refresh_groups(&mut self, cgroups: &CgroupHost) {
         if let Some(group) = cgroups.again(&self.cgroup) {
             self.cgroup = group;
         }

@@ -7,7 +7,7 @@ use rustix::fs::{Mode, OFlags};
 
 use super::container::{self, Container, Record, Stage};
 use super::directories::{
-    self, CGROUP_PATIENCE, make_bundle, make_state, renew_state, step, write_etc,
+    self, CGROUP_TIMEOUT, make_bundle, make_state, renew_state, step, write_etc,
 };
 use super::journal::Output;
 use super::log::note;
@@ -37,10 +37,10 @@ pub(super) fn make(
         adopt::discard(&plan.id, paths, cgroups);
     }
     let data = sandbox.as_mut().and_then(|sandbox| sandbox.data.take());
-    let (made_state, of_request) =
-        make_state(plan, &own, data).inspect_err(|_| sandbox.iter().for_each(Sandbox::retire))?;
+    let (made_state, etc_written) =
+        make_state(plan, &own, data).inspect_err(|_| sandbox.iter().for_each(Sandbox::destroy))?;
     let moved = sandbox.and_then(|sandbox| {
-        let moved = move_in(plan, &own, cgroups, descriptors, made_state, sandbox);
+        let moved = create_in_sandbox(plan, &own, cgroups, descriptors, made_state, sandbox);
         let failed = |failure: &Failure| {
             note(&format!(
                 "failed to create the container in a sandbox: {failure:?}"
@@ -49,7 +49,7 @@ pub(super) fn make(
         moved.inspect_err(failed).ok()
     });
     // A container in a sandbox needs these files only when it starts.
-    let written = if of_request {
+    let written = if etc_written {
         Ok(())
     } else {
         write_etc(plan, &own)
@@ -59,12 +59,12 @@ pub(super) fn make(
         // Retry without the sandbox, which may just have been killed. An error in the plan will
         // occur again.
         (Ok(()), None) => {
-            let state = if of_request {
+            let state = if etc_written {
                 Ok(())
             } else {
                 renew_state(&own)
             };
-            state.and_then(|()| make_at_once(plan, &own, cgroups, descriptors, made_state))
+            state.and_then(|()| create_directly(plan, &own, cgroups, descriptors, made_state))
         }
         (Err(failure), moved) => {
             if let Some(container) = moved {
@@ -76,7 +76,7 @@ pub(super) fn make(
     if result.is_err() {
         let groups = cgroups.of(&own.group());
         let _ = groups.kill();
-        let _ = groups.remove(CGROUP_PATIENCE);
+        let _ = groups.remove(CGROUP_TIMEOUT);
         let _ = fs::remove_dir_all(&own.bundle);
         if made_state {
             let _ = fs::remove_dir_all(&own.state);
@@ -86,7 +86,7 @@ pub(super) fn make(
 }
 
 /// Creates a container without a sandbox.
-fn make_at_once(
+fn create_directly(
     plan: &Plan,
     own: &ContainerPaths,
     cgroups: &mut CgroupHost,
@@ -117,7 +117,7 @@ fn make_at_once(
         container::open_reader(&own.report_fifo()).map_err(step("open", &own.report_fifo()))?;
     let (output, fifos) = open_output(plan, own)?;
     let relay = if plan.process.terminal {
-        Some(relay::start(own).map_err(step("relay the terminal of", &own.bundle))?)
+        Some(relay::start(own).map_err(step("start the terminal relay in", &own.bundle))?)
     } else {
         None
     };
@@ -170,7 +170,7 @@ fn make_at_once(
 ///
 /// Its process works in parallel with the remaining steps. The container is ready only once the supervisor has read its
 /// report.
-fn move_in(
+fn create_in_sandbox(
     plan: &Plan,
     own: &ContainerPaths,
     cgroups: &CgroupHost,
@@ -185,7 +185,7 @@ fn move_in(
     let relay = plan.process.terminal.then(|| relay::start(&sandbox.paths));
     let moved = relay
         .transpose()
-        .map_err(step("relay the terminal of", &sandbox.paths.bundle))
+        .map_err(step("start the terminal relay in", &sandbox.paths.bundle))
         .and_then(|relay| {
             let given = sandbox.give(plan, relay);
             given.map_err(step("send the container's plan to", &sandbox.paths.bundle))
@@ -199,9 +199,9 @@ fn move_in(
         .and_then(|()| {
             fs::rename(&sandbox.paths.bundle, &own.bundle).map_err(step("create", &own.bundle))
         });
-    moved.inspect_err(|_| sandbox.retire())?;
+    moved.inspect_err(|_| sandbox.destroy())?;
     sandbox.paths = own.clone();
-    let (output, fifos) = open_output(plan, own).inspect_err(|_| sandbox.retire())?;
+    let (output, fifos) = open_output(plan, own).inspect_err(|_| sandbox.destroy())?;
     Ok(Container {
         pidfd: Some(sandbox.pidfd),
         fifos,
@@ -235,25 +235,26 @@ fn record(plan: &Plan, made_state: bool) -> Record {
 /// Saves the state that another supervisor needs to adopt the container.
 fn write_records(
     plan: &Plan,
-    place: &ContainerPaths,
+    paths: &ContainerPaths,
     record: &Record,
     descriptors: &Rlimit,
 ) -> Result<(), Failure> {
-    container::save(place, record).map_err(step("write", &place.record()))?;
+    container::save(paths, record).map_err(step("write", &paths.record()))?;
     let confinement = Confinement {
         process: plan.process.clone(),
         seccomp: plan.seccomp.clone(),
         descriptors: descriptors.clone(),
     };
     let confinement = serde_json::to_vec(&confinement).expect("plain data always becomes JSON");
-    fs::write(place.confinement(), confinement).map_err(step("write", &place.confinement()))
+    fs::write(paths.confinement(), confinement).map_err(step("write", &paths.confinement()))
 }
 
 fn open_output(
     plan: &Plan,
     own: &ContainerPaths,
 ) -> Result<(Output, [Option<OwnedFd>; 2]), Failure> {
-    let output = Output::open(&plan.id, own, &plan.log).map_err(step("open log", &own.log()))?;
+    let output =
+        Output::open(&plan.id, own, &plan.log).map_err(step("open the log", &own.log()))?;
     let outputs = container::open_outputs(own).map_err(step("open", &own.bundle))?;
     Ok((output, outputs))
 }

@@ -19,7 +19,7 @@ use crate::protocol::Failure;
 use crate::state::Stream;
 
 /// How long dying processes may keep a cgroup busy.
-pub(super) const CGROUP_PATIENCE: Duration = Duration::from_millis(500);
+pub(super) const CGROUP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Creates the container's state directory, from `data` if that was prepared. Returns whether the directory is new, and
 /// whether the `/etc` files are already written.
@@ -32,7 +32,7 @@ pub(super) fn make_state(
         let failed = step("open layers directory", &plan.rootfs.layers_dir);
         return Err(failed(NotFound.into()));
     }
-    if data.is_some_and(|data| data.become_of(own)) {
+    if data.is_some_and(|data| data.assign_to(own)) {
         return Ok((true, false));
     }
     let made = ensure_state(own)?;
@@ -155,7 +155,7 @@ impl SandboxData {
     }
 
     /// Moves the directory to the container. Returns `false` if the container already has one.
-    fn become_of(mut self, own: &ContainerPaths) -> bool {
+    fn assign_to(mut self, own: &ContainerPaths) -> bool {
         let rename = |data: &mut ContainerPaths| {
             renameat_with(CWD, &data.state, CWD, &own.state, RenameFlags::NOREPLACE).is_ok()
         };
@@ -199,7 +199,7 @@ pub(super) fn make_bundle(own: &ContainerPaths) -> Result<(), Failure> {
 /// errors.
 pub(super) fn remove(paths: &ContainerPaths, cgroup: &Cgroup) -> Vec<String> {
     let mut errors = Vec::new();
-    if let Err(error) = cgroup.remove_with_keeper(CGROUP_PATIENCE) {
+    if let Err(error) = cgroup.remove_with_keeper(CGROUP_TIMEOUT) {
         errors.push(chain(&error));
     }
     if let Err(error) = ignore(NotFound, fs::remove_dir_all(&paths.bundle)) {

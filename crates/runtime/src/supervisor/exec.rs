@@ -29,7 +29,7 @@ use crate::sys::process::{self, Cloned};
 /// How often the cgroup of an exited process is polled until it is empty.
 const EMPTY_INTERVAL: Duration = Duration::from_millis(2);
 /// The timeout for the cgroup to become empty. Killed processes may hang in the kernel.
-const EMPTY_PATIENCE: Duration = Duration::from_secs(2);
+const EMPTY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most bytes read per event, so that a noisy process does not delay other work.
 const READ: usize = 64 * 1024;
 /// The upper bound on captured output, regardless of the requested limit.
@@ -45,7 +45,7 @@ pub(super) enum EventSource {
 
 /// A running command and its handles.
 pub(super) struct Exec {
-    pub(super) asker: Waiter,
+    pub(super) waiter: Waiter,
     /// Only the cgroup that was created for this command.
     group: Cgroup,
     pidfd: OwnedFd,
@@ -117,13 +117,18 @@ impl Exec {
 
 impl Server {
     /// Starts a process in a running container. The reply is sent when it exits.
-    pub(super) fn exec(&mut self, asker: Waiter, id: &str, plan: &ExecPlan) -> Result<(), Failure> {
+    pub(super) fn exec(
+        &mut self,
+        waiter: Waiter,
+        id: &str,
+        plan: &ExecPlan,
+    ) -> Result<(), Failure> {
         let key = self.key(id)?;
         if self.upgrade.is_some() {
             return Err(Failure::Interrupted);
         }
         let container = self.containers.get_mut(&key).ok_or(Failure::NotFound)?;
-        container.look_for_groups(&self.cgroups);
+        container.refresh_groups(&self.cgroups);
         if container.stage != Stage::Running {
             return Err(Failure::state("the container is not running"));
         }
@@ -133,7 +138,7 @@ impl Server {
         self.next_key += 1;
         let groups = container.cgroup.make_exec(number)?;
         let own = groups.own_part();
-        let exec = make(asker, &first, &groups, &confinement, plan).inspect_err(|_| {
+        let exec = make(waiter, &first, &groups, &confinement, plan).inspect_err(|_| {
             let _ = own.remove(Duration::ZERO);
         })?;
         let watched = self.watch_exec(number, &exec);
@@ -160,7 +165,7 @@ impl Server {
         if let Some(exec) = self.execs.remove(&key) {
             exec.kill();
             let _ = waitid(WaitId::PidFd(exec.pidfd.as_fd()), WaitIdOptions::EXITED);
-            let _ = exec.group.remove(EMPTY_PATIENCE);
+            let _ = exec.group.remove(EMPTY_TIMEOUT);
         }
     }
 
@@ -209,7 +214,7 @@ impl Server {
         let Some((code, at)) = exec.ended else {
             return;
         };
-        let late = at.elapsed() > EMPTY_PATIENCE;
+        let late = at.elapsed() > EMPTY_TIMEOUT;
         if exec.group.is_populated() && !late {
             // Without `cgroup.kill`, a process may have forked while the others were killed.
             let _ = exec.group.kill();
@@ -224,14 +229,14 @@ impl Server {
             return;
         }
         if let Some(exec) = self.execs.remove(&key) {
-            let asker = exec.asker;
+            let waiter = exec.waiter;
             let reply = exec.answer(code);
-            self.reply(asker, &reply, Vec::new());
+            self.reply(waiter, &reply, Vec::new());
         }
     }
 
     /// Kills commands that have timed out, and sends the replies for those that have exited.
-    pub(super) fn look_after_execs(&mut self) {
+    pub(super) fn poll_execs(&mut self) {
         let now = Instant::now();
         let mut ending = Vec::new();
         for (key, exec) in &mut self.execs {
@@ -256,8 +261,8 @@ impl Server {
         }
     }
 
-    /// How long until [`Self::look_after_execs`] has something to do.
-    pub(super) fn patience_with_execs(&self) -> Option<Duration> {
+    /// How long until [`Self::poll_execs`] has something to do.
+    pub(super) fn execs_timeout(&self) -> Option<Duration> {
         let now = Instant::now();
         let of = |exec: &Exec| match (exec.ended, exec.deadline) {
             (Some(_), _) => Some(EMPTY_INTERVAL),
@@ -269,7 +274,7 @@ impl Server {
 
 /// Creates the process.
 fn make(
-    asker: Waiter,
+    waiter: Waiter,
     container: &OwnedFd,
     groups: &Cgroup,
     confinement: &Confinement,
@@ -308,7 +313,7 @@ fn make(
     let limit = plan.output_limit.min(OUTPUT_LIMIT);
     let timeout = plan.timeout_ms.map(Duration::from_millis);
     Ok(Exec {
-        asker,
+        waiter,
         group: groups.own_part(),
         pidfd,
         output: Some(output),

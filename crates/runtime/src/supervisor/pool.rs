@@ -118,7 +118,7 @@ impl Pool {
             self.lower = to_mount(plan).to_vec();
             // The existing sandboxes have the old shape.
             for (_, sandbox) in std::mem::take(&mut self.sandboxes) {
-                sandbox.retire();
+                sandbox.destroy();
             }
         }
         false
@@ -174,7 +174,7 @@ impl Server {
             if !sandbox.has_ended() {
                 return Some(sandbox);
             }
-            sandbox.retire();
+            sandbox.destroy();
         }
     }
 
@@ -183,29 +183,29 @@ impl Server {
         let Some(sandbox) = self.pool.sandboxes.get_mut(&key) else {
             return;
         };
-        let mut said = [0; 4096];
-        let count = rustix::io::read(&sandbox.report, &mut said).unwrap_or(0);
-        if said[..count] == [WARM] {
+        let mut message = [0; 4096];
+        let count = rustix::io::read(&sandbox.report, &mut message).unwrap_or(0);
+        if message[..count] == [WARM] {
             sandbox.ready = true;
             return;
         }
         if count == 0 && !sandbox.has_ended() {
             return;
         }
-        let reason = serde_json::from_slice::<child::ChildFailure>(&said[..count]);
+        let reason = serde_json::from_slice::<child::ChildFailure>(&message[..count]);
         let reason = reason.map_or_else(
             |_| "its process exited".to_owned(),
             |failure| failure.message,
         );
         note(&format!("discarding sandbox {}: {reason}", sandbox.name));
         if let Some(sandbox) = self.pool.sandboxes.remove(&key) {
-            sandbox.retire();
+            sandbox.destroy();
         }
         self.pool.not_before = Some(Instant::now() + RETRY);
     }
 
-    /// How long until [`Self::tend_pool`] has work to do, or `None` if only an event can cause any.
-    pub(super) fn patience_with_pool(&self) -> Option<Duration> {
+    /// How long until [`Self::maintain_pool`] has work to do, or `None` if only an event can cause any.
+    pub(super) fn pool_timeout(&self) -> Option<Duration> {
         if self.stopping || self.upgrade.is_some() {
             return None;
         }
@@ -215,16 +215,16 @@ impl Server {
     }
 
     /// Creates or removes one sandbox, if that is due.
-    pub(super) fn tend_pool(&mut self) {
+    pub(super) fn maintain_pool(&mut self) {
         let now = Instant::now();
-        let due = self.patience_with_pool();
+        let due = self.pool_timeout();
         if due != Some(Duration::ZERO) {
             return;
         }
         let wanted = self.pool.demand.wanted(now);
         if self.pool.sandboxes.len() > wanted {
             if let Some((_, sandbox)) = self.pool.sandboxes.pop_first() {
-                sandbox.retire();
+                sandbox.destroy();
             }
         } else if self.pool.sandboxes.len() < wanted
             && let Err(failure) = self.add_sandbox()
@@ -251,7 +251,7 @@ impl Server {
         self.next_key += 1;
         for fd in [&sandbox.pidfd, &sandbox.report] {
             if let Err(error) = Source::Sandbox(key).watch(&self.epoll, fd) {
-                sandbox.retire();
+                sandbox.destroy();
                 return Err(step("watch the sandbox")(error));
             }
         }
@@ -310,9 +310,9 @@ impl Server {
     }
 
     /// Removes all sandboxes.
-    pub(super) fn retire_pool(&mut self) {
+    pub(super) fn destroy_pool(&mut self) {
         for (_, sandbox) in std::mem::take(&mut self.pool.sandboxes) {
-            sandbox.retire();
+            sandbox.destroy();
         }
     }
 }

@@ -23,12 +23,12 @@ use crate::sys::terminal::{self, TerminalSize};
 use crate::sys::{fdpass, process};
 
 /// How often a relay whose output is not being read checks that its container still exists.
-const LOOK: Timespec = Timespec {
+const CHECK_INTERVAL: Timespec = Timespec {
     tv_sec: 1,
     tv_nsec: 0,
 };
 /// How often a write to a full terminal is retried. The kernel does not always report when it becomes writable.
-const AGAIN: Timespec = Timespec {
+const RETRY_INTERVAL: Timespec = Timespec {
     tv_sec: 0,
     tv_nsec: 50_000_000,
 };
@@ -146,8 +146,8 @@ fn relay(master: &fs::File, fifos: &Fifos) -> io::Result<()> {
         };
         let input = PollFd::new(&fifos.input, wanted);
         let pause = match (typed.is_empty(), shown.is_empty()) {
-            (false, _) => Some(&AGAIN),
-            (true, false) => Some(&LOOK),
+            (false, _) => Some(&RETRY_INTERVAL),
+            (true, false) => Some(&CHECK_INTERVAL),
             (true, true) => None,
         };
         let mut events = [output, input, PollFd::new(&fifos.sizes, PollFlags::IN)];
@@ -190,20 +190,20 @@ impl RelayBuffer {
             match from.read(&mut self.buffer) {
                 Ok(0) => return Ok(false),
                 Ok(count) => self.bytes = 0..count,
-                Err(error) if is_passing(&error) => return Ok(true),
+                Err(error) if is_transient(&error) => return Ok(true),
                 Err(error) => return Err(error),
             }
         }
         match to.write(&self.buffer[self.bytes.clone()]) {
             Ok(count) => self.bytes.start += count,
-            Err(error) if is_passing(&error) => {}
+            Err(error) if is_transient(&error) => {}
             Err(error) => return Err(error),
         }
         Ok(true)
     }
 }
 
-fn is_passing(error: &io::Error) -> bool {
+fn is_transient(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted
@@ -215,7 +215,7 @@ fn take_size(master: &fs::File, mut sizes: &fs::File) -> io::Result<()> {
     // Each size was written atomically.
     let mut buffer = [0; 64 * TerminalSize::BYTES];
     let count = match sizes.read(&mut buffer) {
-        Err(error) if is_passing(&error) => return Ok(()),
+        Err(error) if is_transient(&error) => return Ok(()),
         other => other?,
     };
     match buffer[..count].last_chunk() {

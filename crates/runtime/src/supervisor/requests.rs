@@ -24,19 +24,19 @@ use crate::sys::process;
 type Answer = (Reply, Vec<OwnedFd>);
 
 impl Server {
-    pub(super) fn request(&mut self, asker: Waiter, request: Request) {
+    pub(super) fn request(&mut self, waiter: Waiter, request: Request) {
         self.postpone_pool();
-        if let Some(result) = self.handle(asker, request).transpose() {
-            self.answer(asker, result);
+        if let Some(result) = self.handle(waiter, request).transpose() {
+            self.answer(waiter, result);
         }
     }
 
     /// Handles a request. Returns `None` if a later event sends the reply.
-    fn handle(&mut self, asker: Waiter, request: Request) -> Result<Option<Answer>, Failure> {
+    fn handle(&mut self, waiter: Waiter, request: Request) -> Result<Option<Answer>, Failure> {
         let reply = match request {
             Request::Hello { exits } => {
                 for (id, status) in exits {
-                    self.told_status(&id, status);
+                    self.accept_status(&id, status);
                 }
                 Some(Reply::Hello {
                     pid: std::process::id(),
@@ -45,8 +45,8 @@ impl Server {
                     exec: true,
                 })
             }
-            Request::Create(plan) => return self.create(asker, &plan),
-            Request::Start { id } => self.start(asker, &id)?,
+            Request::Create(plan) => return self.create(waiter, &plan),
+            Request::Start { id } => self.start(waiter, &id)?,
             Request::Signal { id, signal } => {
                 self.signal(&id, signal).map(|()| Some(Reply::Done))?
             }
@@ -65,7 +65,7 @@ impl Server {
                 ))
             }
             Request::Remains => Some(Reply::Ids(self.remains()?)),
-            Request::Wait { id } => self.wait(asker, &id)?,
+            Request::Wait { id } => self.wait(waiter, &id)?,
             Request::Hold { id } => {
                 let (root, fds) = self.held(self.key(&id)?)?;
                 return Ok(Some((Reply::Held { root }, fds)));
@@ -84,12 +84,12 @@ impl Server {
                 stderr,
                 resumable,
             } => return self.attach(&id, [stdout, stderr], resumable).map(Some),
-            Request::Delete { id } => self.delete(asker, &id)?,
-            Request::Exec { id, plan } => self.exec(asker, &id, &plan).map(|()| None)?,
+            Request::Delete { id } => self.delete(waiter, &id)?,
+            Request::Exec { id, plan } => self.exec(waiter, &id, &plan).map(|()| None)?,
             Request::StartSession { id, plan } => {
-                self.start_session(asker, &id, &plan).map(|()| None)?
+                self.start_session(waiter, &id, &plan).map(|()| None)?
             }
-            Request::WaitForSession(session) => self.wait_for_session(asker, session)?,
+            Request::WaitForSession(session) => self.wait_for_session(waiter, session)?,
             Request::Upgrade {
                 exe,
                 adopts_sessions,
@@ -106,7 +106,9 @@ impl Server {
                 let count = self.containers.len();
                 self.stopping = count == 0;
                 if !self.stopping {
-                    return Err(Failure::State(format!("{count} containers still exist")));
+                    return Err(Failure::State(format!(
+                        "cannot stop the supervisor: {count} containers still exist"
+                    )));
                 }
                 Some(Reply::Done)
             }
@@ -131,10 +133,10 @@ impl Server {
         Ok(ids)
     }
 
-    pub(super) fn answer(&mut self, asker: Waiter, result: Result<Answer, Failure>) {
+    pub(super) fn answer(&mut self, waiter: Waiter, result: Result<Answer, Failure>) {
         match result {
-            Ok((reply, fds)) => self.reply(asker, &reply, fds),
-            Err(failure) => self.reply(asker, &Reply::Failed(failure), Vec::new()),
+            Ok((reply, fds)) => self.reply(waiter, &reply, fds),
+            Err(failure) => self.reply(waiter, &Reply::Failed(failure), Vec::new()),
         }
     }
 
@@ -142,12 +144,12 @@ impl Server {
         self.by_id.get(id).copied().ok_or(Failure::NotFound)
     }
 
-    fn create(&mut self, asker: Waiter, plan: &Plan) -> Result<Option<Answer>, Failure> {
+    fn create(&mut self, waiter: Waiter, plan: &Plan) -> Result<Option<Answer>, Failure> {
         if let Ok(key) = self.key(&plan.id) {
             let container = self.containers.get_mut(&key).ok_or(Failure::NotFound)?;
             return match container.stage {
                 Stage::Creating => {
-                    container.creating.push(asker);
+                    container.creating.push(waiter);
                     Ok(None)
                 }
                 Stage::Exited => Err(Failure::state("the container has already exited")),
@@ -161,7 +163,7 @@ impl Server {
         };
         let (cgroups, descriptors) = (&mut self.cgroups, &self.open_files);
         let mut container = create::make(plan, &self.paths, cgroups, descriptors, sandbox)?;
-        container.creating.push(asker);
+        container.creating.push(waiter);
         if let Err(Rejected { container, error }) = self.insert(container) {
             // Out of descriptors or memory. The container cannot be monitored without events.
             note(&format!("failed to watch container {}: {error}", plan.id));
@@ -229,20 +231,20 @@ impl Server {
         open_root(container).map(Some)
     }
 
-    fn start(&mut self, asker: Waiter, id: &str) -> Result<Option<Reply>, Failure> {
+    fn start(&mut self, waiter: Waiter, id: &str) -> Result<Option<Reply>, Failure> {
         let key = self.key(id)?;
         let container = self.containers.get_mut(&key).ok_or(Failure::NotFound)?;
         match container.stage {
             Stage::Creating => return Err(Failure::state("the container is still being created")),
             Stage::Created => {
                 container.stage = Stage::Starting;
-                container.starting.push(asker);
+                container.starting.push(waiter);
                 container.record.started_at = Some(Timestamp::now());
                 container.save();
                 self.release(key);
                 self.allow_pool();
             }
-            Stage::Starting => container.starting.push(asker),
+            Stage::Starting => container.starting.push(waiter),
             Stage::Running => {
                 let started = container
                     .started()
@@ -292,7 +294,7 @@ impl Server {
     fn signal(&mut self, id: &str, signal: i32) -> Result<(), Failure> {
         let first = self.containers[&self.key(id)?].first_process()?;
         let Some(signal) = process::signal(signal) else {
-            return Err(Failure::Step(format!("signal {signal} cannot be sent")));
+            return Err(Failure::Step(format!("invalid signal {signal}")));
         };
         pidfd_send_signal(first.as_fd(), signal).map_err(|errno| match errno {
             // The process has exited, but the event has not arrived yet.
@@ -320,12 +322,12 @@ impl Server {
         Ok(())
     }
 
-    fn wait(&mut self, asker: Waiter, id: &str) -> Result<Option<Reply>, Failure> {
+    fn wait(&mut self, waiter: Waiter, id: &str) -> Result<Option<Reply>, Failure> {
         let key = self.key(id)?;
         let container = self.containers.get_mut(&key).ok_or(Failure::NotFound)?;
         let exit = container.record.exit.clone();
         if exit.is_none() {
-            container.waiting.push(asker);
+            container.waiting.push(waiter);
         }
         Ok(exit.map(Reply::Exited))
     }
@@ -345,12 +347,12 @@ impl Server {
     }
 
     /// Kills a container, and replies once it is removed. An unknown id counts as already deleted.
-    fn delete(&mut self, asker: Waiter, id: &str) -> Result<Option<Reply>, Failure> {
+    fn delete(&mut self, waiter: Waiter, id: &str) -> Result<Option<Reply>, Failure> {
         let Ok(key) = self.key(id) else {
             return self.delete_unadopted(id).map(|()| Some(Reply::Done));
         };
         let container = self.containers.get_mut(&key).ok_or(Failure::NotFound)?;
-        container.deleting.push(asker);
+        container.deleting.push(waiter);
         if container.stage != Stage::Exited
             && let Err(error) = container.cgroup.kill()
         {

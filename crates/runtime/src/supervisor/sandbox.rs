@@ -45,7 +45,7 @@ impl Sandbox {
     }
 
     /// Kills the process and removes its resources.
-    pub(super) fn retire(&self) {
+    pub(super) fn destroy(&self) {
         process::kill_and_reap(self.pidfd.as_fd());
         for error in directories::remove(&self.paths, &self.cgroup) {
             note(&error);

@@ -106,7 +106,7 @@ struct Connection {
 pub(super) struct Server {
     pub(super) paths: Paths,
     pub(super) cgroups: CgroupHost,
-    /// The limit of open files that we were started with.
+    /// The open file limit at startup.
     descriptors: Rlimit,
     /// The open file limit of containers.
     pub(super) open_files: Rlimit,
@@ -246,14 +246,14 @@ impl Server {
         Ok(())
     }
 
-    /// Serves until told to stop.
+    /// Handles events until a shutdown is requested.
     pub(super) fn run(&mut self) {
         let mut events = Vec::with_capacity(128);
         while !(self.stopping && self.connections.values().all(|c| c.outgoing.is_empty())) {
             events.clear();
-            let timeout = self.patience().map(|patience| rustix::event::Timespec {
-                tv_sec: i64::try_from(patience.as_secs()).unwrap_or(i64::MAX),
-                tv_nsec: i64::from(patience.subsec_nanos()),
+            let timeout = self.timeout().map(|timeout| rustix::event::Timespec {
+                tv_sec: i64::try_from(timeout.as_secs()).unwrap_or(i64::MAX),
+                tv_nsec: i64::from(timeout.subsec_nanos()),
             });
             match epoll::wait(
                 &self.epoll,
@@ -270,28 +270,28 @@ impl Server {
                 let flags = event.flags;
                 self.dispatch(Source::unpack(event.data.u64()), flags);
             }
-            self.look_for_lost_statuses();
-            self.look_after_endings();
+            self.poll_lost_statuses();
+            self.poll_endings();
             self.retry_outputs();
-            self.look_after_execs();
+            self.poll_execs();
             self.adopt_postponed();
-            self.tend_pool();
+            self.maintain_pool();
             self.upgrade_if_asked();
         }
-        self.retire_pool();
+        self.destroy_pool();
         let _ = fs::remove_file(self.paths.socket());
         self.cgroups.remove_parent();
     }
 
     /// Returns the timeout for waiting on events, if there is one.
-    fn patience(&self) -> Option<Duration> {
-        let containers = self.patience_with_containers();
-        let execs = self.patience_with_execs();
-        let pool = self.patience_with_pool();
+    fn timeout(&self) -> Option<Duration> {
+        let containers = self.containers_timeout();
+        let execs = self.execs_timeout();
+        let pool = self.pool_timeout();
         [containers, execs, pool].into_iter().flatten().min()
     }
 
-    fn patience_with_containers(&self) -> Option<Duration> {
+    fn containers_timeout(&self) -> Option<Duration> {
         let mut containers = self.containers.values();
         if containers.any(|container| container.ending.is_some()) {
             return Some(ENDING_INTERVAL);
@@ -332,7 +332,7 @@ impl Server {
             words.iter().chain(&self.arguments).map(c_string).collect();
         if let Some(args) = args {
             note(&format!("re-executing as {}", exe.display()));
-            self.retire_pool();
+            self.destroy_pool();
             // Keep the lock across the exec, so that no other supervisor can take it in between.
             if let Some(lock) = &self.lock {
                 let _ = rustix::io::fcntl_setfd(lock, rustix::io::FdFlags::empty());
@@ -442,7 +442,7 @@ impl Server {
                 Ok(Some((frame, _))) => self.request((key, frame.sequence), frame.body),
                 Ok(None) => return,
                 Err(error) => {
-                    note(&chain(&error));
+                    note(&format!("failed to decode a request: {}", chain(&error)));
                     self.disconnect(key);
                 }
             }
@@ -453,25 +453,25 @@ impl Server {
     fn disconnect(&mut self, key: u64) {
         self.connections.remove(&key);
         for container in self.containers.values_mut() {
-            container.waiting.retain(|asker| asker.0 != key);
+            container.waiting.retain(|waiter| waiter.0 != key);
         }
-        self.kill_execs(|exec| exec.asker.0 == key);
+        self.kill_execs(|exec| exec.waiter.0 == key);
         self.leave_sessions(key);
     }
 
     /// Replies to a request, unless the client has disconnected.
-    pub(super) fn reply(&mut self, asker: (u64, u64), reply: &Reply, fds: Vec<OwnedFd>) {
-        if let Some(connection) = self.connections.get_mut(&asker.0) {
+    pub(super) fn reply(&mut self, waiter: (u64, u64), reply: &Reply, fds: Vec<OwnedFd>) {
+        if let Some(connection) = self.connections.get_mut(&waiter.0) {
             connection
                 .outgoing
-                .push_back((encode(asker.1, fds.len(), reply), fds));
-            self.flush(asker.0);
+                .push_back((encode(waiter.1, fds.len(), reply), fds));
+            self.flush(waiter.0);
         }
     }
 
-    pub(super) fn reply_all(&mut self, askers: Vec<(u64, u64)>, reply: &Reply) {
-        for asker in askers {
-            self.reply(asker, reply, Vec::new());
+    pub(super) fn reply_all(&mut self, waiters: Vec<(u64, u64)>, reply: &Reply) {
+        for waiter in waiters {
+            self.reply(waiter, reply, Vec::new());
         }
     }
 

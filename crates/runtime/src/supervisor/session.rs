@@ -27,7 +27,7 @@ use crate::protocol::{Failure, Reply, SessionId};
 use crate::sys::process::{self, Cloned};
 
 /// How long an exit code is kept.
-const MEMORY: Duration = Duration::from_mins(1);
+const RETENTION: Duration = Duration::from_mins(1);
 
 /// The descriptor that an event came from.
 #[derive(Clone, Copy)]
@@ -46,7 +46,7 @@ struct Record {
 }
 
 pub(super) struct Session {
-    place: ContainerPaths,
+    paths: ContainerPaths,
     record: Record,
     /// `None` once the process has been reaped.
     pidfd: Option<OwnedFd>,
@@ -61,7 +61,7 @@ pub(super) struct Session {
 impl Session {
     fn save(&self) -> io::Result<()> {
         let text = serde_json::to_vec(&self.record)?;
-        fs::write(self.place.session(self.record.session.pid), text)
+        fs::write(self.paths.session(self.record.session.pid), text)
     }
 
     fn save_or_log(&self) {
@@ -75,7 +75,7 @@ impl Session {
     /// Removes the record once the client has the exit code.
     fn remove_record(&self) {
         // On failure, the record is removed with its container.
-        let _ = fs::remove_file(self.place.session(self.record.session.pid));
+        let _ = fs::remove_file(self.paths.session(self.record.session.pid));
     }
 
     fn kill(&self) {
@@ -89,7 +89,7 @@ impl Server {
     /// Starts a process in a running container. The reply is sent once its command runs.
     pub(super) fn start_session(
         &mut self,
-        asker: Waiter,
+        waiter: Waiter,
         id: &str,
         plan: &SessionPlan,
     ) -> Result<(), Failure> {
@@ -99,8 +99,8 @@ impl Server {
         }
         self.forget_sessions();
         let container = self.containers.get_mut(&owner).ok_or(Failure::NotFound)?;
-        container.look_for_groups(&self.cgroups);
-        let mut session = make(asker, container, plan)?;
+        container.refresh_groups(&self.cgroups);
+        let mut session = make(waiter, container, plan)?;
         let key = self.next_key;
         self.next_key += 1;
         let begun = self
@@ -157,12 +157,12 @@ impl Server {
             session.report = Some(report);
             return;
         }
-        let Some((asker, mut streams)) = session.starting.take() else {
+        let Some((waiter, mut streams)) = session.starting.take() else {
             return;
         };
         streams.extend(report.fds);
         let reply = Reply::Running(session.record.session);
-        self.reply(asker, &reply, streams);
+        self.reply(waiter, &reply, streams);
         let Some(session) = self.sessions.get_mut(&key) else {
             return;
         };
@@ -200,11 +200,11 @@ impl Server {
             return;
         };
         let failure = session.report.take().and_then(|report| report.failure());
-        if let Some((asker, _)) = session.starting.take() {
+        if let Some((waiter, _)) = session.starting.take() {
             let reply = Reply::Failed(failure.unwrap_or(Failure::Interrupted));
             session.remove_record();
             self.sessions.remove(&key);
-            return self.reply(asker, &reply, Vec::new());
+            return self.reply(waiter, &reply, Vec::new());
         }
         session.record.code = Some(code);
         session.ended = Some(Instant::now());
@@ -220,7 +220,7 @@ impl Server {
     /// Returns the saved exit code of a process, or registers a request to be answered when it exits.
     pub(super) fn wait_for_session(
         &mut self,
-        asker: Waiter,
+        waiter: Waiter,
         wanted: SessionId,
     ) -> Result<Option<Reply>, Failure> {
         let mut sessions = self.sessions.values_mut();
@@ -228,7 +228,7 @@ impl Server {
         let session = session.ok_or(Failure::NotFound)?;
         match session.record.code {
             Some(_) => session.remove_record(),
-            None => session.waiting.push(asker),
+            None => session.waiting.push(waiter),
         }
         Ok(session.record.code.map(Reply::Ended))
     }
@@ -237,9 +237,9 @@ impl Server {
     /// starting.
     pub(super) fn leave_sessions(&mut self, connection: u64) {
         for session in self.sessions.values_mut() {
-            session.waiting.retain(|asker| asker.0 != connection);
+            session.waiting.retain(|waiter| waiter.0 != connection);
             let starting = session.starting.as_ref();
-            if starting.is_some_and(|(asker, _)| asker.0 == connection) {
+            if starting.is_some_and(|(waiter, _)| waiter.0 == connection) {
                 session.kill();
             }
         }
@@ -263,7 +263,7 @@ impl Server {
 
     fn forget_sessions(&mut self) {
         self.sessions.retain(|_, session| {
-            let old = session.ended.is_some_and(|at| at.elapsed() > MEMORY);
+            let old = session.ended.is_some_and(|at| at.elapsed() > RETENTION);
             if old {
                 session.remove_record();
             }
@@ -306,7 +306,7 @@ fn recorded(container: &Container) -> Vec<Session> {
             record.code.get_or_insert(UNKNOWN_CODE);
         }
         let session = Session {
-            place: container.paths.clone(),
+            paths: container.paths.clone(),
             ended: record.code.map(|_| Instant::now()),
             is_child: process_info::parent(pid) == Some(std::process::id()),
             pidfd,
@@ -325,7 +325,7 @@ fn recorded(container: &Container) -> Vec<Session> {
 }
 
 /// Creates the process, which waits for a byte on its report socket.
-fn make(asker: Waiter, container: &Container, plan: &SessionPlan) -> Result<Session, Failure> {
+fn make(waiter: Waiter, container: &Container, plan: &SessionPlan) -> Result<Session, Failure> {
     if container.stage != Stage::Running {
         return Err(Failure::state("the container is not running"));
     }
@@ -368,7 +368,7 @@ fn make(asker: Waiter, container: &Container, plan: &SessionPlan) -> Result<Sess
         Cloned::Parent { pid, pidfd } => {
             let start_time = process_info::start_time(pid).unwrap_or(0);
             Ok(Session {
-                place: container.paths.clone(),
+                paths: container.paths.clone(),
                 record: Record {
                     session: SessionId { pid, start_time },
                     started: false,
@@ -376,7 +376,7 @@ fn make(asker: Waiter, container: &Container, plan: &SessionPlan) -> Result<Sess
                 },
                 pidfd: Some(pidfd),
                 is_child: true,
-                starting: Some((asker, streams)),
+                starting: Some((waiter, streams)),
                 report: Some(Report::new(report.into())),
                 waiting: Vec::new(),
                 ended: None,
@@ -392,20 +392,20 @@ fn streams(plan: &SessionPlan) -> Result<(Vec<OwnedFd>, Streams), Failure> {
         return Ok((Vec::new(), Streams::Terminal(plan.size)));
     }
     let (mut ours, mut theirs) = (Vec::new(), [None, None, None]);
-    for (place, wanted) in plan.streams.into_iter().enumerate() {
+    for (index, wanted) in plan.streams.into_iter().enumerate() {
         if !wanted {
             continue;
         }
         let (reader, writer) =
             pipe_with(PipeFlags::CLOEXEC).map_err(|errno| failed("create a pipe", errno))?;
-        let is_input = place == 0;
+        let is_input = index == 0;
         let (own, other) = if is_input {
             (writer, reader)
         } else {
             (reader, writer)
         };
         ours.push(own);
-        theirs[place] = Some(other);
+        theirs[index] = Some(other);
     }
     Ok((ours, Streams::Pipes(theirs)))
 }

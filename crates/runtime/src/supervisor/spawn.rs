@@ -36,7 +36,8 @@ pub(super) fn clone_inside(
 ) -> Result<io::Result<Cloned>, Failure> {
     // Joining a pid namespace affects only children. The supervisor returns to its own right after the clone.
     let join = |of: BorrowedFd<'_>| setns(of, CloneFlags::CLONE_NEWPID).map_err(io::Error::from);
-    let home = fs::File::open("/proc/self/ns/pid").map_err(|error| failed("open", error))?;
+    let home = fs::File::open("/proc/self/ns/pid")
+        .map_err(|error| failed("open the supervisor's pid namespace", error))?;
     join(pids_of).map_err(|error| failed("join a pid namespace", error))?;
     let cloned = clone_child(flags, directory);
     if matches!(cloned, Ok(Cloned::Child)) {

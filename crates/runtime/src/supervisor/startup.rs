@@ -46,9 +46,9 @@ enum StartError {
     Missing(&'static str),
     #[error(transparent)]
     Path(#[from] PathError),
-    #[error("another supervisor holds {}", .0.display())]
+    #[error("another supervisor holds the lock {}", .0.display())]
     Locked(PathBuf),
-    #[error("failed to re-execute from a binary that containers cannot write")]
+    #[error("failed to re-execute from a read-only copy of the binary")]
     Protect(#[source] io::Error),
     #[error("failed to daemonize")]
     Daemonize(#[source] io::Error),
@@ -211,7 +211,7 @@ fn start(paths: &Paths, cgroup_parent: &str, resumed: bool) -> Result<server::Se
     ignore(NotFound, fs::remove_file(&socket)).map_err(at("remove", &socket))?;
     let listener = UnixListener::bind(&socket).map_err(at("listen on", &socket))?;
     fs::set_permissions(&socket, fs::Permissions::from_mode(0o600))
-        .map_err(at("protect", &socket))?;
+        .map_err(at("set the permissions of", &socket))?;
     server.lock = lock;
     server.listen(listener).map_err(at("listen on", &socket))?;
     Ok(server)

@@ -24,13 +24,13 @@ impl Server {
                 self.close_output(key, stream);
                 self.conclude(key);
             }
-            Some(Err(PumpError::Log(_, error))) => self.trouble(key, &error),
+            Some(Err(PumpError::Log(_, error))) => self.log_failed(key, &error),
             Some(Err(PumpError::Stuck(error))) => {
                 // The FIFO stays readable, so pause to avoid a busy loop.
                 if let Some(container) = self.containers.get_mut(&key) {
                     container.retries[stream as usize] = Some(Instant::now() + RETRY_INTERVAL);
                 }
-                self.trouble(key, &error);
+                self.log_failed(key, &error);
                 self.listen_to(key);
             }
         }
@@ -45,7 +45,7 @@ impl Server {
         let output = &mut container.output;
         let pumped = self.journal.pump(fifo.as_fd(), stream, output, wanted);
         if wanted && matches!(pumped, Ok(Pumped::Bytes(_)) | Err(PumpError::Log(..))) {
-            self.hand_out(key, stream);
+            self.broadcast(key, stream);
         }
         Some(pumped)
     }
@@ -57,12 +57,12 @@ impl Server {
         };
         let reads = !container.held_back || container.ending.is_some();
         for stream in Stream::BOTH {
-            let place = stream as usize;
-            let wanted = reads && container.retries[place].is_none();
-            let Some(fifo) = &container.fifos[place] else {
+            let index = stream as usize;
+            let wanted = reads && container.retries[index].is_none();
+            let Some(fifo) = &container.fifos[index] else {
                 continue;
             };
-            if wanted == container.listening[place] {
+            if wanted == container.listening[index] {
                 continue;
             }
             let changed = if wanted {
@@ -71,10 +71,10 @@ impl Server {
                 epoll::delete(&self.epoll, fifo).map_err(io::Error::from)
             };
             match changed {
-                Ok(()) => container.listening[place] = wanted,
+                Ok(()) => container.listening[index] = wanted,
                 Err(error) => {
-                    container.retries[place] = Some(Instant::now() + RETRY_INTERVAL);
-                    log_trouble(container, &error);
+                    container.retries[index] = Some(Instant::now() + RETRY_INTERVAL);
+                    report_log_error(container, &error);
                 }
             }
         }
@@ -105,7 +105,7 @@ impl Server {
         }
         container.retries[stream as usize] = None;
         if let Err(error) = self.journal.flush(stream, &mut container.output) {
-            log_trouble(container, &error);
+            report_log_error(container, &error);
         }
     }
 
@@ -119,31 +119,31 @@ impl Server {
         };
         let mut left = match rustix::io::ioctl_fionread(fifo) {
             Ok(left) => usize::try_from(left).unwrap_or(usize::MAX),
-            Err(error) => return log_trouble(container, &error.into()),
+            Err(error) => return report_log_error(container, &error.into()),
         };
         while left > 0 {
             let moved = match self.pump(key, stream) {
                 Some(Ok(Pumped::Bytes(moved))) => moved,
                 None | Some(Ok(Pumped::Empty | Pumped::End)) => return,
                 Some(Err(PumpError::Log(moved, error))) => {
-                    self.trouble(key, &error);
+                    self.log_failed(key, &error);
                     moved
                 }
-                Some(Err(PumpError::Stuck(error))) => return self.trouble(key, &error),
+                Some(Err(PumpError::Stuck(error))) => return self.log_failed(key, &error),
             };
             left = left.saturating_sub(moved);
         }
     }
 
-    fn trouble(&mut self, key: u64, error: &io::Error) {
+    fn log_failed(&mut self, key: u64, error: &io::Error) {
         if let Some(container) = self.containers.get_mut(&key) {
-            log_trouble(container, error);
+            report_log_error(container, error);
         }
     }
 }
 
 /// Reports an error of a container's log, with rate limiting.
-fn log_trouble(container: &mut Container, error: &io::Error) {
+fn report_log_error(container: &mut Container, error: &io::Error) {
     let recently = |at: Instant| at.elapsed() < NOTE_INTERVAL;
     if container.log_noted.is_some_and(recently) {
         return;

@@ -55,9 +55,9 @@ impl Server {
             // After a failure the process exits, and its exit completes the waiting requests.
             if container.stage == Stage::Starting && container.reported.is_empty() {
                 container.stage = Stage::Running;
-                let askers = std::mem::take(&mut container.starting);
+                let waiters = std::mem::take(&mut container.starting);
                 if let Some(started) = container.started() {
-                    self.reply_all(askers, &Reply::Started(started));
+                    self.reply_all(waiters, &Reply::Started(started));
                 }
             }
         }
@@ -92,8 +92,8 @@ impl Server {
         container.stage = Stage::Created;
         container.record.ready = true;
         container.save();
-        for asker in std::mem::take(&mut container.creating) {
-            self.answer(asker, self.created(key));
+        for waiter in std::mem::take(&mut container.creating) {
+            self.answer(waiter, self.created(key));
         }
     }
 
@@ -129,7 +129,7 @@ impl Server {
     }
 
     /// Polls for the statuses of adopted processes, until a timeout.
-    pub(super) fn look_for_lost_statuses(&mut self) {
+    pub(super) fn poll_lost_statuses(&mut self) {
         let mut found = Vec::new();
         for (key, container) in &self.containers {
             let Some(since) = container.lost_since else {
@@ -154,7 +154,7 @@ impl Server {
     }
 
     /// Takes the status of a lost container from the daemon, which held its pidfd.
-    pub(super) fn told_status(&mut self, id: &str, status: i32) {
+    pub(super) fn accept_status(&mut self, id: &str, status: i32) {
         let Some(key) = self.by_id.get(id).copied() else {
             return;
         };
@@ -196,7 +196,7 @@ impl Server {
     }
 
     /// Continues the cleanup of containers whose first process has exited.
-    pub(super) fn look_after_endings(&mut self) {
+    pub(super) fn poll_endings(&mut self) {
         let ending =
             |(key, container): (&u64, &Container)| container.ending.is_some().then_some(*key);
         let keys: Vec<u64> = self.containers.iter().filter_map(ending).collect();
@@ -244,7 +244,7 @@ impl Server {
         let Some(container) = self.containers.get_mut(&key) else {
             return;
         };
-        container.look_for_groups(&self.cgroups);
+        container.refresh_groups(&self.cgroups);
         let failure = serde_json::from_slice::<ChildFailure>(&container.reported).ok();
         let made = container.stage != Stage::Creating;
         let was_starting = container.stage == Stage::Starting;
@@ -253,7 +253,7 @@ impl Server {
         if !made {
             let failure = match failure {
                 Some(failure) if failure.is_lasting => failure.into(),
-                Some(passing) => Failure::Step(passing.message),
+                Some(transient) => Failure::Step(transient.message),
                 None => Failure::Step(format!(
                     "the container's process exited with code {code} before it was ready"
                 )),
@@ -314,15 +314,15 @@ impl Server {
         if container.stage != Stage::Exited || container.deleting.is_empty() {
             return;
         }
-        let askers = std::mem::take(&mut container.deleting);
+        let waiters = std::mem::take(&mut container.deleting);
         let errors = directories::remove(&container.paths, &container.cgroup);
         if errors.is_empty() {
             let id = container.record.id.clone();
             self.containers.remove(&key);
             self.by_id.remove(&id);
-            self.reply_all(askers, &Reply::Done);
+            self.reply_all(waiters, &Reply::Done);
         } else {
-            self.reply_all(askers, &Reply::Failed(Failure::Step(errors.join("; "))));
+            self.reply_all(waiters, &Reply::Failed(Failure::Step(errors.join("; "))));
         }
     }
 }

@@ -10,7 +10,7 @@ const BPF_PROG_ATTACH: libc::c_long = 8;
 const PROG_TYPE_CGROUP_DEVICE: u32 = 15;
 const ATTACH_CGROUP_DEVICE: u32 = 6;
 /// `BPF_F_ALLOW_MULTI`: a nested runtime may attach programs to its own containers.
-const BESIDE_OTHERS: u32 = 1 << 1;
+const ALLOW_MULTI: u32 = 1 << 1;
 
 /// Loads an eBPF program of eight-byte instructions.
 pub(crate) fn load_device_program(program: &[u64]) -> io::Result<OwnedFd> {
@@ -68,7 +68,7 @@ pub(crate) fn attach_device_program(
         target_fd: cgroup.as_raw_fd() as u32,
         bpf_fd: program.as_raw_fd() as u32,
         kind: ATTACH_CGROUP_DEVICE,
-        flags: BESIDE_OTHERS,
+        flags: ALLOW_MULTI,
     };
     // SAFETY: `attach` has the size passed and outlives the call.
     check(unsafe {

@@ -15,7 +15,7 @@ use super::check;
 
 /// Overwrites this process's arguments with `title`, truncated to fit. The process must have one thread and no further use for
 /// its arguments.
-pub(crate) fn show_as(title: &[u8]) -> io::Result<()> {
+pub(crate) fn set_title(title: &[u8]) -> io::Result<()> {
     let stat = std::fs::read_to_string("/proc/self/stat")?;
     // Fields 48 and 49 of proc_pid_stat(5); the name, field 2, may contain anything.
     let fields = stat.rsplit_once(") ").map_or("", |(_, fields)| fields);

@@ -53,7 +53,7 @@ pub struct RaftTuning {
     pub in_flight_bytes: usize,
     /// The timeout for a proposal or a linearizable read.
     pub propose_timeout: Duration,
-    /// The number of commits that `changes_since` can return.
+    /// The number of commits that `changes_after` can replay.
     pub feed_commits: usize,
 }
 
@@ -102,15 +102,16 @@ impl RaftTuning {
     pub(crate) fn check(&self) -> Result<Config, TuningError> {
         /// A segment holds its own header and records of ordinary size.
         const MIN_SEGMENT: u64 = 4096;
+        let invalid_times = || TuningError::Times {
+            heartbeat: self.heartbeat,
+            min: self.election_min,
+            max: self.election_max,
+        };
         if self.heartbeat.is_zero()
             || millis(self.heartbeat) >= millis(self.election_min)
             || millis(self.election_min) >= millis(self.election_max)
         {
-            return Err(TuningError::Times {
-                heartbeat: self.heartbeat,
-                min: self.election_min,
-                max: self.election_max,
-            });
+            return Err(invalid_times());
         }
         for (what, least, given) in [
             ("snapshot_after", 1, self.snapshot_after),
@@ -159,11 +160,7 @@ impl RaftTuning {
             allow_log_reversion: Some(true),
             ..Config::default()
         };
-        config.validate().map_err(|_error| TuningError::Times {
-            heartbeat: self.heartbeat,
-            min: self.election_min,
-            max: self.election_max,
-        })
+        config.validate().map_err(|_error| invalid_times())
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use shoal_types::{Timestamp, Version};
 use tokio::sync::watch;
 
@@ -16,17 +16,6 @@ pub struct Commit {
     pub at: Timestamp,
     /// The changes, in the order they were applied.
     pub changes: Vec<ObjectChange>,
-}
-
-/// Commits that were asked for are not remembered any more: read the state instead.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "changes since version {since} are no longer available; the oldest available version is {oldest}"
-)]
-pub struct TooOld {
-    pub since: Version,
-    /// The oldest version that can still be requested.
-    pub oldest: Version,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -80,7 +69,7 @@ impl Feed {
 
     /// Adds commits, up to version `newest`, and wakes receivers.
     pub(crate) fn push(&self, commits: impl IntoIterator<Item = Commit>, newest: Version) {
-        let mut ring = self.ring();
+        let mut ring = self.0.ring.lock();
         for commit in commits {
             ring.changes += commit.changes.len();
             ring.commits.push_back(Arc::new(commit));
@@ -101,41 +90,23 @@ impl Feed {
 
     /// Clears the feed after the state was replaced, because the individual changes are unknown.
     pub(crate) fn reset(&self, version: Version) {
-        let mut ring = self.ring();
-        *ring = Ring {
+        *self.0.ring.lock() = Ring {
             floor: version,
             newest: version,
             ..Ring::default()
         };
-        drop(ring);
         self.0.newest.send_replace(version);
-    }
-
-    pub(crate) fn since(&self, version: Version) -> Result<Vec<Arc<Commit>>, TooOld> {
-        let ring = self.ring();
-        if version < ring.floor {
-            return Err(TooOld {
-                since: version,
-                oldest: ring.floor,
-            });
-        }
-        let start = ring.commits.partition_point(|c| c.version <= version);
-        Ok(ring.commits.range(start..).cloned().collect())
     }
 
     /// Returns a receiver for the commits after `version`, or after the current version if it is `None`.
     pub(crate) fn receiver(&self, version: Option<Version>) -> Commits {
         let newest = self.0.newest.subscribe();
-        let after = version.unwrap_or_else(|| self.ring().newest);
+        let after = version.unwrap_or_else(|| self.0.ring.lock().newest);
         Commits {
             ring: Arc::downgrade(&self.0),
             newest,
             after,
         }
-    }
-
-    fn ring(&self) -> MutexGuard<'_, Ring> {
-        self.0.ring.lock()
     }
 }
 
@@ -151,7 +122,7 @@ impl Commits {
     pub async fn recv(&mut self) -> Result<Arc<Commit>, RecvError> {
         loop {
             self.newest.borrow_and_update();
-            if let Some(next) = self.try_next()? {
+            if let Some(next) = self.try_recv()? {
                 return Ok(next);
             }
             if self.newest.changed().await.is_err() {
@@ -162,12 +133,8 @@ impl Commits {
 
     /// Returns the next commit if one is available.
     pub fn try_recv(&mut self) -> Result<Option<Arc<Commit>>, RecvError> {
-        self.try_next()
-    }
-
-    fn try_next(&mut self) -> Result<Option<Arc<Commit>>, RecvError> {
-        let feed = Feed(self.ring.upgrade().ok_or(RecvError::Closed)?);
-        let ring = feed.ring();
+        let feed = self.ring.upgrade().ok_or(RecvError::Closed)?;
+        let ring = feed.ring.lock();
         if self.after < ring.floor {
             self.after = ring.newest;
             return Err(RecvError::Lagged { now: ring.newest });
@@ -220,17 +187,16 @@ mod tests {
         let feed = Feed::new(Version(10), LIMITS);
         feed.push([11, 12, 13, 14].map(commit), Version(14));
         let since = |version| {
-            let commits = feed.since(Version(version));
-            commits.map(|c| c.iter().map(|c| c.version.0).collect::<Vec<_>>())
+            let mut commits = feed.receiver(Some(Version(version)));
+            let versions = std::iter::from_fn(|| commits.try_recv().transpose());
+            versions
+                .map(|c| c.map(|c| c.version.0))
+                .collect::<Result<Vec<_>, _>>()
         };
         assert_eq!(since(12), Ok(vec![13, 14]));
         assert_eq!(since(11), Ok(vec![12, 13, 14]));
         assert_eq!(since(14), Ok(vec![]));
-        let too_old = TooOld {
-            since: Version(10),
-            oldest: Version(11),
-        };
-        assert_eq!(since(10), Err(too_old));
+        assert_eq!(since(10), Err(RecvError::Lagged { now: Version(14) }));
         feed.reset(Version(30));
         assert!(since(14).is_err() && since(30) == Ok(vec![]));
     }

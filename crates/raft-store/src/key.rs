@@ -16,7 +16,7 @@ use aws_lc_rs::hkdf;
 use shoal_transport::lock::Seal;
 use zeroize::Zeroize;
 
-use crate::wal::{WAY_OUT, sync_dir};
+use crate::disk::{DiskError, WAY_OUT, sync_dir};
 
 pub(crate) const KEY_BYTES: usize = 32;
 pub(crate) const KEY_ID_BYTES: usize = 16;
@@ -30,13 +30,8 @@ pub struct DataKey([u8; KEY_BYTES]);
 /// A failure to load or save a key.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
-    #[error("{action} {}", path.display())]
-    Io {
-        action: &'static str,
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
+    #[error(transparent)]
+    Io(#[from] DiskError),
     #[error(
         "{} has {found} bytes, but a key has {KEY_BYTES}; restore it from a backup, because the cluster state cannot be read without it",
         path.display()
@@ -62,18 +57,13 @@ impl DataKey {
         Self(bytes)
     }
 
-    /// Returns the raw key, for wrapping it with another key.
-    pub fn expose(&self) -> &[u8; KEY_BYTES] {
-        &self.0
-    }
-
     /// Loads the key from `path`, or atomically creates it with mode 0600. Concurrent callers all get the same key. Blocks
     /// on the disk.
     pub fn load_or_create(path: &Path) -> Result<Self, KeyError> {
         if let Some(found) = Self::load(path)? {
             return Ok(found);
         }
-        let io = |action| failed(path, action);
+        let io = |action| DiskError::io(action, path);
         let key = Self::generate();
         let temporary = beside(path);
         let written = write_new(&temporary, &key.0);
@@ -84,9 +74,9 @@ impl DataKey {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 let found = Self::load(path)?;
-                return found.ok_or_else(|| io("read")(io::ErrorKind::NotFound.into()));
+                return found.ok_or_else(|| io("read")(io::ErrorKind::NotFound.into()).into());
             }
-            Err(error) => return Err(io("write")(error)),
+            Err(error) => return Err(io("write")(error).into()),
         }
         removed.map_err(io("clean up beside"))?;
         sync_dir(parent(path)).map_err(io("write"))?;
@@ -105,7 +95,7 @@ impl DataKey {
         renamed
             .and_then(|()| sweep(path))
             .and_then(|()| sync_dir(parent(path)))
-            .map_err(failed(path, "write"))
+            .map_err(|error| DiskError::io("write", path)(error).into())
     }
 
     /// Loads the key from `path`. The file must exist, because existing data depends on this key. Blocks on the disk.
@@ -122,7 +112,7 @@ impl DataKey {
 
     /// Like [`load`](Self::load), for a file that [`save`](Self::save) may have encrypted.
     pub fn load_sealed(path: &Path, seal: Option<&Seal>) -> Result<Option<Self>, KeyError> {
-        let io = |source| failed(path, "read")(source);
+        let io = |source| KeyError::from(DiskError::io("read", path)(source));
         let mut file = match File::open(path) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -212,15 +202,6 @@ pub(crate) fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     aws_lc_rs::rand::fill(&mut bytes).expect("aws-lc ends the process rather than fail here");
     bytes
-}
-
-fn failed(path: &Path, action: &'static str) -> impl Fn(io::Error) -> KeyError + use<> {
-    let path = path.to_owned();
-    move |source| KeyError::Io {
-        action,
-        path: path.clone(),
-        source,
-    }
 }
 
 /// A new name in the same directory.

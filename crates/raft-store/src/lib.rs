@@ -19,6 +19,7 @@
 //! - No other crate uses openraft, and its types are not part of this crate's API.
 
 mod config;
+mod disk;
 mod feed;
 mod key;
 mod log;
@@ -35,15 +36,15 @@ mod tests;
 mod wal;
 
 pub use config::{RaftTuning, StoreConfig, TuningError};
-pub use feed::{Commit, Commits, RecvError, TooOld};
+pub use disk::DiskError;
+pub use feed::{Commit, Commits, RecvError};
 pub use key::{DataKey, KeyError};
 pub use peers::{Lane, Line, NoPeers, Peer, PeerError, Peers, Router, SnapshotBody};
 pub use shoal_state::{
     AddressOwner, Applied, Change, Command, ObjectChange, Rejection, State, StoredObject, Table,
 };
-pub use snapshot::SnapshotError;
+
 pub use store::{
     AnswerError, BootstrapError, Leadership, Member, MemberHealth, MembershipError, OpenError,
     ProposeError, ReadError, SnapshotRequestError, StorageError, Store, StoreStats,
 };
-pub use wal::WalError;

@@ -10,7 +10,6 @@ use openraft::{
     LogState, OptionalSend, RaftLogReader,
     storage::{IOFlushed, RaftLogStorage},
 };
-use tokio::sync::oneshot;
 
 use crate::{
     raft::{Entry, LogId, TypeConfig, Vote},
@@ -84,13 +83,9 @@ impl RaftLogStorage<TypeConfig> for Log {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        let (done, told) = oneshot::channel();
-        let tell = Done::new(move |result| {
-            let _ = done.send(result);
-        });
-        self.wal.save_vote(Ballot::from(vote), tell)?;
-        told.await
-            .unwrap_or_else(|_| Err(io::ErrorKind::BrokenPipe.into()))
+        let (done, written) = Done::channel();
+        self.wal.save_vote(Ballot::from(vote), done)?;
+        written.await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {

@@ -105,10 +105,6 @@ impl<'de> Deserialize<'de> for Proposal {
                     E::custom(format_args!("{error}: {}", cause.unwrap_or_default()))
                 })
             }
-
-            fn visit_byte_buf<E: de::Error>(self, bytes: Vec<u8>) -> Result<Proposal, E> {
-                self.visit_bytes(&bytes)
-            }
         }
         deserializer.deserialize_byte_buf(FromBytes)
     }
@@ -117,12 +113,3 @@ impl<'de> Deserialize<'de> for Proposal {
 /// The result of applying a committed entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Outcome(pub(crate) Result<Applied, Rejection>);
-
-impl fmt::Display for Outcome {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.0 {
-            Ok(applied) => write!(f, "applied as {}", applied.version),
-            Err(rejection) => rejection.fmt(f),
-        }
-    }
-}

@@ -37,7 +37,11 @@ impl Sealer {
 
     /// Derives the key of one log segment.
     pub(crate) fn of_segment(key: &DataKey, salt: &[u8; SALT_BYTES]) -> Self {
-        let mut derived = key.derive(salt, b"shoal log segment");
+        Self::derived(key, salt, b"shoal log segment")
+    }
+
+    fn derived(key: &DataKey, salt: &[u8; SALT_BYTES], purpose: &[u8]) -> Self {
+        let mut derived = key.derive(salt, purpose);
         let sealer = Self::new(&derived);
         derived.zeroize();
         sealer
@@ -170,10 +174,7 @@ impl WrappedKey {
 }
 
 fn wrapper(key: &DataKey, salt: &[u8; SALT_BYTES]) -> Sealer {
-    let mut derived = key.derive(salt, b"shoal snapshot key");
-    let wrapper = Sealer::new(&derived);
-    derived.zeroize();
-    wrapper
+    Sealer::derived(key, salt, b"shoal snapshot key")
 }
 
 #[cfg(test)]

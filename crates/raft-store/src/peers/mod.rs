@@ -395,8 +395,7 @@ impl Client {
     }
 
     fn keep(&mut self, line: Box<dyn Line>) {
-        let kept = self.line.get_mut();
-        *kept = Some(line);
+        *self.line.get_mut() = Some(line);
     }
 
     fn mismatch(&self) -> RPCError<TypeConfig> {

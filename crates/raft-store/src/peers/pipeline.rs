@@ -15,7 +15,7 @@ use futures_util::{Stream, StreamExt, stream};
 use openraft::{
     base::BoxStream,
     errors::{NetworkError, RPCError},
-    raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult},
+    raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult},
 };
 use tokio::time::{Instant, sleep_until};
 
@@ -158,11 +158,9 @@ impl<S: Stream<Item = Append> + Send + Unpin> Pipeline<'_, S> {
             Response::Append(answer) => {
                 let answer = AppendEntriesResponse::from(answer);
                 let result = answer.into_stream_result(sent.previous, sent.last);
-                match result {
-                    // What follows does not fit any more: it is sent again from there.
-                    Ok(matching) if matching != sent.last => self.ended = true,
-                    Ok(_)
-                    | Err(StreamAppendError::Conflict(_) | StreamAppendError::HigherVote(_)) => {}
+                if result.as_ref().is_ok_and(|matching| *matching != sent.last) {
+                    // The follower accepted only part of the request, so openraft must resend the rest.
+                    self.ended = true;
                 }
                 Ok(result)
             }

@@ -11,11 +11,11 @@ use std::{
 };
 
 use futures_util::{StreamExt, future::BoxFuture, stream::FuturesOrdered};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use shoal_types::RaftId;
 
 use super::{Line, Peer, PeerError, Peers, SnapshotBody};
-use crate::store::Store;
+use crate::store::{AnswerError, Store};
 
 /// The links between a set of stores. Clones share them.
 #[derive(Clone, Default)]
@@ -42,22 +42,22 @@ impl Router {
 
     /// Registers `store` as the member `id`.
     pub fn attach(&self, id: RaftId, store: Store) {
-        self.links().members.insert(id, store);
+        self.0.lock().members.insert(id, store);
     }
 
     /// Unregisters a member, as if its process had exited.
     pub fn detach(&self, id: RaftId) -> Option<Store> {
-        self.links().members.remove(&id)
+        self.0.lock().members.remove(&id)
     }
 
     /// Drops messages from `from` to `to`. The other direction still works.
     pub fn cut(&self, from: RaftId, to: RaftId) {
-        self.links().cut.insert((from, to));
+        self.0.lock().cut.insert((from, to));
     }
 
     /// Drops all messages to and from `id`.
     pub fn isolate(&self, id: RaftId) {
-        let mut links = self.links();
+        let mut links = self.0.lock();
         let others: Vec<RaftId> = links.members.keys().copied().collect();
         for other in others.into_iter().filter(|other| *other != id) {
             links.cut.insert((id, other));
@@ -67,19 +67,15 @@ impl Router {
 
     /// Restores all links.
     pub fn heal(&self) {
-        self.links().cut.clear();
-    }
-
-    fn links(&self) -> MutexGuard<'_, Links> {
-        self.0.lock()
+        self.0.lock().cut.clear();
     }
 
     fn is_cut(&self, from: RaftId, to: RaftId) -> bool {
-        self.links().cut.contains(&(from, to))
+        self.0.lock().cut.contains(&(from, to))
     }
 
     fn member(&self, to: &Peer) -> Result<Store, PeerError> {
-        let member = self.links().members.get(&to.id).cloned();
+        let member = self.0.lock().members.get(&to.id).cloned();
         member.ok_or_else(|| PeerError::Unreachable {
             id: to.id,
             addr: to.addr.clone(),
@@ -116,6 +112,13 @@ impl Port {
     }
 }
 
+fn refused(to: &Peer) -> impl FnOnce(AnswerError) -> PeerError {
+    move |error| PeerError::Refused {
+        id: to.id,
+        reason: error.to_string(),
+    }
+}
+
 impl Peers for Port {
     fn call<'a>(
         &'a self,
@@ -126,18 +129,10 @@ impl Peers for Port {
         Box::pin(async move {
             let call = self.exchange(to, limit, async {
                 let member = self.router.member(to)?;
-                member
-                    .answer(&request)
-                    .await
-                    .map_err(|error| PeerError::Refused {
-                        id: to.id,
-                        reason: error.to_string(),
-                    })
+                member.answer(&request).await.map_err(refused(to))
             });
-            match tokio::time::timeout(limit, call).await {
-                Ok(answer) => answer,
-                Err(_elapsed) => Err(PeerError::Timeout { id: to.id }),
-            }
+            let answer = tokio::time::timeout(limit, call).await;
+            answer.unwrap_or(Err(PeerError::Timeout { id: to.id }))
         })
     }
 
@@ -179,10 +174,7 @@ impl Peers for Port {
             member
                 .receive_snapshot(&request, Box::new(body))
                 .await
-                .map_err(|error| PeerError::Refused {
-                    id: to.id,
-                    reason: error.to_string(),
-                })
+                .map_err(refused(to))
         }))
     }
 }

@@ -12,17 +12,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use shoal_transport::codec::{self, DecodeError};
+use serde::{Deserialize, Serialize};
+use shoal_transport::codec;
 use shoal_types::{Timestamp, Version};
 
 use crate::{
     State, StoredObject,
+    disk::DiskError,
     key::{DataKey, KEY_ID_BYTES, KeyRing},
     record::{self, FrameError, HEADER_BYTES, Place},
     seal::{FileKey, Nonces, SALT_BYTES, Sealer, WRAPPED_BYTES, WrappedKey},
     stored::SnapshotHead,
-    wal::WAY_OUT,
 };
 
 /// The size of the file header: magic, format, data key ID, wrapping salt, wrapped key, CRC-32 and padding.
@@ -53,58 +53,6 @@ enum Part<O> {
     Clock(Timestamp),
 }
 
-/// Why a snapshot cannot be read.
-#[derive(Debug, thiserror::Error)]
-pub enum SnapshotError {
-    #[error("{action} {}", path.display())]
-    Io {
-        action: &'static str,
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
-    #[error(
-        "there is no snapshot in {} for the entries up to {index}, which were purged from the log; {}",
-        dir.display(), WAY_OUT
-    )]
-    Missing { dir: PathBuf, index: u64 },
-    #[error("{} is damaged at offset {offset}: {reason}; {}", path.display(), WAY_OUT)]
-    Damaged {
-        path: PathBuf,
-        offset: u64,
-        reason: String,
-    },
-    #[error(
-        "{} was written in format {found}, which this release does not read; upgrade it, or go back \
-         to the release that wrote the data",
-        path.display()
-    )]
-    Format { path: PathBuf, found: u32 },
-    #[error(
-        "{} is encrypted with another data key; use the key that this directory was written with; nothing was changed",
-        path.display()
-    )]
-    OtherKey { path: PathBuf },
-    #[error("read the record at offset {offset} of {}", path.display())]
-    Record {
-        path: PathBuf,
-        offset: u64,
-        #[source]
-        source: DecodeError,
-    },
-}
-
-impl SnapshotError {
-    pub(super) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self + use<> {
-        let path = path.to_owned();
-        move |source| Self::Io {
-            action,
-            path,
-            source,
-        }
-    }
-}
-
 pub(super) fn create(path: &Path) -> io::Result<File> {
     OpenOptions::new()
         .read(true)
@@ -129,8 +77,8 @@ pub(super) fn header(key: &FileKey, data_key: &DataKey) -> [u8; FILE_HEADER_BYTE
 }
 
 /// Reads the key from the header of the snapshot at `path`.
-pub(super) fn key_of(path: &Path, keys: &KeyRing) -> Result<FileKey, SnapshotError> {
-    let damaged = |reason: &str| SnapshotError::Damaged {
+pub(super) fn key_of(path: &Path, keys: &KeyRing) -> Result<FileKey, DiskError> {
+    let damaged = |reason: &str| DiskError::Damaged {
         path: path.to_owned(),
         offset: 0,
         reason: reason.to_owned(),
@@ -138,7 +86,7 @@ pub(super) fn key_of(path: &Path, keys: &KeyRing) -> Result<FileKey, SnapshotErr
     let mut bytes = Vec::new();
     File::open(path)
         .and_then(|file| file.take(FILE_HEADER_BYTES as u64).read_to_end(&mut bytes))
-        .map_err(SnapshotError::io("read", path))?;
+        .map_err(DiskError::io("read", path))?;
     let header = bytes.first_chunk::<FILE_HEADER_BYTES>();
     let header = header.ok_or_else(|| damaged("the file is truncated"))?;
     let number = |at: usize| u32::from_le_bytes([0, 1, 2, 3].map(|i| header[at + i]));
@@ -150,7 +98,7 @@ pub(super) fn key_of(path: &Path, keys: &KeyRing) -> Result<FileKey, SnapshotErr
         return Err(damaged("the file's header"));
     }
     if number(8) != FORMAT {
-        return Err(SnapshotError::Format {
+        return Err(DiskError::Format {
             path: path.to_owned(),
             found: number(8),
         });
@@ -162,7 +110,7 @@ pub(super) fn key_of(path: &Path, keys: &KeyRing) -> Result<FileKey, SnapshotErr
     };
     match wrapped.unwrap(keys) {
         Ok(Some(key)) => Ok(key),
-        Ok(None) => Err(SnapshotError::OtherKey {
+        Ok(None) => Err(DiskError::OtherKey {
             path: path.to_owned(),
         }),
         Err(error) => Err(damaged(&error.to_string())),
@@ -214,40 +162,34 @@ pub(super) fn write(
 }
 
 /// Reads and verifies a whole snapshot.
-pub(super) fn read(path: &Path, key: &FileKey) -> Result<(SnapshotHead, State), SnapshotError> {
+pub(super) fn read(path: &Path, key: &FileKey) -> Result<(SnapshotHead, State), DiskError> {
     let mut reader = Reader::open(path, key)?;
-    let head = reader.head()?;
+    let Part::Head(head) = reader.part()? else {
+        return Err(reader.damaged("the header is missing"));
+    };
     let version = Version(head.last.map_or(0, |last| last.index));
     let mut error = None;
     let mut objects = 0;
     let mut clock = Timestamp::default();
     let rows = std::iter::from_fn(|| {
-        loop {
-            return match reader.part() {
+        error = loop {
+            match reader.part() {
                 Ok(Part::Object(object)) => {
                     objects += 1;
-                    Some(object)
+                    return Some(object);
                 }
+                Ok(Part::Clock(at)) => clock = at,
+                Ok(Part::End { objects: claimed }) if claimed == objects => return None,
                 Ok(Part::End { objects: claimed }) => {
-                    if claimed != objects {
-                        error = Some(reader.damaged(format!("{objects} objects, not {claimed}")));
-                    }
-                    None
+                    break Some(
+                        reader.damaged(format!("found {objects} objects, expected {claimed}")),
+                    );
                 }
-                Ok(Part::Clock(at)) => {
-                    clock = at;
-                    continue;
-                }
-                Ok(Part::Head(_)) => {
-                    error = Some(reader.damaged("a second head".to_owned()));
-                    None
-                }
-                Err(e) => {
-                    error = Some(e);
-                    None
-                }
-            };
-        }
+                Ok(Part::Head(_)) => break Some(reader.damaged("the head record appears twice")),
+                Err(error) => break Some(error),
+            }
+        };
+        None
     });
     let state = State::restore(version, rows);
     match error {
@@ -267,10 +209,10 @@ struct Reader {
 }
 
 impl Reader {
-    fn open(path: &Path, key: &FileKey) -> Result<Self, SnapshotError> {
-        let mut file = File::open(path).map_err(SnapshotError::io("open", path))?;
+    fn open(path: &Path, key: &FileKey) -> Result<Self, DiskError> {
+        let mut file = File::open(path).map_err(DiskError::io("open", path))?;
         file.seek(io::SeekFrom::Start(FILE_HEADER_BYTES as u64))
-            .map_err(SnapshotError::io("read", path))?;
+            .map_err(DiskError::io("read", path))?;
         Ok(Self {
             path: path.to_owned(),
             file: BufReader::with_capacity(1 << 18, file),
@@ -281,23 +223,12 @@ impl Reader {
         })
     }
 
-    fn head(&mut self) -> Result<SnapshotHead, SnapshotError> {
-        match self.part()? {
-            Part::Head(head) => Ok(head),
-            _ => Err(self.damaged("the header is missing".to_owned())),
-        }
-    }
-
-    fn part(&mut self) -> Result<Part<StoredObject>, SnapshotError> {
-        self.next()
-    }
-
-    fn next<T: DeserializeOwned>(&mut self) -> Result<T, SnapshotError> {
+    fn part(&mut self) -> Result<Part<StoredObject>, DiskError> {
         let mut header = [0; HEADER_BYTES];
         self.fill(&mut header)?;
         let size = record::claimed_size(&header);
         if size > MAX_RECORD_BYTES {
-            return Err(self.damaged(FrameError::Checksum.to_string()));
+            return Err(self.damaged(FrameError::Checksum));
         }
         let mut frame = std::mem::take(&mut self.frame);
         frame.clear();
@@ -311,16 +242,16 @@ impl Reader {
                     offset: self.offset,
                 };
                 match parsed.open(&self.sealer, place) {
-                    Ok(opened) => codec::decode(&opened).map_err(|source| SnapshotError::Record {
+                    Ok(opened) => codec::decode(&opened).map_err(|source| DiskError::Record {
                         path: self.path.clone(),
                         offset: self.at(),
                         source,
                     }),
-                    Err(error) => Err(self.damaged(error.to_string())),
+                    Err(error) => Err(self.damaged(error)),
                 }
             }
-            Ok(_) => Err(self.damaged("records are missing".to_owned())),
-            Err(error) => Err(self.damaged(error.to_string())),
+            Ok(_) => Err(self.damaged("records are missing")),
+            Err(error) => Err(self.damaged(error)),
         };
         self.number += 1;
         self.offset += size as u64;
@@ -328,12 +259,12 @@ impl Reader {
         value
     }
 
-    fn fill(&mut self, bytes: &mut [u8]) -> Result<(), SnapshotError> {
+    fn fill(&mut self, bytes: &mut [u8]) -> Result<(), DiskError> {
         self.file.read_exact(bytes).map_err(|error| {
             if error.kind() == io::ErrorKind::UnexpectedEof {
-                self.damaged("the file is truncated".to_owned())
+                self.damaged("the file is truncated")
             } else {
-                SnapshotError::io("read", &self.path)(error)
+                DiskError::io("read", &self.path)(error)
             }
         })
     }
@@ -343,11 +274,11 @@ impl Reader {
         FILE_HEADER_BYTES as u64 + self.offset
     }
 
-    fn damaged(&self, reason: String) -> SnapshotError {
-        SnapshotError::Damaged {
+    fn damaged(&self, reason: impl ToString) -> DiskError {
+        DiskError::Damaged {
             path: self.path.clone(),
             offset: self.at(),
-            reason,
+            reason: reason.to_string(),
         }
     }
 }

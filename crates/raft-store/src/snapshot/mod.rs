@@ -9,9 +9,9 @@ mod file;
 mod tests;
 
 use std::{
-    fs::{self, DirBuilder, File},
+    fs::{self, File},
     io::{self, Write},
-    os::unix::fs::{DirBuilderExt, FileExt},
+    os::unix::fs::FileExt,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -23,13 +23,12 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::task::TaskTracker;
 
-pub use self::file::SnapshotError;
 use crate::{
     State,
+    disk::{DiskError, create_dir, sync_dir},
     key::KeyRing,
     seal::FileKey,
     stored::{Point, SnapshotHead},
-    wal::sync_dir,
 };
 
 const SUFFIX: &str = ".snapshot";
@@ -94,6 +93,21 @@ impl Drop for Temporary {
 }
 
 impl SnapshotFile {
+    fn new(file: File, key: FileKey, received: Option<Arc<Received>>) -> io::Result<Self> {
+        let bytes = file.metadata()?.len();
+        Ok(Self {
+            file: Arc::new(file),
+            bytes: bytes.saturating_sub(file::FILE_HEADER_BYTES as u64),
+            key,
+            received,
+        })
+    }
+
+    /// Returns the head record of a received snapshot.
+    pub(crate) fn received_head(&self) -> Option<&SnapshotHead> {
+        self.received.as_ref().map(|received| &received.head)
+    }
+
     pub(crate) fn len(&self) -> u64 {
         self.bytes
     }
@@ -117,7 +131,7 @@ impl Snapshots {
         dir: &Path,
         keys: &KeyRing,
         log: InLog,
-    ) -> Result<(Self, Option<(SnapshotHead, State)>), SnapshotError> {
+    ) -> Result<(Self, Option<(SnapshotHead, State)>), DiskError> {
         Self::check_keys(dir, keys)?;
         let mut first_error = None;
         let mut found = None;
@@ -126,9 +140,9 @@ impl Snapshots {
                 .and_then(|key| file::read(&path, &key).map(|(head, state)| (head, state, key)));
             match read {
                 Ok((head, state, key)) => {
-                    let file = open_read(&path)
+                    let file = File::open(&path)
                         .and_then(|file| SnapshotFile::new(file, key, None))
-                        .map_err(SnapshotError::io("open", &path))?;
+                        .map_err(DiskError::io("open", &path))?;
                     found = Some((head, state, file));
                     break;
                 }
@@ -143,17 +157,13 @@ impl Snapshots {
         if let Some(purged) = log.purged
             && last.is_none_or(|last| last.index < purged.index)
         {
-            return Err(first_error.unwrap_or_else(|| SnapshotError::Missing {
+            return Err(first_error.unwrap_or_else(|| DiskError::MissingSnapshot {
                 dir: dir.to_owned(),
                 index: purged.index,
             }));
         }
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(dir)
-            .map_err(SnapshotError::io("create", dir))?;
-        remove_unfinished(dir).map_err(SnapshotError::io("clean", dir))?;
+        create_dir(dir)?;
+        remove_unfinished(dir).map_err(DiskError::io("clean", dir))?;
         if let Some(error) = first_error {
             tracing::warn!(
                 error = %error,
@@ -178,10 +188,10 @@ impl Snapshots {
     }
 
     /// Checks that these keys can open every snapshot that has an intact header. Changes nothing. Blocks on the disk.
-    pub(crate) fn check_keys(dir: &Path, keys: &KeyRing) -> Result<(), SnapshotError> {
+    pub(crate) fn check_keys(dir: &Path, keys: &KeyRing) -> Result<(), DiskError> {
         for path in Self::list(dir)? {
             // Damage is judged later, when it is known what is needed.
-            if let Err(error @ (SnapshotError::OtherKey { .. } | SnapshotError::Format { .. })) =
+            if let Err(error @ (DiskError::OtherKey { .. } | DiskError::Format { .. })) =
                 file::key_of(&path, keys)
             {
                 return Err(error);
@@ -191,15 +201,15 @@ impl Snapshots {
     }
 
     /// Returns whether any snapshot exists, which implies that there was a log. Blocks on the disk.
-    pub(crate) fn exist(dir: &Path) -> Result<bool, SnapshotError> {
+    pub(crate) fn exist(dir: &Path) -> Result<bool, DiskError> {
         Ok(!Self::list(dir)?.is_empty())
     }
 
     /// The snapshots in the directory, newest first; none when there is no directory.
-    fn list(dir: &Path) -> Result<Vec<PathBuf>, SnapshotError> {
+    fn list(dir: &Path) -> Result<Vec<PathBuf>, DiskError> {
         match list(dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-            paths => paths.map_err(SnapshotError::io("read", dir)),
+            paths => paths.map_err(DiskError::io("read", dir)),
         }
     }
 
@@ -210,7 +220,7 @@ impl Snapshots {
             older: Vec::new(),
         };
         // Held so that none is removed meanwhile.
-        let _held = self.lock();
+        let _held = self.0.current.lock();
         let mut paths = list(&self.0.dir).unwrap_or_default().into_iter();
         paths.any(|path| file::key_of(&path, &current).is_err())
     }
@@ -251,7 +261,7 @@ impl Snapshots {
     }
 
     pub(crate) fn current(&self) -> Option<(SnapshotHead, SnapshotFile)> {
-        self.lock().clone()
+        self.0.current.lock().clone()
     }
 
     /// Writes a snapshot of `state`. Blocks on the disk.
@@ -297,7 +307,7 @@ impl Snapshots {
             copy = self.copy(data)?;
             &copy
         };
-        let file = open_read(&received.temporary.0)?;
+        let file = File::open(&received.temporary.0)?;
         let file = SnapshotFile::new(file, data.key.clone(), None)?;
         let kept = kept(&received.state);
         self.adopt(&received.temporary, &received.head, &file, kept)?;
@@ -329,7 +339,7 @@ impl Snapshots {
         file: &SnapshotFile,
         kept: usize,
     ) -> io::Result<()> {
-        let mut current = self.lock();
+        let mut current = self.0.current.lock();
         if current
             .as_ref()
             .is_some_and(|(newest, _)| newest.last > head.last)
@@ -351,10 +361,6 @@ impl Snapshots {
     fn temporary(&self) -> Temporary {
         let number = self.0.temporary.fetch_add(1, Ordering::Relaxed);
         Temporary(self.0.dir.join(format!("{number}.tmp")))
-    }
-
-    fn lock(&self) -> parking_lot::MutexGuard<'_, Option<(SnapshotHead, SnapshotFile)>> {
-        self.0.current.lock()
     }
 }
 
@@ -384,31 +390,10 @@ impl Incoming {
     }
 }
 
-impl SnapshotFile {
-    fn new(file: File, key: FileKey, received: Option<Arc<Received>>) -> io::Result<Self> {
-        let bytes = file.metadata()?.len();
-        Ok(Self {
-            file: Arc::new(file),
-            bytes: bytes.saturating_sub(file::FILE_HEADER_BYTES as u64),
-            key,
-            received,
-        })
-    }
-
-    /// Returns the head record of a received snapshot.
-    pub(crate) fn received_head(&self) -> Option<&SnapshotHead> {
-        self.received.as_ref().map(|received| &received.head)
-    }
-}
-
 /// How many snapshots the settings in `state` leave there.
 fn kept(state: &State) -> usize {
     let older = state.cluster().map_or(0, |cluster| cluster.snapshots.older);
     usize::try_from(older).map_or(usize::MAX, |older| older.saturating_add(1).max(KEPT))
-}
-
-fn open_read(path: &Path) -> io::Result<File> {
-    File::open(path)
 }
 
 /// Removes what a crash left unfinished. Only while nothing else uses the directory.

@@ -79,10 +79,7 @@ fn damage_is_noticed_and_the_one_before_serves_if_the_log_follows_on_it() {
         let error = Snapshots::open(dir.path(), &keys(), purged(3)).err();
         let error = error.expect("the log does not follow on the one before");
         assert!(
-            matches!(
-                error,
-                SnapshotError::Damaged { .. } | SnapshotError::Record { .. }
-            ),
+            matches!(error, DiskError::Damaged { .. } | DiskError::Record { .. }),
             "byte {at}: {error}"
         );
         let (_, found) =

@@ -21,6 +21,7 @@ use shoal_types::RaftId;
 
 use super::OpenError;
 use crate::{
+    disk::DiskError,
     key::random,
     stored::{Ballot, Body, Item, Members, Point, SnapshotHead},
     wal::{Done, Wal},
@@ -42,11 +43,7 @@ pub(super) fn make(
     dir: &Path,
     me: RaftId,
 ) -> Result<(), OpenError> {
-    let io = |source| OpenError::Io {
-        action: "create a new raft group in",
-        path: dir.to_owned(),
-        source,
-    };
+    let io = |source| DiskError::io("create a new raft group in", dir)(source);
     let in_snapshot = snapshot.and_then(|head| head.last);
     if in_snapshot.map(|at| at.index) > wal.last().map(|at| at.index) {
         // Its log ends before: it was received, and nothing was written since.

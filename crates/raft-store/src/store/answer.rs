@@ -3,18 +3,15 @@
 use std::{io, sync::atomic::Ordering};
 
 use futures_util::future::BoxFuture;
-use openraft::{errors::Fatal, raft::VoteRequest};
+use openraft::raft::VoteRequest;
 use shoal_transport::codec::{self, DecodeError, EncodeError};
 use shoal_types::RaftId;
-use tokio::{
-    io::{AsyncRead, AsyncReadExt},
-    sync::oneshot,
-};
+use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::Store;
 use crate::{
     peers::{Envelope, Request, Response},
-    raft::{Snapshot, TypeConfig},
+    raft::Snapshot,
     seal::FileKey,
     snapshot::{Incoming, SnapshotFile},
     stored::{Ballot, SnapshotHead},
@@ -56,9 +53,7 @@ impl Store {
     pub fn answer<'a>(&'a self, request: &'a [u8]) -> BoxFuture<'a, Result<Vec<u8>, AnswerError>> {
         Box::pin(async move {
             let raft = &self.0.raft;
-            let stopped = |fatal: Fatal<TypeConfig>| AnswerError::Stopped {
-                reason: fatal.to_string(),
-            };
+
             let response = match self.open_envelope(request).await? {
                 Request::Append(append) => {
                     let answer = raft.append_entries(append.into()).await;
@@ -112,9 +107,7 @@ impl Store {
             let meta = head.meta();
             let raft = &self.0.raft;
             let installed = raft.install_full_snapshot(vote.into(), Snapshot { meta, snapshot });
-            let answer = installed.await.map_err(|fatal| AnswerError::Stopped {
-                reason: fatal.to_string(),
-            })?;
+            let answer = installed.await.map_err(stopped)?;
             let response = Response::Snapshot(Ballot::from(&answer.vote));
             codec::encode(&response).map_err(AnswerError::Encode)
         })
@@ -156,24 +149,17 @@ impl Store {
                 }
                 Err(other(mine))
             }
-            Err(error) => Err(AnswerError::Stopped {
-                reason: error.to_string(),
-            }),
+            Err(error) => Err(stopped(error)),
         }
     }
 
     /// Durably joins the group, unless this member already belongs to another.
     pub(super) async fn join_group(&self, group: u64) -> io::Result<bool> {
-        let (done, told) = oneshot::channel();
-        let tell = Done::new(move |result| {
-            let _ = done.send(result);
-        });
-        if !self.0.wal.join_group(group, tell)? {
+        let (done, written) = Done::channel();
+        if !self.0.wal.join_group(group, done)? {
             return Ok(false);
         }
-        let written = told.await;
-        written.unwrap_or_else(|_| Err(io::ErrorKind::BrokenPipe.into()))?;
-        Ok(true)
+        written.await.map(|()| true)
     }
 
     async fn take_in(
@@ -214,4 +200,9 @@ impl Store {
             Err(io::Error::new(io::ErrorKind::InvalidData, text))
         }
     }
+}
+
+fn stopped(reason: impl ToString) -> AnswerError {
+    let reason = reason.to_string();
+    AnswerError::Stopped { reason }
 }

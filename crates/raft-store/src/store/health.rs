@@ -51,18 +51,14 @@ impl Quorum {
 
 /// Checks that enough voters are reachable to commit a membership change.
 pub(super) fn may_agree(health: &[MemberHealth]) -> Result<(), MembershipError> {
-    let Quorum {
-        voters,
-        reachable,
-        needed,
-    } = Quorum::among(health, None);
-    if reachable >= needed {
+    let quorum = Quorum::among(health, None);
+    if quorum.holds() {
         return Ok(());
     }
     Err(MembershipError::NoQuorum {
-        voters,
-        reachable,
-        needed,
+        voters: quorum.voters,
+        reachable: quorum.reachable,
+        needed: quorum.needed,
     })
 }
 

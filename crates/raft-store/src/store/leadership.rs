@@ -33,11 +33,7 @@ impl Leadership {
 /// majority whose silence has to be noticed.
 const LOOK: Duration = Duration::from_secs(10);
 
-const NOBODY: Leadership = Leadership::Follower { leader: None };
-
-pub(super) fn channel() -> (watch::Sender<Leadership>, watch::Receiver<Leadership>) {
-    watch::channel(NOBODY)
-}
+pub(super) const NOBODY: Leadership = Leadership::Follower { leader: None };
 
 /// What openraft says of this member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

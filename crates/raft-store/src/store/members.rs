@@ -126,28 +126,20 @@ impl Store {
                 let joined = self.join_group(new_group()).await;
                 joined.map_err(|error| BootstrapError::Storage(StorageError::Log(error)))?;
             }
+            let stopped = |fatal| {
+                let storage = self.fatal(&fatal);
+                storage.map_or(BootstrapError::Stopped, BootstrapError::Storage)
+            };
             let members = BTreeMap::from([(self.0.id.0, BasicNode::default())]);
             match self.0.raft.initialize(members).await {
                 Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
                 Err(RaftError::APIError(InitializeError::NotInMembers(_))) => {
                     unreachable!("the members are this one")
                 }
-                Err(RaftError::Fatal(fatal)) => {
-                    return Err(match self.fatal(&fatal) {
-                        Some(storage) => BootstrapError::Storage(storage),
-                        None => BootstrapError::Stopped,
-                    });
-                }
+                Err(RaftError::Fatal(fatal)) => return Err(stopped(fatal)),
             }
-            match self.is_alone().await {
-                Ok(true) => {}
-                Ok(false) => return Ok(()),
-                Err(fatal) => {
-                    return Err(match self.fatal(&fatal) {
-                        Some(storage) => BootstrapError::Storage(storage),
-                        None => BootstrapError::Stopped,
-                    });
-                }
+            if !self.is_alone().await.map_err(stopped)? {
+                return Ok(());
             }
             let mut leadership = self.leadership();
             let leads = leadership.wait_for(|now| now.is_leader());
@@ -212,11 +204,8 @@ impl Store {
                 None => {
                     self.allowed(may_agree).await?;
                     let node = BasicNode::new(addr);
-                    self.limited(async {
-                        self.agree(|| self.0.raft.add_learner(id.0, node.clone(), false))
-                            .await
-                    })
-                    .await?;
+                    let add = || self.0.raft.add_learner(id.0, node.clone(), false);
+                    self.limited(self.agree(add)).await?;
                 }
             }
             match self.caught_up(id).await {
@@ -257,12 +246,8 @@ impl Store {
     pub fn check_removal(&self, id: RaftId) -> BoxFuture<'_, Result<(), MembershipError>> {
         Box::pin(async move {
             self.must_lead()?;
-            let voters = self.members().iter().filter(|m| m.voter).count();
             match self.member(id) {
-                Some(member) if member.voter && voters == 1 => {
-                    Err(MembershipError::LastVoter { id })
-                }
-                Some(member) if member.voter => self.allowed(|health| may_lose(health, id)).await,
+                Some(member) if member.voter => self.may_remove_voter(id).await,
                 _ => Ok(()),
             }
         })
@@ -274,19 +259,13 @@ impl Store {
         Box::pin(async move {
             self.must_lead()?;
             self.finish_change().await?;
-            let members = self.members();
-            let Some(member) = members.iter().find(|member| member.id == id) else {
-                return Err(MembershipError::NoMember { id });
-            };
+            let member = self.member(id).ok_or(MembershipError::NoMember { id })?;
             if !member.voter {
                 self.allowed(may_agree).await?;
                 let removed = ChangeMembers::RemoveNodes(BTreeSet::from([id.0]));
                 return self.change(removed).await;
             }
-            if members.iter().filter(|member| member.voter).count() == 1 {
-                return Err(MembershipError::LastVoter { id });
-            }
-            self.allowed(|health| may_lose(health, id)).await?;
+            self.may_remove_voter(id).await?;
             self.change(ChangeMembers::RemoveVoters(BTreeSet::from([id.0])))
                 .await
         })
@@ -337,6 +316,13 @@ impl Store {
         })
     }
 
+    async fn may_remove_voter(&self, id: RaftId) -> Result<(), MembershipError> {
+        if self.members().iter().filter(|member| member.voter).count() == 1 {
+            return Err(MembershipError::LastVoter { id });
+        }
+        self.allowed(|health| may_lose(health, id)).await
+    }
+
     fn member(&self, id: RaftId) -> Option<Member> {
         self.members().into_iter().find(|member| member.id == id)
     }
@@ -350,10 +336,7 @@ impl Store {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
         if let Err(fatal) = &metrics.running_state {
-            return Err(match self.fatal(fatal) {
-                Some(storage) => MembershipError::Storage(storage),
-                None => MembershipError::Stopped,
-            });
+            return Err(self.stopped(fatal));
         }
         if metrics.state.is_leader() {
             return Ok(());
@@ -421,8 +404,7 @@ impl Store {
     /// Transfers leadership to another voter, and waits until this member is no longer the leader.
     pub fn transfer_leader(&self, to: RaftId) -> BoxFuture<'_, Result<(), MembershipError>> {
         Box::pin(async move {
-            let members = self.members();
-            if !members.iter().any(|member| member.id == to && member.voter) {
+            if !self.member(to).is_some_and(|member| member.voter) {
                 return Err(MembershipError::NoMember { id: to });
             }
             let mut leadership = self.leadership();
@@ -434,10 +416,7 @@ impl Store {
             }
             self.limited(async {
                 let asked = self.0.raft.trigger().transfer_leader(to.0).await;
-                asked.map_err(|fatal| match self.fatal(&fatal) {
-                    Some(storage) => MembershipError::Storage(storage),
-                    None => MembershipError::Stopped,
-                })?;
+                asked.map_err(|fatal| self.stopped(&fatal))?;
                 let lost = leadership.wait_for(|now| !now.is_leader()).await;
                 lost.map(drop).map_err(|_closed| MembershipError::Stopped)
             })
@@ -446,11 +425,8 @@ impl Store {
     }
 
     async fn change(&self, change: ChangeMembers<u64, BasicNode>) -> Result<(), MembershipError> {
-        self.limited(async {
-            self.agree(|| self.0.raft.change_membership(change.clone(), false))
-                .await
-        })
-        .await
+        let submit = || self.0.raft.change_membership(change.clone(), false);
+        self.limited(self.agree(submit)).await
     }
 
     /// Asks openraft until it accepts a change or refuses it for good. One at a time: another change between the two steps of
@@ -483,16 +459,18 @@ impl Store {
         result.unwrap_or(Err(MembershipError::Timeout))
     }
 
+    fn stopped(&self, fatal: &Fatal<TypeConfig>) -> MembershipError {
+        let storage = self.fatal(fatal);
+        storage.map_or(MembershipError::Stopped, MembershipError::Storage)
+    }
+
     fn refusal(
         &self,
         error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>,
     ) -> MembershipError {
         use openraft::errors::ChangeMembershipError as Change;
         match error {
-            RaftError::Fatal(fatal) => match self.fatal(&fatal) {
-                Some(storage) => MembershipError::Storage(storage),
-                None => MembershipError::Stopped,
-            },
+            RaftError::Fatal(fatal) => self.stopped(&fatal),
             RaftError::APIError(error) => match error {
                 ClientWriteError::ForwardToLeader(forward) => MembershipError::NotLeader {
                     leader: forward.leader_id.map(RaftId),

@@ -10,9 +10,7 @@ mod propose;
 mod succession;
 
 use std::{
-    fs::DirBuilder,
-    io,
-    os::unix::fs::DirBuilderExt,
+    fmt,
     path::PathBuf,
     sync::{Arc, atomic::AtomicU64},
     time::Duration,
@@ -24,13 +22,6 @@ use shoal_types::{RaftId, Version};
 use tokio::sync::{Mutex, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
-pub use self::{
-    answer::AnswerError,
-    health::MemberHealth,
-    leadership::Leadership,
-    members::{BootstrapError, Member, MembershipError},
-    propose::{ProposeError, ReadError, StorageError},
-};
 use self::{
     lock::DirLock,
     succession::{Seen, Succession},
@@ -38,14 +29,23 @@ use self::{
 use crate::{
     State,
     config::{RaftTuning, StoreConfig, TuningError},
-    feed::{Commit, Commits, Feed, FeedLimits, TooOld},
+    disk::{DiskError, create_dir},
+    feed::{Commits, Feed, FeedLimits},
     key::KeyRing,
     log::Log,
     machine::Machine,
     peers::{Network, NoPeers, Peers},
     raft::{Raft, TypeConfig},
-    snapshot::{InLog, SnapshotError, Snapshots},
-    wal::{self, Wal, WalConfig, WalError},
+    snapshot::{InLog, Snapshots},
+    wal::{self, Wal, WalConfig},
+};
+
+pub use self::{
+    answer::AnswerError,
+    health::MemberHealth,
+    leadership::Leadership,
+    members::{BootstrapError, Member, MembershipError},
+    propose::{ProposeError, ReadError, StorageError},
 };
 
 /// A commit keeps the objects before and after it alive; a service has hundreds of tasks.
@@ -58,13 +58,8 @@ const SNAPSHOT_RETRY: Duration = Duration::from_millis(200);
 pub enum OpenError {
     #[error(transparent)]
     Tuning(#[from] TuningError),
-    #[error("{action} {}", path.display())]
-    Io {
-        action: &'static str,
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
+    #[error(transparent)]
+    Io(#[from] DiskError),
     #[error("{} is in use by another daemon; stop that one first, or choose another directory", dir.display())]
     InUse { dir: PathBuf },
     #[error(
@@ -73,9 +68,9 @@ pub enum OpenError {
     )]
     NoGroup { dir: PathBuf },
     #[error("read the raft log")]
-    Log(#[from] WalError),
+    Log(#[source] DiskError),
     #[error("read the snapshot of the cluster state")]
-    Snapshot(#[from] SnapshotError),
+    Snapshot(#[source] DiskError),
     #[error("start raft with the data in {}: {reason}", dir.display())]
     Raft { dir: PathBuf, reason: String },
 }
@@ -160,33 +155,18 @@ impl Store {
         alone: bool,
     ) -> Result<Self, OpenError> {
         let raft_config = config.tuning.check()?;
-        let StoreConfig {
-            dir,
-            raft: id,
-            has_state,
-            tuning,
-            key,
-            older_keys,
-        } = config;
-        let keys = KeyRing {
-            current: key,
-            older: older_keys,
+        let (dir, id, tuning) = (config.dir.clone(), config.raft, config.tuning.clone());
+        let failed = |error: &dyn fmt::Display| OpenError::Raft {
+            dir: dir.clone(),
+            reason: error.to_string(),
         };
-        let disk = {
-            let (dir, tuning) = (dir.clone(), tuning.clone());
-            tokio::task::spawn_blocking(move || {
-                Disk::open(&dir, id, &tuning, keys, has_state, alone)
-            })
-        };
+        let disk = tokio::task::spawn_blocking(move || Disk::open(config, alone)).await;
         let Disk {
             lock,
             wal,
             snapshots,
             restored,
-        } = disk.await.map_err(|error| OpenError::Raft {
-            dir: dir.clone(),
-            reason: error.to_string(),
-        })??;
+        } = disk.map_err(|error| failed(&error))??;
 
         let state = restored.as_ref().map(|(_, state)| state.clone());
         let state = state.unwrap_or_default();
@@ -208,24 +188,21 @@ impl Store {
         let log = Log::new(wal.clone());
         let found = wal.last().map(|last| last.index);
         let raft = Raft::new(id.0, Arc::new(raft_config), network.clone(), log, machine);
-        let raft = raft.await.map_err(|fatal| OpenError::Raft {
-            dir: dir.clone(),
-            reason: fatal.to_string(),
-        })?;
+        let raft = raft.await.map_err(|fatal| failed(&fatal))?;
         let metrics = raft.server_metrics();
         network.follow(move |member| {
             let metrics = metrics.borrow_watched();
             let node = metrics.membership_config.membership().get_node(&member)?;
             Some(node.addr.clone())
         });
-        let (announced, leadership) = leadership::channel();
+        let (announced, leadership) = watch::channel(leadership::NOBODY);
         // Nothing is gained by an earlier end: whoever is elected meanwhile makes itself known, and all who follow this
         // member would come back when it was only short of processor time.
         let patience = 4 * tuning.election_max;
-        let seen = Seen::nothing();
+        let seen = Seen::default();
         tokio::spawn(leadership::follow(
             raft.clone(),
-            seen.watch(),
+            seen.gone.subscribe(),
             patience,
             announced,
             stopped.clone(),
@@ -261,20 +238,12 @@ impl Store {
             stopped,
             lock,
         }));
-        let started = async {
-            if store.is_alone().await? {
-                // Nobody else can have been elected, so there is nothing to wait for.
-                store.0.raft.trigger().elect(false).await?;
-            }
-            Ok(())
-        };
-        match started.await {
-            Ok(()) => Ok(store),
-            Err::<(), Fatal<TypeConfig>>(fatal) => Err(OpenError::Raft {
-                dir,
-                reason: fatal.to_string(),
-            }),
+        if store.is_alone().await.map_err(|fatal| failed(&fatal))? {
+            // No other member can be the leader, so skip the election timeout.
+            let elected = store.0.raft.trigger().elect(false).await;
+            elected.map_err(|fatal| failed(&fatal))?;
         }
+        Ok(store)
     }
 
     pub fn id(&self) -> RaftId {
@@ -305,11 +274,6 @@ impl Store {
     /// first result is an error that says so.
     pub fn changes_after(&self, version: Version) -> Commits {
         self.0.feed.receiver(Some(version))
-    }
-
-    /// Returns the commands applied after `version`, or an error if they are no longer stored.
-    pub fn changes_since(&self, version: Version) -> Result<Vec<Arc<Commit>>, TooOld> {
-        self.0.feed.since(version)
     }
 
     /// Returns a receiver that is notified when this member gains or loses leadership, or learns of another leader.
@@ -391,16 +355,6 @@ impl Store {
         })
     }
 
-    /// Transfers leadership to another member if possible, then calls [`Store::shutdown`].
-    pub fn shutdown_gracefully(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            if let Err(error) = self.hand_over().await {
-                tracing::warn!(%error, "failed to transfer leadership before stopping");
-            }
-            self.shutdown().await;
-        })
-    }
-
     /// Flushes all pending writes and stops this member. Calls in progress and later calls fail. Another store can then
     /// open the directory.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
@@ -449,46 +403,39 @@ struct Disk {
 }
 
 impl Disk {
-    fn open(
-        dir: &std::path::Path,
-        id: RaftId,
-        tuning: &RaftTuning,
-        keys: KeyRing,
-        has_state: bool,
-        alone: bool,
-    ) -> Result<Self, OpenError> {
-        let io = |action, source| OpenError::Io {
-            action,
-            path: dir.to_owned(),
-            source,
+    fn open(config: StoreConfig, alone: bool) -> Result<Self, OpenError> {
+        let (dir, id, tuning) = (config.dir.as_path(), config.raft, &config.tuning);
+        let keys = KeyRing {
+            current: config.key,
+            older: config.older_keys,
         };
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(dir)
-            .map_err(|error| io("create", error))?;
-        let lock = DirLock::take(dir).map_err(|error| io("lock", error))?;
+        create_dir(dir)?;
+        let lock = DirLock::take(dir).map_err(DiskError::io("lock", dir))?;
         let lock = lock.ok_or_else(|| OpenError::InUse {
             dir: dir.to_owned(),
         })?;
         // Nothing is changed before all of it is known to be whole.
         let snapshots = dir.join("snapshots");
-        Snapshots::check_keys(&snapshots, &keys)?;
+        Snapshots::check_keys(&snapshots, &keys).map_err(OpenError::Snapshot)?;
+        let has_state =
+            config.has_state || Snapshots::exist(&snapshots).map_err(OpenError::Snapshot)?;
         let log = wal::Unopened::read(WalConfig {
             dir: dir.join("log"),
             member: id.0,
             keys: keys.clone(),
             segment_bytes: tuning.segment_bytes,
-            has_state: has_state || Snapshots::exist(&snapshots)?,
+            has_state,
             cache_bytes: tuning.cache_bytes,
             device: Arc::new(wal::Kernel),
-        })?;
+        });
+        let log = log.map_err(OpenError::Log)?;
         let in_log = InLog {
             purged: log.purged(),
             last: log.last(),
         };
-        let (snapshots, restored) = Snapshots::open(&snapshots, &keys, in_log)?;
-        let wal = log.open()?;
+        let (snapshots, restored) =
+            Snapshots::open(&snapshots, &keys, in_log).map_err(OpenError::Snapshot)?;
+        let wal = log.open().map_err(OpenError::Log)?;
         if alone {
             let head = restored.as_ref().map(|(head, _state)| head);
             alone::make(&wal, head, dir, id)?;

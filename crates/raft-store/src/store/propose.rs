@@ -5,7 +5,9 @@ use std::{io, time::Duration};
 use futures_util::future::BoxFuture;
 use openraft::{
     ReadPolicy,
-    errors::{ClientWriteError, Fatal, ForwardReason, ForwardToLeader, LinearizableReadError},
+    errors::{
+        ClientWriteError, Fatal, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError,
+    },
 };
 use shoal_transport::codec::EncodeError;
 use shoal_types::RaftId;
@@ -88,7 +90,9 @@ impl Store {
                 return Err(ProposeError::Storage(StorageError::NoRoom(error)));
             }
             let result = tokio::time::timeout(self.0.tuning.propose_timeout, async {
-                let _permits = self.in_flight(bytes).await?;
+                let permits = u32::try_from(bytes).expect("a command is far smaller than 4 GiB");
+                let permits = self.0.in_flight.acquire_many(permits).await;
+                let _permits = permits.map_err(|_closed| ProposeError::Stopped)?;
                 self.write(proposal).await
             });
             result.await.unwrap_or(Err(ProposeError::Timeout))
@@ -108,44 +112,28 @@ impl Store {
         Proposal::new(command).map_err(failed)
     }
 
-    /// Room for a command, among those that are being proposed.
-    async fn in_flight(
-        &self,
-        bytes: usize,
-    ) -> Result<tokio::sync::SemaphorePermit<'_>, ProposeError> {
-        let permits = u32::try_from(bytes).expect("a command is far smaller than 4 GiB");
-        let permits = self.0.in_flight.acquire_many(permits).await;
-        permits.map_err(|_closed| ProposeError::Stopped)
-    }
-
     async fn write(&self, proposal: Proposal) -> Result<Applied, ProposeError> {
         loop {
-            let error = match self.0.raft.client_write(proposal.clone()).await {
+            match self.0.raft.client_write(proposal.clone()).await {
                 Ok(response) => return Ok(response.data.0?),
-                Err(error) => error,
-            };
-            match error {
-                openraft::errors::RaftError::Fatal(fatal) => {
-                    return Err(match self.fatal(&fatal) {
-                        Some(storage) => ProposeError::Storage(storage),
-                        None => ProposeError::Stopped,
-                    });
+                Err(RaftError::Fatal(fatal)) => {
+                    let storage = self.fatal(&fatal);
+                    return Err(storage.map_or(ProposeError::Stopped, ProposeError::Storage));
                 }
-                openraft::errors::RaftError::APIError(error) => match error {
-                    // It was refused before it reached the log, so it may be tried again.
-                    ClientWriteError::ForwardToLeader(forward) => {
-                        if !self.is_momentary(&forward) {
-                            return Err(ProposeError::NotLeader {
-                                leader: forward.leader_id.map(RaftId),
-                            });
-                        }
+                // The command was rejected before it reached the log, so a retry is safe.
+                Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
+                    if !self.is_momentary(&forward) {
+                        let leader = forward.leader_id.map(RaftId);
+                        return Err(ProposeError::NotLeader { leader });
                     }
-                    ClientWriteError::LogEntryDiscarded(_) => return Err(ProposeError::Timeout),
+                }
+                Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_))) => {
+                    return Err(ProposeError::Timeout);
+                }
+                Err(RaftError::APIError(
                     ClientWriteError::ChangeMembershipError(_)
-                    | ClientWriteError::PreconditionFailed(_) => {
-                        unreachable!("a command changes no membership and names no precondition")
-                    }
-                },
+                    | ClientWriteError::PreconditionFailed(_),
+                )) => unreachable!("a command has no membership change and no precondition"),
             }
             tokio::time::sleep(RETRY).await;
         }
@@ -156,10 +144,8 @@ impl Store {
     pub fn read(&self) -> BoxFuture<'_, Result<std::sync::Arc<State>, ReadError>> {
         Box::pin(async move {
             let confirmed = tokio::time::timeout(self.0.tuning.propose_timeout, self.confirm());
-            match confirmed.await {
-                Ok(result) => result.map(|()| self.state()),
-                Err(_elapsed) => Err(ReadError::Timeout),
-            }
+            confirmed.await.unwrap_or(Err(ReadError::Timeout))?;
+            Ok(self.state())
         })
     }
 
@@ -167,25 +153,19 @@ impl Store {
         loop {
             // A lease would do without the question, but a follower that restarts forgets the lease it
             // gave, and may elect another leader before it ends.
-            let result = self.0.raft.ensure_linearizable(ReadPolicy::ReadIndex).await;
-            match result {
+            match self.0.raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
                 Ok(_index) => return Ok(()),
-                Err(openraft::errors::RaftError::Fatal(fatal)) => {
-                    return Err(match self.fatal(&fatal) {
-                        Some(storage) => ReadError::Storage(storage),
-                        None => ReadError::Stopped,
-                    });
+                Err(RaftError::Fatal(fatal)) => {
+                    let storage = self.fatal(&fatal);
+                    return Err(storage.map_or(ReadError::Stopped, ReadError::Storage));
                 }
-                Err(openraft::errors::RaftError::APIError(error)) => match error {
-                    LinearizableReadError::ForwardToLeader(forward) => {
-                        if !self.is_momentary(&forward) {
-                            return Err(ReadError::NotLeader {
-                                leader: forward.leader_id.map(RaftId),
-                            });
-                        }
+                Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
+                    if !self.is_momentary(&forward) {
+                        let leader = forward.leader_id.map(RaftId);
+                        return Err(ReadError::NotLeader { leader });
                     }
-                    LinearizableReadError::QuorumNotEnough(_) => {}
-                },
+                }
+                Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {}
             }
             tokio::time::sleep(RETRY).await;
         }

@@ -34,26 +34,12 @@ use crate::{
 const RETRY: Duration = Duration::from_millis(20);
 
 /// This member's evidence that its leader has exited.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) struct Seen {
     /// The term of the last leader that is gone; none has the number 0.
-    gone: Arc<watch::Sender<u64>>,
+    pub(super) gone: watch::Sender<u64>,
     /// A connection of another member has ended.
-    hung_up: Arc<Notify>,
-}
-
-impl Seen {
-    pub(super) fn nothing() -> Self {
-        Self {
-            gone: Arc::new(watch::channel(0).0),
-            hung_up: Arc::default(),
-        }
-    }
-
-    /// Returns a receiver that is notified when a leader is found to be gone.
-    pub(super) fn watch(&self) -> watch::Receiver<u64> {
-        self.gone.subscribe()
-    }
+    pub(super) hung_up: Arc<Notify>,
 }
 
 impl Store {

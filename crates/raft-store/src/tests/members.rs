@@ -223,7 +223,7 @@ async fn a_member_that_stops_in_order_hands_leadership_over_first() {
     let new = group.leader().await;
     new.propose(create(2)).await.expect("it leads");
     old.hand_over().await.expect("there is nothing to do");
-    old.shutdown_gracefully().await;
+    old.shutdown().await;
     group.router.detach(old.id());
     group.end().await;
 }

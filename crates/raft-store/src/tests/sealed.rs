@@ -15,9 +15,7 @@ use super::{
     group::Group,
     world::{config, create, key, lone, secret_id, tuning},
 };
-use crate::{
-    Change, Command, DataKey, OpenError, RaftTuning, SnapshotError, Store, StoreConfig, WalError,
-};
+use crate::{Change, Command, DataKey, DiskError, OpenError, RaftTuning, Store, StoreConfig};
 
 const NEEDLE: &[u8] = b"correct horse battery staple";
 
@@ -127,7 +125,7 @@ async fn another_key_is_named_as_such_and_changes_nothing() {
     let error = Store::open(wrong.clone()).await.err();
     let error = error.expect("the key is another one");
     assert!(
-        matches!(error, OpenError::Snapshot(SnapshotError::OtherKey { .. })),
+        matches!(error, OpenError::Snapshot(DiskError::OtherKey { .. })),
         "{error}"
     );
     assert!(files(dir.path()) == before);
@@ -138,7 +136,7 @@ async fn another_key_is_named_as_such_and_changes_nothing() {
         .err()
         .expect("the key is another one");
     assert!(
-        matches!(error, OpenError::Log(WalError::OtherKey { .. })),
+        matches!(error, OpenError::Log(DiskError::OtherKey { .. })),
         "{error}"
     );
     fs::rename(dir.path().join("away"), dir.path().join("snapshots")).expect("it is there");

@@ -10,8 +10,8 @@ use super::world::{
     config, config_id, create, create_sized, label, lone, remove, secret_id, tuning,
 };
 use crate::{
-    Change, Command, Leadership, OpenError, ProposeError, RaftTuning, ReadError, RecvError,
-    Rejection, Store, StoreConfig, WalError,
+    Change, Command, DiskError, Leadership, OpenError, ProposeError, RaftTuning, ReadError,
+    RecvError, Rejection, Store, StoreConfig,
 };
 
 #[tokio::test]
@@ -41,8 +41,9 @@ async fn what_was_acknowledged_is_visible_at_once_and_after_a_restart() {
         let commit = commits.recv().await.expect("no commit is lost");
         assert_eq!((commit.version, commit.changes.len()), (version, 1));
     }
-    let since = store.changes_since(first.version).expect("it is kept");
-    assert_eq!(since.len(), 1);
+    let mut since = store.changes_after(first.version);
+    assert!(matches!(since.try_recv(), Ok(Some(_))));
+    assert_eq!(since.try_recv(), Ok(None));
 
     let before = store.state();
     store.shutdown().await;
@@ -112,7 +113,7 @@ async fn a_directory_serves_one_store_at_a_time() {
     };
     let error = Store::open(other).await.err().expect("it is member 1's");
     assert!(
-        matches!(error, OpenError::Log(WalError::OtherMember { .. })),
+        matches!(error, OpenError::Log(DiskError::OtherMember { .. })),
         "{error}"
     );
 }
@@ -256,7 +257,7 @@ async fn a_snapshot_takes_the_place_of_the_log_and_both_give_the_state() {
     let after = store.read().await.expect("it leads");
     assert!(after.objects().eq(before.objects()));
     // What changed before the snapshot is not known any more.
-    assert!(store.changes_since(Version(1)).is_err());
+
     let mut commits = store.changes_after(Version(1));
     assert!(matches!(
         commits.recv().await,

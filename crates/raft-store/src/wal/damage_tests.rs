@@ -40,7 +40,7 @@ fn put_back(dir: &Path, files: &BTreeMap<PathBuf, Vec<u8>>) {
 
 /// Opens a log that must be refused, and gives the reason; nothing in the directory may change.
 #[track_caller]
-fn refusal(config: WalConfig) -> WalError {
+fn refusal(config: WalConfig) -> DiskError {
     let dir = config.dir.clone();
     let before = files(&dir);
     let error = Wal::open(config).err().expect("it is noticed");
@@ -69,7 +69,7 @@ fn a_last_file_that_is_shorter_than_it_was_made_is_refused_wherever_it_is_cut() 
     for length in (0..SEGMENT).step_by(8).chain([SEGMENT - 1]) {
         fs::write(&path, &whole[..length]).expect("it can be written");
         match refusal(config(dir.path())) {
-            WalError::Damaged { path: named, .. } => assert_eq!(named, path),
+            DiskError::Damaged { path: named, .. } => assert_eq!(named, path),
             other => panic!("cut to {length}: {other}"),
         }
     }
@@ -97,10 +97,10 @@ fn any_missing_file_is_noticed() {
             assert!(
                 matches!(
                     error,
-                    WalError::Missing { .. }
-                        | WalError::Gap { from: 0, .. }
-                        | WalError::Damaged { .. }
-                        | WalError::Lost { .. }
+                    DiskError::MissingSegment { .. }
+                        | DiskError::MissingEntries { from: 0, .. }
+                        | DiskError::Damaged { .. }
+                        | DiskError::MissingLog { .. }
                 ),
                 "without {lost:?}: {error}"
             );
@@ -138,7 +138,7 @@ fn missing_files_are_noticed_though_the_rest_holds_no_entries() {
     assert!(
         matches!(
             error,
-            WalError::Gap {
+            DiskError::MissingEntries {
                 from: 0,
                 to: 19,
                 ..
@@ -156,7 +156,7 @@ fn a_file_whose_content_is_gone_is_refused() {
     for path in segments(dir.path()) {
         fs::write(&path, vec![0; whole[&path].len()]).expect("it can be written");
         let error = refusal(config(dir.path()));
-        assert!(matches!(error, WalError::Damaged { .. }), "{error}");
+        assert!(matches!(error, DiskError::Damaged { .. }), "{error}");
         put_back(dir.path(), &whole);
     }
     // The only one there is.
@@ -168,7 +168,7 @@ fn a_file_whose_content_is_gone_is_refused() {
         ..config(other.path())
     };
     let error = refusal(known);
-    assert!(matches!(error, WalError::Damaged { .. }), "{error}");
+    assert!(matches!(error, DiskError::Damaged { .. }), "{error}");
 }
 
 #[test]
@@ -280,7 +280,7 @@ fn live(seed: u64) {
         device.fail(if chance.random() { 20 } else { 0 });
         let wal = match Wal::open(config()) {
             Ok(wal) => wal,
-            Err(WalError::Io { .. }) => {
+            Err(DiskError::Io { .. }) => {
                 if chance.random() {
                     device.cut_power(dir.path());
                 }

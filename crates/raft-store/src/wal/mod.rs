@@ -30,9 +30,9 @@ mod tests;
 mod writer;
 
 use std::{
-    fs, io,
-    os::unix::fs::{DirBuilderExt, FileExt},
-    path::{Path, PathBuf},
+    io,
+    os::unix::fs::FileExt,
+    path::PathBuf,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -42,24 +42,25 @@ use std::{
 
 use parking_lot::{Mutex, MutexGuard};
 
-pub(crate) use self::{
-    device::{Device, Kernel},
-    record::Marks,
-    segment::sync_dir,
-    writer::Done,
-};
 use self::{
     record::Record,
     recover::Recovered,
     segment::Segment,
-    spare::SpareStatus,
+    spare::{SpareStatus, copy_of},
     tail::{Found, Tail},
     writer::{Op, Order, Writer},
 };
 use crate::{
+    disk::{DiskError, create_dir},
     key::KeyRing,
     record::Place,
     stored::{Ballot, Item, Point},
+};
+
+pub(crate) use self::{
+    device::{Device, Kernel},
+    record::Marks,
+    writer::Done,
 };
 
 #[derive(Debug, Clone)]
@@ -78,79 +79,6 @@ pub(crate) struct WalConfig {
     pub(crate) device: Arc<dyn Device>,
 }
 
-/// The recovery instructions that are appended to errors about damage.
-pub(crate) const WAY_OUT: &str = "nothing was changed; restore the directory \"swarm\" of the data root from a \
-    backup (docs/operations.md, \"Back up and restore\"), or, if there are other managers, move it away, start the \
-    daemon and join again";
-
-/// Why the log cannot be opened.
-#[derive(Debug, thiserror::Error)]
-pub enum WalError {
-    #[error("{action} {}", path.display())]
-    Io {
-        action: &'static str,
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
-    #[error("{} is damaged at offset {offset}: {reason}; {}", path.display(), WAY_OUT)]
-    Damaged {
-        path: PathBuf,
-        offset: u64,
-        reason: String,
-    },
-    #[error("read the record at offset {offset} of {}", path.display())]
-    Record {
-        path: PathBuf,
-        offset: u64,
-        #[source]
-        source: shoal_transport::codec::DecodeError,
-    },
-    #[error("{} is missing while later files of the log are there; {}", path.display(), WAY_OUT)]
-    Missing { path: PathBuf },
-    #[error("the log of this manager is missing: {} holds none of its files; {}", dir.display(), WAY_OUT)]
-    Lost { dir: PathBuf },
-    #[error(
-        "entries {from} to {to} are missing from the log in {}, because its oldest files are missing; {}",
-        dir.display(), WAY_OUT
-    )]
-    Gap { dir: PathBuf, from: u64, to: u64 },
-    #[error(
-        "{} was written in format {found}, which this release does not read; upgrade it, or go back \
-         to the release that wrote the data",
-        path.display()
-    )]
-    Format { path: PathBuf, found: u32 },
-    #[error(
-        "{} is encrypted with another data key; use the key that this directory was written with; nothing was changed",
-        path.display()
-    )]
-    OtherKey { path: PathBuf },
-    #[error("{} is not a raft log segment; move it elsewhere", path.display())]
-    Foreign { path: PathBuf },
-    #[error(
-        "the log in {} belongs to raft member {found}, not {expected}; use the directory that \
-         belongs to this member",
-        dir.display()
-    )]
-    OtherMember {
-        dir: PathBuf,
-        found: u64,
-        expected: u64,
-    },
-}
-
-impl WalError {
-    fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self + use<> {
-        let path = path.to_owned();
-        move |source| Self::Io {
-            action,
-            path,
-            source,
-        }
-    }
-}
-
 /// A handle to an open log. Clones share the log, which is closed by [`Wal::close`] or when the last clone is dropped.
 #[derive(Clone)]
 pub(crate) struct Wal(Arc<Inner>);
@@ -167,13 +95,6 @@ struct Shared {
     flushes: AtomicU64,
 }
 
-impl Shared {
-    fn tail(&self) -> MutexGuard<'_, Tail> {
-        // Every change of the tail is finished or not begun when a panic could strike.
-        self.tail.lock()
-    }
-}
-
 /// A log that has been read and verified, but not yet modified.
 pub(crate) struct Unopened {
     config: WalConfig,
@@ -182,7 +103,7 @@ pub(crate) struct Unopened {
 
 impl Unopened {
     /// Reads the log in the directory, if there is any. Blocks on the disk.
-    pub(crate) fn read(config: WalConfig) -> Result<Self, WalError> {
+    pub(crate) fn read(config: WalConfig) -> Result<Self, DiskError> {
         let recovered = recover::recover(&config)?;
         Ok(Self { config, recovered })
     }
@@ -198,22 +119,18 @@ impl Unopened {
     }
 
     /// Opens the log for writing. Blocks on the disk.
-    pub(crate) fn open(self) -> Result<Wal, WalError> {
+    pub(crate) fn open(self) -> Result<Wal, DiskError> {
         let dir = self.config.dir.clone();
-        fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&dir)
-            .map_err(WalError::io("create", &dir))?;
+        create_dir(&dir)?;
         let started = Writer::start(self.config, self.recovered);
-        let writer = started.map_err(WalError::io("write the log in", &dir))?;
+        let writer = started.map_err(DiskError::io("write the log in", &dir))?;
         let shared = writer.shared();
         let spare = writer.spare_status();
         let (queue, ops) = mpsc::channel();
         let thread = std::thread::Builder::new()
             .name("wal-writer".to_owned())
             .spawn(move || writer.run(&ops))
-            .map_err(WalError::io("start the writer of", &dir))?;
+            .map_err(DiskError::io("start the writer of", &dir))?;
         Ok(Wal(Arc::new(Inner {
             shared,
             queue,
@@ -226,7 +143,7 @@ impl Unopened {
 impl Wal {
     /// Opens the log in the directory, which is created if need be. Blocks on the disk.
     #[cfg(test)]
-    pub(crate) fn open(config: WalConfig) -> Result<Self, WalError> {
+    pub(crate) fn open(config: WalConfig) -> Result<Self, DiskError> {
         Unopened::read(config)?.open()
     }
 
@@ -245,13 +162,13 @@ impl Wal {
             })
             .collect::<io::Result<Vec<_>>>()?;
         // Sent under the lock, so that the order in the queue is the order in the tail.
-        self.send(&mut tail, Op::Append { items, done })
+        self.0.send(&mut tail, Op::Append { items, done })
     }
 
     pub(crate) fn save_vote(&self, vote: Ballot, done: Done) -> io::Result<()> {
         let mut tail = self.usable()?;
         tail.marks.vote = Some(vote);
-        self.send(&mut tail, Op::Vote(vote, done))
+        self.0.send(&mut tail, Op::Vote(vote, done))
     }
 
     /// Records this member's group. Returns false, and writes nothing, if the member already has entries or a vote from
@@ -259,7 +176,7 @@ impl Wal {
     pub(crate) fn join_group(&self, group: u64, done: Done) -> io::Result<bool> {
         let mut tail = self.usable()?;
         if tail.marks.group == Some(group) {
-            self.send(&mut tail, Op::Sync(done))?;
+            self.0.send(&mut tail, Op::Sync(done))?;
             return Ok(true);
         }
         let is_fresh =
@@ -268,7 +185,7 @@ impl Wal {
             return Ok(false);
         }
         tail.marks.group = Some(group);
-        self.send(&mut tail, Op::Group(group, done))?;
+        self.0.send(&mut tail, Op::Group(group, done))?;
         Ok(true)
     }
 
@@ -293,21 +210,21 @@ impl Wal {
             item,
             done,
         };
-        self.send(&mut tail, alone)
+        self.0.send(&mut tail, alone)
     }
 
     /// Deletes the entries after `last`.
     pub(crate) fn truncate_after(&self, last: Option<u64>) -> io::Result<()> {
         let mut tail = self.usable()?;
         tail.truncate_after(last);
-        self.send(&mut tail, Op::TruncateAfter(last))
+        self.0.send(&mut tail, Op::TruncateAfter(last))
     }
 
     /// Deletes the entries up to and including `upto`.
     pub(crate) fn purge(&self, upto: Point) -> io::Result<()> {
         let mut tail = self.usable()?;
         tail.purge(upto);
-        self.send(&mut tail, Op::Purge(upto))
+        self.0.send(&mut tail, Op::Purge(upto))
     }
 
     /// Records the commit index. It is written together with the next record, and does not wake the writer by itself.
@@ -319,19 +236,19 @@ impl Wal {
     }
 
     pub(crate) fn marks(&self) -> Marks {
-        self.0.shared.tail().marks
+        self.0.shared.tail.lock().marks
     }
 
     /// The last entry, or the last one purged when there is none.
     pub(crate) fn last(&self) -> Option<Point> {
-        let tail = self.0.shared.tail();
+        let tail = self.0.shared.tail.lock();
         tail.last().or(tail.marks.purged)
     }
 
     /// Returns the existing entries in `from..to`. If some are not cached, returns `Err` with a disk read for the caller to
     /// run.
     pub(crate) fn read(&self, from: u64, to: u64, max_bytes: usize) -> Result<Vec<Item>, DiskRead> {
-        let found = self.0.shared.tail().find(from, to, max_bytes);
+        let found = self.0.shared.tail.lock().find(from, to, max_bytes);
         if found.iter().all(|entry| matches!(entry, Found::Memory(_))) {
             let items = found.iter().filter_map(|entry| match entry {
                 Found::Memory(item) => Some((**item).clone()),
@@ -350,12 +267,12 @@ impl Wal {
 
     /// Returns the error that stopped the log, if any.
     pub(crate) fn failure(&self) -> Option<io::Error> {
-        self.0.shared.tail().poison.as_ref().map(writer::poisoned)
+        self.0.shared.tail.lock().poison.as_ref().map(copy_of)
     }
 
     /// Returns whether any segment is encrypted with an older key.
     pub(crate) fn needs_older_keys(&self) -> bool {
-        let tail = self.0.shared.tail();
+        let tail = self.0.shared.tail.lock();
         tail.segments.values().any(|segment| !segment.is_current)
     }
 
@@ -371,15 +288,11 @@ impl Wal {
 
     /// The tail, unless the log has failed.
     fn usable(&self) -> io::Result<MutexGuard<'_, Tail>> {
-        let tail = self.0.shared.tail();
+        let tail = self.0.shared.tail.lock();
         match &tail.poison {
-            Some(error) => Err(writer::poisoned(error)),
+            Some(error) => Err(copy_of(error)),
             None => Ok(tail),
         }
-    }
-
-    fn send(&self, tail: &mut Tail, op: Op) -> io::Result<()> {
-        self.0.send(tail, op)
     }
 }
 
@@ -396,7 +309,10 @@ impl Inner {
 
     fn close(&self) {
         // If the writer is gone already, so is the need to stop it.
-        let _ = self.send(&mut self.shared.tail(), Op::Stop(Done::new(|_result| {})));
+        let _ = self.send(
+            &mut self.shared.tail.lock(),
+            Op::Stop(Done::new(|_result| {})),
+        );
         let thread = self.writer.lock().take();
         if let Some(thread) = thread {
             let _ = thread.join();

@@ -17,13 +17,14 @@ use std::{
 use shoal_transport::codec;
 
 use super::{
-    WalConfig, WalError,
+    WalConfig,
     record::{Marks, Record},
     segment::{self, FILE_HEADER_BYTES, HeaderError, Segment},
     tail::{Position, Tail},
     writer::Sealed,
 };
 use crate::{
+    disk::DiskError,
     record::{self, Place},
     stored::Item,
 };
@@ -61,12 +62,12 @@ pub(super) struct Unproven {
     pub(super) bytes: Vec<u8>,
 }
 
-pub(super) fn recover(config: &WalConfig) -> Result<Recovered, WalError> {
+pub(super) fn recover(config: &WalConfig) -> Result<Recovered, DiskError> {
     let segment::Listed {
         sequences,
         unfinished,
     } = match segment::list(&config.dir) {
-        Err(WalError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
+        Err(DiskError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
             segment::Listed::default()
         }
         listed => listed?,
@@ -74,15 +75,15 @@ pub(super) fn recover(config: &WalConfig) -> Result<Recovered, WalError> {
     // First of all: with another key everything would look like damage.
     let headers = sequences.iter().map(|sequence| {
         let path = segment::path_of(&config.dir, *sequence);
-        let header = segment::read_header(&path).map_err(WalError::io("read", &path))?;
+        let header = segment::read_header(&path).map_err(DiskError::io("read", &path))?;
         match segment::check_header(&header, *sequence, &config.keys) {
             Ok(sealer) => {
                 let is_current = segment::is_of_key(&header, &config.keys.current);
                 Ok((Some(sealer), is_current))
             }
             Err(HeaderError::Damaged) => Ok((None, true)),
-            Err(HeaderError::Format { found }) => Err(WalError::Format { path, found }),
-            Err(HeaderError::OtherKey) => Err(WalError::OtherKey { path }),
+            Err(HeaderError::Format { found }) => Err(DiskError::Format { path, found }),
+            Err(HeaderError::OtherKey) => Err(DiskError::OtherKey { path }),
         }
     });
     let sealers = headers.collect::<Result<Vec<_>, _>>()?;
@@ -90,7 +91,7 @@ pub(super) fn recover(config: &WalConfig) -> Result<Recovered, WalError> {
         return Err(missing(config, gap[0] + 1));
     }
     if sequences.is_empty() && config.has_state {
-        return Err(WalError::Lost {
+        return Err(DiskError::MissingLog {
             dir: config.dir.clone(),
         });
     }
@@ -151,14 +152,14 @@ pub(super) fn recover(config: &WalConfig) -> Result<Recovered, WalError> {
 
 /// Whether the entries follow on what a snapshot has to hold. `before_first` is the last one that stood in segments which are
 /// not there any more, as far as is known.
-fn check_gap(tail: &Tail, before_first: Option<u64>, dir: &Path) -> Result<(), WalError> {
+fn check_gap(tail: &Tail, before_first: Option<u64>, dir: &Path) -> Result<(), DiskError> {
     let expected = tail.marks.purged.map_or(0, |purged| purged.index + 1);
     let missing = match tail.first() {
         Some(first) => first.checked_sub(1),
         None => before_first,
     };
     match missing {
-        Some(to) if to >= expected => Err(WalError::Gap {
+        Some(to) if to >= expected => Err(DiskError::MissingEntries {
             dir: dir.to_owned(),
             from: expected,
             to,
@@ -203,7 +204,7 @@ struct Read {
 }
 
 impl Replay<'_> {
-    fn segment(&mut self, segment: &Arc<Segment>, is_last: bool) -> Result<Read, WalError> {
+    fn segment(&mut self, segment: &Arc<Segment>, is_last: bool) -> Result<Read, DiskError> {
         let mut bytes = segment.read_all()?;
         let capacity = bytes.len() as u64;
         let mut read = Read {
@@ -287,7 +288,7 @@ impl Replay<'_> {
         at: usize,
         batch_is_whole: bool,
         is_last: bool,
-    ) -> Result<Option<(record::Frame<'b>, Record<Item>)>, WalError> {
+    ) -> Result<Option<(record::Frame<'b>, Record<Item>)>, DiskError> {
         let torn = |what: &str| {
             self.torn_or_damaged(segment, bytes, at, batch_is_whole, is_last, what)
                 .map(|()| None)
@@ -310,7 +311,7 @@ impl Replay<'_> {
         };
         let opened = frame.open(segment.sealer(), place);
         let opened = opened.map_err(|error| damaged(segment, at, error.to_string()))?;
-        let record = codec::decode(&opened).map_err(|source| WalError::Record {
+        let record = codec::decode(&opened).map_err(|source| DiskError::Record {
             path: segment.path.clone(),
             offset: at as u64,
             source,
@@ -324,9 +325,9 @@ impl Replay<'_> {
         head: &super::record::Head,
         is_first: bool,
         at: usize,
-    ) -> Result<(), WalError> {
+    ) -> Result<(), DiskError> {
         if head.member != self.config.member {
-            return Err(WalError::OtherMember {
+            return Err(DiskError::OtherMember {
                 dir: self.config.dir.clone(),
                 found: head.member,
                 expected: self.config.member,
@@ -334,7 +335,7 @@ impl Replay<'_> {
         }
         match (self.previous, head.previous_end) {
             (Some(Previous { end, .. }), Some(expected)) if is_first && end != expected => {
-                Err(WalError::Damaged {
+                Err(DiskError::Damaged {
                     path: segment::path_of(&self.config.dir, segment.sequence - 1),
                     offset: end,
                     reason: format!(
@@ -347,7 +348,7 @@ impl Replay<'_> {
     }
 
     /// Whether the last segment is as a crash can leave it, as the top of this file says.
-    fn check_last(&self, segment: &Segment, read: &Read, at: usize) -> Result<(), WalError> {
+    fn check_last(&self, segment: &Segment, read: &Read, at: usize) -> Result<(), DiskError> {
         let made = self.config.segment_bytes;
         let reason = if read.capacity < made {
             format!(
@@ -376,17 +377,10 @@ impl Replay<'_> {
         let follows_head = std::mem::take(&mut self.run.is_at_head);
         match record {
             Record::Head(head) => {
-                let Marks {
-                    vote,
-                    purged,
-                    committed,
-                    group,
-                } = head.marks;
+                let purged = self.tail.marks.purged.max(head.marks.purged);
                 self.tail.marks = Marks {
-                    vote,
-                    purged: self.tail.marks.purged.max(purged),
-                    committed,
-                    group,
+                    purged,
+                    ..head.marks
                 };
                 self.run = Run {
                     is_at_head: true,
@@ -436,7 +430,7 @@ impl Replay<'_> {
         batch_is_whole: bool,
         is_last: bool,
         what: &str,
-    ) -> Result<(), WalError> {
+    ) -> Result<(), DiskError> {
         // A batch is written once the one before it is on disk. So the bad bytes belong to the batch
         // after the last whole one, and were acknowledged only if a still later batch exists.
         let torn = if batch_is_whole {
@@ -455,14 +449,14 @@ impl Replay<'_> {
     }
 }
 
-fn missing(config: &WalConfig, sequence: u64) -> WalError {
-    WalError::Missing {
+fn missing(config: &WalConfig, sequence: u64) -> DiskError {
+    DiskError::MissingSegment {
         path: segment::path_of(&config.dir, sequence),
     }
 }
 
-fn damaged(segment: &Segment, offset: usize, reason: String) -> WalError {
-    WalError::Damaged {
+fn damaged(segment: &Segment, offset: usize, reason: String) -> DiskError {
+    DiskError::Damaged {
         path: segment.path.clone(),
         offset: offset as u64,
         reason,

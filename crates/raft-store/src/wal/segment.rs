@@ -7,8 +7,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::WalError;
 use crate::{
+    disk::DiskError,
     key::{DataKey, KeyRing, random},
     seal::{SALT_BYTES, Sealer},
 };
@@ -44,13 +44,13 @@ impl Segment {
         sequence: u64,
         sealer: Option<Sealer>,
         is_current: bool,
-    ) -> Result<Self, WalError> {
+    ) -> Result<Self, DiskError> {
         let path = path_of(dir, sequence);
         let file = OpenOptions::new()
             .read(true)
             .write(true)
             .open(&path)
-            .map_err(WalError::io("open", &path))?;
+            .map_err(DiskError::io("open", &path))?;
         Ok(Self {
             sequence,
             path,
@@ -65,8 +65,8 @@ impl Segment {
         sealer.expect("records of a segment are read and written only when its header is whole")
     }
 
-    pub(super) fn read_all(&self) -> Result<Vec<u8>, WalError> {
-        let error = WalError::io("read", &self.path);
+    pub(super) fn read_all(&self) -> Result<Vec<u8>, DiskError> {
+        let error = DiskError::io("read", &self.path);
         let length = match self.file.metadata() {
             Ok(metadata) => metadata.len(),
             Err(source) => return Err(error(source)),
@@ -90,10 +90,10 @@ pub(super) struct Listed {
     pub(super) unfinished: Vec<PathBuf>,
 }
 
-pub(super) fn list(dir: &Path) -> Result<Listed, WalError> {
+pub(super) fn list(dir: &Path) -> Result<Listed, DiskError> {
     let mut listed = Listed::default();
-    for entry in fs::read_dir(dir).map_err(WalError::io("read", dir))? {
-        let path = entry.map_err(WalError::io("read", dir))?.path();
+    for entry in fs::read_dir(dir).map_err(DiskError::io("read", dir))? {
+        let path = entry.map_err(DiskError::io("read", dir))?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if name.ends_with(".tmp") {
             listed.unfinished.push(path);
@@ -102,9 +102,7 @@ pub(super) fn list(dir: &Path) -> Result<Listed, WalError> {
         let digits = name.strip_suffix(SUFFIX).filter(|d| d.len() == 16);
         match digits.and_then(|d| u64::from_str_radix(d, 16).ok()) {
             Some(sequence) => listed.sequences.push(sequence),
-            None => {
-                return Err(WalError::Foreign { path: path.clone() });
-            }
+            None => return Err(DiskError::Foreign { path }),
         }
     }
     listed.sequences.sort_unstable();
@@ -206,9 +204,4 @@ pub(super) fn zeroed(path: &Path, bytes: u64) -> io::Result<File> {
     }
     file.sync_all()?;
     Ok(file)
-}
-
-/// Makes creations, renames and removals in `dir` durable.
-pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
 }

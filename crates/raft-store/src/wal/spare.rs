@@ -67,7 +67,7 @@ impl Spare {
 
     /// Waits for the spare segment, renames it to `to`, and starts allocating the next one.
     pub(super) fn take(&self, to: &Path) -> io::Result<File> {
-        let mut state = self.shared.lock();
+        let mut state = self.shared.state.lock();
         if matches!(*state, State::Failed(_)) {
             *state = State::Wanted;
             self.shared.changed.notify_all();
@@ -93,7 +93,7 @@ impl Spare {
 impl SpareStatus {
     /// Returns the error of the last allocation attempt, if it failed.
     pub(super) fn failure(&self) -> Option<io::Error> {
-        match &*self.0.lock() {
+        match &*self.0.state.lock() {
             State::Failed(error) => Some(copy_of(error)),
             _ => None,
         }
@@ -101,12 +101,8 @@ impl SpareStatus {
 }
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     fn run(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         loop {
             match &*state {
                 State::Stopped => return,
@@ -115,30 +111,23 @@ impl Shared {
                     let wait = self.changed.wait_for(&mut state, RETRY);
                     // It stays a failure for others to see until an attempt succeeds.
                     if wait.timed_out() && matches!(*state, State::Failed(_)) {
-                        drop(state);
-                        let made = self.make();
-                        state = self.lock();
-                        self.settle(&mut state, made);
+                        self.allocate(&mut state);
                     }
                 }
-                State::Wanted => {
-                    drop(state);
-                    let made = self.make();
-                    state = self.lock();
-                    self.settle(&mut state, made);
-                }
+                State::Wanted => self.allocate(&mut state),
             }
         }
     }
 
-    fn make(&self) -> io::Result<File> {
-        segment::zeroed(&self.path, self.bytes).inspect_err(|_| {
-            // Whatever part of it exists only makes a full disk fuller.
-            let _ = fs::remove_file(&self.path);
-        })
-    }
-
-    fn settle(&self, state: &mut State, made: io::Result<File>) {
+    /// Allocates the segment without holding the lock, and publishes the result.
+    fn allocate(&self, state: &mut MutexGuard<'_, State>) {
+        let made = MutexGuard::unlocked(state, || {
+            segment::zeroed(&self.path, self.bytes).inspect_err(|_| {
+                // A partial file would only waste space on a full disk.
+                let _ = fs::remove_file(&self.path);
+            })
+        });
+        let state = &mut **state;
         if matches!(state, State::Stopped) {
             return;
         }
@@ -162,7 +151,7 @@ impl Shared {
 
 impl Drop for Spare {
     fn drop(&mut self) {
-        *self.shared.lock() = State::Stopped;
+        *self.shared.state.lock() = State::Stopped;
         self.shared.changed.notify_all();
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();

@@ -381,7 +381,7 @@ fn every_flipped_bit_in_acknowledged_data_is_an_error_that_names_the_place() {
         fs::write(&path, &flipped).expect("the segment can be written");
         let padding = (76..FILE_HEADER_BYTES).contains(&byte);
         match Wal::open(config(dir.path())) {
-            Err(WalError::Damaged {
+            Err(DiskError::Damaged {
                 path: named,
                 offset,
                 ..
@@ -389,7 +389,7 @@ fn every_flipped_bit_in_acknowledged_data_is_an_error_that_names_the_place() {
                 assert_eq!(named, path);
                 assert!(offset <= byte as u64, "{offset} for a bit in {byte}");
             }
-            Err(WalError::Format { .. }) => panic!("byte {byte}: the checksum covers the format"),
+            Err(DiskError::Format { .. }) => panic!("byte {byte}: the checksum covers the format"),
             Err(other) => panic!("byte {byte}: {other}"),
             Ok(_) => panic!("byte {byte} was not noticed, padding: {padding}"),
         }
@@ -407,7 +407,7 @@ fn another_members_log_and_foreign_files_are_refused() {
     let error = other.err().expect("it is member 1's");
     assert!(matches!(
         error,
-        WalError::OtherMember {
+        DiskError::OtherMember {
             found: 1,
             expected: 2,
             ..
@@ -415,7 +415,7 @@ fn another_members_log_and_foreign_files_are_refused() {
     ));
     fs::write(dir.path().join("notes.txt"), "x").expect("it can be written");
     let error = Wal::open(config(dir.path())).err().expect("it is noticed");
-    assert!(matches!(error, WalError::Foreign { .. }), "{error}");
+    assert!(matches!(error, DiskError::Foreign { .. }), "{error}");
 }
 
 #[test]

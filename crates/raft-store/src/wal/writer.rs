@@ -15,16 +15,18 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use tokio::sync::oneshot;
 
 use super::{
     Shared, WalConfig,
     record::{Head, Marks, Record},
     recover::{Recovered, Resume},
     segment::{self, FILE_HEADER_BYTES, Segment},
-    spare::{Spare, copy_of},
+    spare::Spare,
     tail::Position,
 };
 use crate::{
+    disk::sync_dir,
     record::{self, Place},
     seal::Nonces,
     stored::{Ballot, Item, Point},
@@ -39,6 +41,14 @@ pub(crate) struct Done(Option<Box<dyn FnOnce(io::Result<()>) + Send>>);
 impl Done {
     pub(crate) fn new(tell: impl FnOnce(io::Result<()>) + Send + 'static) -> Self {
         Self(Some(Box::new(tell)))
+    }
+
+    /// Returns a callback, and a future that resolves to the result of the write.
+    pub(crate) fn channel() -> (Self, impl Future<Output = io::Result<()>>) {
+        let (sender, receiver) = oneshot::channel();
+        let done = Self::new(move |result| drop(sender.send(result)));
+        let closed = |_| Err(io::ErrorKind::BrokenPipe.into());
+        (done, async move { receiver.await.unwrap_or_else(closed) })
     }
 
     fn tell(mut self, result: io::Result<()>) {
@@ -126,29 +136,22 @@ impl Active {
     /// The segment that was written last. Its last batch may be in the memory of the kernel only, and is brought to the disk
     /// before anything rests on it.
     fn resume(config: &WalConfig, resume: Resume) -> io::Result<Self> {
-        let Resume {
-            segment,
-            capacity,
-            offset,
-            previous_end: _,
-            max_index,
-            unproven,
-        } = resume;
+        let (segment, unproven) = (resume.segment, resume.unproven);
         if !unproven.bytes.is_empty() {
             let device = &config.device;
             device.write(&segment.file, &unproven.bytes, unproven.offset)?;
             device.flush(&segment.file)?;
         }
-        if offset == 0 {
+        if resume.offset == 0 {
             let file = segment.file.try_clone()?;
-            return Ok(Self::new(config, segment.sequence, file, capacity));
+            return Ok(Self::new(config, segment.sequence, file, resume.capacity));
         }
         Ok(Self {
             segment,
             header: None,
-            capacity,
-            offset,
-            max_index,
+            capacity: resume.capacity,
+            offset: resume.offset,
+            max_index: resume.max_index,
         })
     }
 
@@ -218,7 +221,8 @@ impl Writer {
         let is_current = segment.is_current;
         writer
             .shared
-            .tail()
+            .tail
+            .lock()
             .segments
             .insert(segment.sequence, segment);
         if writer.active.header.is_some() {
@@ -289,9 +293,7 @@ impl Writer {
 
     fn take(&mut self, op: Op) -> io::Result<()> {
         match op {
-            Op::Append { items, done } => {
-                self.append(&items, done)?;
-            }
+            Op::Append { items, done } => self.append(&items, done)?,
             Op::Vote(vote, done) => {
                 self.marks.vote = Some(vote);
                 let result = self.put(&Record::Vote(vote));
@@ -313,12 +315,10 @@ impl Writer {
                 // A new segment may be begun for it, and says what holds before it.
                 let index = item.at.index;
                 let item = &*item;
-                let position = self.put_at(&Record::Alone { group, vote, item })?;
+                self.put_entry(&Record::Alone { group, vote, item }, index, ticket)?;
                 self.marks.group = Some(group);
                 self.marks.vote = Some(vote);
-                self.last = Some(index);
-                self.placed.push((index, ticket, position));
-                self.active.max_index = self.active.max_index.max(Some(index));
+
                 self.done.push(done);
             }
             Op::Sync(done) => self.done.push(done),
@@ -340,16 +340,19 @@ impl Writer {
 
     fn append(&mut self, items: &[(u64, Arc<Item>)], done: Done) -> io::Result<()> {
         let result = items.iter().try_for_each(|(ticket, item)| {
-            let index = item.at.index;
-            let position = self.put_at(&Record::Item(&**item))?;
-            self.last = Some(index);
-            self.placed.push((index, *ticket, position));
-            self.active.max_index = self.active.max_index.max(Some(index));
-            Ok(())
+            self.put_entry(&Record::Item(&**item), item.at.index, *ticket)
         });
         // Only now: a flush in the middle, for a new segment, must not answer for the whole.
         self.done.push(done);
         result
+    }
+
+    fn put_entry(&mut self, record: &Record<&Item>, index: u64, ticket: u64) -> io::Result<()> {
+        let position = self.put_at(record)?;
+        self.last = Some(index);
+        self.placed.push((index, ticket, position));
+        self.active.max_index = self.active.max_index.max(Some(index));
+        Ok(())
     }
 
     fn put(&mut self, record: &Record<&Item>) -> io::Result<()> {
@@ -401,7 +404,7 @@ impl Writer {
             self.batch += 1;
             self.buffer.clear();
             self.buffer.shrink_to(BATCH_BYTES);
-            let mut tail = self.shared.tail();
+            let mut tail = self.shared.tail.lock();
             for (index, ticket, position) in self.placed.drain(..) {
                 tail.placed(index, ticket, position);
             }
@@ -423,7 +426,7 @@ impl Writer {
             max_index: old.max_index,
         });
         let segment = self.active.segment.clone();
-        self.shared.tail().segments.insert(sequence, segment);
+        self.shared.tail.lock().segments.insert(sequence, segment);
         self.begin_segment(Some(old.offset))?;
         // Once the old segment is cut, the log is damaged without the new one; so that has its head by then. And nothing is
         // reported as written into the new one before the old one shows that it exists.
@@ -467,11 +470,11 @@ impl Writer {
                 tracing::warn!(path = %path.display(), %error, "failed to remove a purged raft log segment");
                 break;
             }
-            self.shared.tail().segments.remove(&oldest.sequence);
+            self.shared.tail.lock().segments.remove(&oldest.sequence);
             self.sealed.pop_front();
             removed = true;
         }
-        if removed && let Err(error) = segment::sync_dir(&self.config.dir) {
+        if removed && let Err(error) = sync_dir(&self.config.dir) {
             tracing::warn!(path = %self.config.dir.display(), %error, "directory not flushed");
         }
     }
@@ -489,7 +492,7 @@ impl Writer {
             self.active.offset,
             self.active.segment.path.display(),
         );
-        self.shared.tail().poison = Some(io::Error::new(error.kind(), text.clone()));
+        self.shared.tail.lock().poison = Some(io::Error::new(error.kind(), text.clone()));
         for done in self.done.drain(..) {
             done.tell(Err(io::Error::new(error.kind(), text.clone())));
         }
@@ -513,7 +516,7 @@ fn create(config: &WalConfig, spare: &Spare, sequence: u64, size: usize) -> io::
         fs::rename(&temporary, &path)?;
         file
     };
-    segment::sync_dir(&config.dir)?;
+    sync_dir(&config.dir)?;
     let capacity = needed.max(config.segment_bytes);
     Ok(Active::new(config, sequence, file, capacity))
 }
@@ -522,12 +525,4 @@ fn create(config: &WalConfig, spare: &Spare, sequence: u64, size: usize) -> io::
 fn cut(file: &File, end: u64) -> io::Result<()> {
     file.set_len(end)?;
     file.sync_all()
-}
-
-/// Returns the error that callers get after the log has failed.
-pub(super) fn poisoned(error: &io::Error) -> io::Error {
-    match error.raw_os_error() {
-        Some(_) => copy_of(error),
-        None => io::Error::new(error.kind(), error.to_string()),
-    }
 }

@@ -3,10 +3,9 @@
 use std::{collections::VecDeque, sync::Arc};
 
 use parking_lot::Mutex;
+use shoal_state::ObjectChange;
 use shoal_types::{Timestamp, Version};
 use tokio::sync::watch;
-
-use crate::ObjectChange;
 
 /// One applied command.
 #[derive(Debug, Clone, PartialEq)]

@@ -27,6 +27,7 @@ mod machine;
 mod peers;
 mod raft;
 mod record;
+mod router;
 mod seal;
 mod snapshot;
 mod store;
@@ -39,7 +40,8 @@ pub use config::{RaftTuning, StoreConfig, TuningError};
 pub use disk::DiskError;
 pub use feed::{Commit, Commits, RecvError};
 pub use key::{DataKey, KeyError};
-pub use peers::{Lane, Line, NoPeers, Peer, PeerError, Peers, Router, SnapshotBody};
+pub use peers::{Lane, Line, NoPeers, Peer, PeerError, Peers, SnapshotBody};
+pub use router::Router;
 pub use shoal_state::{
     AddressOwner, Applied, Change, Command, ObjectChange, Rejection, State, StoredObject, Table,
 };

@@ -4,18 +4,18 @@ use std::{io, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::{
-    EntryPayload, OptionalSend, RaftSnapshotBuilder, storage::EntryResponder,
-    storage::RaftStateMachine,
+    EntryPayload, OptionalSend, RaftSnapshotBuilder,
+    storage::{EntryResponder, RaftStateMachine},
 };
+use shoal_state::{Applied, State};
 use shoal_types::Version;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Applied, State,
     feed::{Commit, Feed},
-    raft::{Entry, LogId, Outcome, Snapshot, SnapshotMeta, StoredMembership, TypeConfig},
-    snapshot::{SnapshotFile, Snapshots},
+    raft::{Entry, LogId, Outcome, SnapshotMeta, StoredMembership, TypeConfig},
+    snapshot::{Snapshot, SnapshotFile, Snapshots},
     stored::SnapshotHead,
 };
 
@@ -25,6 +25,8 @@ const BATCH: usize = 1024;
 const ENTRY_BYTES: u64 = 64;
 /// Between attempts to write a snapshot while the disk is full.
 const RETRY: Duration = Duration::from_secs(5);
+
+pub(crate) type Raft = openraft::Raft<TypeConfig, Machine>;
 
 pub(crate) struct Machine {
     state: State,

@@ -3,10 +3,9 @@
 use std::{fmt, sync::Arc};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use shoal_state::{Applied, Command, Rejection};
 use shoal_transport::codec::{self, DecodeError, EncodeError};
 use shoal_types::format::FeatureLevel;
-
-use crate::{Applied, Command, Rejection};
 
 openraft::declare_raft_types!(
     /// Requests are commands, responses are outcomes, and members have a numeric ID and an address.
@@ -17,14 +16,11 @@ openraft::declare_raft_types!(
         Node = openraft::impls::BasicNode,
 );
 
-pub(crate) type Raft = openraft::Raft<TypeConfig, crate::machine::Machine>;
 pub(crate) type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;
 pub(crate) type LogId = openraft::type_config::alias::LogIdOf<TypeConfig>;
 pub(crate) type Vote = openraft::type_config::alias::VoteOf<TypeConfig>;
 pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
-pub(crate) type Snapshot =
-    openraft::type_config::alias::SnapshotOf<TypeConfig, crate::snapshot::SnapshotFile>;
 
 /// A command together with its encoded bytes, so that only the proposer has to encode it.
 #[derive(Clone)]

@@ -19,7 +19,11 @@ use openraft::{
 };
 use tokio::time::{Instant, sleep_until};
 
-use super::{CallError, Client, Line, Request, Response};
+use super::{
+    client::{CallError, Client},
+    message::{Request, Response},
+    transport::{Line, PeerError},
+};
 use crate::raft::{LogId, TypeConfig};
 
 /// One is on its way while the other member has another on its disk's queue.
@@ -101,7 +105,7 @@ impl<S: Stream<Item = Append> + Send + Unpin> Pipeline<'_, S> {
                 () = sleep_until(alarm.unwrap_or_else(Instant::now)), if alarm.is_some() => {
                     if due.is_some_and(|due| due <= Instant::now()) {
                         let id = self.client.peer.id;
-                        Err(super::PeerError::Timeout { id }.into())
+                        Err(PeerError::Timeout { id }.into())
                     } else {
                         self.say_held().await
                     }
@@ -173,7 +177,7 @@ impl<S: Stream<Item = Append> + Send + Unpin> Pipeline<'_, S> {
 /// opened.
 fn lost(error: &CallError) -> RPCError<TypeConfig> {
     match error {
-        CallError::Peer(super::PeerError::Refused { .. }) => {
+        CallError::Peer(PeerError::Refused { .. }) => {
             RPCError::Unreachable(openraft::errors::Unreachable::new(error))
         }
         _ => RPCError::Network(NetworkError::new(error)),
@@ -196,8 +200,9 @@ mod tests {
     use super::*;
     use crate::{
         peers::{
-            CALL_AGAIN, Envelope, Lane, Network, NoPeers, PeerError,
+            Envelope, Lane, Network, NoPeers,
             message::{self, AppendAnswer},
+            rpc::CALL_AGAIN,
         },
         raft::{Entry, Vote},
         stored::{Ballot, Body, Item, Point},

@@ -13,11 +13,11 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
+use shoal_state::{State, StoredObject};
 use shoal_transport::codec;
 use shoal_types::{Timestamp, Version};
 
 use crate::{
-    State, StoredObject,
     disk::DiskError,
     key::{DataKey, KEY_ID_BYTES, KeyRing},
     record::{self, FrameError, HEADER_BYTES, Place},

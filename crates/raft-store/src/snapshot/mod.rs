@@ -19,14 +19,16 @@ use std::{
     },
 };
 
+use openraft::type_config::alias::SnapshotOf;
 use parking_lot::Mutex;
+use shoal_state::State;
 use tokio::sync::Notify;
 use tokio_util::task::TaskTracker;
 
 use crate::{
-    State,
     disk::{DiskError, create_dir, sync_dir},
     key::KeyRing,
+    raft::TypeConfig,
     seal::FileKey,
     stored::{Point, SnapshotHead},
 };
@@ -35,6 +37,8 @@ const SUFFIX: &str = ".snapshot";
 /// How many there are at least, once there have been so many.
 const KEPT: usize = 2;
 const COPY_BYTES: usize = 1 << 18;
+
+pub(crate) type Snapshot = SnapshotOf<TypeConfig, SnapshotFile>;
 
 /// The snapshots of one member.
 #[derive(Clone)]

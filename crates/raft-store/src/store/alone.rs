@@ -19,7 +19,7 @@ use std::{
 
 use shoal_types::RaftId;
 
-use super::OpenError;
+use super::error::OpenError;
 use crate::{
     disk::DiskError,
     key::random,

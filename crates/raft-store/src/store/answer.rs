@@ -3,17 +3,21 @@
 use std::{io, sync::atomic::Ordering};
 
 use futures_util::future::BoxFuture;
-use openraft::raft::VoteRequest;
+use openraft::{
+    ServerState,
+    async_runtime::WatchReceiver,
+    raft::{VoteRequest, VoteResponse},
+};
 use shoal_transport::codec::{self, DecodeError, EncodeError};
 use shoal_types::RaftId;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use super::Store;
+use super::handle::Store;
 use crate::{
     peers::{Envelope, Request, Response},
-    raft::Snapshot,
+    raft::TypeConfig,
     seal::FileKey,
-    snapshot::{Incoming, SnapshotFile},
+    snapshot::{Incoming, Snapshot, SnapshotFile},
     stored::{Ballot, SnapshotHead},
     wal::Done,
 };
@@ -151,6 +155,30 @@ impl Store {
             }
             Err(error) => Err(stopped(error)),
         }
+    }
+
+    /// Reports that a connection from another member has closed, which triggers a check of the leader.
+    pub fn hung_up(&self) {
+        self.0.seen.hung_up.notify_one();
+    }
+
+    /// Whether this member has seen that the leader it follows is gone.
+    fn leader_is_gone(&self) -> bool {
+        let metrics = self.0.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.state != ServerState::Leader && *self.0.seen.gone.borrow() == metrics.current_term
+    }
+
+    /// Answers a pre-vote from a member that saw the leader exit. It can be granted only if this member saw that too.
+    fn would_follow(&self, ask: &VoteRequest<TypeConfig>) -> VoteResponse<TypeConfig> {
+        let knows = self.leader_is_gone();
+        if !knows {
+            self.hung_up();
+        }
+        let vote = self.0.raft.metrics().borrow_watched().vote;
+        let last = self.0.wal.last().map(Into::into);
+        let granted = knows && ask.vote > vote && ask.last_log_id >= last;
+        VoteResponse::new(vote, last, granted)
     }
 
     /// Durably joins the group, unless this member already belongs to another.

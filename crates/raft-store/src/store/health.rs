@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use openraft::{Instant, async_runtime::WatchReceiver};
 use shoal_types::RaftId;
 
-use super::{Store, members::MembershipError};
+use super::{error::MembershipError, handle::Store};
 
 /// The leader's view of one member.
 #[derive(Debug, Clone, PartialEq, Eq)]

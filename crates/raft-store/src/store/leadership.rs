@@ -4,15 +4,16 @@
 //! is cut off from the majority is never told about its successor. It therefore withdraws the announcement after it has not
 //! heard from a majority for much longer than an election takes.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
-use openraft::{Instant, ReadPolicy, async_runtime::WatchReceiver};
+use openraft::{
+    ChangeMembers, Instant, ReadPolicy, async_runtime::WatchReceiver, impls::BasicNode,
+};
 use shoal_types::RaftId;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::members::{finish, is_half_done};
-use crate::raft::Raft;
+use crate::machine::Raft;
 
 /// This member's current role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -175,6 +176,20 @@ fn view(raft: &Raft, lost: u64) -> View {
         silence: silence.filter(|_| !alone),
         is_only_member: metrics.membership_config.nodes().count() <= 1,
     }
+}
+
+/// Returns whether the group is in joint consensus. A leader that failed between the two steps of a membership change
+/// leaves it in that state.
+pub(super) fn is_half_done(raft: &Raft) -> bool {
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow_watched();
+    let members = metrics.membership_config.membership();
+    members.get_joint_config().len() > 1
+}
+
+/// Returns an empty change that only completes the previous one.
+pub(super) fn finish() -> ChangeMembers<u64, BasicNode> {
+    ChangeMembers::AddVoterIds(BTreeSet::new())
 }
 
 #[cfg(test)]

@@ -15,12 +15,14 @@ use openraft::{
 use shoal_types::RaftId;
 
 use super::{
-    Leadership, StorageError, Store,
     alone::new_group,
+    error::{BootstrapError, MembershipError, StorageError},
+    handle::Store,
     health::{may_agree, may_lose},
+    leadership::{Leadership, finish, is_half_done},
     propose::RETRY,
 };
-use crate::raft::{Raft, TypeConfig};
+use crate::raft::TypeConfig;
 
 /// A new member may be this many entries behind and yet get a vote: under load it always is a little.
 const CAUGHT_UP: u64 = 500;
@@ -36,84 +38,6 @@ pub struct Member {
     pub addr: String,
     /// Whether the member counts towards the quorum. A non-voter is still catching up.
     pub voter: bool,
-}
-
-#[derive(Debug, thiserror::Error)]
-pub enum BootstrapError {
-    #[error("the store is shut down")]
-    Stopped,
-    #[error("the cluster state cannot be stored")]
-    Storage(#[source] StorageError),
-    #[error("timed out waiting for the only raft member to become leader")]
-    Timeout,
-}
-
-/// The reason why a membership change failed.
-#[derive(Debug, thiserror::Error)]
-pub enum MembershipError {
-    #[error("this manager is not the leader{}", leader.map_or_else(String::new, |l| format!(", raft member {l} is")))]
-    NotLeader { leader: Option<RaftId> },
-    #[error("raft member {id} is not a member")]
-    NoMember { id: RaftId },
-    #[error("raft member {id} is the only voter and cannot be removed")]
-    LastVoter { id: RaftId },
-    #[error("another membership change is in progress")]
-    InProgress,
-    #[error(
-        "raft member {id} is a member already, at {known:?} and not at {given:?}; change its address \
-         or remove it first"
-    )]
-    OtherAddress {
-        id: RaftId,
-        known: String,
-        given: String,
-    },
-    /// The new member did not respond, so it was removed again.
-    #[error(
-        "raft member {id} did not answer at {addr:?}; check that it is running and reachable from this manager, then add it again"
-    )]
-    NoAnswer { id: RaftId, addr: String },
-    #[error(
-        "raft member {id} did not answer at {addr:?}, and removing it again failed; remove it or make it reachable"
-    )]
-    LeftBehind {
-        id: RaftId,
-        addr: String,
-        #[source]
-        source: Box<Self>,
-    },
-    #[error(
-        "removing this manager would leave {voters} managers of which {} reachable; {needed} are \
-         needed for a quorum: bring the others back first",
-        count_is(*reachable)
-    )]
-    WouldLoseQuorum {
-        voters: usize,
-        reachable: usize,
-        needed: usize,
-    },
-    #[error(
-        "{reachable} of {voters} managers {} reachable, {needed} are needed for a quorum: bring the others back, or create a new cluster from this manager",
-        if *reachable == 1 { "is" } else { "are" }
-    )]
-    NoQuorum {
-        voters: usize,
-        reachable: usize,
-        needed: usize,
-    },
-    #[error("the membership change was refused: {reason}")]
-    Refused { reason: String },
-    #[error("the store is shut down")]
-    Stopped,
-    #[error("the cluster state cannot be stored")]
-    Storage(#[source] StorageError),
-    /// The change may still take effect.
-    #[error("the membership change timed out")]
-    Timeout,
-}
-
-fn count_is(count: usize) -> String {
-    format!("{count} {}", if count == 1 { "is" } else { "are" })
 }
 
 impl Store {
@@ -496,18 +420,4 @@ impl Store {
         });
         asked.await
     }
-}
-
-/// Returns whether the group is in joint consensus. A leader that failed between the two steps of a membership change
-/// leaves it in that state.
-pub(super) fn is_half_done(raft: &Raft) -> bool {
-    let metrics = raft.metrics();
-    let metrics = metrics.borrow_watched();
-    let members = metrics.membership_config.membership();
-    members.get_joint_config().len() > 1
-}
-
-/// Returns an empty change that only completes the previous one.
-pub(super) fn finish() -> ChangeMembers<u64, BasicNode> {
-    ChangeMembers::AddVoterIds(BTreeSet::new())
 }

@@ -1,6 +1,6 @@
 //! Proposals and linearizable reads.
 
-use std::{io, time::Duration};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use openraft::{
@@ -9,71 +9,17 @@ use openraft::{
         ClientWriteError, Fatal, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError,
     },
 };
-use shoal_transport::codec::EncodeError;
+use shoal_state::{Applied, Command, State};
 use shoal_types::RaftId;
 
-use super::Store;
-use crate::{
-    Applied, Command, Rejection, State,
-    raft::{Proposal, TypeConfig},
+use super::{
+    error::{ProposeError, ReadError, StorageError},
+    handle::Store,
 };
+use crate::raft::{Proposal, TypeConfig};
 
 /// The retry delay. A new leader, or one whose lease has just expired, accepts requests again after one round trip.
 pub(super) const RETRY: Duration = Duration::from_millis(5);
-
-/// The reason why a proposal failed.
-#[derive(Debug, thiserror::Error)]
-pub enum ProposeError {
-    /// The preconditions of the command do not hold. Nothing changed.
-    #[error(transparent)]
-    Rejected(#[from] Rejection),
-    /// This member is not the leader. Nothing changed; send the command to the leader.
-    #[error("this manager is not the leader{}", named(leader))]
-    NotLeader { leader: Option<RaftId> },
-    /// The store was shut down. Nothing changed.
-    #[error("the store is shut down")]
-    Stopped,
-    /// This member cannot write. Nothing changed, except if the log failed during this command.
-    #[error("the cluster state cannot be stored")]
-    Storage(#[source] StorageError),
-    /// The command exceeds the size limit. Nothing changed.
-    #[error("the command takes {bytes} bytes, at most {limit} are allowed")]
-    TooLarge { bytes: usize, limit: usize },
-    /// The majority did not respond in time, or the leader changed. The command may or may not take effect, possibly later.
-    /// Check the state before retrying.
-    #[error("no majority of managers answered in time; the change may or may not take effect")]
-    Timeout,
-}
-
-/// A failure of this member's disk.
-#[derive(Debug, thiserror::Error)]
-pub enum StorageError {
-    #[error("encode the command")]
-    Encode(#[source] EncodeError),
-    #[error("no room for the next file of the raft log; writes resume once disk space is free")]
-    NoRoom(#[source] io::Error),
-    #[error("the raft log is no longer writable; repair the disk and restart the daemon")]
-    Log(#[source] io::Error),
-    #[error("this member has stopped: {reason}; restart the daemon")]
-    Stopped { reason: String },
-}
-
-/// The reason why a linearizable read failed.
-#[derive(Debug, thiserror::Error)]
-pub enum ReadError {
-    #[error("this manager is not the leader{}", named(leader))]
-    NotLeader { leader: Option<RaftId> },
-    #[error("the store is shut down")]
-    Stopped,
-    #[error("the cluster state cannot be read")]
-    Storage(#[source] StorageError),
-    #[error("no majority of managers answered in time")]
-    Timeout,
-}
-
-fn named(leader: &Option<RaftId>) -> String {
-    leader.map_or_else(String::new, |leader| format!(", raft member {leader} is"))
-}
 
 impl Store {
     /// Replicates and applies `command`. Any number of proposals can be in progress; those from one task enter the log in

@@ -11,11 +11,10 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use openraft::{
-    ServerState,
     async_runtime::WatchReceiver,
     impls::BasicNode,
     network::{RPCOption, v2::RaftNetworkV2},
-    raft::{VoteRequest, VoteResponse},
+    raft::VoteRequest,
 };
 use tokio::{
     sync::{Notify, watch},
@@ -23,12 +22,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::Store;
-use crate::{
-    config::RaftTuning,
-    peers::Network,
-    raft::{Raft, TypeConfig, Vote},
-};
+use crate::{config::RaftTuning, machine::Raft, peers::Network, raft::Vote};
 
 /// Before the others are asked again: they may not have looked yet.
 const RETRY: Duration = Duration::from_millis(20);
@@ -40,32 +34,6 @@ pub(super) struct Seen {
     pub(super) gone: watch::Sender<u64>,
     /// A connection of another member has ended.
     pub(super) hung_up: Arc<Notify>,
-}
-
-impl Store {
-    /// Reports that a connection from another member has closed, which triggers a check of the leader.
-    pub fn hung_up(&self) {
-        self.0.seen.hung_up.notify_one();
-    }
-
-    /// Whether this member has seen that the leader it follows is gone.
-    pub(super) fn leader_is_gone(&self) -> bool {
-        let metrics = self.0.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        metrics.state != ServerState::Leader && *self.0.seen.gone.borrow() == metrics.current_term
-    }
-
-    /// Answers a pre-vote from a member that saw the leader exit. It can be granted only if this member saw that too.
-    pub(super) fn would_follow(&self, ask: &VoteRequest<TypeConfig>) -> VoteResponse<TypeConfig> {
-        let knows = self.leader_is_gone();
-        if !knows {
-            self.hung_up();
-        }
-        let vote = self.0.raft.metrics().borrow_watched().vote;
-        let last = self.0.wal.last().map(Into::into);
-        let granted = knows && ask.vote > vote && ask.last_log_id >= last;
-        VoteResponse::new(vote, last, granted)
-    }
 }
 
 /// A leader that this member follows.

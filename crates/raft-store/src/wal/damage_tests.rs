@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     fs,
-    path::Path,
+    path::{Path, PathBuf},
     sync::{Arc, mpsc},
 };
 
@@ -11,12 +11,17 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::{
     faulty::Faulty,
-    record::{Head, Record},
+    record::{Head, Marks, Record},
     segment::{self, FILE_HEADER_BYTES},
     tests::{all, append, config, item, open, save_vote, segments},
     *,
 };
-use crate::seal::Nonces;
+use crate::{
+    disk::DiskError,
+    record::Place,
+    seal::Nonces,
+    stored::{Ballot, Item},
+};
 
 const SEGMENT: usize = 4096;
 

@@ -17,11 +17,10 @@ use std::{
 use shoal_transport::codec;
 
 use super::{
-    WalConfig,
+    config::WalConfig,
     record::{Marks, Record},
     segment::{self, FILE_HEADER_BYTES, HeaderError, Segment},
     tail::{Position, Tail},
-    writer::Sealed,
 };
 use crate::{
     disk::DiskError,
@@ -41,6 +40,14 @@ pub(super) struct Recovered {
     pub(super) batch: u64,
     /// Temporary files left by interrupted operations.
     pub(super) unfinished: Vec<PathBuf>,
+}
+
+/// A segment that is no longer written to.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Sealed {
+    pub(super) sequence: u64,
+    /// The highest entry index in the segment, including truncated entries.
+    pub(super) max_index: Option<u64>,
 }
 
 /// The segment in which writing resumes.

@@ -1,6 +1,6 @@
 use std::{
     fs,
-    path::Path,
+    path::{Path, PathBuf},
     sync::{Arc, mpsc},
 };
 
@@ -9,7 +9,8 @@ use proptest::prelude::*;
 
 use super::{segment::FILE_HEADER_BYTES, *};
 use crate::{
-    stored::{Body, Members},
+    disk::DiskError,
+    stored::{Ballot, Body, Item, Members, Point},
     tests::world::keys,
 };
 

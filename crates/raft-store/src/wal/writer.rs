@@ -18,12 +18,12 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::{
-    Shared, WalConfig,
+    config::WalConfig,
     record::{Head, Marks, Record},
-    recover::{Recovered, Resume},
+    recover::{Recovered, Resume, Sealed},
     segment::{self, FILE_HEADER_BYTES, Segment},
     spare::Spare,
-    tail::Position,
+    tail::{Position, Tail},
 };
 use crate::{
     disk::sync_dir,
@@ -94,12 +94,10 @@ pub(super) enum Op {
     Stop(Done),
 }
 
-/// A segment that is no longer written to.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Sealed {
-    pub(super) sequence: u64,
-    /// The highest entry index in the segment, including truncated entries.
-    pub(super) max_index: Option<u64>,
+/// The state that the writer shares with the handles.
+pub(super) struct Shared {
+    pub(super) tail: Mutex<Tail>,
+    pub(super) flushes: AtomicU64,
 }
 
 pub(super) struct Writer {

@@ -14,8 +14,10 @@ use futures_util::{StreamExt, future::BoxFuture, stream::FuturesOrdered};
 use parking_lot::Mutex;
 use shoal_types::RaftId;
 
-use super::{Line, Peer, PeerError, Peers, SnapshotBody};
-use crate::store::{AnswerError, Store};
+use crate::{
+    peers::{Line, Peer, PeerError, Peers, SnapshotBody},
+    store::{AnswerError, Store},
+};
 
 /// The links between a set of stores. Clones share them.
 #[derive(Clone, Default)]

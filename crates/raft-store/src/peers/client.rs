@@ -1,0 +1,233 @@
+//! The clients that openraft uses to reach other members, and their connections.
+
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use openraft::{
+    errors::{NetworkError, RPCError, Unreachable},
+    impls::BasicNode,
+    network::{RPCOption, RaftNetworkFactory},
+};
+use parking_lot::Mutex;
+use shoal_transport::codec;
+use shoal_types::RaftId;
+
+use super::{
+    message::{Envelope, Request, Response},
+    transport::{Lane, Line, Peer, PeerError, Peers},
+};
+use crate::{
+    config::RaftTuning,
+    raft::{LogId, TypeConfig},
+    wal::Wal,
+};
+
+/// Where the group's membership says that a member is.
+type Whereabouts = Box<dyn Fn(u64) -> Option<String> + Send + Sync>;
+
+/// Implements openraft's network interface.
+#[derive(Clone)]
+pub(crate) struct Network {
+    me: u64,
+    /// Empty until the group is known.
+    whereabouts: Arc<OnceLock<Whereabouts>>,
+    /// Knows the group.
+    wal: Wal,
+    pub(super) peers: Arc<dyn Peers>,
+    /// For one message with entries, which the other side answers from its disk.
+    pub(super) append_limit: Duration,
+    pub(super) snapshot_idle: Duration,
+}
+
+impl Network {
+    pub(crate) fn new(me: u64, wal: Wal, peers: Arc<dyn Peers>, tuning: &RaftTuning) -> Self {
+        Self {
+            me,
+            whereabouts: Arc::default(),
+            wal,
+            peers,
+            append_limit: tuning.election_max,
+            snapshot_idle: tuning.snapshot_idle,
+        }
+    }
+
+    /// Sets the function that looks up a member's address. Only the first call has an effect.
+    pub(crate) fn follow(&self, find: impl Fn(u64) -> Option<String> + Send + Sync + 'static) {
+        // A second one would say the same.
+        let _ = self.whereabouts.set(Box::new(find));
+    }
+
+    pub(super) fn client(&self, target: u64, node: &BasicNode, lane: Lane) -> Client {
+        Client {
+            network: self.clone(),
+            peer: peer(target, node, lane),
+            line: Mutex::default(),
+            is_missed: false,
+        }
+    }
+
+    /// Returns a client for pre-vote requests.
+    pub(crate) fn voting_client(&self, target: u64, node: &BasicNode) -> Client {
+        self.client(target, node, Lane::Heartbeat)
+    }
+
+    /// Returns the ID of this member's last log entry.
+    pub(crate) fn last(&self) -> Option<LogId> {
+        self.wal.last().map(Into::into)
+    }
+
+    pub(crate) async fn is_gone(&self, target: u64, node: &BasicNode) -> bool {
+        let peer = peer(target, node, Lane::Heartbeat);
+        self.peers.is_gone(&peer).await
+    }
+}
+
+fn peer(target: u64, node: &BasicNode, lane: Lane) -> Peer {
+    Peer {
+        id: RaftId(target),
+        addr: node.addr.clone(),
+        lane,
+    }
+}
+
+impl RaftNetworkFactory<TypeConfig> for Network {
+    type Network = Client;
+
+    async fn new_client(&mut self, target: u64, node: &BasicNode) -> Client {
+        self.client(target, node, Lane::Log)
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &BasicNode) -> Client {
+        self.client(target, node, Lane::Heartbeat)
+    }
+
+    async fn new_snapshot_client(&mut self, target: u64, node: &BasicNode) -> Client {
+        self.client(target, node, Lane::Snapshot)
+    }
+}
+
+/// openraft's client for one other member.
+pub(crate) struct Client {
+    pub(super) network: Network,
+    pub(super) peer: Peer,
+    /// From the last stream of entries, with nothing unanswered on it.
+    pub(super) line: Mutex<Option<Box<dyn Line>>>,
+    /// The last attempt to open one failed.
+    is_missed: bool,
+}
+
+/// An answer that makes no sense, or none at all.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CallError {
+    #[error("send a request to raft member {id}")]
+    Encode {
+        id: RaftId,
+        #[source]
+        source: codec::EncodeError,
+    },
+    #[error("decode the response of raft member {id}")]
+    Decode {
+        id: RaftId,
+        #[source]
+        source: codec::DecodeError,
+    },
+    #[error("raft member {id} sent a response of the wrong type")]
+    Mismatch { id: RaftId },
+    #[error(transparent)]
+    Peer(#[from] PeerError),
+}
+
+impl Client {
+    /// openraft keeps a client for as long as its member is one, and members move.
+    pub(super) fn find_peer(&mut self) {
+        let find = self.network.whereabouts.get();
+        let Some(addr) = find.and_then(|find| find(self.peer.id.0)) else {
+            return;
+        };
+        if addr != self.peer.addr {
+            self.peer.addr = addr;
+            *self.line.get_mut() = None;
+        }
+    }
+
+    pub(super) fn envelope(&self, request: Request) -> Result<Vec<u8>, CallError> {
+        let envelope = Envelope {
+            from: self.network.me,
+            to: self.peer.id.0,
+            // One that has no group has nobody to talk to.
+            group: self.network.wal.marks().group.unwrap_or_default(),
+            request,
+        };
+        codec::encode(&envelope).map_err(|source| CallError::Encode {
+            id: self.peer.id,
+            source,
+        })
+    }
+
+    pub(super) fn response(&self, bytes: &[u8]) -> Result<Response, CallError> {
+        codec::decode(bytes).map_err(|source| CallError::Decode {
+            id: self.peer.id,
+            source,
+        })
+    }
+
+    pub(super) async fn call(
+        &mut self,
+        request: Request,
+        option: &RPCOption,
+    ) -> Result<Response, CallError> {
+        self.find_peer();
+        // openraft allows every message the time between two heartbeats. For entries that is too short
+        // when a disk is slow, and each would be sent again and again; it holds no stream to it.
+        let limit = match (&request, self.peer.lane) {
+            (Request::Append(_), Lane::Log) => self.network.append_limit,
+            _ => option.soft_ttl(),
+        };
+        let request = self.envelope(request)?;
+        let answer = self.network.peers.call(&self.peer, request, limit).await?;
+        self.response(&answer)
+    }
+
+    pub(super) async fn line(&mut self) -> Result<Box<dyn Line>, CallError> {
+        self.find_peer();
+        let line = self.line.get_mut();
+        if let Some(line) = line.take() {
+            return Ok(line);
+        }
+        let limit = self.network.append_limit;
+        let opened = self.network.peers.open(&self.peer, limit).await;
+        let was_missed = std::mem::replace(&mut self.is_missed, opened.is_err());
+        let Peer { id, addr, .. } = &self.peer;
+        match &opened {
+            Err(error) if !was_missed => {
+                let error: &(dyn std::error::Error + 'static) = error;
+                tracing::warn!(raft.member = %id, addr, error, "raft member is unreachable");
+            }
+            Ok(_) if was_missed => {
+                tracing::info!(raft.member = %id, addr, "raft member is reachable again");
+            }
+            _ => {}
+        }
+        Ok(opened?)
+    }
+
+    pub(super) fn keep(&mut self, line: Box<dyn Line>) {
+        *self.line.get_mut() = Some(line);
+    }
+
+    pub(super) fn mismatch(&self) -> RPCError<TypeConfig> {
+        CallError::Mismatch { id: self.peer.id }.into()
+    }
+}
+
+impl From<CallError> for RPCError<TypeConfig> {
+    fn from(error: CallError) -> Self {
+        match &error {
+            // Lost in between: try again at once.
+            CallError::Peer(PeerError::Timeout { .. }) => Self::Network(NetworkError::new(&error)),
+            _ => Self::Unreachable(Unreachable::new(&error)),
+        }
+    }
+}

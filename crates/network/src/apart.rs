@@ -18,7 +18,6 @@ use crate::{
     model::{NetworkState, Protocol, Published, PublishedTarget},
     netlink::Socket,
     overlay::between_nodes,
-    sys,
 };
 
 /// The ID of the network that owns the private namespace. Service networks have longer IDs.
@@ -79,6 +78,12 @@ pub(crate) fn network(
     })
 }
 
+/// Returns the alias that the host needs on the uplink of `state`.
+pub(crate) fn host_alias(state: &NetworkState) -> Option<IpAddr> {
+    let published = state.published.first().filter(|_| state.id == ID)?;
+    published.host_ip.filter(|addr| loopback::is_alias(*addr))
+}
+
 /// The namespace that carries inter-node traffic when the host's namespace does not.
 #[derive(Debug)]
 pub(crate) struct Underlay {
@@ -92,7 +97,7 @@ impl Underlay {
     pub(crate) fn open(namespace: BorrowedFd<'_>, local: Ipv4Addr) -> io::Result<Self> {
         Ok(Self {
             namespace: namespace.try_clone_to_owned()?,
-            route: sys::in_namespace(namespace, Socket::route)??,
+            route: Socket::route_in(namespace)?,
             local,
         })
     }

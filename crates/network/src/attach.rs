@@ -11,37 +11,15 @@ use nix::errno::Errno;
 
 use crate::{
     check::is_host_address,
-    endpoint::{GATEWAY_MAC, Leg, NUMBERS, Way, choose_ways},
-    host::{first, mac_of},
+    endpoint::{GATEWAY_MAC, INTERFACE_PREFIX, Leg, NUMBERS, Way, choose_ways},
     model::{AttachError, ContainerEndpoints, Endpoint},
     netlink::{
         Batch, Connections, KernelError, Socket,
-        route::{End, Link, Mac},
+        route::{Link, Mac, mac_of},
     },
     network::{Network, Routing},
-    state::State,
-    sys,
+    state::{Attached, Container, State},
 };
-
-/// The name prefix of the network's end of a veth pair. The container's address follows in hexadecimal.
-pub(crate) const INTERFACE_PREFIX: &str = "v";
-
-/// The owner of an attached address.
-#[derive(Debug)]
-pub(crate) struct Attached {
-    owner: String,
-    mac: Mac,
-    container: Arc<Container>,
-}
-
-/// A container as it was attached last.
-#[derive(Debug)]
-struct Container {
-    /// Of one in several networks: when it loses one of them, its ways out are chosen again. The namespace lives until
-    /// the last address is detached, and that of a container in one network no longer than its processes.
-    namespace: Option<OwnedFd>,
-    endpoints: Vec<Endpoint>,
-}
 
 impl State {
     /// Attaches the container to all networks of the group. If called again, it adds only what is missing.
@@ -64,9 +42,7 @@ impl State {
     ) -> Result<(), AttachError> {
         let legs = self.legs(endpoints)?;
         let failed = |error| AttachError::Namespace(KernelError::new("netlink socket", &error));
-        let mut inside = sys::in_namespace(namespace.as_fd(), Socket::route)
-            .and_then(|socket| socket)
-            .map_err(failed)?;
+        let mut inside = Socket::route_in(namespace.as_fd()).map_err(failed)?;
         let container = Arc::new(Container {
             // When descriptors have run out, the ways are chosen again when the container is attached next.
             namespace: namespace.try_clone().ok().filter(|_| endpoints.len() > 1),
@@ -109,20 +85,15 @@ impl State {
             self.attached.insert((id.clone(), *addr), attached);
             let mut outside = Batch::default();
             leg.way.reach((*addr, leg.mac), link.index, &mut outside);
-            first(network.route.transact(outside)).map_err(failed("route to it"))?;
+            network
+                .route
+                .apply(outside)
+                .map_err(failed("route to it"))?;
             let (peer, _) = link.peer.expect("a pair has two ends");
-            let result = inside.transact(leg.inside(peer)).map_err(|errors| {
-                // Replacing covers all but rules, which may be there already, or gone.
-                let is_rule = |errno| matches!(errno, Errno::EEXIST | Errno::ENOENT);
-                let mut errors = errors;
-                errors.retain(|error| !is_rule(error.errno()));
-                errors
-            });
-            if let Err(errors) = result
-                && let Some(error) = errors.into_iter().next()
-            {
-                return Err(failed("set up its interface")(error));
-            }
+            // Everything except rules is replaced. A rule may already exist, or may already be deleted.
+            inside
+                .apply_ignoring(leg.inside(peer), &[Errno::EEXIST, Errno::ENOENT])
+                .map_err(failed("set up its interface"))?;
             inside
                 .settle(peer)
                 .map_err(failed("bring its interface up"))?;
@@ -203,7 +174,7 @@ impl State {
         if let Some(link) = network.route.link(&interface_name(addr))? {
             let mut batch = Batch::default();
             by(&mut batch, link.index);
-            gone_is_fine(network.route.transact(batch))?;
+            network.route.apply_ignoring(batch, &[Errno::ENODEV])?;
         }
         network.forget_connections_to(&[addr], Connections::All)
     }
@@ -217,13 +188,7 @@ impl State {
         let (mut networks, mut numbers) = (BTreeSet::new(), BTreeSet::new());
         let mut legs: Vec<Leg<'_>> = Vec::new();
         for endpoint in endpoints {
-            let Endpoint {
-                network,
-                addr,
-                number,
-                mac,
-                ..
-            } = endpoint;
+            let (network, addr, number) = (&endpoint.network, endpoint.addr, endpoint.number);
             let known = self
                 .networks
                 .get(network)
@@ -232,33 +197,27 @@ impl State {
             if !networks.insert(network) {
                 return Err(AttachError::DuplicateNetwork(network.clone()));
             }
-            if *number >= NUMBERS || !numbers.insert(*number) {
-                return Err(AttachError::Number {
-                    network: network.clone(),
-                    number: *number,
-                });
+            if number >= NUMBERS || !numbers.insert(number) {
+                let network = network.clone();
+                return Err(AttachError::Number { network, number });
             }
-            let is_vip = state.vips.iter().any(|vip| vip.addr == *addr);
-            if !is_host_address(state.subnet, *addr) || *addr == state.gateway || is_vip {
-                let (network, addr, subnet) = (network.clone(), *addr, state.subnet);
+            let is_vip = state.vips.iter().any(|vip| vip.addr == addr);
+            if !is_host_address(state.subnet, addr) || addr == state.gateway || is_vip {
                 return Err(AttachError::Address {
-                    network,
+                    network: network.clone(),
                     addr,
-                    subnet,
+                    subnet: state.subnet,
                 });
             }
             // The lowest bit of the first byte is that of groups (IEEE 802).
-            if let Some(mac) = mac.filter(|mac| mac[0] & 1 != 0 || *mac == [0; 6]) {
+            if let Some(mac) = endpoint.mac.filter(|mac| mac[0] & 1 != 0 || *mac == [0; 6]) {
                 return Err(AttachError::Mac {
                     network: network.clone(),
                     mac: mac.map(|byte| format!("{byte:02x}")).join(":"),
                 });
             }
-            legs.push(Leg::new(
-                endpoint,
-                mac.unwrap_or_else(|| mac_of(*addr)),
-                state,
-            ));
+            let mac = endpoint.mac.unwrap_or_else(|| mac_of(addr));
+            legs.push(Leg::new(endpoint, mac, state));
         }
         choose_ways(&mut legs);
         Ok(legs)
@@ -321,7 +280,7 @@ impl State {
         let routing = network.routing()?;
         let (batch, _) = self.plan_containers(id, &routing);
         self.networks.get_mut(id).map_or(Ok(()), |network| {
-            gone_is_fine(network.route.transact(batch))
+            network.route.apply_ignoring(batch, &[Errno::ENODEV])
         })
     }
 
@@ -394,7 +353,7 @@ fn find_pair(
         let mut batch = Batch::default();
         batch.link_up(link.index, false);
         batch.rename(link.index, &format!("x{:x}", link.index));
-        gone_is_fine(network.route.transact(batch))?;
+        network.route.apply_ignoring(batch, &[Errno::ENODEV])?;
     }
     Ok(None)
 }
@@ -409,18 +368,12 @@ fn create_pair(
     let name = interface_name(leg.endpoint.addr);
     let mut batch = Batch::default();
     batch.add_veth(
-        End {
-            name: &name,
-            mac: Some(GATEWAY_MAC),
-        },
-        End {
-            name: there,
-            mac: Some(leg.mac),
-        },
+        (&name, GATEWAY_MAC),
+        (there, leg.mac),
         container.as_fd(),
         mtu,
     );
-    first(network.route.transact(batch))?;
+    network.route.apply(batch)?;
     let missing = || KernelError::new(format!("interface {name}"), &Errno::ENODEV.into());
     network
         .route
@@ -438,7 +391,7 @@ fn ensure_mac(inside: &mut Socket, index: u32, mac: Mac) -> Result<(), KernelErr
     {
         let mut batch = Batch::default();
         batch.set_mac(index, mac);
-        first(inside.transact(batch))?;
+        inside.apply(batch)?;
     }
     Ok(())
 }
@@ -446,12 +399,4 @@ fn ensure_mac(inside: &mut Socket, index: u32, mac: Mac) -> Result<(), KernelErr
 /// The network's end of the pair of the container with this address.
 fn interface_name(addr: Ipv4Addr) -> String {
     format!("{INTERFACE_PREFIX}{:08x}", u32::from(addr))
-}
-
-/// Ignores errors about an interface that no longer exists.
-pub(crate) fn gone_is_fine(result: Result<(), Vec<KernelError>>) -> Result<(), KernelError> {
-    match result {
-        Err(errors) if errors.iter().all(|error| error.errno() == Errno::ENODEV) => Ok(()),
-        result => first(result),
-    }
 }

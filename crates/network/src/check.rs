@@ -65,13 +65,10 @@ pub(crate) fn check(
         state.ipv6 =
             state.ipv6 && (state.has_way_out() || state.subnet6.is_some()) && can_ipv6(&state);
         state.subnet6 = state.subnet6.filter(|_| state.ipv6);
-        let network = || state.id.clone();
-        checked
-            .errors
-            .extend(refusals.into_iter().map(|reason| ApplyError::Refused {
-                network: network(),
-                reason,
-            }));
+        for reason in refusals {
+            let network = state.id.clone();
+            checked.errors.push(ApplyError::Refused { network, reason });
+        }
         checked.refused.remove(&state.id);
         checked.networks.insert(state.id.clone(), Arc::new(state));
     }
@@ -130,9 +127,7 @@ fn is_folded(name: &str) -> bool {
 }
 
 fn check_network(state: &NetworkState, pool: Ipv4Net) -> Result<(), Refusal> {
-    let NetworkState {
-        subnet, gateway, ..
-    } = *state;
+    let (subnet, gateway) = (state.subnet, state.gateway);
     if !is_id(&state.id) {
         return Err(Refusal::Id);
     }
@@ -214,9 +209,7 @@ fn is_node_address(addr: IpAddr) -> bool {
 
 /// Takes unusable nodes out of the overlay, and with them what is said to be there.
 fn check_remote(state: &mut NetworkState, refusals: &mut Vec<Refusal>) {
-    let NetworkState {
-        subnet, gateway, ..
-    } = *state;
+    let (subnet, gateway) = (state.subnet, state.gateway);
     let Some(Overlay {
         local,
         peers,
@@ -252,10 +245,8 @@ fn check_remote(state: &mut NetworkState, refusals: &mut Vec<Refusal>) {
     remote.retain(|addr, node| {
         let is_vip = state.vips.binary_search_by_key(addr, |vip| vip.addr);
         if !is_host_address(subnet, *addr) || *addr == gateway || is_vip.is_ok() {
-            refusals.push(Refusal::Remote {
-                addr: *addr,
-                subnet,
-            });
+            let addr = *addr;
+            refusals.push(Refusal::Remote { addr, subnet });
             return false;
         }
         let is_known = peers.contains(node);
@@ -270,25 +261,20 @@ fn check_remote(state: &mut NetworkState, refusals: &mut Vec<Refusal>) {
 }
 
 fn check_vips(state: &mut NetworkState, refusals: &mut Vec<Refusal>) {
-    let NetworkState {
-        subnet, gateway, ..
-    } = *state;
+    let (subnet, gateway) = (state.subnet, state.gateway);
     // Stable, so of two vips of one address the first stays.
     state.vips.sort_by_key(|vip| vip.addr);
     let mut last = None;
-    state.vips.retain(|Vip { addr, .. }| {
-        if !is_host_address(subnet, *addr) || *addr == gateway {
-            refusals.push(Refusal::VipAddress {
-                addr: *addr,
-                subnet,
-            });
-            return false;
-        }
-        let is_new = last.replace(*addr) != Some(*addr);
-        if !is_new {
-            refusals.push(Refusal::DuplicateVip(*addr));
-        }
-        is_new
+    state.vips.retain(|&Vip { addr, .. }| {
+        let refusal = if !is_host_address(subnet, addr) || addr == gateway {
+            Refusal::VipAddress { addr, subnet }
+        } else if last.replace(addr) == Some(addr) {
+            Refusal::DuplicateVip(addr)
+        } else {
+            return true;
+        };
+        refusals.push(refusal);
+        false
     });
     let vips: HashSet<Ipv4Addr> = state.vips.iter().map(|vip| vip.addr).collect();
     for Vip {

@@ -8,7 +8,7 @@ use std::{
 
 use shoal_types::spec::Ipv4Net;
 
-use crate::ipv6::Prefix;
+use crate::{hash::fnv32, ipv6::Prefix};
 
 /// Settings of one daemon's datapath. Two daemons on a host need different `instance`s,
 /// `exec_root`s and `uplink_pool`s.
@@ -117,9 +117,7 @@ impl NetworkConfig {
     /// Returns the slot for a new network. An ID always gets the same slot, unless that slot is taken.
     pub(crate) fn free_slot(&self, id: &str, taken: &BTreeSet<Slot>) -> Option<Slot> {
         let count = u32::try_from(self.uplink_pool.len() / 2).expect("checked: at most 2^20");
-        let hash = id.bytes().fold(0x811c_9dc5_u32, |hash, byte| {
-            (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
-        });
+        let hash = fnv32(id.as_bytes());
         (0..count)
             .map(|step| Slot((hash % count + step) % count))
             .find(|slot| !taken.contains(slot))

@@ -18,10 +18,10 @@ use crate::{
     dns::Dns,
     model::{ApplyError, AttachError, ContainerEndpoints, Difference, NetworkState},
     netlink::{KernelError, KernelWork},
-    network::Tables,
     reserved::{HostPort, PortUser},
-    state::{self, State},
+    state::{State, leftovers},
     subnet6::Ipv6Net,
+    tables::Tables,
 };
 
 type Job = Box<dyn FnOnce(&mut State) + Send>;
@@ -67,15 +67,15 @@ impl Datapath {
         config.check()?;
         let path = config.exec_root.clone();
         let uplinks6 = config.uplink_prefix6().subnet();
-        let failed = |source| OpenError::Io { path, source };
+        let failed = |source| OpenError::Io {
+            path: path.clone(),
+            source,
+        };
         let dns = Dns::new(
             tokio::runtime::Handle::current(),
             config.dns_upstreams.clone(),
         );
-        let mut state = match State::open(config, dns) {
-            Ok(state) => state,
-            Err(error) => return Err(failed(error)),
-        };
+        let mut state = State::open(config, dns).map_err(failed)?;
         let (jobs, queue) = mpsc::channel();
         // The new thread inherits the namespaces of this one.
         thread::Builder::new()
@@ -290,7 +290,7 @@ impl Datapath {
         if let Err(error) = config.check() {
             return vec![RemoveError::Config(error)];
         }
-        state::remove_all(&config)
+        leftovers::remove_all(&config)
             .into_iter()
             .map(RemoveError::Kernel)
             .collect()

@@ -22,17 +22,18 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use nix::errno::Errno;
 use shoal_types::TunnelKey;
 
 use crate::{
     config::NetworkConfig,
     model::NetworkState,
     netlink::{
-        Batch, KernelError, Net, Socket,
+        ALREADY_DELETED, Batch, KernelError, Net, Socket, header_bytes,
         route::Route,
         wireguard::{Device, SecretKey},
     },
-    overlay, sys,
+    sys,
 };
 
 /// The interface's name. It is `DEVICE_APART` if several nodes share the host, so that its packets use a private namespace.
@@ -40,8 +41,6 @@ const DEVICE: &str = "shoal-wg";
 const DEVICE_APART: &str = "shoal-wg-apart";
 /// The size of the WireGuard and UDP headers. The next two constants add the IP header.
 const OVERHEAD: u32 = 32 + 8;
-const OVERHEAD_V4: u32 = OVERHEAD + 20;
-const OVERHEAD_V6: u32 = OVERHEAD + 40;
 
 /// Returns the UDP port for encrypted traffic, given the data path port.
 pub(crate) fn port(port: u16) -> u16 {
@@ -50,11 +49,7 @@ pub(crate) fn port(port: u16) -> u16 {
 
 /// Returns the MTU inside the tunnel for an underlay MTU of `width`.
 pub(crate) fn mtu(width: u32, local: IpAddr) -> u32 {
-    let overhead = if local.is_ipv4() {
-        OVERHEAD_V4
-    } else {
-        OVERHEAD_V6
-    };
+    let overhead = OVERHEAD + header_bytes(local);
     width.saturating_sub(overhead)
 }
 
@@ -166,12 +161,7 @@ impl Sealed {
     /// Returns the rtnetlink socket of the WireGuard namespace, which is used to create the VXLAN interfaces of encrypted
     /// networks.
     pub(crate) fn route(&mut self) -> Result<&mut Socket, KernelError> {
-        let missing = || {
-            KernelError::new(
-                "WireGuard interface",
-                &io::Error::from_raw_os_error(libc::ENONET),
-            )
-        };
+        let missing = || KernelError::new("WireGuard interface", &Errno::ENONET.into());
         self.inside
             .as_mut()
             .map(|inside| &mut inside.route)
@@ -236,17 +226,10 @@ impl Sealed {
             found.push("the WireGuard interface is missing".to_owned());
             if let Some(underlay) = underlay {
                 // An existing interface uses the other underlay namespace. Delete it to free the port.
-                for link in inside
-                    .route
-                    .links()?
-                    .iter()
-                    .filter(|link| link.name != "lo")
-                {
-                    overlay::delete(&mut inside.route, link.index)?;
-                }
+                delete_links(&mut inside.route)?;
                 let mut batch = Batch::default();
                 batch.add_wireguard(name, inside.namespace.as_fd());
-                overlay::transact(underlay, batch)?;
+                underlay.apply_ignoring(batch, ALREADY_DELETED)?;
                 link = inside.route.link(name)?;
             }
         }
@@ -296,7 +279,7 @@ impl Sealed {
         }
         if is_told {
             inside.generic.change_wireguard(family, name, &changes)?;
-            overlay::transact(&mut inside.route, batch)?;
+            inside.route.apply_ignoring(batch, ALREADY_DELETED)?;
         }
         Ok(found)
     }
@@ -316,12 +299,15 @@ pub(crate) fn remove(pin: &Path) -> Result<(), KernelError> {
         return Ok(());
     }
     if let Some(namespace) = sys::open_pinned(pin).ok().flatten() {
-        let mut route = sys::in_namespace(namespace.as_fd(), Socket::route)
-            .and_then(|socket| socket)
-            .map_err(io)?;
-        for link in route.links()?.iter().filter(|link| link.name != "lo") {
-            overlay::delete(&mut route, link.index)?;
-        }
+        delete_links(&mut Socket::route_in(namespace.as_fd()).map_err(io)?)?;
     }
     sys::unpin(pin).map_err(io)
+}
+
+/// Deletes every interface except the loopback interface.
+fn delete_links(route: &mut Socket) -> Result<(), KernelError> {
+    for link in route.links()?.iter().filter(|link| link.name != "lo") {
+        route.delete_link(link.index)?;
+    }
+    Ok(())
 }

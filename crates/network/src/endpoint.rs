@@ -19,6 +19,8 @@ pub(crate) const NUMBERS: u32 = 10_000;
 pub(crate) const NAME_SERVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 /// The MAC address of the network's end of every veth pair. The links are point to point, so they can share one address.
 pub(crate) const GATEWAY_MAC: Mac = [0x02, 0x53, 0x48, 0x4f, 0x41, 0x4c];
+/// The name prefix of the network's end of a veth pair. The container's address follows in hexadecimal.
+pub(crate) const INTERFACE_PREFIX: &str = "v";
 /// The index of the loopback interface in every namespace.
 const LOOPBACK: u32 = 1;
 
@@ -73,16 +75,8 @@ impl<'a> Leg<'a> {
     }
 
     /// Adds the container's address and its routes through the gateway, for one IP version.
-    fn use_gateway(
-        &self,
-        batch: &mut Batch,
-        interface: u32,
-        Place {
-            addr,
-            gateway,
-            subnet,
-        }: Place,
-    ) {
+    fn use_gateway(&self, batch: &mut Batch, interface: u32, place: Place) {
+        let (addr, gateway, subnet) = (place.addr, place.gateway, place.subnet);
         let number = self.endpoint.number;
         batch.add_address(interface, addr, subnet.prefix);
         batch.add_neighbour(interface, gateway, GATEWAY_MAC);
@@ -161,9 +155,7 @@ impl Way {
 
     /// Returns the addressing of the container with this IPv4 address, for each IP version.
     fn places(&self, addr: Ipv4Addr) -> impl Iterator<Item = Place> {
-        let NetworkState {
-            subnet, gateway, ..
-        } = *self.0;
+        let (subnet, gateway) = (self.0.subnet, self.0.gateway);
         let v4 = Place {
             addr: addr.into(),
             gateway: gateway.into(),

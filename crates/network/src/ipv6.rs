@@ -17,6 +17,7 @@ use std::{
 use shoal_types::spec::Ipv4Net;
 
 use crate::{
+    hash::{fnv32, fnv64},
     netlink::Net,
     subnet6::{Ipv6Net, Subnet6},
     sys,
@@ -47,11 +48,7 @@ pub(crate) struct Prefix(u64);
 impl Prefix {
     /// Derives a prefix from a name, deterministically.
     pub(crate) fn of(name: &str) -> Self {
-        // FNV-1a, 64 bits: stable between releases, which std's hasher does not promise.
-        let hash = name.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-            (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-        });
-        Self(0xfd << 56 | hash >> 8)
+        Self(0xfd << 56 | fnv64(name.as_bytes()) >> 8)
     }
 
     /// Returns the subnet of all addresses with this prefix.
@@ -109,10 +106,7 @@ pub(crate) fn next_hop(node: IpAddr) -> Ipv4Addr {
     match node {
         IpAddr::V4(addr) => addr,
         IpAddr::V6(addr) => {
-            // FNV-1a, 32 bits.
-            let hash = addr.octets().iter().fold(0x811c_9dc5_u32, |hash, byte| {
-                (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193)
-            });
+            let hash = fnv32(&addr.octets());
             Ipv4Addr::from(0xf << 28 | (hash >> 28 ^ hash) & 0x0fff_ffff)
         }
     }

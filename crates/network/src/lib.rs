@@ -35,6 +35,7 @@ mod departed;
 mod dns;
 mod encrypted;
 mod endpoint;
+mod hash;
 mod host;
 mod ipv6;
 mod loopback;

@@ -6,10 +6,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use crate::{
-    apart,
-    model::{NetworkState, Overlay},
-};
+use crate::model::Overlay;
 
 const LOOPBACK: u8 = 127;
 const ALIAS: u8 = 240;
@@ -42,12 +39,6 @@ pub(crate) fn original(addr: IpAddr) -> IpAddr {
 
 pub(crate) fn is_alias(addr: IpAddr) -> bool {
     original(addr) != addr
-}
-
-/// Returns the alias that the host needs on the uplink of `state`.
-pub(crate) fn host_alias(state: &NetworkState) -> Option<IpAddr> {
-    let published = state.published.first().filter(|_| state.id == apart::ID)?;
-    published.host_ip.filter(|addr| is_alias(*addr))
 }
 
 fn renumber(addr: IpAddr, from: u8, to: u8) -> IpAddr {

@@ -255,6 +255,22 @@ pub enum ApplyError {
     Closed,
 }
 
+impl ApplyError {
+    /// Returns a function that wraps the error of a step in the host's namespace.
+    pub(crate) fn host(doing: &'static str) -> impl Fn(KernelError) -> Self {
+        move |source| Self::Host { doing, source }
+    }
+
+    /// Returns a function that wraps the error of a step for the network `id`.
+    pub(crate) fn network(id: &str, doing: &'static str) -> impl Fn(KernelError) -> Self + Copy {
+        move |source| Self::Network {
+            network: id.to_owned(),
+            doing,
+            source,
+        }
+    }
+}
+
 /// The reason why a desired object is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {

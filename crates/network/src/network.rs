@@ -11,17 +11,20 @@ use std::{
 
 use crate::{
     config::{NetworkConfig, Slot},
-    host::{NearEnd, mac_of},
+    host::NearEnd,
     model::{NetworkState, Overlay},
     netlink::{
-        Batch, Connections, KernelError, KernelWork, Net, Socket,
-        route::{Link, Mac, Route},
+        ALREADY_DELETED, Batch, Connections, KernelError, KernelWork, Net, Socket,
+        route::{Link, Mac, Route, mac_of},
     },
     overlay::{self, Mtu, Ways},
     reach::{Asking, Reach},
     ruleset::{Ruleset, Wanted},
     sys,
-    tables::network::{Entry, Layout, UPLINK},
+    tables::{
+        Tables,
+        network::{Entry, Layout, UPLINK},
+    },
 };
 
 /// Sysctls of a network's namespace. Interfaces made later take the `default` values, so they are
@@ -77,14 +80,6 @@ pub(crate) struct Routing {
     /// The routes, each with whether Shoal created it.
     pub(crate) routes: Vec<(Route, bool)>,
     pub(crate) neighbours: Vec<(u32, IpAddr, Mac)>,
-}
-
-/// Selects the tables to read when comparing the kernel with the desired state.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Tables {
-    All,
-    /// Those of rulesets that somebody changed since they were as desired, as their generation tells.
-    Touched,
 }
 
 #[derive(Debug)]
@@ -178,7 +173,7 @@ impl Network {
             return Ok(false);
         }
         self.base_is_known = false;
-        overlay::delete(&mut self.route, link.index)?;
+        self.route.delete_link(link.index)?;
         Ok(wanted.is_some())
     }
 
@@ -407,7 +402,7 @@ impl Network {
             .map_err(|error| KernelError::new("sysctls", &error))?;
         let routing = self.routing()?;
         let (batch, _) = self.plan_base(around, state, &routing)?;
-        overlay::transact(&mut self.route, batch)?;
+        self.route.apply_ignoring(batch, ALREADY_DELETED)?;
         if let Some(link) = self.route.link(UPLINK)? {
             self.route.settle(link.index)?;
         }
@@ -427,7 +422,7 @@ impl Network {
         };
         let mut batch = Batch::default();
         Ways::change(old, new, index, mtu, &mut batch);
-        overlay::transact(&mut self.route, batch)
+        self.route.apply_ignoring(batch, ALREADY_DELETED)
     }
 
     /// Updates the table to match `state` and `ports` in one transaction.
@@ -500,7 +495,7 @@ fn set_sysctls(sysctls: &[(&str, &str)]) -> io::Result<()> {
     for (name, value) in sysctls {
         match sys::set_sysctl(name, value) {
             Err(error) if name.starts_with("ipv6") && error.kind() == io::ErrorKind::NotFound => {}
-            result => drop(result?),
+            result => result?,
         }
     }
     Ok(())
@@ -510,17 +505,12 @@ fn set_sysctls(sysctls: &[(&str, &str)]) -> io::Result<()> {
 /// nodes.
 fn same_base(old: &NetworkState, new: &NetworkState) -> bool {
     let of = |state: &NetworkState| {
-        let NetworkState {
-            subnet,
-            gateway,
-            host_access,
-            ..
-        } = *state;
+        let (subnet, gateway) = (state.subnet, state.gateway);
         let tunnel = state.tunnel().map(|to| (identity(to), to.local));
         (
             subnet,
             gateway,
-            host_access,
+            state.host_access,
             state.has_uplink(),
             state.has_way_out(),
             state.is_mesh(),
@@ -536,12 +526,6 @@ fn same_base(old: &NetworkState, new: &NetworkState) -> bool {
 
 /// What an interface to other nodes cannot change.
 fn identity(overlay: &Overlay) -> (u32, u16, bool, bool) {
-    let Overlay {
-        vni,
-        port,
-        ref local,
-        ref keys,
-        ..
-    } = *overlay;
-    (vni, port, local.is_ipv6(), keys.is_some())
+    let (is_v6, is_encrypted) = (overlay.local.is_ipv6(), overlay.keys.is_some());
+    (overlay.vni, overlay.port, is_v6, is_encrypted)
 }

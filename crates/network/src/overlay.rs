@@ -30,19 +30,15 @@ use std::{
     os::fd::BorrowedFd,
 };
 
-use nix::errno::Errno;
-
 use crate::{
     encrypted,
-    host::{first, mac_of},
     ipv6::{self, next_hop, next_hop_v6},
     model::{NetworkState, Overlay},
     netlink::{
-        Batch, KernelError, Net, Socket,
-        route::{End, Forwarding, Link, Mac, Route, TABLE_MAIN, Vxlan},
+        Batch, KernelError, Net, Socket, header_bytes,
+        route::{Forwarding, Link, Mac, Route, TABLE_MAIN, Vxlan, mac_of},
         rule::Rule,
     },
-    sys,
 };
 
 /// The name of the VXLAN interface. Kernels before 6.15 require that it also differs from every name in the host's
@@ -50,8 +46,7 @@ use crate::{
 pub(crate) const DEVICE: &str = "shoal-vxlan";
 /// What a frame grows by: Ethernet, VXLAN and UDP headers, and that of the version.
 const OVERHEAD: u32 = 14 + 8 + 8;
-const OVERHEAD_V4: u32 = OVERHEAD + 20;
-const OVERHEAD_V6: u32 = OVERHEAD + 40;
+
 /// The smallest packet that IPv4 carries in one piece (RFC 791).
 const LEAST_MTU: u32 = 68;
 
@@ -69,11 +64,7 @@ pub(crate) fn between_nodes<'a>(
 
 /// Returns the MTU inside the tunnel, for an underlay MTU of `underlay` and this address's IP version.
 pub(crate) fn mtu(underlay: u32, local: IpAddr) -> u32 {
-    let overhead = if local.is_ipv4() {
-        OVERHEAD_V4
-    } else {
-        OVERHEAD_V6
-    };
+    let overhead = OVERHEAD + header_bytes(local);
     underlay.saturating_sub(overhead).max(LEAST_MTU)
 }
 
@@ -343,10 +334,7 @@ pub(crate) fn create(
     (sender, mtu): (IpAddr, u32),
 ) -> Result<(), KernelError> {
     let mut batch = Batch::default();
-    let end = End {
-        name: DEVICE,
-        mac: Some(mac_of_node(overlay.local)),
-    };
+    let end = (DEVICE, mac_of_node(overlay.local));
     let vxlan = Vxlan {
         vni: overlay.vni,
         port: overlay.port,
@@ -355,7 +343,7 @@ pub(crate) fn create(
         underlay: None,
     };
     batch.add_vxlan(end, vxlan, namespace, mtu);
-    first(underlay.transact(batch))
+    underlay.apply(batch)
 }
 
 /// Returns whether the interface can be reconfigured instead of recreated.
@@ -417,40 +405,11 @@ impl Wanted {
 /// Deletes the VXLAN interface from a namespace, regardless of who created it. This frees its VNI immediately; deleting the
 /// namespace would free it only later.
 pub(crate) fn remove(namespace: BorrowedFd<'_>) -> Result<(), KernelError> {
-    let mut socket = sys::in_namespace(namespace, Socket::route)
-        .and_then(|socket| socket)
-        .map_err(|error| KernelError::new("netlink socket", &error))?;
+    let mut socket =
+        Socket::route_in(namespace).map_err(|error| KernelError::new("netlink socket", &error))?;
     match socket.link(DEVICE)? {
-        Some(link) => delete(&mut socket, link.index),
+        Some(link) => socket.delete_link(link.index),
         None => Ok(()),
-    }
-}
-
-/// Deletes an interface. This takes about 30 ms.
-pub(crate) fn delete(socket: &mut Socket, index: u32) -> Result<(), KernelError> {
-    let mut batch = Batch::default();
-    batch.delete_link(index);
-    first(without(socket.transact(batch), &[Errno::ENODEV]))
-}
-
-/// Sends a batch, and ignores errors about deleting objects that no longer exist.
-pub(crate) fn transact(socket: &mut Socket, batch: Batch) -> Result<(), KernelError> {
-    first(without(
-        socket.transact(batch),
-        &[Errno::ESRCH, Errno::ENOENT],
-    ))
-}
-
-fn without(
-    result: Result<(), Vec<KernelError>>,
-    harmless: &[Errno],
-) -> Result<(), Vec<KernelError>> {
-    let mut errors = result.err().unwrap_or_default();
-    errors.retain(|error| !harmless.contains(&error.errno()));
-    if errors.is_empty() {
-        Ok(())
-    } else {
-        Err(errors)
     }
 }
 

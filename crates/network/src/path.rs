@@ -11,11 +11,12 @@ use std::{
     net::{IpAddr, SocketAddr, UdpSocket},
 };
 
-use crate::{model::Overlay, sys};
+use crate::{model::Overlay, netlink::header_bytes, sys};
 
 /// Of so many looks, one asks again. The kernel forgets what it has learnt after ten minutes
 /// (`net.ipv4.route.mtu_expires`), and looks come every minute.
 const ASK_AGAIN: u32 = 4;
+const UDP_HEADER: u32 = 8;
 /// The largest datagram there is.
 const LONGEST: u32 = 65_507;
 
@@ -69,11 +70,7 @@ impl Paths {
             Some((_, probe)) => probe,
             None => sys::path_probe(local)?,
         };
-        let headers = if overlay.local.is_ipv4() {
-            20 + 8
-        } else {
-            40 + 8
-        };
+        let headers = header_bytes(overlay.local) + UDP_HEADER;
         let length = width.saturating_sub(headers).min(LONGEST);
         // Nothing that a tunnel takes for a packet: its header would name a network.
         let nothing = vec![0; usize::try_from(length).unwrap_or(0)];

@@ -144,8 +144,7 @@ impl Asking {
 }
 
 /// The sender has no address of IPv4, so nobody notes one for it, and none has to lead back.
-fn question(from: Mac, to: Mac, gateway: Ipv4Addr) -> [u8; FRAME] {
-    let mut frame = [0; FRAME];
+fn question(from: Mac, to: Mac, gateway: Ipv4Addr) -> Vec<u8> {
     let parts: [&[u8]; 9] = [
         &to,
         &from,
@@ -157,13 +156,7 @@ fn question(from: Mac, to: Mac, gateway: Ipv4Addr) -> [u8; FRAME] {
         &[0; 6],
         &gateway.octets(),
     ];
-    let mut rest = &mut frame[..];
-    for part in parts {
-        let (here, after) = rest.split_at_mut(part.len());
-        here.copy_from_slice(part);
-        rest = after;
-    }
-    frame
+    parts.concat()
 }
 
 /// Who answers with `frame`, if it is an answer.

@@ -141,18 +141,13 @@ impl Reserved {
             self.programs = inodes.iter().map(program).collect();
         }
         let user = |(port, Listener { addr, inode }): (HostPort, Listener)| {
-            let program = self.programs.get(&inode).cloned().flatten();
-            let addr = Some(addr);
             let is_published = self.held.get(&port).is_some_and(Option::is_some);
-            let held_for = is_published.then(|| "a service (see service ls)".to_owned());
-            (
-                port,
-                PortUser {
-                    addr,
-                    program,
-                    held_for,
-                },
-            )
+            let user = PortUser {
+                addr: Some(addr),
+                program: self.programs.get(&inode).cloned().flatten(),
+                held_for: is_published.then(|| "a service (see service ls)".to_owned()),
+            };
+            (port, user)
         };
         first.into_iter().map(user).collect()
     }
@@ -254,18 +249,11 @@ fn all_ports() -> BTreeSet<HostPort> {
 
 /// None on kernels that cannot be asked.
 fn sockets(list: impl FnOnce(&mut Socket) -> Result<Vec<Listener>, KernelError>) -> Vec<Listener> {
-    let asked = Socket::diagnosis().map(|mut socket| list(&mut socket));
-    match asked {
-        Ok(Ok(found)) => found,
-        Ok(Err(error)) => {
-            tracing::debug!(%error, "failed to list the host's sockets");
-            Vec::new()
-        }
-        Err(error) => {
-            tracing::debug!(%error, "failed to list the host's sockets");
-            Vec::new()
-        }
-    }
+    let socket = Socket::diagnosis().map_err(|error| KernelError::new("netlink socket", &error));
+    let found = socket.and_then(|mut socket| list(&mut socket));
+    found
+        .inspect_err(|error| tracing::debug!(%error, "failed to list the host's sockets"))
+        .unwrap_or_default()
 }
 
 /// The programs that have these sockets open, as far as this process may see them.

@@ -9,11 +9,13 @@ use std::{
 use nix::errno::Errno;
 
 use crate::{
-    host::{content_of, first},
     model::{NetworkState, Vip},
-    netlink::{KernelError, Socket, nft, nft::Transaction},
+    netlink::{
+        KernelError, Socket,
+        nft::{self, Transaction},
+    },
     tables::{
-        self, Content,
+        self, Content, content_of,
         network::{Entry, Layout},
         slots::{self, Slots},
     },
@@ -169,7 +171,7 @@ impl Ruleset {
         } else {
             known.generation
         };
-        match first(self.socket.transact(batch)) {
+        match self.socket.apply(batch) {
             Err(error) if error.errno() == Errno::ERESTART => return Ok(false),
             result => result?,
         }
@@ -220,7 +222,7 @@ impl Ruleset {
         }
         let batch = transaction.finish();
         let sends = !batch.is_empty();
-        first(self.socket.transact(batch))?;
+        self.socket.apply(batch)?;
         let mut uses = BTreeMap::new();
         slots
             .values()

@@ -1,40 +1,40 @@
 //! The datapath's state, and the logic that makes the kernel match the desired set. It runs on the datapath's thread, so
 //! every call blocks and calls never overlap.
 
+mod apply_network;
 mod differences;
-mod leftovers;
-mod one;
+pub(crate) mod leftovers;
 mod ports;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs, io,
     net::{IpAddr, Ipv4Addr},
-    os::{fd::BorrowedFd, unix::fs::DirBuilderExt},
+    os::{
+        fd::{BorrowedFd, OwnedFd},
+        unix::fs::DirBuilderExt,
+    },
     sync::Arc,
 };
 
 use shoal_types::spec::Ipv4Net;
 
-pub(crate) use self::leftovers::remove_all;
-use self::ports::Ports;
 use crate::{
     apart::{self, Underlay},
-    attach::Attached,
     check::{self, Checked},
     config::{NetworkConfig, Slot},
     dns::Dns,
     encrypted::{self, Sealed},
     host::Host,
     loopback,
-    model::{ApplyError, NetworkState, Refusal},
-    netlink::{KernelError, KernelWork, Net},
+    model::{ApplyError, Endpoint, NetworkState, Refusal},
+    netlink::{KernelError, KernelWork, Net, route::Mac},
     network::Network,
     overlay::{Mtu, between_nodes},
     path::Paths,
     reach::Reach,
     reserved::Reserved,
-    tables::{self, Content, host::Entry},
+    tables::{self, host::Entry},
 };
 
 /// The networks and attachments on this node.
@@ -67,6 +67,23 @@ pub(crate) struct State {
     past_work: KernelWork,
     /// Whether a state has been applied. Before that, there is no desired state to differ from.
     applied: bool,
+}
+
+/// The owner of an attached address.
+#[derive(Debug)]
+pub(crate) struct Attached {
+    pub(crate) owner: String,
+    pub(crate) mac: Mac,
+    pub(crate) container: Arc<Container>,
+}
+
+/// A container as it was attached last.
+#[derive(Debug)]
+pub(crate) struct Container {
+    /// Of one in several networks: when it loses one of them, its ways out are chosen again. The namespace lives until
+    /// the last address is detached, and that of a container in one network no longer than its processes.
+    pub(crate) namespace: Option<OwnedFd>,
+    pub(crate) endpoints: Vec<Endpoint>,
 }
 
 impl State {
@@ -127,16 +144,15 @@ impl State {
             match self.host.enable_forwarding() {
                 Ok(false) => {}
                 Ok(true) => self.networks.values_mut().for_each(Network::forget_base),
-                Err(source) => errors.push(ApplyError::Host {
-                    doing: "turn forwarding on",
-                    source,
-                }),
+                Err(source) => errors.push(ApplyError::host("turn forwarding on")(source)),
             }
         }
         self.leave_subnets(&mut networks, &mut errors);
         self.free_vnis(&networks, &untouched, &mut errors);
         let content = self.host.content().ok().flatten().unwrap_or_default();
-        self.accept_forwarded(&networks, &mut errors);
+        let are_any = networks.values().any(|state| state.has_way_out());
+        let accepted = self.host.accept_forwarded(are_any).err();
+        errors.extend(accepted.map(ApplyError::host("add firewall rules for outbound traffic")));
         let mut entries = Vec::new();
         let sender = self.sender();
         if let Some(state) = self.underlay_wanted(&networks) {
@@ -173,36 +189,14 @@ impl State {
         self.left = left.map(Entry::to_itself).collect();
         entries.extend(&self.left);
         let kept = self.kept_ports(&untouched, &content);
-        if let Err(source) = self.host.apply_ports(&entries, kept) {
-            errors.push(ApplyError::Host {
-                doing: "publish ports",
-                source,
-            });
-        }
-        if sender != self.sender()
-            && let Err(source) = self.forget_ways(sender, &networks)
-        {
-            errors.push(ApplyError::Host {
-                doing: "forget connections",
-                source,
-            });
+        let applied = self.host.apply_ports(&entries, kept);
+        errors.extend(applied.err().map(ApplyError::host("publish ports")));
+        if sender != self.sender() {
+            let deleted = self.forget_ways(sender, &networks).err();
+            errors.extend(deleted.map(ApplyError::host("forget connections")));
         }
         self.remove_others(&networks, &untouched, &mut errors);
         errors
-    }
-
-    /// Makes the host's firewall accept forwarded traffic that it would drop by default.
-    fn accept_forwarded(
-        &mut self,
-        networks: &BTreeMap<String, Arc<NetworkState>>,
-        errors: &mut Vec<ApplyError>,
-    ) {
-        let are_any = networks.values().any(|state| state.has_way_out());
-        let accepted = self.host.accept_forwarded(are_any);
-        errors.extend(accepted.err().map(|source| ApplyError::Host {
-            doing: "add firewall rules for outbound traffic",
-            source,
-        }));
     }
 
     /// Disables `host_access` for networks whose subnet the host already reaches by another route.
@@ -224,10 +218,7 @@ impl State {
         let subnets = match self.host.subnets() {
             Ok(subnets) => subnets,
             Err(source) => {
-                errors.push(ApplyError::Host {
-                    doing: "list its routes",
-                    source,
-                });
+                errors.push(ApplyError::host("list its routes")(source));
                 return;
             }
         };
@@ -318,29 +309,6 @@ impl State {
         }
     }
 
-    /// Creates the namespace that carries traffic between nodes, so that the tunnels are created there.
-    fn apply_underlay(
-        &mut self,
-        state: &Arc<NetworkState>,
-        content: &Content,
-        errors: &mut Vec<ApplyError>,
-    ) -> Result<Ports, ApplyError> {
-        let ports = self.apply_network(apart::ID, state, content, errors)?;
-        let network = &self.networks[apart::ID];
-        let slot = network.uplink().expect("it was applied, and has a way out");
-        let local = self.config.uplink_addresses(slot).1;
-        if self.sender() != Some(local) {
-            let underlay = Underlay::open(network.namespace(), local);
-            self.underlay = Some(underlay.map_err(|error| ApplyError::Network {
-                network: apart::ID.to_owned(),
-                doing: "open its namespace",
-                source: KernelError::new("netlink socket", &error),
-            })?);
-            self.networks.values_mut().for_each(Network::forget_base);
-        }
-        Ok(ports)
-    }
-
     /// Connects encrypted networks to other nodes, or confines them to this node if that fails.
     fn apply_sealed(
         &mut self,
@@ -363,10 +331,7 @@ impl State {
             None => self.sealed.remove(),
         };
         let Err(source) = done else { return };
-        errors.push(ApplyError::Host {
-            doing: "encrypt traffic between nodes",
-            source,
-        });
+        errors.push(ApplyError::host("encrypt traffic between nodes")(source));
         for state in networks.values_mut().filter(|state| state.is_sealed()) {
             if let Some(overlay) = &mut Arc::make_mut(state).overlay {
                 overlay.peers.clear();

@@ -3,7 +3,7 @@
 
 use std::{
     fs::{self, File, OpenOptions},
-    io,
+    io::{self, Write},
     net::{SocketAddr, UdpSocket},
     os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
     path::Path,
@@ -93,17 +93,14 @@ pub(crate) fn current_namespace() -> io::Result<OwnedFd> {
 }
 
 /// Writes a sysctl of the calling thread's network namespace, unless it already has that value.
-/// Returns whether it wrote.
-pub(crate) fn set_sysctl(name: &str, value: &str) -> io::Result<bool> {
+pub(crate) fn set_sysctl(name: &str, value: &str) -> io::Result<()> {
     if sysctl(name)? == value {
-        return Ok(false);
+        return Ok(());
     }
-    let path = sysctl_path(name);
-    io::Write::write_all(
-        &mut OpenOptions::new().write(true).open(path)?,
-        value.as_bytes(),
-    )?;
-    Ok(true)
+    OpenOptions::new()
+        .write(true)
+        .open(sysctl_path(name))?
+        .write_all(value.as_bytes())
 }
 
 /// Reads a sysctl of the calling thread's network namespace.

@@ -48,23 +48,19 @@ const OPEN_QUESTIONS: usize = 128;
 
 impl Asker {
     pub(super) fn new(container: &ContainerEndpoints) -> Self {
-        let ContainerEndpoints {
-            endpoints,
-            search,
-            group,
-            names,
-            dns,
-            ..
-        } = container;
-        let mut networks: Vec<String> = endpoints.iter().map(|e| e.network.clone()).collect();
+        let mut networks: Vec<String> = container
+            .endpoints
+            .iter()
+            .map(|e| e.network.clone())
+            .collect();
         // Those that `search` leaves out come last, in the order they have.
-        let place = |id: &String| search.iter().position(|other| other == id);
+        let place = |id: &String| container.search.iter().position(|other| other == id);
         networks.sort_by_key(|id| place(id).unwrap_or(usize::MAX));
         Self {
             networks,
-            group: group.clone(),
-            names: fold_names(names.clone()),
-            upstreams: dns.clone(),
+            group: container.group.clone(),
+            names: fold_names(container.names.clone()),
+            upstreams: container.dns.clone(),
             permits: Semaphore::new(OPEN_QUESTIONS),
         }
     }
@@ -186,22 +182,14 @@ impl Zone {
     }
 
     pub(super) fn is_of(&self, state: &Arc<NetworkState>) -> bool {
-        Arc::ptr_eq(&self.state, state)
-            || (
-                &self.state.names,
-                &self.state.group_names,
-                &self.state.name,
-                self.state.subnet,
-                &self.state.subnet6,
-                self.forwards,
-            ) == (
-                &state.names,
-                &state.group_names,
-                &state.name,
-                state.subnet,
-                &state.subnet6,
-                state.has_way_out(),
-            )
+        let old = &self.state;
+        Arc::ptr_eq(old, state)
+            || (old.names == state.names
+                && old.group_names == state.group_names
+                && old.name == state.name
+                && old.subnet == state.subnet
+                && old.subnet6 == state.subnet6
+                && self.forwards == state.has_way_out())
     }
 
     fn addresses(&self, name: &str, whose: Whose<'_>) -> Option<Vec<Ipv4Addr>> {

@@ -7,7 +7,7 @@ use std::{
 
 use super::Host;
 use crate::{
-    loopback,
+    apart,
     model::NetworkState,
     netlink::{Batch, KernelError, Net, route::Route},
 };
@@ -39,7 +39,7 @@ impl NearEnd {
             subnet: state.subnet.into(),
             gateway: state.gateway.into(),
         };
-        let alias = loopback::host_alias(state).map(|gateway| Access {
+        let alias = apart::host_alias(state).map(|gateway| Access {
             subnet: Net::host(gateway),
             gateway,
         });

@@ -120,10 +120,7 @@ impl Host {
             match nft::change_foreign(&mut self.nft, &deleted, (&chain, rules), &comment) {
                 Ok(()) => generation = nft::next_generation(generation),
                 // Some tables may be changed by their owner alone.
-                Err(errors) => {
-                    let error = errors.first().map(ToString::to_string);
-                    tracing::debug!(%chain, error, "failed to update a firewall chain");
-                }
+                Err(error) => tracing::debug!(%chain, %error, "failed to update a firewall chain"),
             }
         }
         let is_ours = nft::generation(&mut self.nft)? == generation;

@@ -45,7 +45,7 @@ impl Host {
                 }
                 let _ = writeln!(changed, "{name} {is}");
                 write_marker(&marker, &changed)?;
-                sys::set_sysctl(name, to).map(drop)
+                sys::set_sysctl(name, to)
             };
             change(FORWARDING, "1")?;
             if ipv6::is_there() {
@@ -111,7 +111,7 @@ impl Host {
                 match sys::set_sysctl(name, was) {
                     // An interface that has gone.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                    result => drop(result?),
+                    result => result?,
                 }
             }
             fs::remove_file(marker)

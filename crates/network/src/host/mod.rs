@@ -9,22 +9,24 @@ mod uplinks;
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    net::{IpAddr, Ipv4Addr},
+    net::IpAddr,
     os::fd::{AsFd, BorrowedFd, OwnedFd},
     sync::Arc,
 };
 
-pub(crate) use access::NearEnd;
-pub use blocked::{Blocked, blocked_ranges};
-
 use crate::{
     config::NetworkConfig,
-    netlink::{Connections, KernelError, KernelWork, Socket, nft, nft::Transaction, route::Mac},
-    network::Tables,
+    netlink::{
+        Connections, KernelError, KernelWork, Socket,
+        nft::{self, Transaction},
+    },
     overlay::Mtu,
     sys,
-    tables::{self, Content, host::Entry},
+    tables::{self, Content, Tables, content_of, host::Entry},
 };
+
+pub(crate) use access::NearEnd;
+pub use blocked::{Blocked, blocked_ranges};
 
 /// MTU where the host has no default route to take it from.
 const ETHERNET_MTU: u32 = 1500;
@@ -164,23 +166,20 @@ impl Host {
         // Without our table nothing is known, and the next look reads it again.
         let before = self.known.as_ref().map(|(generation, _)| *generation);
         let mut transaction = Transaction::new(&self.table);
-        if let Some(current) = &current {
-            tables::change(&mut transaction, current, &wanted);
-        } else {
+        if current.is_none() {
             if nft::tables(&mut self.nft)?.contains(&self.table.name) {
                 transaction.delete_table();
             }
             transaction.create_table();
-            tables::change(&mut transaction, &Content::new(), &wanted);
         }
-        let datagrams = match &current {
-            Some(current) => tables::host::changed_datagrams(current, &wanted),
-            None => tables::host::changed_datagrams(&Content::new(), &wanted),
-        };
+        let empty = Content::new();
+        let old = current.as_deref().unwrap_or(&empty);
+        tables::change(&mut transaction, old, &wanted);
+        let datagrams = tables::host::changed_datagrams(old, &wanted);
         let batch = transaction.finish();
         if !batch.is_empty() {
             self.known = None;
-            first(self.nft.transact(batch))?;
+            self.nft.apply(batch)?;
             let now = nft::generation(&mut self.nft)?;
             // Nobody but us has changed anything since.
             let is_next = |at: u32| nft::next_generation(at) == now;
@@ -235,33 +234,6 @@ impl Host {
         }
         let mut transaction = Transaction::new(&self.table);
         transaction.delete_table();
-        first(self.nft.transact(transaction.finish()))
+        self.nft.apply(transaction.finish())
     }
-}
-
-/// Returns the MAC address of the interface with this IP address. It is locally administered, as in Docker, and both ends
-/// can compute it without ARP.
-pub(crate) fn mac_of(addr: Ipv4Addr) -> Mac {
-    let [a, b, c, d] = addr.octets();
-    [0x02, 0x42, a, b, c, d]
-}
-
-/// Returns the elements of the sets that `table` declares.
-pub(crate) fn content_of(table: &nft::Table, found: &nft::Found) -> Content {
-    let elements = |name: &str| found.elements.get(name).cloned().unwrap_or_default();
-    table
-        .sets
-        .iter()
-        .map(|set| (set.name, elements(set.name)))
-        .collect()
-}
-
-/// Keeps only the first error, because later errors are its consequences.
-pub(crate) fn first(result: Result<(), Vec<KernelError>>) -> Result<(), KernelError> {
-    result.map_err(|errors| {
-        errors
-            .into_iter()
-            .next()
-            .expect("an error list is not empty")
-    })
 }

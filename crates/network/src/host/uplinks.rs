@@ -8,13 +8,13 @@ use std::{
 
 use nix::errno::Errno;
 
-use super::{Host, NearEnd, access::Ways, first, forwarding::FORWARDING, mac_of};
+use super::{Host, NearEnd, access::Ways, forwarding::FORWARDING};
 use crate::{
     config::Slot,
     ipv6,
     netlink::{
         Batch, KernelError, Net,
-        route::{End, Link, Route},
+        route::{Link, Route, mac_of},
     },
     sys,
     tables::network::UPLINK,
@@ -91,19 +91,9 @@ impl Host {
     ) -> Result<(), KernelError> {
         let (near, far) = self.config.uplink_addresses(slot);
         let mut batch = Batch::default();
-        batch.add_veth(
-            End {
-                name: &self.config.uplink_name(slot),
-                mac: Some(mac_of(near)),
-            },
-            End {
-                name: UPLINK,
-                mac: Some(mac_of(far)),
-            },
-            namespace,
-            mtu,
-        );
-        first(self.route.transact(batch))
+        let name = self.config.uplink_name(slot);
+        batch.add_veth((&name, mac_of(near)), (UPLINK, mac_of(far)), namespace, mtu);
+        self.route.apply(batch)
     }
 
     /// Deletes uplinks synchronously, so that their slots are free on return. Each takes about 30 ms.
@@ -113,12 +103,10 @@ impl Host {
     ) -> Vec<KernelError> {
         let mut batch = Batch::default();
         links.into_iter().for_each(|index| batch.delete_link(index));
-        let errors = self.route.transact(batch).err().unwrap_or_default();
-        // A namespace that died meanwhile took its uplink along.
+        let mut errors = self.route.transact(batch);
+        // An uplink disappears together with its namespace.
+        errors.retain(|error| error.errno() != Errno::ENODEV);
         errors
-            .into_iter()
-            .filter(|error| error.errno() != Errno::ENODEV)
-            .collect()
     }
 
     /// Returns the missing configuration of these uplinks' host ends, and the changes that add it.
@@ -194,11 +182,12 @@ impl Host {
         Ok((batch, found))
     }
 
-    pub(crate) fn apply_uplinks(&mut self, ends: &BTreeMap<Slot, NearEnd>) -> Vec<KernelError> {
-        match self.plan_uplinks(ends) {
-            Ok((batch, _)) => self.route.transact(batch).err().unwrap_or_default(),
-            Err(error) => vec![error],
-        }
+    pub(crate) fn apply_uplinks(
+        &mut self,
+        ends: &BTreeMap<Slot, NearEnd>,
+    ) -> Result<(), KernelError> {
+        let (batch, _) = self.plan_uplinks(ends)?;
+        self.route.apply(batch)
     }
 
     /// Waits until the host's end of an uplink carries packets, after the far end has come up.

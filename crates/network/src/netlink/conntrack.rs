@@ -76,7 +76,7 @@ impl Socket {
     fn forget_at_once(&mut self, addr: IpAddr, which: Connections) -> Result<(), KernelError> {
         let mut batch = Batch::default();
         of(&mut batch, DELETE, NLM_F_ACK, &[addr], which);
-        match first_unexpected(self.transact(batch)) {
+        match self.apply_ignoring(batch, &[Errno::ENOENT]) {
             // Kernels before 6.11 cannot choose those to forget.
             Err(error) if matches!(error.errno(), Errno::EINVAL | Errno::EOPNOTSUPP) => {
                 self.forget_listed(&[addr], which)
@@ -108,15 +108,13 @@ impl Socket {
             }
             forget(&mut batch, format!("a connection to {addr}"), connection);
         }
-        first_unexpected(self.transact(batch))
+        self.apply_ignoring(batch, &[Errno::ENOENT])
     }
 
     /// Deletes the connections whose replies are sent to `addr`.
     pub(crate) fn forget_replies_to(&mut self, addr: Ipv4Addr) -> Result<(), KernelError> {
         let label = "connections of an old uplink";
-        let found = self.query(|batch| {
-            batch.message(label, GET, NLM_F_DUMP, &nft::family(AF_INET, 0));
-        })?;
+        let found = self.dump(label, GET, &nft::family(AF_INET, 0))?;
         let mut batch = Batch::default();
         for connection in &found {
             let reply = connection.attrs(FIXED).nested(CTA_TUPLE_REPLY);
@@ -124,7 +122,7 @@ impl Socket {
                 forget(&mut batch, label, connection);
             }
         }
-        first_unexpected(self.transact(batch))
+        self.apply_ignoring(batch, &[Errno::ENOENT])
     }
 
     /// Deletes the UDP flows to any of `ports` at the addresses selected by `are_meant`.
@@ -165,7 +163,7 @@ impl Socket {
                 forget(&mut batch, "datagrams to a port of the host", connection);
             }
         }
-        first_unexpected(self.transact(batch))
+        self.apply_ignoring(batch, &[Errno::ENOENT])
     }
 }
 
@@ -209,13 +207,6 @@ fn of(batch: &mut Batch, kind: u16, flags: u16, addrs: &[IpAddr], which: Connect
 /// `CTA_IP_V4_SRC` or `CTA_IP_V6_SRC`.
 fn source(addr: IpAddr) -> u16 {
     if addr.is_ipv4() { 1 } else { 3 }
-}
-
-/// What is gone is forgotten.
-fn first_unexpected(result: Result<(), Vec<KernelError>>) -> Result<(), KernelError> {
-    let errors = result.err().unwrap_or_default();
-    let unexpected = |error: &KernelError| error.errno() != Errno::ENOENT;
-    errors.into_iter().find(unexpected).map_or(Ok(()), Err)
 }
 
 #[cfg(test)]

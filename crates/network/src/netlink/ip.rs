@@ -104,6 +104,11 @@ fn unspecified(family: u8) -> IpAddr {
     }
 }
 
+/// Returns the size of the IP header for the IP version of `addr`.
+pub(crate) fn header_bytes(addr: IpAddr) -> u32 {
+    if addr.is_ipv4() { 20 } else { 40 }
+}
+
 /// Returns the number of bits in an address.
 pub(crate) fn width(addr: IpAddr) -> u8 {
     if addr.is_ipv4() { 32 } else { 128 }

@@ -10,7 +10,6 @@ use nix::sys::socket::SockProtocol;
 use super::{
     KernelError, Socket,
     ip::{AF_INET, AF_INET6},
-    message::NLM_F_DUMP,
 };
 use crate::model::Protocol;
 
@@ -53,10 +52,11 @@ impl Socket {
             let mut request = vec![family, protocol as u8, 0, 0];
             request.extend(states.to_ne_bytes());
             request.resize(56, 0);
-            let answers = self.query(|batch| {
-                let label = format!("sockets of {protocol}");
-                batch.message(label, SOCK_DIAG_BY_FAMILY, NLM_F_DUMP, &request);
-            })?;
+            let answers = self.dump(
+                &format!("sockets of {protocol}"),
+                SOCK_DIAG_BY_FAMILY,
+                &request,
+            )?;
             found.extend(answers.iter().filter_map(|answer| parse(&answer.payload)));
         }
         Ok(found)

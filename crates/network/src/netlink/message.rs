@@ -86,6 +86,13 @@ impl Batch {
         self.nest_with(kind | NLA_F_NESTED, &[], inside)
     }
 
+    /// Appends an `nf_tables` data attribute that holds a plain value (`NFTA_DATA_VALUE`).
+    pub(crate) fn value(&mut self, kind: u16, value: &[u8]) -> &mut Self {
+        self.nest(kind, |b| {
+            b.attr(1, value);
+        })
+    }
+
     /// A nested attribute that starts with a fixed part, as `VETH_INFO_PEER` does.
     pub(crate) fn nest_with(
         &mut self,

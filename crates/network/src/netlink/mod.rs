@@ -15,7 +15,7 @@ pub(crate) mod wireguard;
 use std::{
     fmt, io,
     ops::Add,
-    os::fd::{AsRawFd, OwnedFd},
+    os::fd::{AsRawFd, BorrowedFd, OwnedFd},
     time::{Duration, Instant},
 };
 
@@ -29,12 +29,15 @@ use nix::{
 
 pub(crate) use conntrack::Connections;
 pub use ip::Net;
-pub(crate) use ip::octets;
+pub(crate) use ip::{header_bytes, octets};
 pub(crate) use listeners::Listener;
-use message::HEADER;
 pub(crate) use message::{Attrs, Batch, Received};
+use message::{HEADER, NLM_F_DUMP};
 
 use crate::sys;
+
+/// The error codes for deleting a route, a rule or a neighbour that no longer exists.
+pub(crate) const ALREADY_DELETED: &[Errno] = &[Errno::ESRCH, Errno::ENOENT];
 
 const NLMSG_ERROR: u16 = 2;
 const NLMSG_DONE: u16 = 3;
@@ -119,6 +122,11 @@ impl Socket {
         Self::open(SockProtocol::NetlinkRoute)
     }
 
+    /// Like [`Socket::route`], in another namespace.
+    pub(crate) fn route_in(namespace: BorrowedFd<'_>) -> io::Result<Self> {
+        sys::in_namespace(namespace, Self::route)?
+    }
+
     /// Opens a socket for `nf_tables` in the calling thread's namespace.
     pub(crate) fn netfilter() -> io::Result<Self> {
         Self::open(SockProtocol::NetlinkNetFilter)
@@ -151,17 +159,37 @@ impl Socket {
 
     /// Sends the batch and returns the kernel's errors. rtnetlink applies each message independently. An `nf_tables` batch
     /// is one transaction, so any error rolls all of it back.
-    pub(crate) fn transact(&mut self, batch: Batch) -> Result<(), Vec<KernelError>> {
+    pub(crate) fn transact(&mut self, batch: Batch) -> Vec<KernelError> {
         if batch.is_empty() {
-            return Ok(());
+            return Vec::new();
         }
         self.work.transactions += 1;
-        let (_, errors) = self.exchange(batch).map_err(|error| vec![error])?;
-        if errors.is_empty() {
-            Ok(())
-        } else {
-            Err(errors)
-        }
+        self.exchange(batch)
+            .map_or_else(|error| vec![error], |(_, errors)| errors)
+    }
+
+    /// Sends the batch and returns only the first error, because later errors are its consequences.
+    pub(crate) fn apply(&mut self, batch: Batch) -> Result<(), KernelError> {
+        self.apply_ignoring(batch, &[])
+    }
+
+    /// Like [`Socket::apply`], but treats the `harmless` error codes as success.
+    pub(crate) fn apply_ignoring(
+        &mut self,
+        batch: Batch,
+        harmless: &[Errno],
+    ) -> Result<(), KernelError> {
+        let mut errors = self.transact(batch).into_iter();
+        errors
+            .find(|error| !harmless.contains(&error.errno))
+            .map_or(Ok(()), Err)
+    }
+
+    /// Sends a dump request that has no attributes, and returns the replies.
+    fn dump(&mut self, label: &str, kind: u16, fixed: &[u8]) -> Result<Vec<Received>, KernelError> {
+        self.query(|batch| {
+            batch.message(label.to_owned(), kind, NLM_F_DUMP, fixed);
+        })
     }
 
     /// Sends one query and returns the replies. With `NLM_F_DUMP`, it returns the whole dump.

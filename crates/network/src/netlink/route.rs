@@ -32,8 +32,6 @@ const IFLA_EXT_MASK: u16 = 29;
 /// Leaves out the counters, which the kernel would add up over all processors.
 const RTEXT_FILTER_SKIP_STATS: u32 = 1 << 3;
 
-/// Of either version.
-const AF_UNSPEC: u8 = 0;
 const AF_BRIDGE: u8 = 7;
 const IFF_UP: u32 = 1;
 /// No duplicate address detection: packets pass at once.
@@ -62,6 +60,13 @@ pub(crate) const TABLE_MAIN: u32 = 254;
 pub(crate) const TABLE_LOCAL: u32 = 255;
 
 pub(crate) type Mac = [u8; 6];
+
+/// Returns the MAC address of the interface with this IP address. It is locally administered, as in Docker, and both ends
+/// can compute it without ARP.
+pub(crate) fn mac_of(addr: Ipv4Addr) -> Mac {
+    let [a, b, c, d] = addr.octets();
+    [0x02, 0x42, a, b, c, d]
+}
 
 /// A network interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -101,12 +106,8 @@ pub(crate) struct Forwarding {
     pub(crate) to: Option<IpAddr>,
 }
 
-/// One end of a veth pair to create.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct End<'a> {
-    pub(crate) name: &'a str,
-    pub(crate) mac: Option<Mac>,
-}
+/// The name and the MAC address of an interface to create.
+pub(crate) type End<'a> = (&'a str, Mac);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum RouteKind {
@@ -205,29 +206,25 @@ impl Batch {
     /// namespace `peer`. Moving it there afterwards would take 34 ms instead of 0.6.
     pub(crate) fn add_veth(
         &mut self,
-        here: End<'_>,
-        there: End<'_>,
+        (name, mac): End<'_>,
+        (peer_name, peer_mac): End<'_>,
         peer: BorrowedFd<'_>,
         mtu: u32,
     ) {
         let flags = NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL;
-        let label = format!("interface {}", here.name);
+        let label = format!("interface {name}");
         self.message(label, RTM_NEWLINK, flags, &link(0, IFF_UP, IFF_UP))
-            .attr_str(3, here.name)
-            .attr_u32(4, mtu);
-        if let Some(mac) = here.mac {
-            self.attr(1, &mac);
-        }
+            .attr_str(3, name)
+            .attr_u32(4, mtu)
+            .attr(1, &mac);
         self.nest(18, |b| {
             b.attr_str(1, "veth").nest(2, |b| {
                 // Up here would be refused with ENOTCONN: the pair is not joined yet.
                 b.nest_with(1, &link(0, 0, 0), |b| {
-                    b.attr_str(3, there.name)
+                    b.attr_str(3, peer_name)
                         .attr_u32(4, mtu)
-                        .attr(28, &peer.as_raw_fd().to_ne_bytes());
-                    if let Some(mac) = there.mac {
-                        b.attr(1, &mac);
-                    }
+                        .attr(28, &peer.as_raw_fd().to_ne_bytes())
+                        .attr(1, &peer_mac);
                 });
             });
         });
@@ -235,42 +232,31 @@ impl Batch {
 
     pub(crate) fn link_up(&mut self, index: u32, up: bool) {
         let flags = if up { IFF_UP } else { 0 };
-        self.message(
-            format!("interface {index}"),
-            RTM_NEWLINK,
-            NLM_F_ACK,
-            &link(index, flags, IFF_UP),
-        );
+        let label = format!("interface {index}");
+        self.message(label, RTM_NEWLINK, NLM_F_ACK, &link(index, flags, IFF_UP));
     }
 
     pub(crate) fn rename(&mut self, index: u32, name: &str) {
-        self.message(
-            format!("rename interface {index}"),
-            RTM_NEWLINK,
-            NLM_F_ACK,
-            &link(index, 0, 0),
-        )
-        .attr_str(3, name);
+        self.change_link(format!("rename interface {index}"), index)
+            .attr_str(3, name);
     }
 
     /// Creates a VXLAN interface in `namespace`, with the socket's namespace as its underlay. It starts down, so that it
     /// receives nothing before it is configured.
     pub(crate) fn add_vxlan(
         &mut self,
-        end: End<'_>,
+        (name, mac): End<'_>,
         vxlan: Vxlan,
         namespace: BorrowedFd<'_>,
         mtu: u32,
     ) {
         let flags = NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL;
-        let label = format!("interface {} with vni {}", end.name, vxlan.vni);
+        let label = format!("interface {name} with vni {}", vxlan.vni);
         self.message(label, RTM_NEWLINK, flags, &link(0, 0, 0))
-            .attr_str(3, end.name)
+            .attr_str(3, name)
             .attr_u32(4, mtu)
-            .attr(28, &namespace.as_raw_fd().to_ne_bytes());
-        if let Some(mac) = end.mac {
-            self.attr(1, &mac);
-        }
+            .attr(28, &namespace.as_raw_fd().to_ne_bytes())
+            .attr(1, &mac);
         self.nest(18, |b| {
             b.attr_str(1, "vxlan").nest(2, |b| {
                 b.attr_u32(1, vxlan.vni)
@@ -284,51 +270,43 @@ impl Batch {
     /// Creates a WireGuard interface in `namespace`, with the socket's namespace as its underlay. It starts down.
     pub(crate) fn add_wireguard(&mut self, name: &str, namespace: BorrowedFd<'_>) {
         let flags = NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL;
-        self.message(
-            format!("interface {name}"),
-            RTM_NEWLINK,
-            flags,
-            &link(0, 0, 0),
-        )
-        .attr_str(3, name)
-        .attr(28, &namespace.as_raw_fd().to_ne_bytes())
-        .nest(18, |b| {
-            b.attr_str(1, "wireguard");
-        });
+        let label = format!("interface {name}");
+        self.message(label, RTM_NEWLINK, flags, &link(0, 0, 0))
+            .attr_str(3, name)
+            .attr(28, &namespace.as_raw_fd().to_ne_bytes())
+            .nest(18, |b| {
+                b.attr_str(1, "wireguard");
+            });
     }
 
     /// Changes the source address of a VXLAN interface.
     pub(crate) fn set_vxlan_local(&mut self, index: u32, local: IpAddr) {
         let label = format!("address {local} of interface {index}");
-        self.message(label, RTM_NEWLINK, NLM_F_ACK, &link(index, 0, 0))
-            .nest(18, |b| {
-                b.attr_str(1, "vxlan").nest(2, |b| {
-                    b.attr(vxlan_local(local), &octets(local));
-                });
+        self.change_link(label, index).nest(18, |b| {
+            b.attr_str(1, "vxlan").nest(2, |b| {
+                b.attr(vxlan_local(local), &octets(local));
             });
+        });
     }
 
     pub(crate) fn set_mac(&mut self, index: u32, mac: Mac) {
         let label = format!("hardware address of interface {index}");
-        self.message(label, RTM_NEWLINK, NLM_F_ACK, &link(index, 0, 0))
-            .attr(1, &mac);
+        self.change_link(label, index).attr(1, &mac);
     }
 
     pub(crate) fn set_mtu(&mut self, index: u32, mtu: u32) {
         let label = format!("mtu {mtu} of interface {index}");
-        self.message(label, RTM_NEWLINK, NLM_F_ACK, &link(index, 0, 0))
-            .attr_u32(4, mtu);
+        self.change_link(label, index).attr_u32(4, mtu);
     }
 
     /// Disables automatic IPv6 addresses on the interface.
     pub(crate) fn no_generated_addresses(&mut self, index: u32) {
         let label = format!("addresses of interface {index}");
-        self.message(label, RTM_NEWLINK, NLM_F_ACK, &link(index, 0, 0))
-            .nest(26, |b| {
-                b.nest(u16::from(AF_INET6), |b| {
-                    b.attr(IFLA_INET6_ADDR_GEN_MODE, &[IN6_ADDR_GEN_MODE_NONE]);
-                });
+        self.change_link(label, index).nest(26, |b| {
+            b.nest(u16::from(AF_INET6), |b| {
+                b.attr(IFLA_INET6_ADDR_GEN_MODE, &[IN6_ADDR_GEN_MODE_NONE]);
             });
+        });
     }
 
     /// Lets 127.0.0.0/8 be routed over the interface (sysctl `route_localnet`).
@@ -346,25 +324,24 @@ impl Batch {
         self.set_devconf(index, "forwarding", IPV4_DEVCONF_FORWARDING, is_on.into());
     }
 
+    fn change_link(&mut self, label: String, index: u32) -> &mut Self {
+        self.message(label, RTM_NEWLINK, NLM_F_ACK, &link(index, 0, 0))
+    }
+
     fn set_devconf(&mut self, index: u32, name: &str, setting: u16, value: u32) {
         let label = format!("{name} of interface {index}");
-        self.message(label, RTM_NEWLINK, NLM_F_ACK, &link(index, 0, 0))
-            .nest(26, |b| {
-                b.nest(u16::from(AF_INET), |b| {
-                    b.nest(1, |b| {
-                        b.attr_u32(setting, value);
-                    });
+        self.change_link(label, index).nest(26, |b| {
+            b.nest(u16::from(AF_INET), |b| {
+                b.nest(1, |b| {
+                    b.attr_u32(setting, value);
                 });
             });
+        });
     }
 
     pub(crate) fn delete_link(&mut self, index: u32) {
-        self.message(
-            format!("delete interface {index}"),
-            RTM_DELLINK,
-            NLM_F_ACK,
-            &link(index, 0, 0),
-        );
+        let label = format!("delete interface {index}");
+        self.message(label, RTM_DELLINK, NLM_F_ACK, &link(index, 0, 0));
     }
 
     /// Adds an address without a prefix route. The prefix is only shown to programs.
@@ -398,12 +375,8 @@ impl Batch {
 
     pub(crate) fn add_route(&mut self, wanted: Route) {
         let flags = NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE;
-        self.route(
-            format!("route to {}", wanted.to),
-            RTM_NEWROUTE,
-            flags,
-            wanted,
-        );
+        let label = format!("route to {}", wanted.to);
+        self.route(label, RTM_NEWROUTE, flags, wanted);
     }
 
     /// Adds a route, and fails with EEXIST if the destination already has one.
@@ -414,12 +387,8 @@ impl Batch {
     }
 
     pub(crate) fn delete_route(&mut self, unwanted: Route) {
-        self.route(
-            format!("delete route to {}", unwanted.to),
-            RTM_DELROUTE,
-            NLM_F_ACK,
-            unwanted,
-        );
+        let label = format!("delete route to {}", unwanted.to);
+        self.route(label, RTM_DELROUTE, NLM_F_ACK, unwanted);
     }
 
     fn route(&mut self, label: String, kind: u16, flags: u16, route: Route) {
@@ -437,20 +406,9 @@ impl Batch {
         };
         // Tables over 255 do not fit the header; the attribute holds the number in any case.
         let table = u8::try_from(route.table).unwrap_or(0);
-        let mut fixed = [
-            family(route.to.addr),
-            route.to.prefix,
-            0,
-            0,
-            table,
-            protocol,
-            scope,
-            route.kind as u8,
-            0,
-            0,
-            0,
-            0,
-        ];
+        let mut fixed = [0; 12];
+        fixed[..2].copy_from_slice(&[family(route.to.addr), route.to.prefix]);
+        fixed[4..8].copy_from_slice(&[table, protocol, scope, route.kind as u8]);
         fixed[8..].copy_from_slice(&onlink.to_ne_bytes());
         self.message(label, kind, flags, &fixed)
             .attr(1, &octets(route.to.addr))
@@ -532,6 +490,13 @@ impl Socket {
         }
     }
 
+    /// Deletes an interface if it still exists. This takes about 30 ms.
+    pub(crate) fn delete_link(&mut self, index: u32) -> Result<(), KernelError> {
+        let mut batch = Batch::default();
+        batch.delete_link(index);
+        self.apply_ignoring(batch, &[Errno::ENODEV])
+    }
+
     /// Waits until an interface that was just brought up carries packets. A kernel worker sets up its queue some time after
     /// the other end comes up, and packets are dropped until then. On kernel 6.8 and later, querying the interface forces
     /// that work to finish.
@@ -559,9 +524,7 @@ impl Socket {
 
     /// Returns each address as interface, address and prefix length. Addresses that the kernel generated are omitted.
     pub(crate) fn addresses(&mut self) -> Result<Vec<(u32, IpAddr, u8)>, KernelError> {
-        let answers = self.query(|batch| {
-            batch.message("list of addresses", RTM_GETADDR, NLM_F_DUMP, &[0; 8]);
-        })?;
+        let answers = self.dump("list of addresses", RTM_GETADDR, &[0; 8])?;
         let given = |addr: &IpAddr| match addr {
             IpAddr::V4(_) => true,
             IpAddr::V6(addr) => !addr.is_unicast_link_local(),
@@ -580,25 +543,15 @@ impl Socket {
 
     /// Returns the routes of all tables except the kernel's own, each with whether Shoal created it.
     pub(crate) fn routes(&mut self) -> Result<Vec<(Route, bool)>, KernelError> {
-        let answers = self.query(|batch| {
-            let fixed = [AF_UNSPEC, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
-            batch.message("list of routes", RTM_GETROUTE, NLM_F_DUMP, &fixed);
-        })?;
+        let answers = self.dump("list of routes", RTM_GETROUTE, &[0; 12])?;
         Ok(answers.iter().filter_map(parse_route).collect())
     }
 
     /// The forwarding entries of a VXLAN interface.
     pub(crate) fn forwarding(&mut self, index: u32) -> Result<Vec<Forwarding>, KernelError> {
-        let answers = self.query(|batch| {
-            let mut fixed = link(index, 0, 0);
-            fixed[0] = AF_BRIDGE;
-            batch.message(
-                "list of forwarding entries",
-                RTM_GETNEIGH,
-                NLM_F_DUMP,
-                &fixed,
-            );
-        })?;
+        let mut fixed = link(index, 0, 0);
+        fixed[0] = AF_BRIDGE;
+        let answers = self.dump("list of forwarding entries", RTM_GETNEIGH, &fixed)?;
         let is_here = |answer: &&Received| answer.payload.get(4..8) == Some(&index.to_ne_bytes());
         Ok(answers
             .iter()
@@ -618,10 +571,7 @@ impl Socket {
 
     /// Permanent neighbours: interface, address, hardware address.
     pub(crate) fn neighbours(&mut self) -> Result<Vec<(u32, IpAddr, Mac)>, KernelError> {
-        let answers = self.query(|batch| {
-            let fixed = [AF_UNSPEC, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
-            batch.message("list of neighbours", RTM_GETNEIGH, NLM_F_DUMP, &fixed);
-        })?;
+        let answers = self.dump("list of neighbours", RTM_GETNEIGH, &[0; 12])?;
         Ok(answers
             .iter()
             .filter_map(|answer| {

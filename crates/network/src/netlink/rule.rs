@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use super::{
     Batch, KernelError, Received, Socket,
     ip::{AF_INET, AF_INET6, family, octets, width},
-    message::{NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL},
+    message::{NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL},
     route::RTPROT_SHOAL,
 };
 
@@ -75,9 +75,7 @@ impl Batch {
 impl Socket {
     /// Returns the rules that Shoal created.
     pub(crate) fn rules(&mut self) -> Result<Vec<Rule>, KernelError> {
-        let answers = self.query(|batch| {
-            batch.message("list of rules", RTM_GETRULE, NLM_F_DUMP, &[0; 12]);
-        })?;
+        let answers = self.dump("list of rules", RTM_GETRULE, &[0; 12])?;
         Ok(answers.iter().filter_map(parse).collect())
     }
 }

@@ -292,8 +292,7 @@ impl Socket {
     ) -> Result<(), KernelError> {
         let mut batch = Batch::default();
         changes.write(&mut batch, family, name);
-        let errors = self.transact(batch).err().unwrap_or_default();
-        errors.into_iter().next().map_or(Ok(()), Err)
+        self.apply(batch)
     }
 }
 

@@ -7,8 +7,9 @@ use crate::{
     host::NearEnd,
     model::Difference,
     netlink::KernelError,
-    network::{Around, Network, Tables},
+    network::{Around, Network},
     sys,
+    tables::Tables,
 };
 
 impl State {

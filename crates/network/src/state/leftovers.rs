@@ -33,10 +33,7 @@ impl State {
             Ok(pins) => pins,
             Err(error) => {
                 let source = KernelError::new("list of pinned namespaces", &error);
-                errors.push(ApplyError::Host {
-                    doing: "find networks",
-                    source,
-                });
+                errors.push(ApplyError::host("find networks")(source));
                 return;
             }
         };
@@ -51,18 +48,11 @@ impl State {
                 }
                 None => remove_tunnel(&pin),
             };
-            errors.extend(tunnel.err().map(|source| ApplyError::Network {
-                network: id.clone(),
-                doing: "remove its tunnel to other nodes",
-                source,
-            }));
+            let failed = ApplyError::network(&id, "remove its tunnel to other nodes");
+            errors.extend(tunnel.err().map(failed));
             if let Err(error) = sys::unpin(&pin) {
                 let source = KernelError::new("pinned namespace", &error);
-                errors.push(ApplyError::Network {
-                    network: id,
-                    doing: "remove it",
-                    source,
-                });
+                errors.push(ApplyError::network(&id, "remove it")(source));
             }
         }
         let used = self.used_uplinks();
@@ -77,15 +67,9 @@ impl State {
                 if failed.is_empty() {
                     self.swept = Some(used);
                 }
-                errors.extend(failed.into_iter().map(|source| ApplyError::Host {
-                    doing: "remove uplinks",
-                    source,
-                }));
+                errors.extend(failed.into_iter().map(ApplyError::host("remove uplinks")));
             }
-            Err(source) => errors.push(ApplyError::Host {
-                doing: "find uplinks",
-                source,
-            }),
+            Err(source) => errors.push(ApplyError::host("find uplinks")(source)),
         }
     }
 
@@ -135,11 +119,8 @@ impl State {
                 continue;
             }
             let removed = network.clear_tunnel(None, self.host.namespace());
-            errors.extend(removed.err().map(|source| ApplyError::Network {
-                network: id.clone(),
-                doing: "remove its tunnel to other nodes",
-                source,
-            }));
+            let failed = ApplyError::network(id, "remove its tunnel to other nodes");
+            errors.extend(removed.err().map(failed));
         }
     }
 }

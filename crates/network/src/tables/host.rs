@@ -13,8 +13,10 @@ use super::{Content, address, address6, differing, join, port, protocol};
 use crate::{
     config::NetworkConfig,
     model::Protocol,
-    netlink::Net,
-    netlink::nft::{Base, Chain, Data, Elements, Expr, Field, Hook, Set, Table, reg},
+    netlink::{
+        Net,
+        nft::{Chain, Data, Elements, Expr, Field, Hook, Set, Table, reg},
+    },
 };
 
 /// Before connection tracking: what must never enter leaves no trace there.
@@ -81,56 +83,23 @@ pub(crate) fn table(config: &NetworkConfig) -> Table {
         let from = Expr::FromPrefix(uplinks.clone());
         vec![version, from, Expr::Masquerade]
     };
-    let data = Data::Fields(&[Address, Port]);
-    let chain = |name: &str, kind, hook, priority, rules| Chain {
-        name: name.to_owned(),
-        base: Some(Base {
-            kind,
-            hook,
-            priority,
-        }),
-        rules,
-    };
+    let (to_v4, to_v6) = (&[Address, Port], &[Address6, Port]);
+
     Table {
         name: config.host_table(),
         sets: vec![
-            Set {
-                name: "pub",
-                key: &[Protocol, Port],
-                data: data.clone(),
-            },
-            Set {
-                name: "pubip",
-                key: &[Address, Protocol, Port],
-                data,
-            },
-            Set {
-                name: "pub6",
-                key: &[Protocol, Port],
-                data: Data::Fields(&[Address6, Port]),
-            },
-            Set {
-                name: "pubip6",
-                key: &[Address6, Protocol, Port],
-                data: Data::Fields(&[Address6, Port]),
-            },
-            Set {
-                name: STRANGERS,
-                key: &[Field::Interface],
-                data: Data::None,
-            },
-            Set {
-                name: STRANGERS6,
-                key: &[Field::Interface],
-                data: Data::None,
-            },
+            Set::new("pub", &[Protocol, Port], Data::Fields(to_v4)),
+            Set::new("pubip", &[Address, Protocol, Port], Data::Fields(to_v4)),
+            Set::new("pub6", &[Protocol, Port], Data::Fields(to_v6)),
+            Set::new("pubip6", &[Address6, Protocol, Port], Data::Fields(to_v6)),
+            Set::new(STRANGERS, &[Field::Interface], Data::None),
+            Set::new(STRANGERS6, &[Field::Interface], Data::None),
         ],
         chains: vec![
             // Uplinks route 127.0.0.0/8 for the answers to the host itself; a container must not
             // reach the host's loopback that way.
-            chain(
+            Chain::filter(
                 "raw",
-                "filter",
                 Hook::Prerouting,
                 RAW,
                 vec![vec![
@@ -142,19 +111,17 @@ pub(crate) fn table(config: &NetworkConfig) -> Table {
             ),
             // What comes from others for the host's loopback must not get to where the host's own packets for it are led: a
             // port published at 127.0.0.1 is for the host alone.
-            chain(
+            Chain::nat(
                 "pre",
-                "nat",
                 Hook::Prerouting,
                 DSTNAT,
                 published(&[Expr::DestinationOutside(loopback)]),
             ),
-            chain("out", "nat", Hook::Output, DSTNAT, published(&[])),
+            Chain::nat("out", Hook::Output, DSTNAT, published(&[])),
             // An uplink is reached only by a published port or in answer. What the host did not forward before it had
             // containers, it does not forward now.
-            chain(
+            Chain::filter(
                 "guard",
-                "filter",
                 Hook::Forward,
                 FILTER,
                 vec![
@@ -167,9 +134,8 @@ pub(crate) fn table(config: &NetworkConfig) -> Table {
                     between(Expr::IsV6, STRANGERS6),
                 ],
             ),
-            chain(
+            Chain::nat(
                 "post",
-                "nat",
                 Hook::Postrouting,
                 SRCNAT,
                 vec![
@@ -250,7 +216,7 @@ pub(crate) fn uplink_port(content: &Content, entry: (Protocol, IpAddr, u16)) -> 
 
 /// Drops what comes by and leaves by an interface of this set.
 fn between(version: Expr, set: &'static str) -> Vec<Expr> {
-    let is_in = Expr::In { set, from: reg::R0 };
+    let is_in = Expr::In(set);
     let (incoming, outgoing) = (Expr::Incoming(reg::R0), Expr::Outgoing(reg::R0));
     vec![
         version,
@@ -270,24 +236,8 @@ fn published(if_v4: &[Expr]) -> Vec<Vec<Expr>> {
         Expr::DestinationPort(reg::R2),
     ];
     let to_port = [Expr::Protocol(reg::R0), Expr::DestinationPort(reg::R1)];
-    let lead = |set| {
-        let map = Expr::Map {
-            set,
-            from: reg::R0,
-            to: reg::R0,
-        };
-        let (addr, port) = (reg::R0, Some(reg::R1));
-        [map, Expr::Dnat { addr, port }]
-    };
-    let lead6 = |set| {
-        let map = Expr::Map {
-            set,
-            from: reg::R0,
-            to: reg::R0,
-        };
-        let (addr, port) = (reg::R0, Some(reg::R4));
-        [map, Expr::Dnat6 { addr, port }]
-    };
+    let dnat = |set| [Expr::Map(set), Expr::Dnat];
+    let dnat6 = |set| [Expr::Map(set), Expr::Dnat6];
     let to_address6 = [
         Expr::DestinationAddress6(reg::R0),
         Expr::Protocol(reg::R4),
@@ -296,10 +246,10 @@ fn published(if_v4: &[Expr]) -> Vec<Vec<Expr>> {
     let here4 = [Expr::IsV4, Expr::DestinationIsLocal];
     let here6 = [Expr::IsV6, Expr::DestinationIsLocal];
     vec![
-        [&here4, if_v4, &to_address, &lead("pubip")].concat(),
-        [&here4, if_v4, &to_port, &lead("pub")].concat(),
-        [&here6[..], &to_address6, &lead6("pubip6")].concat(),
-        [&here6[..], &to_port, &lead6("pub6")].concat(),
+        [&here4, if_v4, &to_address, &dnat("pubip")].concat(),
+        [&here4, if_v4, &to_port, &dnat("pub")].concat(),
+        [&here6[..], &to_address6, &dnat6("pubip6")].concat(),
+        [&here6[..], &to_port, &dnat6("pub6")].concat(),
     ]
 }
 

@@ -12,11 +12,19 @@ use std::{
 
 use crate::{
     model::Protocol,
-    netlink::nft::{Elements, Transaction},
+    netlink::nft::{Elements, Found, Table, Transaction},
 };
 
 /// Elements of several sets, by the set's name.
 pub(crate) type Content = BTreeMap<&'static str, Elements>;
+
+/// Selects the tables to read when comparing the kernel with the desired state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Tables {
+    All,
+    /// Those of rulesets that somebody changed since they were as desired, as their generation tells.
+    Touched,
+}
 
 /// A key with its old and its new data.
 pub(crate) type Difference<'a> = (&'a [u8], Option<&'a Vec<u8>>, Option<&'a Vec<u8>>);
@@ -57,6 +65,16 @@ pub(crate) fn change(transaction: &mut Transaction<'_>, old: &Content, new: &Con
     }
 }
 
+/// Returns the elements of the sets that `table` declares.
+pub(crate) fn content_of(table: &Table, found: &Found) -> Content {
+    let elements = |name: &str| found.elements.get(name).cloned().unwrap_or_default();
+    table
+        .sets
+        .iter()
+        .map(|set| (set.name, elements(set.name)))
+        .collect()
+}
+
 /// Adds the elements of `more` whose keys are missing from `content`.
 pub(crate) fn fill(content: &mut Content, more: Content) {
     for (set, elements) in more {
@@ -73,21 +91,15 @@ pub(crate) fn differences(old: &Content, new: &Content) -> Vec<String> {
     let mut found = Vec::new();
     for (set, new) in new {
         let old = old.get(set).unwrap_or(&none);
-        let print = |key: &[u8]| format!("{key:02x?}");
+
         for key in old.keys().filter(|key| !new.contains_key(*key)) {
-            found.push(format!(
-                "element {} of {set} should not be there",
-                print(key)
-            ));
+            found.push(format!("element {key:02x?} of {set} should not be there"));
         }
         for (key, data) in new {
             match old.get(key) {
-                None => found.push(format!("element {} of {set} is missing", print(key))),
+                None => found.push(format!("element {key:02x?} of {set} is missing")),
                 Some(is) if is != data => {
-                    found.push(format!(
-                        "element {} of {set} has the wrong value",
-                        print(key)
-                    ));
+                    found.push(format!("element {key:02x?} of {set} has the wrong value"));
                 }
                 Some(_) => {}
             }

@@ -26,11 +26,13 @@ use std::{
 
 use super::{Content, address, address6, join, number, port, protocol, slots::Slots};
 use crate::{
-    attach::INTERFACE_PREFIX,
+    endpoint::INTERFACE_PREFIX,
     ipv6::{Addresses, Prefix},
     model::{NetworkState, Protocol, PublishedTarget},
-    netlink::Net,
-    netlink::nft::{Base, Chain, Data, Elements, Expr, Field, Hook, Set, Table, reg},
+    netlink::{
+        Net,
+        nft::{Chain, Data, Elements, Expr, Field, Hook, Set, Table, reg},
+    },
     overlay::DEVICE,
 };
 
@@ -117,81 +119,39 @@ impl Layout {
 /// Returns a network's table, with chains for these backend counts.
 pub(crate) fn table(layout: &Layout, counts: &BTreeSet<u32>) -> Table {
     use Field::{Address, Address6, Mark, Port, Protocol};
-    let Layout {
-        gateway,
-        uplink,
-        has_v6,
-        host_access,
-        host_access6,
-        is_mesh,
-        isolates,
-    } = *layout;
-    let map = |name, key, data| Set {
-        name,
-        key,
-        data: Data::Fields(data),
-    };
+
+    let map = |name, key, data| Set::new(name, key, Data::Fields(data));
     let sets = vec![
         map("svc", &[Address], &[Mark]),
         map("be", &[Address, Mark], &[Address]),
-        Set {
-            name: "pick",
-            key: &[Mark],
-            data: Data::Chain,
-        },
+        Set::new("pick", &[Mark], Data::Chain),
         map("svcp", &[Protocol, Port], &[Mark]),
         map("bep", &[Protocol, Port, Mark], &[Address, Port]),
-        Set {
-            name: "pickp",
-            key: &[Mark],
-            data: Data::Chain,
-        },
+        Set::new("pickp", &[Mark], Data::Chain),
         map("direct", &[Protocol, Port], &[Address, Port]),
         map("bep6", &[Protocol, Port, Mark], &[Address6, Port]),
         map("direct6", &[Protocol, Port], &[Address6, Port]),
-        Set {
-            name: "self",
-            key: &[Address, Address],
-            data: Data::None,
-        },
+        Set::new("self", &[Address, Address], Data::None),
     ];
-    let nat = |hook, priority| {
-        Some(Base {
-            kind: "nat",
-            hook,
-            priority,
-        })
-    };
+    let reject = vec![
+        vec![Expr::ProtocolIs(TCP), Expr::RejectTcp],
+        vec![Expr::RejectPort],
+    ];
     let mut chains = vec![
-        Chain {
-            name: "pre".to_owned(),
-            base: nat(Hook::Prerouting, DSTNAT),
-            rules: prerouting(uplink),
-        },
-        Chain {
-            name: "post".to_owned(),
-            base: nat(Hook::Postrouting, SRCNAT),
-            rules: postrouting(gateway, uplink, (host_access, host_access6)),
-        },
-        Chain {
-            name: "none".to_owned(),
-            base: None,
-            rules: vec![
-                vec![Expr::ProtocolIs(TCP), Expr::RejectTcp],
-                vec![Expr::RejectPort],
-            ],
-        },
+        Chain::nat("pre", Hook::Prerouting, DSTNAT, prerouting(layout.uplink)),
+        Chain::nat("post", Hook::Postrouting, SRCNAT, postrouting(layout)),
+        Chain::regular("none", reject),
     ];
     for count in counts {
         chains.extend(chains_for(*count));
     }
-    if is_mesh {
+    if layout.is_mesh {
         chains.extend(mesh());
     }
-    if isolates {
+    if layout.isolates {
         chains.push(isolation());
     }
-    if has_v6 {
+    if layout.has_v6 {
         chains.push(own_address());
     }
     Table {
@@ -216,15 +176,8 @@ pub(crate) fn chains_for(count: u32) -> [Chain; 2] {
         let find = [
             Expr::DestinationAddress(reg::R0),
             Expr::Mark(reg::R1),
-            Expr::Map {
-                set: "be",
-                from: reg::R0,
-                to: reg::R0,
-            },
-            Expr::Dnat {
-                addr: reg::R0,
-                port: None,
-            },
+            Expr::Map("be"),
+            Expr::DnatAddress,
         ];
         [&draw(modulus)[..], &find].concat()
     };
@@ -233,42 +186,19 @@ pub(crate) fn chains_for(count: u32) -> [Chain; 2] {
             Expr::Protocol(reg::R0),
             Expr::DestinationPort(reg::R1),
             Expr::Mark(reg::R2),
-            Expr::Map {
-                set,
-                from: reg::R0,
-                to: reg::R0,
-            },
+            Expr::Map(set),
             to,
         ];
         [&[version], &draw(modulus)[..], &find].concat()
     };
-    let to_port4 = |modulus| {
-        let to = Expr::Dnat {
-            addr: reg::R0,
-            port: Some(reg::R1),
-        };
-        to_port(modulus, Expr::IsV4, "bep", to)
-    };
-    let to_port6 = |modulus| {
-        let to = Expr::Dnat6 {
-            addr: reg::R0,
-            port: Some(reg::R4),
-        };
-        to_port(modulus, Expr::IsV6, "bep6", to)
-    };
+    let to_port4 = |modulus| to_port(modulus, Expr::IsV4, "bep", Expr::Dnat);
+    let to_port6 = |modulus| to_port(modulus, Expr::IsV6, "bep6", Expr::Dnat6);
     // A transaction may fall between reading the count and the backend; the drawn number may then
     // be one too high, but number 0 is there as long as there is any backend.
+    let port_rules = vec![to_port4(count), to_port4(1), to_port6(count), to_port6(1)];
     [
-        Chain {
-            name: format!("n{count}"),
-            base: None,
-            rules: vec![to_vip(count), to_vip(1)],
-        },
-        Chain {
-            name: format!("p{count}"),
-            base: None,
-            rules: vec![to_port4(count), to_port4(1), to_port6(count), to_port6(1)],
-        },
+        Chain::regular(format!("n{count}"), vec![to_vip(count), to_vip(1)]),
+        Chain::regular(format!("p{count}"), port_rules),
     ]
 }
 
@@ -342,18 +272,10 @@ fn prerouting(uplink: Option<(Ipv4Addr, Option<IpAddr>)>) -> Vec<Vec<Expr>> {
     // The count goes through the mark: a map's result cannot be printed as the key of another.
     let pick = |set, chains| {
         [
-            Expr::Map {
-                set,
-                from: reg::R0,
-                to: reg::R0,
-            },
+            Expr::Map(set),
             Expr::SetMark(reg::R0),
             Expr::Mark(reg::R0),
-            Expr::Map {
-                set: chains,
-                from: reg::R0,
-                to: reg::VERDICT,
-            },
+            Expr::VerdictMap(chains),
         ]
     };
     let mut rules = vec![
@@ -371,29 +293,14 @@ fn prerouting(uplink: Option<(Ipv4Addr, Option<IpAddr>)>) -> Vec<Vec<Expr>> {
             Expr::Protocol(reg::R0),
             Expr::DestinationPort(reg::R1),
         ];
-        let to_container = [
-            Expr::Map {
-                set: direct,
-                from: reg::R0,
-                to: reg::R0,
-            },
-            to,
-        ];
+        let to_container = [Expr::Map(direct), to];
         rules.push([&from_host[..], &pick("svcp", "pickp")].concat());
         rules.push([&from_host[..], &to_container].concat());
     };
     if let Some((addr, v6)) = uplink {
-        let to = Expr::Dnat {
-            addr: reg::R0,
-            port: Some(reg::R1),
-        };
-        from_host(Expr::IsV4, addr.into(), "direct", to);
+        from_host(Expr::IsV4, addr.into(), "direct", Expr::Dnat);
         if let Some(addr) = v6 {
-            let to = Expr::Dnat6 {
-                addr: reg::R0,
-                port: Some(reg::R4),
-            };
-            from_host(Expr::IsV6, addr, "direct6", to);
+            from_host(Expr::IsV6, addr, "direct6", Expr::Dnat6);
         }
     }
     rules
@@ -401,37 +308,24 @@ fn prerouting(uplink: Option<(Ipv4Addr, Option<IpAddr>)>) -> Vec<Vec<Expr>> {
 
 /// Nothing passes from one container to another.
 fn isolation() -> Chain {
-    Chain {
-        name: "isolate".to_owned(),
-        base: Some(Base {
-            kind: "filter",
-            hook: Hook::Forward,
-            priority: 0,
-        }),
-        rules: vec![vec![
-            Expr::FromPrefix(INTERFACE_PREFIX.to_owned()),
-            Expr::ToPrefix(INTERFACE_PREFIX.to_owned()),
-            Expr::Drop,
-        ]],
-    }
+    let rule = vec![
+        Expr::FromPrefix(INTERFACE_PREFIX.to_owned()),
+        Expr::ToPrefix(INTERFACE_PREFIX.to_owned()),
+        Expr::Drop,
+    ];
+    Chain::filter("isolate", Hook::Forward, 0, vec![rule])
 }
 
 /// A container sends from its own address or not at all; IPv6 has no `rp_filter`.
 fn own_address() -> Chain {
-    Chain {
-        name: "own".to_owned(),
-        base: Some(Base {
-            kind: "filter",
-            hook: Hook::Prerouting,
-            priority: RAW,
-        }),
-        rules: vec![vec![
-            Expr::IsV6,
-            Expr::FromPrefix(INTERFACE_PREFIX.to_owned()),
-            Expr::SourceIsElsewhere,
-            Expr::Drop,
-        ]],
-    }
+    let from_container = Expr::FromPrefix(INTERFACE_PREFIX.to_owned());
+    let rule = vec![
+        Expr::IsV6,
+        from_container,
+        Expr::SourceIsElsewhere,
+        Expr::Drop,
+    ];
+    Chain::filter("own", Hook::Prerouting, RAW, vec![rule])
 }
 
 /// Sees to it that a connection from another node is answered through that node, which is known by
@@ -440,75 +334,51 @@ fn own_address() -> Chain {
 /// The mark that a packet got here must not be seen by the host's rules, when they decide where the
 /// tunnel's own packets go.
 fn mesh() -> [Chain; 3] {
-    let base = |hook, priority| {
-        Some(Base {
-            kind: "filter",
-            hook,
-            priority,
-        })
-    };
-    let zone = Chain {
-        name: "zone".to_owned(),
-        base: base(Hook::Prerouting, RAW),
-        // One client may use one port of his to ask two nodes that choose the same backend. Each
-        // node's connections are their own; where they would look the same to the backend,
-        // connection tracking gives one of them another port.
-        rules: vec![vec![
-            Expr::From(DEVICE),
-            Expr::SenderLow(reg::R0),
-            Expr::SetOriginalZone(reg::R0),
-        ]],
-    };
-    let node = Chain {
-        name: "node".to_owned(),
-        base: base(Hook::Prerouting, MANGLE),
-        rules: vec![
-            vec![
-                Expr::From(DEVICE),
-                Expr::IsReply(false),
-                Expr::Sender(reg::R0),
-                Expr::SetConnectionMark(reg::R0),
-                Expr::SetMark(reg::R0),
-            ],
-            vec![
-                Expr::IsReply(true),
-                Expr::ConnectionMark(reg::R0),
-                Expr::SetMark(reg::R0),
-            ],
-        ],
-    };
-    let leave = Chain {
-        name: "leave".to_owned(),
-        base: base(Hook::Postrouting, MANGLE),
-        rules: vec![vec![Expr::To(DEVICE), Expr::Unmark]],
-    };
-    [zone, node, leave]
+    // A client can use the same source port to reach the same backend through two nodes. Each node therefore has its own
+    // conntrack zone, and the kernel changes the source port if two connections would look identical to the backend.
+    let zone = vec![
+        Expr::From(DEVICE),
+        Expr::SenderLow(reg::R0),
+        Expr::SetOriginalZone(reg::R0),
+    ];
+    let mark_request = vec![
+        Expr::From(DEVICE),
+        Expr::IsReply(false),
+        Expr::Sender(reg::R0),
+        Expr::SetConnectionMark(reg::R0),
+        Expr::SetMark(reg::R0),
+    ];
+    let mark_reply = vec![
+        Expr::IsReply(true),
+        Expr::ConnectionMark(reg::R0),
+        Expr::SetMark(reg::R0),
+    ];
+    let unmark = vec![Expr::To(DEVICE), Expr::Unmark];
+    let node = vec![mark_request, mark_reply];
+    [
+        Chain::filter("zone", Hook::Prerouting, RAW, vec![zone]),
+        Chain::filter("node", Hook::Prerouting, MANGLE, node),
+        Chain::filter("leave", Hook::Postrouting, MANGLE, vec![unmark]),
+    ]
 }
 
-fn postrouting(
-    gateway: Ipv4Addr,
-    uplink: Option<(Ipv4Addr, Option<IpAddr>)>,
-    (host_access, host_access6): (bool, bool),
-) -> Vec<Vec<Expr>> {
+fn postrouting(layout: &Layout) -> Vec<Vec<Expr>> {
     // A backend that drew itself would answer itself without passing the translation back; with
     // the gateway as source it answers the gateway.
     let mut rules = vec![vec![
         Expr::IsV4,
         Expr::SourceAddress(reg::R0),
         Expr::DestinationAddress(reg::R1),
-        Expr::In {
-            set: "self",
-            from: reg::R0,
-        },
-        Expr::Snat(gateway.into()),
+        Expr::In("self"),
+        Expr::Snat(layout.gateway.into()),
     ]];
     // The host sees no addresses of networks that it does not route to, so these may overlap.
     let mut leaving = |version, addr| rules.push(vec![version, Expr::To(UPLINK), Expr::Snat(addr)]);
-    if let Some((addr, v6)) = uplink {
-        if !host_access {
+    if let Some((addr, v6)) = layout.uplink {
+        if !layout.host_access {
             leaving(Expr::IsV4, addr.into());
         }
-        if let Some(addr) = v6.filter(|_| !host_access6) {
+        if let Some(addr) = v6.filter(|_| !layout.host_access6) {
             leaving(Expr::IsV6, addr);
         }
     }

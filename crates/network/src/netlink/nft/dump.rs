@@ -1,6 +1,6 @@
 //! Reads an nftables table from the kernel.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use nix::errno::Errno;
 
@@ -35,11 +35,7 @@ impl Found {
     /// Describes how the chains, rules and sets differ from `table`.
     pub(crate) fn differences(&self, table: &Table) -> Vec<String> {
         let mut found = Vec::new();
-        let names: BTreeSet<_> = table
-            .chains
-            .iter()
-            .map(|chain| chain.name.as_str())
-            .collect();
+        let is_ours = |name: &str| table.chains.iter().any(|chain| chain.name == name);
         for chain in &table.chains {
             let wanted = FoundChain {
                 hook: chain.base.map(|base| (base.hook as u32, base.priority)),
@@ -59,11 +55,7 @@ impl Found {
                 Some(_) => {}
             }
         }
-        for name in self
-            .chains
-            .keys()
-            .filter(|name| !names.contains(name.as_str()))
-        {
+        for name in self.chains.keys().filter(|name| !is_ours(name)) {
             found.push(format!("chain {name} was not created by Shoal"));
         }
         for set in &table.sets {
@@ -116,14 +108,7 @@ pub(crate) fn own_generation(
 
 /// Returns the names of all tables in the socket's namespace that have the same family as Shoal's.
 pub(crate) fn tables(socket: &mut Socket) -> Result<Vec<String>, KernelError> {
-    let answers = socket.query(|batch| {
-        batch.message(
-            "list of tables",
-            GETTABLE,
-            NLM_F_DUMP,
-            &family(NFPROTO_INET, 0),
-        );
-    })?;
+    let answers = socket.dump("list of tables", GETTABLE, &family(NFPROTO_INET, 0))?;
     Ok(answers
         .iter()
         .filter_map(|answer| answer.attrs(FIXED).text(1).map(str::to_owned))
@@ -133,13 +118,9 @@ pub(crate) fn tables(socket: &mut Socket) -> Result<Vec<String>, KernelError> {
 /// Reads the table `name` with everything in it; `None` when there is none.
 pub(crate) fn dump(socket: &mut Socket, name: &str) -> Result<Option<Found>, KernelError> {
     let exists = socket.query(|batch| {
+        let header = family(NFPROTO_INET, 0);
         batch
-            .message(
-                format!("table {name}"),
-                GETTABLE,
-                NLM_F_ACK,
-                &family(NFPROTO_INET, 0),
-            )
+            .message(format!("table {name}"), GETTABLE, NLM_F_ACK, &header)
             .attr_str(1, name);
     });
     match exists {
@@ -183,13 +164,9 @@ fn list(
     new: u16,
 ) -> Result<Vec<Vec<u8>>, KernelError> {
     let answers = socket.query(|batch| {
+        let header = family(NFPROTO_INET, 0);
         batch
-            .message(
-                format!("{what} of {table}"),
-                get,
-                NLM_F_DUMP,
-                &family(NFPROTO_INET, 0),
-            )
+            .message(format!("{what} of {table}"), get, NLM_F_DUMP, &header)
             .attr_str(1, table);
     })?;
     // Old kernels do not filter every kind by table.
@@ -202,13 +179,9 @@ fn list(
 
 fn elements(socket: &mut Socket, table: &str, set: &str) -> Result<Elements, KernelError> {
     let answers = socket.query(|batch| {
+        let (label, header) = (format!("elements of {set}"), family(NFPROTO_INET, 0));
         batch
-            .message(
-                format!("elements of {set}"),
-                GETSETELEM,
-                NLM_F_DUMP,
-                &family(NFPROTO_INET, 0),
-            )
+            .message(label, GETSETELEM, NLM_F_DUMP, &header)
             .attr_str(1, table)
             .attr_str(2, set);
     })?;

@@ -19,7 +19,7 @@ pub(crate) mod reg {
 const NF_DROP: u32 = 0;
 const NF_ACCEPT: u32 = 1;
 const NFT_GOTO: u32 = (-4_i32).cast_unsigned();
-const NFT_REG_VERDICT: u32 = 0;
+
 const LINK_HEADER: u32 = 0;
 const NETWORK_HEADER: u32 = 1;
 const TRANSPORT_HEADER: u32 = 2;
@@ -89,17 +89,12 @@ pub(crate) enum Expr {
         to: u32,
         modulus: u32,
     },
-    /// Finds the key in `from`…; the rule ends where it is absent. `to` may be the verdict.
-    Map {
-        set: &'static str,
-        from: u32,
-        to: u32,
-    },
-    /// The rule goes on only if the key is in the set.
-    In {
-        set: &'static str,
-        from: u32,
-    },
+    /// Looks up the key that starts at `R0` in a map, and stores the value at `R0`. The rule ends if the key is absent.
+    Map(&'static str),
+    /// Like `Map`, for a verdict map.
+    VerdictMap(&'static str),
+    /// Matches if the key that starts at `R0` is in the set.
+    In(&'static str),
     /// The interface's name starts with this.
     FromPrefix(String),
     ToPrefix(String),
@@ -123,16 +118,12 @@ pub(crate) enum Expr {
     IsAccepted,
     /// The same, as iptables says it: it refuses to work with tables that say it otherwise.
     IsAcceptedForIptables,
-    /// Translates the destination to the address in `addr`, and the port in `port` if given.
-    Dnat {
-        addr: u32,
-        port: Option<u32>,
-    },
-    /// The same, to an address of IPv6.
-    Dnat6 {
-        addr: u32,
-        port: Option<u32>,
-    },
+    /// Translates the destination to the IPv4 address in `R0`.
+    DnatAddress,
+    /// Translates the destination to the IPv4 address in `R0` and the port in `R1`.
+    Dnat,
+    /// Translates the destination to the IPv6 address in `R0` and the port in `R4`.
+    Dnat6,
     Snat(IpAddr),
     Masquerade,
     /// For chains of others: no table of ours accepts anything on their behalf.
@@ -158,11 +149,7 @@ impl Expr {
             }),
             Self::Mark(to) => meta(batch, META_MARK, *to),
             Self::Unmark => {
-                expr(batch, "immediate", |b| {
-                    b.attr_be32(1, reg::R0).nest(2, |b| {
-                        b.attr(1, &[0; 4]);
-                    });
-                });
+                immediate(batch, &[0; 4]);
                 Self::SetMark(reg::R0).encode(batch);
             }
             Self::Sender(to) => link_number(batch, *to, 8, 4),
@@ -188,12 +175,9 @@ impl Expr {
                     .attr_be32(3, 1)
                     .attr_be32(4, 0);
             }),
-            Self::Map { set, from, to } => expr(batch, "lookup", |b| {
-                b.attr_str(1, set).attr_be32(2, *from).attr_be32(3, *to);
-            }),
-            Self::In { set, from } => expr(batch, "lookup", |b| {
-                b.attr_str(1, set).attr_be32(2, *from);
-            }),
+            Self::Map(set) => lookup(batch, set, Some(reg::R0)),
+            Self::VerdictMap(set) => lookup(batch, set, Some(reg::VERDICT)),
+            Self::In(set) => lookup(batch, set, None),
             Self::FromPrefix(name) => interface(batch, META_IIFNAME, name.as_bytes()),
             Self::ToPrefix(name) => interface(batch, META_OIFNAME, name.as_bytes()),
             Self::Incoming(to) => meta(batch, META_IIFNAME, *to),
@@ -235,20 +219,17 @@ impl Expr {
                 info[150..152].copy_from_slice(&ESTABLISHED_RELATED.to_ne_bytes());
                 b.attr_str(1, "conntrack").attr_be32(2, 3).attr(3, &info);
             }),
-            Self::Dnat { addr, port } => nat(batch, 1, NFPROTO_IPV4, *addr, *port),
-            Self::Dnat6 { addr, port } => nat(batch, 1, NFPROTO_IPV6, *addr, *port),
+            Self::DnatAddress => nat(batch, 1, NFPROTO_IPV4, None),
+            Self::Dnat => nat(batch, 1, NFPROTO_IPV4, Some(reg::R1)),
+            Self::Dnat6 => nat(batch, 1, NFPROTO_IPV6, Some(reg::R4)),
             Self::Snat(addr) => {
-                expr(batch, "immediate", |b| {
-                    b.attr_be32(1, reg::R0).nest(2, |b| {
-                        b.attr(1, &octets(*addr));
-                    });
-                });
+                immediate(batch, &octets(*addr));
                 let version = if addr.is_ipv4() {
                     NFPROTO_IPV4
                 } else {
                     NFPROTO_IPV6
                 };
-                nat(batch, 0, version, reg::R0, None);
+                nat(batch, 0, version, None);
             }
             Self::Masquerade => expr(batch, "masq", |_| {}),
             Self::Accept => verdict(batch, NF_ACCEPT),
@@ -277,13 +258,29 @@ fn expr(batch: &mut Batch, name: &str, inside: impl FnOnce(&mut Batch)) {
     });
 }
 
+/// Loads a constant into `R0`.
+fn immediate(batch: &mut Batch, value: &[u8]) {
+    expr(batch, "immediate", |b| {
+        b.attr_be32(1, reg::R0).value(2, value);
+    });
+}
+
 fn verdict(batch: &mut Batch, verdict: u32) {
     expr(batch, "immediate", |b| {
-        b.attr_be32(1, NFT_REG_VERDICT).nest(2, |b| {
+        b.attr_be32(1, reg::VERDICT).nest(2, |b| {
             b.nest(2, |b| {
                 b.attr_be32(1, verdict);
             });
         });
+    });
+}
+
+fn lookup(batch: &mut Batch, set: &str, to: Option<u32>) {
+    expr(batch, "lookup", |b| {
+        b.attr_str(1, set).attr_be32(2, reg::R0);
+        if let Some(to) = to {
+            b.attr_be32(3, to);
+        }
     });
 }
 
@@ -326,9 +323,7 @@ fn equals(batch: &mut Batch, value: &[u8]) {
 
 fn compare(batch: &mut Batch, how: u32, value: &[u8]) {
     expr(batch, "cmp", |b| {
-        b.attr_be32(1, reg::R0).attr_be32(2, how).nest(3, |b| {
-            b.attr(1, value);
-        });
+        b.attr_be32(1, reg::R0).attr_be32(2, how).value(3, value);
     });
 }
 
@@ -338,12 +333,8 @@ fn mask(batch: &mut Batch, mask: &[u8]) {
         b.attr_be32(1, reg::R0)
             .attr_be32(2, reg::R0)
             .attr_be32(3, length)
-            .nest(4, |b| {
-                b.attr(1, mask);
-            })
-            .nest(5, |b| {
-                b.attr(1, &vec![0; mask.len()]);
-            });
+            .value(4, mask)
+            .value(5, &vec![0; mask.len()]);
     });
 }
 
@@ -389,11 +380,11 @@ pub(crate) fn padded(name: &str) -> [u8; 16] {
     bytes
 }
 
-fn nat(batch: &mut Batch, kind: u32, version: u8, addr: u32, port: Option<u32>) {
+fn nat(batch: &mut Batch, kind: u32, version: u8, port: Option<u32>) {
     expr(batch, "nat", |b| {
         b.attr_be32(1, kind)
             .attr_be32(2, u32::from(version))
-            .attr_be32(3, addr);
+            .attr_be32(3, reg::R0);
         if let Some(port) = port {
             b.attr_be32(5, port);
         }

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::netlink::{
     Attrs, Batch, KernelError, Received, Socket,
-    message::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP},
+    message::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE},
 };
 
 const DELRULE: u16 = message(8);
@@ -124,7 +124,7 @@ pub(crate) fn change_foreign(
     deleted: &[ForeignRule],
     (chain, added): (&ChainName, &[Vec<Expr>]),
     text: &str,
-) -> Result<(), Vec<KernelError>> {
+) -> Result<(), KernelError> {
     let mut batch = Batch::default();
     let edge = family(0, NFNL_SUBSYS_NFTABLES);
     batch.message("", NFNL_MSG_BATCH_BEGIN, 0, &edge);
@@ -147,7 +147,7 @@ pub(crate) fn change_foreign(
             .attr(7, &comment(text));
     }
     batch.message("", NFNL_MSG_BATCH_END, 0, &edge);
-    socket.transact(batch)
+    socket.apply(batch)
 }
 
 pub(super) fn list(
@@ -158,9 +158,7 @@ pub(super) fn list(
 ) -> Result<Vec<Received>, KernelError> {
     let mut found = Vec::new();
     for protocol in FAMILIES {
-        let answers = socket.query(|batch| {
-            batch.message(label, get, NLM_F_DUMP, &family(protocol, 0));
-        })?;
+        let answers = socket.dump(label, get, &family(protocol, 0))?;
         found.extend(answers.into_iter().filter(|answer| answer.kind == new));
     }
     Ok(found)

@@ -10,16 +10,17 @@ mod foreign;
 
 use std::collections::BTreeMap;
 
+use super::{
+    Batch,
+    message::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE},
+};
+use crate::hash::fnv64;
+
 pub(crate) use drops::dropped_sources;
 pub(crate) use dump::{Found, dump, generation, next_generation, own_generation, tables};
 pub(crate) use expr::{Expr, padded, reg};
 pub(crate) use foreign::{
     ChainName, ClosedChain, ForeignRule, change_foreign, closed_chains, foreign_rules,
-};
-
-use super::{
-    Batch,
-    message::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE},
 };
 
 const NFNL_SUBSYS_NFTABLES: u16 = 10;
@@ -143,6 +144,10 @@ pub(crate) struct Set {
 }
 
 impl Set {
+    pub(crate) fn new(name: &'static str, key: &'static [Field], data: Data) -> Self {
+        Self { name, key, data }
+    }
+
     pub(super) fn key_length(&self) -> u32 {
         type_of(self.key).1
     }
@@ -169,6 +174,37 @@ pub(crate) struct Chain {
     pub(crate) name: String,
     pub(crate) base: Option<Base>,
     pub(crate) rules: Vec<Vec<Expr>>,
+}
+
+impl Chain {
+    /// Creates a chain that is reached only by a `goto`.
+    pub(crate) fn regular(name: impl Into<String>, rules: Vec<Vec<Expr>>) -> Self {
+        let name = name.into();
+        Self {
+            name,
+            base: None,
+            rules,
+        }
+    }
+
+    /// Creates a base chain of the type `filter`.
+    pub(crate) fn filter(name: &str, hook: Hook, priority: i32, rules: Vec<Vec<Expr>>) -> Self {
+        Self::regular(name, rules).hooked("filter", hook, priority)
+    }
+
+    /// Creates a base chain of the type `nat`.
+    pub(crate) fn nat(name: &str, hook: Hook, priority: i32, rules: Vec<Vec<Expr>>) -> Self {
+        Self::regular(name, rules).hooked("nat", hook, priority)
+    }
+
+    fn hooked(self, kind: &'static str, hook: Hook, priority: i32) -> Self {
+        let base = Some(Base {
+            kind,
+            hook,
+            priority,
+        });
+        Self { base, ..self }
+    }
 }
 
 /// A table without its elements.
@@ -281,18 +317,12 @@ impl<'a> Transaction<'a> {
     fn create_set(&mut self, set: &Set, id: u32) {
         let table = self.table;
         let (key_type, key_length) = type_of(set.key);
+        let is_map = set.data != Data::None;
         let batch = self
             .message(format!("set {}", set.name), NEWSET, NLM_F_CREATE)
             .attr_str(1, &table.name)
             .attr_str(2, set.name)
-            .attr_be32(
-                3,
-                if set.data == Data::None {
-                    0
-                } else {
-                    NFT_SET_MAP
-                },
-            )
+            .attr_be32(3, if is_map { NFT_SET_MAP } else { 0 })
             .attr_be32(4, key_type)
             .attr_be32(5, key_length);
         match set.data {
@@ -322,9 +352,7 @@ impl<'a> Transaction<'a> {
                 let chain = str::from_utf8(data).expect("chain names are ours");
                 batch.nest(2, |b| expr::goto(b, chain));
             } else if !data.is_empty() {
-                batch.nest(2, |b| {
-                    b.attr(1, data);
-                });
+                batch.value(2, data);
             }
         });
     }
@@ -351,9 +379,7 @@ impl<'a> Transaction<'a> {
                 .nest(3, |b| {
                     for (key, value) in elements.by_ref().take(CHUNK) {
                         b.nest(1, |b| {
-                            b.nest(1, |b| {
-                                b.attr(1, key);
-                            });
+                            b.value(1, key);
                             data(b, value);
                         });
                     }
@@ -378,14 +404,7 @@ pub(super) fn signature(rule: &[Expr]) -> Vec<u8> {
     for expr in rule {
         expr.encode(&mut batch);
     }
-    // FNV-1a, 64 bits: stable between releases, which std's hasher does not promise.
-    let hash = batch
-        .bytes
-        .iter()
-        .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-            (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
-        });
-    comment(&format!("shoal {hash:016x}"))
+    comment(&format!("shoal {:016x}", fnv64(&batch.bytes)))
 }
 
 /// What the kernel keeps of a rule for those who made it: type 0 is the comment in the format of libnftnl's udata.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::{State, ports::Ports, underlay};
 use crate::{
+    apart::{self, Underlay},
     departed::Departed,
     host::NearEnd,
     model::{ApplyError, NetworkState},
@@ -21,13 +22,7 @@ impl State {
         content: &Content,
         errors: &mut Vec<ApplyError>,
     ) -> Result<Ports, ApplyError> {
-        let failed = |doing| {
-            move |source| ApplyError::Network {
-                network: id.to_owned(),
-                doing,
-                source,
-            }
-        };
+        let failed = |doing| ApplyError::network(id, doing);
         if !self.networks.contains_key(id) {
             self.refresh_mtu();
             let network = Network::open(&self.config.pins().join(id)).map_err(|error| {
@@ -103,17 +98,34 @@ impl State {
         Ok(ports)
     }
 
+    /// Creates the namespace that carries traffic between nodes, so that the tunnels are created there.
+    pub(super) fn apply_underlay(
+        &mut self,
+        state: &Arc<NetworkState>,
+        content: &Content,
+        errors: &mut Vec<ApplyError>,
+    ) -> Result<Ports, ApplyError> {
+        let ports = self.apply_network(apart::ID, state, content, errors)?;
+        let network = &self.networks[apart::ID];
+        let slot = network.uplink().expect("it was applied, and has a way out");
+        let local = self.config.uplink_addresses(slot).1;
+        if self.sender() != Some(local) {
+            let underlay = Underlay::open(network.namespace(), local);
+            let underlay = underlay.map_err(|error| KernelError::new("netlink socket", &error));
+            self.underlay =
+                Some(underlay.map_err(ApplyError::network(apart::ID, "open its namespace"))?);
+            self.networks.values_mut().for_each(Network::forget_base);
+        }
+        Ok(ports)
+    }
+
     /// Creates, finds or removes the network's uplink, and configures its host end.
     pub(super) fn apply_uplink(
         &mut self,
         id: &str,
         state: &NetworkState,
     ) -> Result<(), ApplyError> {
-        let failed = |source| ApplyError::Network {
-            network: id.to_owned(),
-            doing: "make the uplink",
-            source,
-        };
+        let failed = ApplyError::network(id, "make the uplink");
         let network = self.networks.get_mut(id).expect("opened before");
         if network.uplink_is_known(state) {
             return Ok(());
@@ -144,24 +156,17 @@ impl State {
             Some(unwanted) if !state.has_uplink() => {
                 let links = self.host.uplinks().map_err(failed)?;
                 let index = links.get(&unwanted).map(|link| link.index);
-                let errors = self.host.delete_uplinks(index);
-                errors
-                    .into_iter()
-                    .next()
-                    .map_or(Ok(()), |error| Err(failed(error)))?;
+                if let Some(error) = self.host.delete_uplinks(index).pop() {
+                    return Err(failed(error));
+                }
                 slot = None;
             }
             _ => {}
         }
         network.set_uplink(slot);
         let end = |slot| (slot, NearEnd::of(state));
-        let errors = self
-            .host
-            .apply_uplinks(&slot.into_iter().map(end).collect());
-        errors
-            .into_iter()
-            .next()
-            .map_or(Ok(()), |error| Err(failed(error)))
+        let ends = slot.into_iter().map(end).collect();
+        self.host.apply_uplinks(&ends).map_err(failed)
     }
 
     /// Creates or removes the network's VXLAN interface.
@@ -191,10 +196,6 @@ impl State {
             }
             _ => Ok(()),
         });
-        made.map_err(|source| ApplyError::Network {
-            network: id.to_owned(),
-            doing: "create the tunnel to other nodes",
-            source,
-        })
+        made.map_err(ApplyError::network(id, "create the tunnel to other nodes"))
     }
 }

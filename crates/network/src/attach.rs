@@ -15,7 +15,7 @@ use crate::{
     model::{AttachError, ContainerEndpoints, Endpoint},
     netlink::{
         Batch, Connections, KernelError, Socket,
-        route::{Link, Mac, mac_of},
+        link::{Link, Mac, mac_of},
     },
     network::{Network, Routing},
     state::{Attached, Container, State},

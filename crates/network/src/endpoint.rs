@@ -9,7 +9,8 @@ use crate::{
     model::{Endpoint, NetworkState},
     netlink::{
         Batch, Net,
-        route::{Mac, Route, TABLE_LOCAL},
+        link::Mac,
+        route::{Route, TABLE_LOCAL},
     },
 };
 

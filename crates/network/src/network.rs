@@ -15,7 +15,8 @@ use crate::{
     model::{NetworkState, Overlay},
     netlink::{
         ALREADY_DELETED, Batch, Connections, KernelError, KernelWork, Net, Socket,
-        route::{Link, Mac, Route, mac_of},
+        link::{Link, Mac, mac_of},
+        route::Route,
     },
     overlay::{self, Mtu, Ways},
     reach::{Asking, Reach},

@@ -36,7 +36,9 @@ use crate::{
     model::{NetworkState, Overlay},
     netlink::{
         Batch, KernelError, Net, Socket, header_bytes,
-        route::{Forwarding, Link, Mac, Route, TABLE_MAIN, Vxlan, mac_of},
+        link::{Link, Mac, Vxlan, mac_of},
+        neighbour::Forwarding,
+        route::{Route, TABLE_MAIN},
         rule::Rule,
     },
 };

@@ -17,7 +17,7 @@ use nix::{
     sys::socket::{MsgFlags, recv, send},
 };
 
-use crate::{model::Overlay, netlink::route::Mac, overlay::mac_of_node, sys};
+use crate::{model::Overlay, netlink::link::Mac, overlay::mac_of_node, sys};
 
 /// A node that owes so many answers is silent. One lost packet, or two, prove nothing.
 const OWED: u32 = 3;

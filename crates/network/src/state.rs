@@ -28,7 +28,7 @@ use crate::{
     host::Host,
     loopback,
     model::{ApplyError, Endpoint, NetworkState, Refusal},
-    netlink::{KernelError, KernelWork, Net, route::Mac},
+    netlink::{KernelError, KernelWork, Net, link::Mac},
     network::Network,
     overlay::{Mtu, between_nodes},
     path::Paths,

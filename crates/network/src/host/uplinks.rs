@@ -14,7 +14,8 @@ use crate::{
     ipv6,
     netlink::{
         Batch, KernelError, Net,
-        route::{Link, Route, mac_of},
+        link::{Link, mac_of},
+        route::Route,
     },
     sys,
     tables::network::UPLINK,

@@ -3,10 +3,13 @@
 //!
 //! The kernel processes a batch during `sendmsg`. All replies are queued when that call returns, so nothing here waits.
 
+mod address;
 mod conntrack;
 mod ip;
+pub(crate) mod link;
 mod listeners;
 mod message;
+pub(crate) mod neighbour;
 pub(crate) mod nft;
 pub(crate) mod route;
 pub(crate) mod rule;

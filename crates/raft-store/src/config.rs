@@ -100,7 +100,7 @@ pub enum TuningError {
 impl RaftTuning {
     /// Validates the settings and converts them to openraft's configuration.
     pub(crate) fn check(&self) -> Result<Config, TuningError> {
-        /// A segment holds its own header and records of ordinary size.
+        /// A segment must fit its header and some ordinary records.
         const MIN_SEGMENT: u64 = 4096;
         let invalid_times = || TuningError::Times {
             heartbeat: self.heartbeat,
@@ -127,7 +127,7 @@ impl RaftTuning {
                 return Err(TuningError::TooSmall { what, least, given });
             }
         }
-        // An entry in a message has to fit what the codec allows.
+        // A message with one entry must fit within the codec's size limit.
         let most = shoal_transport::codec::MAX_ENCODED_BYTES / 4;
         if self.max_command_bytes > most {
             return Err(TuningError::CommandBytes {
@@ -149,14 +149,13 @@ impl RaftTuning {
             // Purging costs one record in the log, whatever the number of entries.
             purge_batch_size: 64,
             enable_pre_vote: Some(true),
-            // A leader that restarts stands for election like everyone else. openraft would let it go
-            // on where it was, but its mark of what is committed reaches the disk late, so that it
-            // could show an older state than it has shown before.
+            // A restarted leader must win a new election. openraft could restore its leadership, but the commit index
+            // is flushed lazily, so the leader could publish an older state than before.
             enable_leader_restore: Some(false),
-            // A leader without a quorum falls silent, so that whoever has one is elected.
+            // A leader without a quorum stops sending heartbeats, so that a member with a quorum can be elected.
             quorum_loss_probe_interval: Some(2 * election_max),
-            // A manager whose disk was set back (a snapshot of its machine, a disk that lost what it had
-            // flushed) gets again what it had. openraft's leader would end over it, and so would the next.
+            // If a manager's disk is rolled back (by a VM snapshot, or by lost writes), resend the missing entries. By
+            // default, this would stop the leader and each of its successors.
             allow_log_reversion: Some(true),
             ..Config::default()
         };

@@ -10,40 +10,40 @@ use std::{
 use shoal_transport::codec::DecodeError;
 
 /// The recovery instructions that are appended to errors about damage.
-pub(crate) const WAY_OUT: &str = "nothing was changed; restore the directory \"swarm\" of the data root from a \
-    backup (docs/operations.md, \"Back up and restore\"), or, if there are other managers, move it away, start the \
-    daemon and join again";
+pub(crate) const RECOVERY_HINT: &str = "nothing was changed; restore the \"swarm\" directory in the data root from a backup \
+    (docs/operations.md, \"Back up and restore\"); if there are other managers, you can instead move that \
+    directory away, start the daemon and join the swarm again";
 
 /// A failure to read or write the log, a snapshot or a key.
 #[derive(Debug, thiserror::Error)]
 pub enum DiskError {
-    #[error("{action} {}", path.display())]
+    #[error("failed to {action} {}", path.display())]
     Io {
         action: &'static str,
         path: PathBuf,
         #[source]
         source: io::Error,
     },
-    #[error("{} is damaged at offset {offset}: {reason}; {}", path.display(), WAY_OUT)]
+    #[error("{} is damaged at offset {offset}: {reason}; {}", path.display(), RECOVERY_HINT)]
     Damaged {
         path: PathBuf,
         offset: u64,
         reason: String,
     },
-    #[error("read the record at offset {offset} of {}", path.display())]
+    #[error("failed to decode the record at offset {offset} of {}", path.display())]
     Record {
         path: PathBuf,
         offset: u64,
         #[source]
         source: DecodeError,
     },
-    #[error("{} is missing while later files of the log are there; {}", path.display(), WAY_OUT)]
+    #[error("{} is missing, but later segments of the raft log exist; {}", path.display(), RECOVERY_HINT)]
     MissingSegment { path: PathBuf },
-    #[error("the log of this manager is missing: {} holds none of its files; {}", dir.display(), WAY_OUT)]
+    #[error("the log of this manager is missing: {} has no log segments; {}", dir.display(), RECOVERY_HINT)]
     MissingLog { dir: PathBuf },
     #[error(
         "entries {from} to {to} are missing from the log in {}, because its oldest files are missing; {}",
-        dir.display(), WAY_OUT
+        dir.display(), RECOVERY_HINT
     )]
     MissingEntries { dir: PathBuf, from: u64, to: u64 },
     #[error(
@@ -71,7 +71,7 @@ pub enum DiskError {
     },
     #[error(
         "there is no snapshot in {} for the entries up to {index}, which were purged from the log; {}",
-        dir.display(), WAY_OUT
+        dir.display(), RECOVERY_HINT
     )]
     MissingSnapshot { dir: PathBuf, index: u64 },
 }

@@ -31,7 +31,7 @@ pub(crate) struct Feed(Arc<Inner>);
 
 struct Inner {
     ring: Mutex<Ring>,
-    /// The newest version; closed when the store is.
+    /// The newest version. The channel closes when the store is dropped.
     newest: watch::Sender<Version>,
     limits: FeedLimits,
 }
@@ -47,7 +47,7 @@ pub(crate) struct FeedLimits {
 struct Ring {
     commits: VecDeque<Arc<Commit>>,
     changes: usize,
-    /// Commits after this version, and no others, are here.
+    /// The ring holds exactly the commits after this version.
     floor: Version,
     newest: Version,
 }

@@ -16,11 +16,11 @@ use aws_lc_rs::hkdf;
 use shoal_transport::lock::Seal;
 use zeroize::Zeroize;
 
-use crate::disk::{DiskError, WAY_OUT, sync_dir};
+use crate::disk::{DiskError, RECOVERY_HINT, sync_dir};
 
 pub(crate) const KEY_BYTES: usize = 32;
 pub(crate) const KEY_ID_BYTES: usize = 16;
-/// More than a sealed key takes.
+/// An upper bound for the size of an encrypted key file.
 const LONGEST_FILE: usize = 256;
 
 /// The random 256-bit key that protects one member's files. It is wiped from memory when dropped, and never formatted.
@@ -39,7 +39,7 @@ pub enum KeyError {
     Length { path: PathBuf, found: usize },
     #[error(
         "{} is missing, and without it the cluster state of this manager cannot be read; {}",
-        path.display(), WAY_OUT
+        path.display(), RECOVERY_HINT
     )]
     Missing { path: PathBuf },
     #[error("{} is locked; reading it requires the swarm's unlock key", path.display())]
@@ -67,7 +67,7 @@ impl DataKey {
         let key = Self::generate();
         let temporary = beside(path);
         let written = write_new(&temporary, &key.0);
-        // A link, and not a rename, so that a key that is there by now is not replaced.
+        // Unlike a rename, a link cannot replace a key that was created concurrently.
         let linked = written.and_then(|()| fs::hard_link(&temporary, path));
         let removed = fs::remove_file(&temporary);
         match linked {
@@ -78,7 +78,7 @@ impl DataKey {
             }
             Err(error) => return Err(io("write")(error).into()),
         }
-        removed.map_err(io("clean up beside"))?;
+        removed.map_err(io("remove the temporary copy of"))?;
         sync_dir(parent(path)).map_err(io("write"))?;
         Ok(key)
     }
@@ -204,13 +204,13 @@ pub(crate) fn random<const N: usize>() -> [u8; N] {
     bytes
 }
 
-/// A new name in the same directory.
+/// Returns a unique temporary path in the same directory.
 fn beside(path: &Path) -> PathBuf {
     let suffix: [u8; 8] = random();
     path.with_extension(format!("{:016x}.tmp", u64::from_ne_bytes(suffix)))
 }
 
-/// Removes what writers that were killed have left beside the file: it may be the key in the clear.
+/// Removes temporary files left by killed processes, because they may contain the unencrypted key.
 fn sweep(path: &Path) -> io::Result<()> {
     for entry in fs::read_dir(parent(path))? {
         let other = entry?.path();

@@ -17,7 +17,7 @@ use crate::{
     wal::{Done, Wal},
 };
 
-/// As much as goes into one message to a follower.
+/// The maximum size of the entries in one message to a follower.
 const MESSAGE_BYTES: usize = 1 << 20;
 
 #[derive(Clone)]
@@ -96,7 +96,7 @@ impl RaftLogStorage<TypeConfig> for Log {
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        // What the log does not hold after a crash cannot be applied, whatever the mark says.
+        // After a crash, the commit index can be ahead of the log. Missing entries cannot be applied.
         let committed = self.wal.marks().committed.min(self.wal.last());
         Ok(committed.map(Into::into))
     }

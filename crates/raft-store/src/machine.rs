@@ -19,11 +19,11 @@ use crate::{
     stored::SnapshotHead,
 };
 
-/// Readers get a new state, and proposers their answers, at least this often.
+/// The maximum number of entries to apply before publishing the state and answering proposers.
 const BATCH: usize = 1024;
-/// What an entry takes in the log beside its command, about.
+/// The approximate size of a log entry without its command.
 const ENTRY_BYTES: u64 = 64;
-/// Between attempts to write a snapshot while the disk is full.
+/// The delay between attempts to write a snapshot, for example while the disk is full.
 const RETRY: Duration = Duration::from_secs(5);
 
 pub(crate) type Raft = openraft::Raft<TypeConfig, Machine>;
@@ -32,9 +32,9 @@ pub(crate) struct Machine {
     state: State,
     last: Option<LogId>,
     membership: StoredMembership,
-    /// What the entries applied since the newest snapshot take in the log, in bytes.
+    /// The size of the entries applied since the newest snapshot.
     log_bytes: u64,
-    /// How many these entries are.
+    /// The number of those entries.
     log_entries: u64,
     shown: Arc<watch::Sender<Arc<State>>>,
     feed: Feed,
@@ -64,7 +64,7 @@ impl Machine {
         }
     }
 
-    /// Applies one entry; what it changed goes to `commits`.
+    /// Applies one entry, and appends its changes to `commits`.
     fn entry(&mut self, entry: Entry, commits: &mut Vec<Commit>) -> Outcome {
         let id = entry.log_id;
         let version = Version(id.index);
@@ -94,14 +94,14 @@ impl Machine {
         Outcome(Ok(Applied { version }))
     }
 
-    /// Whether the log since the last snapshot has as many entries as the cluster's settings say; `None` if they leave it to us.
+    /// Returns whether the cluster's snapshot interval has passed, or `None` if no interval is set.
     fn has_interval_passed(&self) -> Option<bool> {
         let interval = self.state.cluster()?.snapshots.interval;
         (interval > 0).then_some(self.log_entries >= interval)
     }
 
-    /// Whether a snapshot now is asked for, or else worth its cost: the log since the last one has outgrown it. So what is
-    /// written for snapshots is at most what is written for entries, and the log at most about doubles the room they take.
+    /// Returns whether a snapshot is due. Without a configured interval, it is due once the new entries are larger than
+    /// the last snapshot. Snapshots then cause no more writes than the log, and the log at most doubles the disk use.
     fn is_snapshot_due(&self) -> bool {
         if let Some(is_due) = self.has_interval_passed() {
             return is_due;
@@ -110,9 +110,9 @@ impl Machine {
         self.log_bytes >= written
     }
 
-    /// Shows the state as it is now.
+    /// Publishes the current state and its commits.
     fn show(&self, commits: Vec<Commit>) {
-        // The state first: who hears of a commit finds it there.
+        // Publish the state first, so that it includes every commit that a receiver sees.
         self.shown.send_replace(Arc::new(self.state.clone()));
         self.feed.push(commits, self.state.version());
     }
@@ -215,8 +215,8 @@ pub(crate) struct Builder {
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
     type SnapshotData = SnapshotFile;
 
-    /// Tries until it works or the store is shut down: for openraft an error here would be the end of
-    /// this member, and a full disk need not be.
+    /// Retries until it succeeds or the store is shut down. openraft would stop this member on an error, but a full
+    /// disk can be temporary.
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         loop {
             let (snapshots, head, state) = (
@@ -233,7 +233,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
                 Err(error) => error,
             };
             tracing::error!(%error, "failed to write a raft snapshot; the log keeps growing");
-            // Cancel-safe: a timer and a token hold nothing.
+            // Both branches are cancel safe.
             tokio::select! {
                 () = tokio::time::sleep(RETRY) => {}
                 () = self.stopped.cancelled() => return Err(error),

@@ -70,7 +70,7 @@ impl fmt::Debug for Proposal {
     }
 }
 
-/// Says how much, not what: commands hold secrets, and openraft writes its requests to the log.
+/// Prints only the size, because commands contain secrets and openraft logs its requests.
 impl fmt::Display for Proposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let changes = self.command.changes.len();

@@ -46,14 +46,14 @@ pub(crate) enum FrameError {
 
 /// The location of a frame. The frame fails authentication at any other location.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct Location {
     /// Identifies the file.
     pub(crate) context: u64,
     /// The offset of the frame's first byte in the file.
     pub(crate) offset: u64,
 }
 
-impl Place {
+impl Location {
     fn with(self, batch: u64) -> [u8; 24] {
         let mut bytes = [0; 24];
         bytes[..8].copy_from_slice(&self.context.to_le_bytes());
@@ -65,7 +65,7 @@ impl Place {
 
 impl Frame<'_> {
     /// Decrypts the frame and returns the encoded value.
-    pub(crate) fn open(&self, sealer: &Sealer, place: Place) -> Result<Vec<u8>, BadSeal> {
+    pub(crate) fn open(&self, sealer: &Sealer, place: Location) -> Result<Vec<u8>, BadSeal> {
         let (nonce, sealed) = self.sealed.split_first_chunk().ok_or(BadSeal)?;
         let mut bytes = sealed.to_vec();
         let opened = sealer.open(*nonce, &place.with(self.batch), &mut bytes)?;
@@ -78,7 +78,7 @@ impl Frame<'_> {
 /// Appends `value` to `file` and returns the number of bytes written. The nonce must not be reused.
 pub(crate) fn append<T: Serialize>(
     file: &mut Vec<u8>,
-    place: Place,
+    place: Location,
     batch: u64,
     value: &T,
     sealer: &Sealer,
@@ -147,7 +147,7 @@ pub(crate) fn claimed_size(header: &[u8; HEADER_BYTES]) -> usize {
 
 /// Returns the offset of the first intact frame whose batch number is `from` or higher.
 pub(crate) fn find_batch(bytes: &[u8], context: u64, from: u64) -> Option<usize> {
-    // Batches count fsyncs, so a number far beyond is chance, not a frame.
+    // Batch numbers count flushes, so a much higher number is random data and not a frame.
     let plausible = from..from.saturating_add(1 << 40);
     (0..bytes.len()).step_by(ALIGN).find(|at| {
         let Some(header) = bytes[*at..].first_chunk::<HEADER_BYTES>() else {
@@ -186,7 +186,7 @@ mod tests {
 
     use super::*;
 
-    const PLACE: Place = Place {
+    const PLACE: Location = Location {
         context: 5,
         offset: 80,
     };
@@ -211,7 +211,7 @@ mod tests {
         let opened = frame.open(&sealer(), PLACE).expect("it is ours");
         assert_eq!(opened, [1, 2, b'a', b'b']);
         assert!(frame.last_of_batch && frame.batch == 2 && frame.size == 48);
-        let elsewhere = Place {
+        let elsewhere = Location {
             offset: 88,
             ..PLACE
         };
@@ -226,7 +226,7 @@ mod tests {
         #[test]
         fn any_flipped_bit_is_noticed(payload in ".{0,40}", bit in 0usize..2000) {
             let mut file = Vec::new();
-            let place = Place { context: 1, offset: 0 };
+            let place = Location { context: 1, offset: 0 };
             append(&mut file, place, 1, &payload, &sealer(), [1; 12]).expect("encodes");
             let bit = bit % (file.len() * 8);
             file[bit / 8] ^= 1 << (bit % 8);

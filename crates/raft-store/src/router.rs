@@ -158,7 +158,7 @@ impl Peers for Port {
 
     fn is_gone<'a>(&'a self, peer: &'a Peer) -> BoxFuture<'a, bool> {
         let refused = self.router.member(peer).is_err();
-        // On a cut link not even that is heard.
+        // A cut link also drops the connection refusal.
         let cut = |from, to| self.router.is_cut(from, to);
         let heard = !cut(self.from, peer.id) && !cut(peer.id, self.from);
         Box::pin(std::future::ready(refused && heard))
@@ -181,7 +181,7 @@ impl Peers for Port {
     }
 }
 
-/// Calls that begin in the order in which they are made, as they do on a connection.
+/// Calls that start in the order they were sent, as on a real connection.
 struct Calls {
     port: Port,
     to: Peer,

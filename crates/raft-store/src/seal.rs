@@ -128,7 +128,7 @@ impl FileKey {
         let salt = random();
         let mut wrapped = [0; WRAPPED_BYTES];
         wrapped[..KEY_BYTES].copy_from_slice(&self.0);
-        // The key that wraps is of this salt alone, and seals this once.
+        // The wrapping key is unique to this salt and is used once, so a fixed nonce is safe.
         let wrapper = wrapper(key, &salt);
         let tag = wrapper.seal([0; NONCE_BYTES], &[], &mut wrapped[..KEY_BYTES]);
         wrapped[KEY_BYTES..].copy_from_slice(&tag);

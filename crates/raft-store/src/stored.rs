@@ -56,7 +56,7 @@ impl Item {
         const FIXED: usize = 128;
         match &self.body {
             Body::Blank => FIXED,
-            // The decoded command beside the encoded one.
+            // Counts both the decoded and the encoded command.
             Body::Command(proposal) => FIXED + 4 * proposal.encoded_len(),
             Body::Members(members) => FIXED + 64 * members.addresses.len(),
         }
@@ -136,8 +136,7 @@ impl From<Members> for Membership<u64, BasicNode> {
             .into_iter()
             .map(|(id, addr)| (id, BasicNode::new(addr)))
             .collect();
-        // The group without members, which a member that has no group yet starts from, is refused by
-        // the one and made by the other.
+        // A member without a group starts from an empty membership, which only `new_with_defaults` accepts.
         Self::new(members.configs.clone(), nodes)
             .unwrap_or_else(|_| Self::new_with_defaults(members.configs, []))
     }

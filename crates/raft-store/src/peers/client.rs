@@ -24,19 +24,19 @@ use crate::{
     wal::Wal,
 };
 
-/// Where the group's membership says that a member is.
-type Whereabouts = Box<dyn Fn(u64) -> Option<String> + Send + Sync>;
+/// Looks up a member's address in the group's membership.
+type AddressLookup = Box<dyn Fn(u64) -> Option<String> + Send + Sync>;
 
 /// Implements openraft's network interface.
 #[derive(Clone)]
 pub(crate) struct Network {
     me: u64,
     /// Empty until the group is known.
-    whereabouts: Arc<OnceLock<Whereabouts>>,
-    /// Knows the group.
+    address_lookup: Arc<OnceLock<AddressLookup>>,
+    /// Provides the group number.
     wal: Wal,
     pub(super) peers: Arc<dyn Peers>,
-    /// For one message with entries, which the other side answers from its disk.
+    /// The timeout for a message with entries, which the peer must flush before it responds.
     pub(super) append_limit: Duration,
     pub(super) snapshot_idle: Duration,
 }
@@ -45,7 +45,7 @@ impl Network {
     pub(crate) fn new(me: u64, wal: Wal, peers: Arc<dyn Peers>, tuning: &RaftTuning) -> Self {
         Self {
             me,
-            whereabouts: Arc::default(),
+            address_lookup: Arc::default(),
             wal,
             peers,
             append_limit: tuning.election_max,
@@ -56,7 +56,7 @@ impl Network {
     /// Sets the function that looks up a member's address. Only the first call has an effect.
     pub(crate) fn follow(&self, find: impl Fn(u64) -> Option<String> + Send + Sync + 'static) {
         // A second one would say the same.
-        let _ = self.whereabouts.set(Box::new(find));
+        let _ = self.address_lookup.set(Box::new(find));
     }
 
     pub(super) fn client(&self, target: u64, node: &BasicNode, lane: Lane) -> Client {
@@ -112,22 +112,22 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 pub(crate) struct Client {
     pub(super) network: Network,
     pub(super) peer: Peer,
-    /// From the last stream of entries, with nothing unanswered on it.
+    /// The idle connection left by the previous stream of entries.
     pub(super) line: Mutex<Option<Box<dyn Line>>>,
-    /// The last attempt to open one failed.
+    /// Whether the last connection attempt failed.
     is_missed: bool,
 }
 
-/// An answer that makes no sense, or none at all.
+/// A request that got no response, or an invalid one.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CallError {
-    #[error("send a request to raft member {id}")]
+    #[error("failed to encode a request to raft member {id}")]
     Encode {
         id: RaftId,
         #[source]
         source: codec::EncodeError,
     },
-    #[error("decode the response of raft member {id}")]
+    #[error("failed to decode the response of raft member {id}")]
     Decode {
         id: RaftId,
         #[source]
@@ -140,9 +140,9 @@ pub(super) enum CallError {
 }
 
 impl Client {
-    /// openraft keeps a client for as long as its member is one, and members move.
+    /// Refreshes the peer's address. openraft keeps a client even if its member's address changes.
     pub(super) fn find_peer(&mut self) {
-        let find = self.network.whereabouts.get();
+        let find = self.network.address_lookup.get();
         let Some(addr) = find.and_then(|find| find(self.peer.id.0)) else {
             return;
         };
@@ -156,7 +156,7 @@ impl Client {
         let envelope = Envelope {
             from: self.network.me,
             to: self.peer.id.0,
-            // One that has no group has nobody to talk to.
+            // A member without a group has no peers, so the default is never sent.
             group: self.network.wal.marks().group.unwrap_or_default(),
             request,
         };
@@ -179,8 +179,8 @@ impl Client {
         option: &RPCOption,
     ) -> Result<Response, CallError> {
         self.find_peer();
-        // openraft allows every message the time between two heartbeats. For entries that is too short
-        // when a disk is slow, and each would be sent again and again; it holds no stream to it.
+        // openraft's timeout is one heartbeat interval. On a slow disk, that is too short for entries, which would be
+        // resent forever.
         let limit = match (&request, self.peer.lane) {
             (Request::Append(_), Lane::Log) => self.network.append_limit,
             _ => option.soft_ttl(),
@@ -225,7 +225,7 @@ impl Client {
 impl From<CallError> for RPCError<TypeConfig> {
     fn from(error: CallError) -> Self {
         match &error {
-            // Lost in between: try again at once.
+            // The message may have been lost, so retry immediately.
             CallError::Peer(PeerError::Timeout { .. }) => Self::Network(NetworkError::new(&error)),
             _ => Self::Unreachable(Unreachable::new(&error)),
         }

@@ -35,7 +35,7 @@ pub(crate) enum Request {
         vote: Ballot,
         head: SnapshotHead,
         bytes: u64,
-        /// What its records are sealed under.
+        /// The key that encrypts the snapshot's records.
         key: FileKey,
     },
 }
@@ -67,7 +67,7 @@ pub(crate) enum Response {
     Append(AppendAnswer),
     Vote(VoteAnswer),
     Transfer(TransferAnswer),
-    /// The vote of the one who got the snapshot.
+    /// The vote of the member that received the snapshot.
     Snapshot(Ballot),
 }
 

@@ -26,12 +26,11 @@ use super::{
 };
 use crate::raft::{LogId, TypeConfig};
 
-/// One is on its way while the other member has another on its disk's queue.
+/// The maximum number of unanswered requests: one in transit, and one that the peer is flushing.
 const AHEAD: usize = 2;
 
-/// A message that only says what is committed waits this long for one with entries, which says it as
-/// well: while there is work for the log it would be as many messages again, and what a follower shows
-/// a little later nobody waits for.
+/// How long a message with only a commit index waits to be replaced by one with entries. Under load this halves the
+/// number of messages, and nothing waits for a follower to apply a commit.
 const HOLD: Duration = Duration::from_millis(5);
 
 type Append = AppendEntriesRequest<TypeConfig>;
@@ -65,10 +64,10 @@ struct Pipeline<'s, S> {
     client: &'s mut Client,
     line: Box<dyn Line>,
     requests: S,
-    /// No request will come any more.
+    /// Whether the request stream has ended.
     ended: bool,
     unanswered: VecDeque<Sent>,
-    /// A request without entries, and until when it waits for a better one.
+    /// A delayed request without entries, and its deadline.
     held: Option<(Append, Instant)>,
 }
 
@@ -80,7 +79,7 @@ struct Sent {
 }
 
 impl<S: Stream<Item = Append> + Send + Unpin> Pipeline<'_, S> {
-    /// The next answer; `None` when there are no more requests and each has its answer.
+    /// Returns the next response, or `None` once the stream has ended and every request is answered.
     async fn next(&mut self) -> Option<Answer> {
         loop {
             let more = !self.ended && self.unanswered.len() < AHEAD;
@@ -91,8 +90,8 @@ impl<S: Stream<Item = Append> + Send + Unpin> Pipeline<'_, S> {
             let due = self.unanswered.front().map(|sent| sent.due);
             let held = self.held.as_ref().map(|(_, until)| *until);
             let alarm = due.into_iter().chain(held).min();
-            // An answer that is partly there stays on its line, and a request that is being made in
-            // its stream, so that nothing is lost with the arms that are dropped.
+            // All branches are cancel safe: partial responses stay in the connection, and pending requests in the
+            // stream.
             let said = tokio::select! {
                 biased;
                 answer = self.line.hear(), if waits => {
@@ -124,7 +123,7 @@ impl<S: Stream<Item = Append> + Send + Unpin> Pipeline<'_, S> {
         };
         let takes_over = |(held, _): &(Append, Instant)| held.prev_log_id == request.prev_log_id;
         if self.held.as_ref().is_some_and(takes_over) {
-            // An answer to the newer one stands for both.
+            // The newer request replaces the delayed one.
             self.held = None;
         }
         self.say_held().await?;
@@ -173,8 +172,8 @@ impl<S: Stream<Item = Append> + Send + Unpin> Pipeline<'_, S> {
     }
 }
 
-/// Worth another try at once, on another line: that the member cannot be reached shows when that is
-/// opened.
+/// Converts an error so that openraft retries immediately on a new connection, unless the peer rejected the request. An
+/// unreachable peer is detected when that connection is opened.
 fn lost(error: &CallError) -> RPCError<TypeConfig> {
     match error {
         CallError::Peer(PeerError::Refused { .. }) => {
@@ -202,7 +201,7 @@ mod tests {
         peers::{
             Envelope, Lane, Network, NoPeers,
             message::{self, AppendAnswer},
-            rpc::CALL_AGAIN,
+            rpc::RECONNECT_DELAY,
         },
         raft::{Entry, Vote},
         stored::{Ballot, Body, Item, Point},
@@ -334,7 +333,7 @@ mod tests {
         let answers = ends.client.stream_append(stream::pending(), option).await;
         let error = answers.err().expect("there is no way to any member");
         assert!(matches!(error, RPCError::Unreachable(_)), "{error}");
-        assert!(began.elapsed() >= CALL_AGAIN);
+        assert!(began.elapsed() >= RECONNECT_DELAY);
     }
 
     #[tokio::test]

@@ -27,10 +27,10 @@ use crate::{
     stored::{Ballot, SnapshotHead},
 };
 
-/// Pause before a member that could not be reached is called again.
-pub(super) const CALL_AGAIN: Duration = Duration::from_millis(100);
+/// The delay before reconnecting to an unreachable member.
+pub(super) const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 
-/// What openraft wants for a stream of requests: answers in their order, once there is a way to the peer.
+/// The result of `stream_append`: once connected, a stream of responses in request order.
 type Answers<'s> = BoxFuture<
     's,
     Result<
@@ -64,8 +64,9 @@ impl RaftNetworkV2<TypeConfig> for Client {
             match self.line().await {
                 Ok(line) => Ok(pipeline::run(self, line, input)),
                 Err(error) => {
-                    // openraft pauses before it gives a request, and comes back at once while none was taken.
-                    sleep(CALL_AGAIN).await;
+                    // openraft backs off only when a request is taken from its stream. Without this delay, it would
+                    // reconnect in a busy loop.
+                    sleep(RECONNECT_DELAY).await;
                     Err(error.into())
                 }
             }
@@ -127,7 +128,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         let body = SnapshotBody::new(snapshot.snapshot);
         let peers = &self.network.peers;
         let idle = self.network.snapshot_idle;
-        // The transfer may be dropped at any point: the other side throws away what is not whole.
+        // The transfer is cancel safe, because the peer discards an incomplete snapshot.
         let answer = tokio::select! {
             answer = peers.send_snapshot(&self.peer, request, body, idle) => answer,
             closed = cancel => return Err(closed.into()),

@@ -47,7 +47,7 @@ pub enum PeerError {
     #[error("no transport is configured to reach raft member {id} at {addr:?}")]
     NoTransport { id: RaftId, addr: String },
     /// The peer received the request but could not handle it.
-    #[error("raft member {id} refused: {reason}")]
+    #[error("raft member {id} rejected the request: {reason}")]
     Refused { id: RaftId, reason: String },
 }
 
@@ -161,7 +161,7 @@ impl SnapshotBody {
     }
 }
 
-/// Reads block for as long as one read of a local file takes, which the page cache mostly answers.
+/// Each read blocks on a local file, which is usually in the page cache.
 impl AsyncRead for SnapshotBody {
     fn poll_read(
         mut self: Pin<&mut Self>,

@@ -20,7 +20,7 @@ use shoal_types::{Timestamp, Version};
 use crate::{
     disk::DiskError,
     key::{DataKey, KEY_ID_BYTES, KeyRing},
-    record::{self, FrameError, HEADER_BYTES, Place},
+    record::{self, FrameError, HEADER_BYTES, Location},
     seal::{FileKey, Nonces, SALT_BYTES, Sealer, WRAPPED_BYTES, WrappedKey},
     stored::SnapshotHead,
 };
@@ -28,16 +28,16 @@ use crate::{
 /// The size of the file header: magic, format, data key ID, wrapping salt, wrapped key, CRC-32 and padding.
 pub(super) const FILE_HEADER_BYTES: usize = 120;
 const MAGIC: &[u8; 8] = b"SHOALSNP";
-/// Snapshots without a header are of before they were sealed.
+/// Format 1 had no header and was not encrypted.
 const FORMAT: u32 = 2;
 const KEY_AT: usize = 16;
 const SALT_AT: usize = KEY_AT + KEY_ID_BYTES;
 const WRAPPED_AT: usize = SALT_AT + SALT_BYTES;
 const CRC_AT: usize = WRAPPED_AT + WRAPPED_BYTES;
 
-/// Tells the records of a snapshot from those of a log.
+/// Distinguishes snapshot records from log records.
 const CONTEXT: u64 = u64::from_le_bytes(*b"snapshot");
-/// Written with one call each time this much has come together.
+/// The size of the write buffer.
 const WRITE_BYTES: usize = 1 << 20;
 /// No record is larger; a length field that claims more is damage.
 const MAX_RECORD_BYTES: usize = codec::MAX_ENCODED_BYTES + 64;
@@ -49,7 +49,7 @@ enum Part<O> {
     End {
         objects: u64,
     },
-    /// Follows the head. Snapshots without it are of times before it was kept.
+    /// Follows the head. Older snapshots do not have it.
     Clock(Timestamp),
 }
 
@@ -95,7 +95,7 @@ pub(super) fn key_of(path: &Path, keys: &KeyRing) -> Result<FileKey, DiskError> 
         || number(CRC_AT) != crc32fast::hash(&header[..CRC_AT])
         || padding.iter().any(|b| *b != 0)
     {
-        return Err(damaged("the file's header"));
+        return Err(damaged("the file header is invalid"));
     }
     if number(8) != FORMAT {
         return Err(DiskError::Format {
@@ -136,7 +136,7 @@ pub(super) fn write(
     let sealer = key.sealer();
     let mut put = |buffer: &mut Vec<u8>, part: &Part<StoredObject>| {
         number += 1;
-        let place = Place {
+        let place = Location {
             context: CONTEXT,
             offset,
         };
@@ -202,7 +202,7 @@ struct Reader {
     path: PathBuf,
     file: BufReader<File>,
     sealer: Sealer,
-    /// Behind the header.
+    /// The read offset, counted from the end of the header.
     offset: u64,
     number: u64,
     frame: Vec<u8>,
@@ -237,7 +237,7 @@ impl Reader {
         self.fill(&mut frame[HEADER_BYTES..])?;
         let value = match record::parse(&frame, CONTEXT) {
             Ok(Some(parsed)) if parsed.batch == self.number + 1 => {
-                let place = Place {
+                let place = Location {
                     context: CONTEXT,
                     offset: self.offset,
                 };
@@ -269,7 +269,7 @@ impl Reader {
         })
     }
 
-    /// In the file.
+    /// Returns the read offset, counted from the start of the file.
     fn at(&self) -> u64 {
         FILE_HEADER_BYTES as u64 + self.offset
     }

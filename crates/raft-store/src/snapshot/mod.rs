@@ -34,7 +34,7 @@ use crate::{
 };
 
 const SUFFIX: &str = ".snapshot";
-/// How many there are at least, once there have been so many.
+/// The minimum number of snapshots to keep.
 const KEPT: usize = 2;
 const COPY_BYTES: usize = 1 << 18;
 
@@ -47,14 +47,14 @@ pub(crate) struct Snapshots(Arc<Inner>);
 struct Inner {
     dir: PathBuf,
     keys: KeyRing,
-    /// The newest; also held while files are renamed and removed.
+    /// The newest snapshot. The lock is also held while files are renamed or removed.
     current: Mutex<Option<(SnapshotHead, SnapshotFile)>>,
     temporary: AtomicU64,
-    /// Somebody waits for one of now.
+    /// Whether a caller has requested a snapshot of the current state.
     wanted: AtomicBool,
-    /// The settings ask for one.
+    /// Notified when the cluster's snapshot interval has passed.
     due: Notify,
-    /// Work on the disk that is under way.
+    /// The disk operations in progress.
     work: TaskTracker,
 }
 
@@ -71,10 +71,10 @@ pub(crate) struct InLog {
 #[derive(Debug, Clone)]
 pub(crate) struct SnapshotFile {
     file: Arc<File>,
-    /// Of the records, which follow the header.
+    /// The size of the records, without the header.
     bytes: u64,
     key: FileKey,
-    /// Set for one that was received, and is not a snapshot of ours yet.
+    /// Set if the snapshot was received but is not installed yet.
     received: Option<Arc<Received>>,
 }
 
@@ -85,13 +85,13 @@ struct Received {
     state: State,
 }
 
-/// A file without a proper name. It goes with this, unless it was renamed.
+/// A temporary file, which is deleted on drop unless it was renamed.
 #[derive(Debug)]
 struct Temporary(PathBuf);
 
 impl Drop for Temporary {
     fn drop(&mut self) {
-        // Usually gone already, under its new name.
+        // The file has usually been renamed already.
         let _ = fs::remove_file(&self.0);
     }
 }
@@ -150,7 +150,7 @@ impl Snapshots {
                     found = Some((head, state, file));
                     break;
                 }
-                // It was received, and the log has not been purged up to it yet.
+                // The snapshot is ahead of the log, so the log cannot replace it.
                 Err(error) if last_of(&path) > log.last.map(|last| last.index) => {
                     return Err(error);
                 }
@@ -167,7 +167,7 @@ impl Snapshots {
             }));
         }
         create_dir(dir)?;
-        remove_unfinished(dir).map_err(DiskError::io("clean", dir))?;
+        remove_unfinished(dir).map_err(DiskError::io("remove temporary files from", dir))?;
         if let Some(error) = first_error {
             tracing::warn!(
                 error = %error,
@@ -194,7 +194,7 @@ impl Snapshots {
     /// Checks that these keys can open every snapshot that has an intact header. Changes nothing. Blocks on the disk.
     pub(crate) fn check_keys(dir: &Path, keys: &KeyRing) -> Result<(), DiskError> {
         for path in Self::list(dir)? {
-            // Damage is judged later, when it is known what is needed.
+            // Damage is handled later, once it is known which snapshot is needed.
             if let Err(error @ (DiskError::OtherKey { .. } | DiskError::Format { .. })) =
                 file::key_of(&path, keys)
             {
@@ -223,7 +223,7 @@ impl Snapshots {
             current: self.0.keys.current.clone(),
             older: Vec::new(),
         };
-        // Held so that none is removed meanwhile.
+        // The lock prevents concurrent removals.
         let _held = self.0.current.lock();
         let mut paths = list(&self.0.dir).unwrap_or_default().into_iter();
         paths.any(|path| file::key_of(&path, &current).is_err())
@@ -280,7 +280,7 @@ impl Snapshots {
         file::write(&mut file, &key, head, state)?;
         let file = SnapshotFile::new(file, key, None)?;
         self.adopt(&temporary, head, &file, kept(state))?;
-        // When a newer one was installed meanwhile, that one counts.
+        // Return a newer snapshot if one was installed meanwhile.
         Ok(self.current().unwrap_or_else(|| (head.clone(), file)))
     }
 
@@ -295,7 +295,7 @@ impl Snapshots {
         })
     }
 
-    /// A new file that holds the header.
+    /// Creates the file and writes its header.
     fn begin(&self, temporary: &Temporary, key: &FileKey) -> io::Result<File> {
         let mut file = file::create(&temporary.0)?;
         file.write_all(&file::header(key, &self.0.keys.current))?;
@@ -335,7 +335,7 @@ impl Snapshots {
         Ok(file.received.expect("a snapshot that was received says so"))
     }
 
-    /// Gives a finished file its name, and lets all go but the newest ones.
+    /// Renames a finished file to its final name, and deletes all but the newest `kept` snapshots.
     fn adopt(
         &self,
         temporary: &Temporary,
@@ -394,13 +394,13 @@ impl Incoming {
     }
 }
 
-/// How many snapshots the settings in `state` leave there.
+/// Returns the number of snapshots to keep, according to the settings in `state`.
 fn kept(state: &State) -> usize {
     let older = state.cluster().map_or(0, |cluster| cluster.snapshots.older);
     usize::try_from(older).map_or(usize::MAX, |older| older.saturating_add(1).max(KEPT))
 }
 
-/// Removes what a crash left unfinished. Only while nothing else uses the directory.
+/// Removes temporary files left by a crash. Call this only while the directory is unused.
 fn remove_unfinished(dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
@@ -411,7 +411,7 @@ fn remove_unfinished(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The name of a snapshot of what was there after this entry. Names sort as their entries do.
+/// Returns the file name of a snapshot that ends at this entry. Names sort in log order.
 fn name_of(last: Option<Point>) -> String {
     let (index, term) = last.map_or((0, 0), |last| (last.index, last.term));
     format!("{index:016x}-{term:016x}{SUFFIX}")

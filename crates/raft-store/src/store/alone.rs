@@ -27,7 +27,7 @@ use crate::{
     wal::{Done, Wal},
 };
 
-/// How much of the log is looked at at a time.
+/// The number of bytes to read from the log at once.
 const READ_BYTES: usize = 4 << 20;
 
 /// Returns a random, non-zero group number. Zero means "no group".
@@ -46,7 +46,7 @@ pub(super) fn make(
     let io = |source| DiskError::io("create a new raft group in", dir)(source);
     let in_snapshot = snapshot.and_then(|head| head.last);
     if in_snapshot.map(|at| at.index) > wal.last().map(|at| at.index) {
-        // Its log ends before: it was received, and nothing was written since.
+        // The log ends before the snapshot, because nothing was written after the snapshot was received.
         wal.purge(in_snapshot.expect("it is greater than something"))
             .map_err(io)?;
     }
@@ -96,7 +96,7 @@ pub(super) fn make(
     Ok(())
 }
 
-/// The members when `me` is the only one of them; `None` when it is already.
+/// Returns a membership with only `me`, or `None` if `me` is already the only member.
 fn alone(me: RaftId, members: &Members) -> Option<Members> {
     let addr = members.addresses.get(&me.0).cloned().unwrap_or_default();
     let alone = Members {
@@ -106,7 +106,7 @@ fn alone(me: RaftId, members: &Members) -> Option<Members> {
     (alone != *members).then_some(alone)
 }
 
-/// The members as of the last entry of the log that says who they are.
+/// Returns the last membership in the log.
 fn last_members(wal: &Wal) -> io::Result<Option<Members>> {
     let mut found = None;
     let mut from = 0;

@@ -27,9 +27,9 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// The reason why a request from another member failed.
 #[derive(Debug, thiserror::Error)]
 pub enum AnswerError {
-    #[error("decode the request of another raft member")]
+    #[error("failed to decode the request of another raft member")]
     Decode(#[source] DecodeError),
-    #[error("answer another member")]
+    #[error("failed to encode the response to another raft member")]
     Encode(#[source] EncodeError),
     #[error("a request for raft member {meant} reached member {me}")]
     OtherMember { meant: RaftId, me: RaftId },
@@ -46,9 +46,9 @@ pub enum AnswerError {
     },
     #[error("unexpected request type")]
     Unexpected,
-    #[error("this member has stopped: {reason}")]
+    #[error("raft has stopped on this manager: {reason}")]
     Stopped { reason: String },
-    #[error("receive a snapshot")]
+    #[error("failed to receive a raft snapshot")]
     Snapshot(#[source] io::Error),
 }
 
@@ -65,7 +65,7 @@ impl Store {
                 }
                 Request::Vote(ask) => {
                     let mut ask = VoteRequest::from(ask);
-                    // The promise to a leader that is gone need not be kept.
+                    // Ignore the lease of a leader that has exited.
                     ask.leadership_transfer |= self.leader_is_gone();
                     let answer = raft.vote(ask).await;
                     Response::Vote(answer.map_err(|e| stopped(e.unwrap_fatal()))?.into())
@@ -106,7 +106,7 @@ impl Store {
             else {
                 return Err(AnswerError::Unexpected);
             };
-            let snapshot = self.take_in(&head, key, bytes, body).await;
+            let snapshot = self.store_snapshot(&head, key, bytes, body).await;
             let snapshot = snapshot.map_err(AnswerError::Snapshot)?;
             let meta = head.meta();
             let raft = &self.0.raft;
@@ -134,7 +134,7 @@ impl Store {
         if mine == Some(envelope.group) {
             return Ok(envelope.request);
         }
-        // Only a leader that adds this member may give it a group, and only if it has none.
+        // A member gets a group only from a leader that adds it, and only if it has none yet.
         let is_leaders = matches!(
             envelope.request,
             Request::Append(_) | Request::Snapshot { .. }
@@ -159,14 +159,15 @@ impl Store {
 
     /// Reports that a connection from another member has closed, which triggers a check of the leader.
     pub fn hung_up(&self) {
-        self.0.seen.hung_up.notify_one();
+        self.0.leader_exit.hung_up.notify_one();
     }
 
     /// Whether this member has seen that the leader it follows is gone.
     fn leader_is_gone(&self) -> bool {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
-        metrics.state != ServerState::Leader && *self.0.seen.gone.borrow() == metrics.current_term
+        metrics.state != ServerState::Leader
+            && *self.0.leader_exit.gone.borrow() == metrics.current_term
     }
 
     /// Answers a pre-vote from a member that saw the leader exit. It can be granted only if this member saw that too.
@@ -190,7 +191,7 @@ impl Store {
         written.await.map(|()| true)
     }
 
-    async fn take_in(
+    async fn store_snapshot(
         &self,
         head: &SnapshotHead,
         key: FileKey,

@@ -22,11 +22,11 @@ pub enum OpenError {
         dir.display()
     )]
     NoGroup { dir: PathBuf },
-    #[error("read the raft log")]
+    #[error("failed to read the raft log")]
     Log(#[source] DiskError),
-    #[error("read the snapshot of the cluster state")]
+    #[error("failed to read the snapshot of the cluster state")]
     Snapshot(#[source] DiskError),
-    #[error("start raft with the data in {}: {reason}", dir.display())]
+    #[error("failed to start raft with the data in {}: {reason}", dir.display())]
     Raft { dir: PathBuf, reason: String },
 }
 
@@ -35,7 +35,7 @@ pub enum OpenError {
 pub enum SnapshotRequestError {
     #[error("the store is shut down")]
     Stopped,
-    #[error("the snapshot is not written yet; retrying in the background")]
+    #[error("timed out waiting for the snapshot to be written; retrying in the background")]
     Timeout,
 }
 
@@ -52,27 +52,29 @@ pub enum ProposeError {
     #[error("the store is shut down")]
     Stopped,
     /// This member cannot write. Nothing changed, except if the log failed during this command.
-    #[error("the cluster state cannot be stored")]
+    #[error("failed to store the cluster state")]
     Storage(#[source] StorageError),
     /// The command exceeds the size limit. Nothing changed.
-    #[error("the command takes {bytes} bytes, at most {limit} are allowed")]
+    #[error("the change has {bytes} bytes, which exceeds the limit of {limit}")]
     TooLarge { bytes: usize, limit: usize },
     /// The majority did not respond in time, or the leader changed. The command may or may not take effect, possibly later.
     /// Check the state before retrying.
-    #[error("no majority of managers answered in time; the change may or may not take effect")]
+    #[error("timed out waiting for a majority of managers; the change may or may not take effect")]
     Timeout,
 }
 
 /// A failure of this member's disk.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
-    #[error("encode the command")]
+    #[error("failed to encode the change")]
     Encode(#[source] EncodeError),
-    #[error("no room for the next file of the raft log; writes resume once disk space is free")]
+    #[error(
+        "not enough disk space for the next raft log segment; writes resume once disk space is free"
+    )]
     NoRoom(#[source] io::Error),
     #[error("the raft log is no longer writable; repair the disk and restart the daemon")]
     Log(#[source] io::Error),
-    #[error("this member has stopped: {reason}; restart the daemon")]
+    #[error("raft has stopped on this manager: {reason}; restart the daemon")]
     Stopped { reason: String },
 }
 
@@ -83,9 +85,9 @@ pub enum ReadError {
     NotLeader { leader: Option<RaftId> },
     #[error("the store is shut down")]
     Stopped,
-    #[error("the cluster state cannot be read")]
+    #[error("failed to read the cluster state")]
     Storage(#[source] StorageError),
-    #[error("no majority of managers answered in time")]
+    #[error("timed out waiting for a majority of managers")]
     Timeout,
 }
 
@@ -93,7 +95,7 @@ pub enum ReadError {
 pub enum BootstrapError {
     #[error("the store is shut down")]
     Stopped,
-    #[error("the cluster state cannot be stored")]
+    #[error("failed to store the cluster state")]
     Storage(#[source] StorageError),
     #[error("timed out waiting for the only raft member to become leader")]
     Timeout,
@@ -104,14 +106,14 @@ pub enum BootstrapError {
 pub enum MembershipError {
     #[error("this manager is not the leader{}", named(leader))]
     NotLeader { leader: Option<RaftId> },
-    #[error("raft member {id} is not a member")]
+    #[error("raft member {id} does not exist")]
     NoMember { id: RaftId },
     #[error("raft member {id} is the only voter and cannot be removed")]
     LastVoter { id: RaftId },
     #[error("another membership change is in progress")]
     InProgress,
     #[error(
-        "raft member {id} is a member already, at {known:?} and not at {given:?}; change its address \
+        "raft member {id} already exists with the address {known:?}, not {given:?}; change its address \
          or remove it first"
     )]
     OtherAddress {
@@ -125,7 +127,7 @@ pub enum MembershipError {
     )]
     NoAnswer { id: RaftId, addr: String },
     #[error(
-        "raft member {id} did not answer at {addr:?}, and removing it again failed; remove it or make it reachable"
+        "raft member {id} did not answer at {addr:?}, and could not be removed from the group; remove it or make it reachable"
     )]
     LeftBehind {
         id: RaftId,
@@ -156,7 +158,7 @@ pub enum MembershipError {
     Refused { reason: String },
     #[error("the store is shut down")]
     Stopped,
-    #[error("the cluster state cannot be stored")]
+    #[error("failed to store the cluster state")]
     Storage(#[source] StorageError),
     /// The change may still take effect.
     #[error("the membership change timed out")]
@@ -164,7 +166,9 @@ pub enum MembershipError {
 }
 
 fn named(leader: &Option<RaftId>) -> String {
-    leader.map_or_else(String::new, |leader| format!(", raft member {leader} is"))
+    leader.map_or_else(String::new, |leader| {
+        format!("; the leader is raft member {leader}")
+    })
 }
 
 fn count_is(count: usize) -> String {

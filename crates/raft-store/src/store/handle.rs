@@ -16,7 +16,7 @@ use super::{
     error::{SnapshotRequestError, StorageError},
     leadership::Leadership,
     lock::DirLock,
-    succession::Seen,
+    succession::LeaderExit,
 };
 use crate::{
     config::RaftTuning,
@@ -58,10 +58,10 @@ pub(super) struct Inner {
     pub(super) shown: Arc<watch::Sender<Arc<State>>>,
     pub(super) feed: Feed,
     pub(super) leadership: watch::Receiver<Leadership>,
-    pub(super) seen: Seen,
+    pub(super) leader_exit: LeaderExit,
     pub(super) in_flight: Semaphore,
     pub(super) changing_members: Mutex<()>,
-    /// The other group whose leader was heard last; zero is none.
+    /// The last other group whose leader contacted this member, or zero.
     pub(super) rival: AtomicU64,
     pub(super) stopped: CancellationToken,
     pub(super) lock: DirLock,
@@ -141,14 +141,14 @@ impl Store {
                 loop {
                     self.0.snapshots.want();
                     raft.trigger().snapshot().await?;
-                    // One that was under way already ends at an older entry; then it takes another.
+                    // A snapshot that was already in progress ends at an older entry, so another may be needed.
                     let wait = raft.wait(Some(SNAPSHOT_RETRY));
                     let done = wait.metrics(
                         |metrics| metrics.snapshot.is_some_and(|last| last.index >= wanted),
                         "snapshot",
                     );
                     if done.await.is_ok() {
-                        // A disk that is slow is asked more than once, and the next one is wanted by nobody.
+                        // On a slow disk, the request was repeated. Clear it to avoid an extra snapshot.
                         self.0.snapshots.is_wanted();
                         return Ok(());
                     }
@@ -167,7 +167,7 @@ impl Store {
     pub fn failed(&self) -> BoxFuture<'_, StorageError> {
         Box::pin(async move {
             let mut server = self.0.raft.server_metrics();
-            // Its end closes the channel.
+            // The channel closes when Raft stops.
             while server.changed().await.is_ok() {}
             let running = self.0.raft.metrics().borrow_watched().running_state.clone();
             match running.err().and_then(|fatal| self.fatal(&fatal)) {

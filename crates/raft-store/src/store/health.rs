@@ -87,7 +87,7 @@ impl Store {
         if !metrics.state.is_leader() || metrics.running_state.is_err() {
             return Vec::new();
         }
-        let patience = self.answer_patience();
+        let timeout = self.response_timeout();
         let me = self.0.id;
         let members = self.members().into_iter().map(|member| {
             let id = member.id.0;
@@ -103,7 +103,7 @@ impl Store {
                 addr: member.addr,
                 voter: member.voter,
                 matched,
-                reachable: last_contact.is_some_and(|ago| ago <= patience),
+                reachable: last_contact.is_some_and(|ago| ago <= timeout),
                 last_contact,
             }
         });
@@ -122,7 +122,7 @@ impl Store {
     }
 
     /// Returns the timeout after which a silent member counts as unreachable.
-    pub(super) fn answer_patience(&self) -> Duration {
+    pub(super) fn response_timeout(&self) -> Duration {
         self.0.tuning.election_max * 2
     }
 
@@ -132,7 +132,7 @@ impl Store {
         &self,
         allowed: impl Fn(&[MemberHealth]) -> Result<(), MembershipError>,
     ) -> Result<(), MembershipError> {
-        let end = tokio::time::Instant::now() + self.answer_patience();
+        let end = tokio::time::Instant::now() + self.response_timeout();
         let mut changes = self.0.raft.metrics();
         loop {
             self.must_lead()?;

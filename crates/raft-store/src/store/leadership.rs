@@ -30,21 +30,20 @@ impl Leadership {
     }
 }
 
-/// How often openraft is asked what it says when it has said nothing new for a while, and there is no
-/// majority whose silence has to be noticed.
-const LOOK: Duration = Duration::from_secs(10);
+/// The polling interval when nothing has changed and there are no followers to monitor.
+const IDLE_POLL: Duration = Duration::from_secs(10);
 
-pub(super) const NOBODY: Leadership = Leadership::Follower { leader: None };
+pub(super) const NO_LEADER: Leadership = Leadership::Follower { leader: None };
 
-/// What openraft says of this member.
+/// This member's state according to openraft.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct View {
     leads: bool,
     term: u64,
     leader: Option<u64>,
-    /// Time since a majority answered, when there is anyone to answer.
+    /// The time since a majority responded, if there are other voters.
     silence: Option<Duration>,
-    /// Nobody else belongs to the group, not even without a vote.
+    /// Whether the group has no other voters or learners.
     is_only_member: bool,
 }
 
@@ -53,8 +52,7 @@ impl View {
         self.leads && !self.is_only_member
     }
 
-    /// Whether time matters to openraft: whoever leads only itself has nobody to tell that it lives, and
-    /// no election to wait for.
+    /// Returns whether openraft needs timer ticks. A leader without followers needs neither heartbeats nor elections.
     fn needs_ticks(self) -> bool {
         !self.leads || self.leads_others()
     }
@@ -69,13 +67,13 @@ enum Step {
     },
 }
 
-fn decide(view: View, said: Leadership, patience: Duration) -> Step {
+fn decide(view: View, said: Leadership, timeout: Duration) -> Step {
     let leader = view.leader.map(RaftId);
     if !view.leads {
         return Step::Say(Leadership::Follower { leader });
     }
-    if view.silence.is_some_and(|silence| silence > patience) {
-        return Step::Say(NOBODY);
+    if view.silence.is_some_and(|silence| silence > timeout) {
+        return Step::Say(NO_LEADER);
     }
     match said {
         Leadership::Leader { term } if term == view.term => Step::Say(said),
@@ -87,11 +85,11 @@ fn decide(view: View, said: Leadership, patience: Duration) -> Step {
 pub(super) async fn follow(
     raft: Raft,
     mut gone: watch::Receiver<u64>,
-    patience: Duration,
+    timeout: Duration,
     announced: watch::Sender<Leadership>,
     stopped: CancellationToken,
 ) {
-    // Dropping any of it at any await loses nothing: each round looks at everything anew.
+    // This is cancel safe, because each round reads the whole state again.
     stopped
         .run_until_cancelled(async {
             let mut server = raft.server_metrics();
@@ -101,23 +99,23 @@ pub(super) async fn follow(
                 let lost = *gone.borrow_and_update();
                 let now = view(&raft, lost);
                 raft.runtime_config().tick(now.needs_ticks());
-                // The news comes a moment before what it is about can be read.
+                // The notification arrives shortly before the metrics are updated, so check again soon.
                 let mut pause = if is_news || now.leads_others() {
-                    patience / 4
+                    timeout / 4
                 } else {
-                    LOOK
+                    IDLE_POLL
                 };
-                let say = match decide(now, said, patience) {
+                let say = match decide(now, said, timeout) {
                     Step::Say(say) => say,
                     Step::Confirm { term } => {
-                        // A leadership that ended is never shown as if it went on.
-                        show(&announced, NOBODY);
+                        // Announce the end of the previous leadership before a new one begins.
+                        show(&announced, NO_LEADER);
                         let confirmed = raft.ensure_linearizable(ReadPolicy::ReadIndex).await;
                         if confirmed.is_ok() && view(&raft, lost).term == term {
-                            if is_half_done(&raft) {
+                            if is_joint_consensus(&raft) {
                                 let raft = raft.clone();
                                 tokio::spawn(async move {
-                                    // Whoever changes the members next tries again.
+                                    // On failure, the next membership change retries.
                                     if let Err(error) =
                                         raft.change_membership(finish(), false).await
                                     {
@@ -128,12 +126,12 @@ pub(super) async fn follow(
                             Leadership::Leader { term }
                         } else {
                             pause = Duration::from_millis(10);
-                            NOBODY
+                            NO_LEADER
                         }
                     }
                 };
                 show(&announced, say);
-                // All only observe.
+                // All branches are cancel safe.
                 is_news = tokio::select! {
                     changed = server.changed() => {
                         if changed.is_err() {
@@ -147,21 +145,21 @@ pub(super) async fn follow(
             }
         })
         .await;
-    show(&announced, NOBODY);
+    show(&announced, NO_LEADER);
 }
 
 fn show(announced: &watch::Sender<Leadership>, say: Leadership) {
     announced.send_if_modified(|said| {
         let changed = *said != say;
         if changed {
-            tracing::info!(state.from = ?said, state.to = ?say, "raft leadership");
+            tracing::info!(state.from = ?said, state.to = ?say, "raft leadership changed");
             *said = say;
         }
         changed
     });
 }
 
-/// As this member sees it, when the leader of term `lost` is known to be gone.
+/// Reads this member's state. The leader of the term `lost` is known to have exited.
 fn view(raft: &Raft, lost: u64) -> View {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
@@ -180,7 +178,7 @@ fn view(raft: &Raft, lost: u64) -> View {
 
 /// Returns whether the group is in joint consensus. A leader that failed between the two steps of a membership change
 /// leaves it in that state.
-pub(super) fn is_half_done(raft: &Raft) -> bool {
+pub(super) fn is_joint_consensus(raft: &Raft) -> bool {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
     let members = metrics.membership_config.membership();
@@ -232,8 +230,8 @@ mod tests {
             (view(true, 4, 0), follower, Step::Confirm { term: 4 }),
             (view(true, 4, 1), leader, Step::Say(leader)),
             (view(true, 5, 0), leader, Step::Confirm { term: 5 }),
-            (view(true, 4, 3), leader, Step::Say(NOBODY)),
-            (view(true, 4, 3), NOBODY, Step::Say(NOBODY)),
+            (view(true, 4, 3), leader, Step::Say(NO_LEADER)),
+            (view(true, 4, 3), NO_LEADER, Step::Say(NO_LEADER)),
         ];
         for (view, said, step) in cases {
             assert_eq!(

@@ -9,8 +9,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-/// Holds `flock(2)` on a file in the directory until released or dropped; the kernel releases it when
-/// the process dies.
+/// Holds `flock(2)` on a file in the directory until it is released or dropped, or the process exits.
 pub(super) struct DirLock(Mutex<Option<File>>);
 
 impl DirLock {

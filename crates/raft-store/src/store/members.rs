@@ -19,16 +19,16 @@ use super::{
     error::{BootstrapError, MembershipError, StorageError},
     handle::Store,
     health::{may_agree, may_lose},
-    leadership::{Leadership, finish, is_half_done},
+    leadership::{Leadership, finish, is_joint_consensus},
     propose::RETRY,
 };
 use crate::raft::TypeConfig;
 
-/// A new member may be this many entries behind and yet get a vote: under load it always is a little.
+/// The number of entries that a learner may lag and still be promoted. Under load, it always lags a little.
 const CAUGHT_UP: u64 = 500;
-/// A new member that answers but has no more of the state after this time never will: its disk is
-/// full, for example. A snapshot of the largest clusters gets to it in less.
-const STANDSTILL: Duration = Duration::from_mins(10);
+/// The timeout for a learner that responds but makes no progress, for example because its disk is full. Even the
+/// largest snapshot transfers faster.
+const NO_PROGRESS_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// One member of the group.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,7 +46,7 @@ impl Store {
     pub fn bootstrap(&self) -> BoxFuture<'_, Result<(), BootstrapError>> {
         Box::pin(async move {
             if self.0.wal.marks().group.is_none() {
-                // Before there is anything of the group, so that it never is without.
+                // Store the group number first, so that no entry exists without it.
                 let joined = self.join_group(new_group()).await;
                 joined.map_err(|error| BootstrapError::Storage(StorageError::Log(error)))?;
             }
@@ -159,7 +159,7 @@ impl Store {
                 return Ok(());
             }
             self.caught_up(id).await?;
-            // One that answers, more than before, leaves a group that has a majority with one.
+            // Adding a reachable voter cannot break an existing quorum.
             self.allowed(may_agree).await?;
             self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id.0])))
                 .await
@@ -270,9 +270,9 @@ impl Store {
         })
     }
 
-    /// Waits until a member has what the group has, as long as it gives signs of life.
+    /// Waits until a member has caught up. Fails if it stops responding or makes no progress.
     async fn caught_up(&self, id: RaftId) -> Result<(), MembershipError> {
-        let patience = self.0.tuning.propose_timeout;
+        let timeout = self.0.tuning.propose_timeout;
         let mut changes = self.0.raft.metrics();
         let mut matched = None;
         let started = tokio::time::Instant::now();
@@ -284,11 +284,11 @@ impl Store {
             let newest = mine.and_then(|m| m.matched);
             let now = tokio::time::Instant::now();
             let Some(it) = health.iter().find(|m| m.id == id) else {
-                // What is known of the members may lag a little behind the change that added it.
-                if now >= started + self.answer_patience() {
+                // The metrics can lag behind the change that added the member.
+                if now >= started + self.response_timeout() {
                     return Err(MembershipError::NoMember { id });
                 }
-                if let Ok(Err(_closed)) = tokio::time::timeout(patience, changes.changed()).await {
+                if let Ok(Err(_closed)) = tokio::time::timeout(timeout, changes.changed()).await {
                     return Err(MembershipError::Stopped);
                 }
                 continue;
@@ -302,7 +302,7 @@ impl Store {
             if it.reachable {
                 alive_at = now;
             }
-            let waits = (alive_at + patience).min(moved_at + STANDSTILL);
+            let waits = (alive_at + timeout).min(moved_at + NO_PROGRESS_TIMEOUT);
             if now >= waits {
                 return Err(MembershipError::NoAnswer {
                     id,
@@ -316,9 +316,9 @@ impl Store {
         }
     }
 
-    /// Finishes a change that a leader before left half done.
+    /// Completes a membership change that a previous leader left unfinished.
     async fn finish_change(&self) -> Result<(), MembershipError> {
-        if !is_half_done(&self.0.raft) {
+        if !is_joint_consensus(&self.0.raft) {
             return Ok(());
         }
         self.allowed(may_agree).await?;
@@ -353,8 +353,8 @@ impl Store {
         self.limited(self.agree(submit)).await
     }
 
-    /// Asks openraft until it accepts a change or refuses it for good. One at a time: another change between the two steps of
-    /// one would leave it half done.
+    /// Submits a change until openraft accepts or permanently rejects it. Changes are serialized, because another
+    /// change between the two steps would leave this one unfinished.
     async fn agree<T, F>(&self, ask: impl Fn() -> F) -> Result<(), MembershipError>
     where
         F: Future<Output = Result<T, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>>,
@@ -364,7 +364,7 @@ impl Store {
             match ask().await {
                 Ok(_changed) => return Ok(()),
                 Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))
-                    if self.is_momentary(&forward) =>
+                    if self.is_transient(&forward) =>
                 {
                     tokio::time::sleep(RETRY).await;
                 }
@@ -373,7 +373,7 @@ impl Store {
         }
     }
 
-    /// A change is two entries that a majority has to write, one after the other.
+    /// Applies twice the proposal timeout, because a membership change commits two entries in sequence.
     async fn limited(
         &self,
         work: impl Future<Output = Result<(), MembershipError>>,
@@ -400,7 +400,7 @@ impl Store {
                     leader: forward.leader_id.map(RaftId),
                 },
                 ClientWriteError::LogEntryDiscarded(_) => MembershipError::Timeout,
-                // The precondition is that the members are still those that the change began with.
+                // The precondition fails if the membership was changed concurrently.
                 ClientWriteError::ChangeMembershipError(Change::InProgress(_))
                 | ClientWriteError::PreconditionFailed(_) => MembershipError::InProgress,
                 other @ ClientWriteError::ChangeMembershipError(_) => MembershipError::Refused {
@@ -413,7 +413,7 @@ impl Store {
     /// Whether this member is the only voter of a group.
     pub(super) async fn is_alone(&self) -> Result<bool, Fatal<TypeConfig>> {
         let id = self.0.id.0;
-        // Asked of raft itself: its metrics may lag behind what it has just done.
+        // Read Raft's own state, because the metrics can lag.
         let asked = self.0.raft.with_raft_state(move |state| {
             let members = state.membership_state.effective();
             members.voter_ids().eq([id])

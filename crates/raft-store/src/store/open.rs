@@ -17,7 +17,7 @@ use super::{
     handle::{Inner, Store},
     leadership,
     lock::DirLock,
-    succession::{Seen, Succession},
+    succession::{LeaderExit, Succession},
 };
 use crate::{
     config::StoreConfig,
@@ -31,7 +31,8 @@ use crate::{
     wal::{self, Wal, WalConfig},
 };
 
-/// A commit keeps the objects before and after it alive; a service has hundreds of tasks.
+/// The average number of changes per commit that the feed allows. Each change keeps two versions of an object in
+/// memory.
 const CHANGES_PER_COMMIT: usize = 16;
 
 impl Store {
@@ -108,15 +109,15 @@ impl Store {
             let node = metrics.membership_config.membership().get_node(&member)?;
             Some(node.addr.clone())
         });
-        let (announced, leadership) = watch::channel(leadership::NOBODY);
-        // Nothing is gained by an earlier end: whoever is elected meanwhile makes itself known, and all who follow this
-        // member would come back when it was only short of processor time.
-        let patience = 4 * tuning.election_max;
-        let seen = Seen::default();
+        let (announced, leadership) = watch::channel(leadership::NO_LEADER);
+        // A shorter timeout would not help, because a new leader announces itself. It would only make all clients
+        // reconnect when this member is briefly short of CPU time.
+        let timeout = 4 * tuning.election_max;
+        let leader_exit = LeaderExit::default();
         tokio::spawn(leadership::follow(
             raft.clone(),
-            seen.gone.subscribe(),
-            patience,
+            leader_exit.gone.subscribe(),
+            timeout,
             announced,
             stopped.clone(),
         ));
@@ -124,11 +125,11 @@ impl Store {
             me: id.0,
             raft: raft.clone(),
             network,
-            seen: seen.clone(),
+            leader_exit: leader_exit.clone(),
             tuning: tuning.clone(),
         };
         tokio::spawn(succession.run(stopped.clone()));
-        tokio::spawn(snapshots_as_set(
+        tokio::spawn(trigger_snapshots(
             raft.clone(),
             snapshots.clone(),
             stopped.clone(),
@@ -144,7 +145,7 @@ impl Store {
             shown,
             feed,
             leadership,
-            seen,
+            leader_exit,
             in_flight,
             changing_members: Mutex::new(()),
             rival: AtomicU64::new(0),
@@ -160,10 +161,11 @@ impl Store {
     }
 }
 
-/// Writes a snapshot whenever the cluster's settings ask for one. Where they do not, openraft does after `snapshot_after` entries.
-async fn snapshots_as_set(raft: Raft, snapshots: Snapshots, stopped: CancellationToken) {
+/// Triggers a snapshot whenever the cluster's snapshot interval has passed. Without an interval, openraft triggers one
+/// after `snapshot_after` entries.
+async fn trigger_snapshots(raft: Raft, snapshots: Snapshots, stopped: CancellationToken) {
     loop {
-        // Cancel-safe: what is missed at the end is announced again after the next start.
+        // This is cancel safe, because a missed notification is repeated after the next start.
         tokio::select! {
             () = snapshots.announced() => {}
             () = stopped.cancelled() => return,
@@ -174,7 +176,7 @@ async fn snapshots_as_set(raft: Raft, snapshots: Snapshots, stopped: Cancellatio
     }
 }
 
-/// What a member has on disk.
+/// A member's open files.
 struct Disk {
     lock: DirLock,
     wal: Wal,
@@ -194,7 +196,7 @@ impl Disk {
         let lock = lock.ok_or_else(|| OpenError::InUse {
             dir: dir.to_owned(),
         })?;
-        // Nothing is changed before all of it is known to be whole.
+        // Verify all files before modifying any.
         let snapshots = dir.join("snapshots");
         Snapshots::check_keys(&snapshots, &keys).map_err(OpenError::Snapshot)?;
         let has_state =

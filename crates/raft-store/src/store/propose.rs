@@ -68,7 +68,7 @@ impl Store {
                 }
                 // The command was rejected before it reached the log, so a retry is safe.
                 Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
-                    if !self.is_momentary(&forward) {
+                    if !self.is_transient(&forward) {
                         let leader = forward.leader_id.map(RaftId);
                         return Err(ProposeError::NotLeader { leader });
                     }
@@ -97,8 +97,8 @@ impl Store {
 
     async fn confirm(&self) -> Result<(), ReadError> {
         loop {
-            // A lease would do without the question, but a follower that restarts forgets the lease it
-            // gave, and may elect another leader before it ends.
+            // A lease read would avoid this round trip, but it is unsafe: a restarted follower forgets the lease that
+            // it granted, and may elect another leader too early.
             match self.0.raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
                 Ok(_index) => return Ok(()),
                 Err(RaftError::Fatal(fatal)) => {
@@ -106,7 +106,7 @@ impl Store {
                     return Err(storage.map_or(ReadError::Stopped, ReadError::Storage));
                 }
                 Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
-                    if !self.is_momentary(&forward) {
+                    if !self.is_transient(&forward) {
                         let leader = forward.leader_id.map(RaftId);
                         return Err(ReadError::NotLeader { leader });
                     }
@@ -118,7 +118,7 @@ impl Store {
     }
 
     /// Returns whether the error is transient: this member is the leader, but has not confirmed that yet.
-    pub(super) fn is_momentary(&self, forward: &ForwardToLeader<TypeConfig>) -> bool {
+    pub(super) fn is_transient(&self, forward: &ForwardToLeader<TypeConfig>) -> bool {
         matches!(forward.reason, ForwardReason::LeaseExpired)
             || forward.leader_id == Some(self.0.id.0)
     }

@@ -24,32 +24,32 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{config::RaftTuning, machine::Raft, peers::Network, raft::Vote};
 
-/// Before the others are asked again: they may not have looked yet.
+/// The delay between pre-vote rounds. The other members may not have checked the leader yet.
 const RETRY: Duration = Duration::from_millis(20);
 
 /// This member's evidence that its leader has exited.
 #[derive(Clone, Default)]
-pub(super) struct Seen {
-    /// The term of the last leader that is gone; none has the number 0.
+pub(super) struct LeaderExit {
+    /// The term of the last leader that exited, or zero.
     pub(super) gone: watch::Sender<u64>,
-    /// A connection of another member has ended.
+    /// Notified when a connection from another member closes.
     pub(super) hung_up: Arc<Notify>,
 }
 
 /// A leader that this member follows.
-struct Led {
+struct Leader {
     term: u64,
     leader: u64,
     node: BasicNode,
-    /// Whose majorities decide, each for itself.
+    /// The sets of voters. An election needs a majority of each.
     configs: Vec<BTreeSet<u64>>,
     /// The other voters.
     others: Vec<(u64, BasicNode)>,
-    /// How many may stand for election before this member; `None` when it may not.
+    /// The number of members that stand for election before this one, or `None` if it is not a voter.
     turn: Option<u32>,
 }
 
-impl Led {
+impl Leader {
     fn is_majority(&self, votes: &BTreeSet<u64>) -> bool {
         let mut configs = self.configs.iter();
         configs.all(|config| votes.intersection(config).count() > config.len() / 2)
@@ -60,41 +60,43 @@ pub(super) struct Succession {
     pub(super) me: u64,
     pub(super) raft: Raft,
     pub(super) network: Network,
-    pub(super) seen: Seen,
+    pub(super) leader_exit: LeaderExit,
     pub(super) tuning: RaftTuning,
 }
 
 impl Succession {
     /// Checks the leader after each closed connection, until the store is shut down.
     pub(super) async fn run(self, stopped: CancellationToken) {
-        // Dropping it at any await loses nothing but an election that others may begin as well.
+        // This is cancel safe, because the other members can also start the election.
         let looking = async {
             loop {
-                self.seen.hung_up.notified().await;
-                self.look().await;
+                self.leader_exit.hung_up.notified().await;
+                self.check_leader().await;
             }
         };
         stopped.run_until_cancelled(looking).await;
     }
 
-    async fn look(&self) {
-        let Some(led) = self.led() else { return };
-        if !self.network.is_gone(led.leader, &led.node).await || !self.still(&led) {
+    async fn check_leader(&self) {
+        let Some(current) = self.current() else {
+            return;
+        };
+        if !self.network.is_gone(current.leader, &current.node).await || !self.still(&current) {
             return;
         }
         tracing::info!(
-            raft.term = led.term,
-            raft.leader = led.leader,
+            raft.term = current.term,
+            raft.leader = current.leader,
             "the leader's process has exited"
         );
-        self.seen.gone.send_replace(led.term);
-        let Some(turn) = led.turn else { return };
-        // One after the other, for two at once would share the votes.
+        self.leader_exit.gone.send_replace(current.term);
+        let Some(turn) = current.turn else { return };
+        // Take turns, because simultaneous candidates would split the vote.
         sleep(self.tuning.election_min / 2 * turn).await;
         let give_up = Instant::now() + self.tuning.election_max;
-        while self.still(&led) && Instant::now() < give_up {
-            if self.would_win(&led).await && self.still(&led) {
-                // A store that is shut down elects nobody.
+        while self.still(&current) && Instant::now() < give_up {
+            if self.would_win(&current).await && self.still(&current) {
+                // This fails only if the store is shut down.
                 let _ = self.raft.trigger().elect(false).await;
                 return;
             }
@@ -102,12 +104,12 @@ impl Succession {
         }
     }
 
-    /// Whether nothing has come of it yet.
-    fn still(&self, led: &Led) -> bool {
-        self.led().is_some_and(|now| now.term == led.term)
+    /// Returns whether this member still follows the same leader in the same term.
+    fn still(&self, current: &Leader) -> bool {
+        self.current().is_some_and(|now| now.term == current.term)
     }
 
-    fn led(&self) -> Option<Led> {
+    fn current(&self) -> Option<Leader> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let leader = metrics.current_leader.filter(|leader| *leader != self.me)?;
@@ -118,7 +120,7 @@ impl Succession {
         let others = others.filter_map(|id| Some((*id, membership.get_node(id)?.clone())));
         let mut heirs = voters.iter().filter(|id| **id != leader);
         let turn = heirs.position(|id| *id == self.me);
-        Some(Led {
+        Some(Leader {
             term: metrics.current_term,
             leader,
             node,
@@ -129,14 +131,14 @@ impl Succession {
     }
 
     /// Asks the others whether they would vote for this member now.
-    async fn would_win(&self, led: &Led) -> bool {
+    async fn would_win(&self, current: &Leader) -> bool {
         let ask = VoteRequest {
-            vote: Vote::new(led.term + 1, self.me),
+            vote: Vote::new(current.term + 1, self.me),
             last_log_id: self.network.last(),
-            // What tells it from a question before an ordinary election.
+            // This flag distinguishes the request from an ordinary pre-vote.
             leadership_transfer: true,
         };
-        let mut asked: FuturesUnordered<_> = led
+        let mut asked: FuturesUnordered<_> = current
             .others
             .iter()
             .map(|(id, node)| {
@@ -152,7 +154,7 @@ impl Succession {
             })
             .collect();
         let mut votes = BTreeSet::from([self.me]);
-        while !led.is_majority(&votes) {
+        while !current.is_majority(&votes) {
             match asked.next().await {
                 Some(vote) => votes.extend(vote),
                 None => return false,

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     disk::DiskError,
-    record::Place,
+    record::Location,
     seal::Nonces,
     stored::{Ballot, Item},
 };
@@ -215,7 +215,7 @@ fn first_release(dir: &Path, sequence: u64, previous_end: Option<u64>, indices: 
         .iter()
         .map(|index| Record::Item(item(1, *index, 10)));
     for (nth, record) in (0..).zip(std::iter::once(head).chain(items)) {
-        let place = Place {
+        let place = Location {
             context: sequence,
             offset: bytes.len() as u64,
         };

@@ -5,8 +5,8 @@ use std::{fmt, fs::File, io, os::unix::fs::FileExt};
 pub(crate) trait Device: fmt::Debug + Send + Sync {
     fn write(&self, file: &File, bytes: &[u8], offset: u64) -> io::Result<()>;
 
-    /// After an error nothing that was written since the last success may be relied on, whatever a later call says: the
-    /// kernel marks pages that it could not write as written.
+    /// After an error, all writes since the last successful flush may be lost, even if a later flush succeeds. The
+    /// kernel marks pages as clean when it fails to write them.
     fn flush(&self, file: &File) -> io::Result<()>;
 }
 

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     disk::{DiskError, create_dir},
-    record::Place,
+    record::Location,
     stored::{Ballot, Item, Point},
 };
 
@@ -47,7 +47,7 @@ impl Unopened {
         Ok(Self { config, recovered })
     }
 
-    /// The last entry that only a snapshot holds.
+    /// Returns the last entry that was purged from the log.
     pub(crate) fn purged(&self) -> Option<Point> {
         self.recovered.tail.marks.purged
     }
@@ -69,7 +69,7 @@ impl Unopened {
         let thread = std::thread::Builder::new()
             .name("wal-writer".to_owned())
             .spawn(move || writer.run(&ops))
-            .map_err(DiskError::io("start the writer of", &dir))?;
+            .map_err(DiskError::io("start the writer thread for", &dir))?;
         Ok(Wal(Arc::new(Inner {
             shared,
             queue,
@@ -170,7 +170,7 @@ impl Wal {
     pub(crate) fn save_committed(&self, committed: Point) -> io::Result<()> {
         let mut tail = self.usable()?;
         tail.marks.committed = Some(committed);
-        tail.committed_news = Some(committed);
+        tail.unsent_commit = Some(committed);
         Ok(())
     }
 
@@ -225,7 +225,7 @@ impl Wal {
         self.0.close();
     }
 
-    /// The tail, unless the log has failed.
+    /// Locks the tail, or returns the error that stopped the log.
     fn usable(&self) -> io::Result<MutexGuard<'_, Tail>> {
         let tail = self.0.shared.tail.lock();
         match &tail.poison {
@@ -236,10 +236,10 @@ impl Wal {
 }
 
 impl Inner {
-    /// Queues what is to be written, and before it the newest mark of what is committed: that stands in
-    /// the log behind all that was handed over before it, and so behind the entries it speaks of.
+    /// Queues an operation, preceded by any new commit index. The commit index is therefore written after the entries
+    /// that it covers.
     fn send(&self, tail: &mut Tail, op: Op) -> io::Result<()> {
-        let committed = tail.committed_news.take();
+        let committed = tail.unsent_commit.take();
         self.queue.send(Order { committed, op }).map_err(|_order| {
             let text = "the log is closed";
             io::Error::new(io::ErrorKind::BrokenPipe, text)
@@ -247,7 +247,7 @@ impl Inner {
     }
 
     fn close(&self) {
-        // If the writer is gone already, so is the need to stop it.
+        // This fails only if the writer has already stopped.
         let _ = self.send(
             &mut self.shared.tail.lock(),
             Op::Stop(Done::new(|_result| {})),
@@ -294,8 +294,8 @@ impl DiskRead {
 fn decode(bytes: &[u8], segment: &Segment, offset: u64) -> io::Result<Item> {
     let context = segment.sequence;
     let frame = crate::record::parse(bytes, context).map_err(io::Error::other)?;
-    let frame = frame.ok_or_else(|| io::Error::other("the record is gone"))?;
-    let opened = frame.open(segment.sealer(), Place { context, offset });
+    let frame = frame.ok_or_else(|| io::Error::other("the record is missing"))?;
+    let opened = frame.open(segment.sealer(), Location { context, offset });
     let opened = opened.map_err(io::Error::other)?;
     match shoal_transport::codec::decode(&opened) {
         Ok(Record::Item(item) | Record::Alone { item, .. }) => Ok(item),

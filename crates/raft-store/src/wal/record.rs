@@ -11,15 +11,15 @@ pub(super) enum Record<I> {
     Head(Head),
     Item(I),
     Vote(Ballot),
-    /// Entries past this index do not count any more; all of them, when there is none.
+    /// Deletes the entries after this index, or all entries if it is `None`.
     TruncateAfter(Option<u64>),
     /// Entries up to and with this one are in a snapshot.
     Purged(Point),
     Committed(Point),
-    /// Which group this member belongs to from here on.
+    /// The member's group from this record on.
     Group(u64),
-    /// The entry that makes this member the only one of a new group, with all that goes with it: one
-    /// record, so that after a crash there is all of it or nothing.
+    /// The entry that makes this member the only one of a new group, with its vote and group number. A single record
+    /// makes the change atomic.
     Alone {
         group: u64,
         vote: Ballot,

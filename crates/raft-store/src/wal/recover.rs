@@ -24,14 +24,14 @@ use super::{
 };
 use crate::{
     disk::DiskError,
-    record::{self, Place},
+    record::{self, Location},
     stored::Item,
 };
 
 /// The recovered log, and the position at which writing resumes.
 pub(super) struct Recovered {
     pub(super) tail: Tail,
-    pub(super) sealed: Vec<Sealed>,
+    pub(super) sealed: Vec<ClosedSegment>,
     /// Earlier segments that have not been truncated yet, each with its used size.
     pub(super) uncut: Vec<(Arc<Segment>, u64)>,
     /// None for a new log.
@@ -44,7 +44,7 @@ pub(super) struct Recovered {
 
 /// A segment that is no longer written to.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Sealed {
+pub(super) struct ClosedSegment {
     pub(super) sequence: u64,
     /// The highest entry index in the segment, including truncated entries.
     pub(super) max_index: Option<u64>,
@@ -79,7 +79,7 @@ pub(super) fn recover(config: &WalConfig) -> Result<Recovered, DiskError> {
         }
         listed => listed?,
     };
-    // First of all: with another key everything would look like damage.
+    // Check the keys first, because with the wrong key every record would look damaged.
     let headers = sequences.iter().map(|sequence| {
         let path = segment::path_of(&config.dir, *sequence);
         let header = segment::read_header(&path).map_err(DiskError::io("read", &path))?;
@@ -132,7 +132,7 @@ pub(super) fn recover(config: &WalConfig) -> Result<Recovered, DiskError> {
             unproven: read.unproven,
         };
         if let Some(before) = resume.replace(next) {
-            sealed.push(Sealed {
+            sealed.push(ClosedSegment {
                 sequence: before.segment.sequence,
                 max_index: before.max_index,
             });
@@ -157,8 +157,8 @@ pub(super) fn recover(config: &WalConfig) -> Result<Recovered, DiskError> {
     })
 }
 
-/// Whether the entries follow on what a snapshot has to hold. `before_first` is the last one that stood in segments which are
-/// not there any more, as far as is known.
+/// Checks that the entries continue directly after the purged ones. `before_first` is the last known entry of the
+/// deleted segments.
 fn check_gap(tail: &Tail, before_first: Option<u64>, dir: &Path) -> Result<(), DiskError> {
     let expected = tail.marks.purged.map_or(0, |purged| purged.index + 1);
     let missing = match tail.first() {
@@ -178,7 +178,7 @@ fn check_gap(tail: &Tail, before_first: Option<u64>, dir: &Path) -> Result<(), D
 struct Replay<'a> {
     config: &'a WalConfig,
     tail: Tail,
-    /// The highest so far.
+    /// The highest batch number so far.
     batch: u64,
     previous: Option<Previous>,
     run: Run,
@@ -189,21 +189,21 @@ struct Replay<'a> {
 #[derive(Clone, Copy)]
 struct Previous {
     end: u64,
-    /// It was cut to what it holds.
+    /// Whether the segment was truncated to its contents.
     is_cut: bool,
 }
 
-/// What is known of the process that wrote the records read last.
+/// Properties of the writer that wrote the most recent records.
 #[derive(Default)]
 struct Run {
     is_at_head: bool,
-    /// It said in its head which entry was the last. Only writers that do so keep to all of what stands at the top of this
-    /// file: those before them cut a segment before the next one had its head, and filled it to the last byte.
+    /// Whether the writer recorded the last index after its head. Only such writers keep the invariants at the top of
+    /// this file. Older ones truncated a segment before the next had a head, and could fill a segment completely.
     is_strict: bool,
 }
 
 struct Read {
-    /// Behind the last intact frame; zero when there is no head.
+    /// The offset after the last intact frame, or zero if there is no head.
     end: u64,
     capacity: u64,
     max_index: Option<u64>,
@@ -223,7 +223,14 @@ impl Replay<'_> {
         let mut at = 0;
         let mut batch_at = 0;
         if segment.sealer.is_none() {
-            self.torn_or_damaged(segment, &bytes, 0, true, is_last, "the file's header")?;
+            self.torn_or_damaged(
+                segment,
+                &bytes,
+                0,
+                true,
+                is_last,
+                "the file header is invalid",
+            )?;
         } else {
             at = FILE_HEADER_BYTES;
             let mut batch_is_whole = true;
@@ -239,7 +246,7 @@ impl Replay<'_> {
                 if let Record::Head(head) = &record {
                     self.check_head(segment, head, is_first, at)?;
                 } else if is_first {
-                    let reason = "the segment does not start with its head".to_owned();
+                    let reason = "the segment does not start with a head record".to_owned();
                     return Err(damaged(segment, at, reason));
                 }
                 let taken = self.take(record, position);
@@ -306,13 +313,13 @@ impl Replay<'_> {
             Ok(None) => return torn("records are missing"),
             Err(error) => return torn(&error.to_string()),
         };
-        // A run that ended inside a batch leaves it unmarked; the next run starts a new one.
+        // A writer that died during a batch leaves it unmarked, and the next writer starts a new batch.
         let in_order = frame.batch > self.batch || (frame.batch == self.batch && !batch_is_whole);
         if !in_order {
-            // Zeros were written over it, and did not reach the disk.
+            // The frame was overwritten with zeros that never reached the disk.
             return torn("stale records follow the end of the log");
         }
-        let place = Place {
+        let place = Location {
             context: segment.sequence,
             offset: at as u64,
         };
@@ -346,7 +353,7 @@ impl Replay<'_> {
                     path: segment::path_of(&self.config.dir, segment.sequence - 1),
                     offset: end,
                     reason: format!(
-                        "records up to {expected} are missing, see offset {at} of the next segment"
+                        "the records up to offset {expected} are missing, according to offset {at} of the next segment"
                     ),
                 })
             }
@@ -354,7 +361,7 @@ impl Replay<'_> {
         }
     }
 
-    /// Whether the last segment is as a crash can leave it, as the top of this file says.
+    /// Checks that the last segment is in one of the states listed at the top of this file.
     fn check_last(&self, segment: &Segment, read: &Read, at: usize) -> Result<(), DiskError> {
         let made = self.config.segment_bytes;
         let reason = if read.capacity < made {
@@ -379,7 +386,7 @@ impl Replay<'_> {
         Err(damaged(segment, at, reason))
     }
 
-    /// Makes the record part of the log; gives the index when it is an entry.
+    /// Replays one record. Returns its index if it is an entry.
     fn take(&mut self, record: Record<Item>, position: Position) -> std::io::Result<Option<u64>> {
         let follows_head = std::mem::take(&mut self.run.is_at_head);
         match record {
@@ -404,7 +411,7 @@ impl Replay<'_> {
             Record::Vote(vote) => self.tail.marks.vote = Some(vote),
             Record::TruncateAfter(last) => {
                 if follows_head {
-                    // What came before is not there to compare with.
+                    // In the oldest remaining segment, there are no earlier entries to compare with.
                     let is_first = self.previous.is_none() && position.segment > 1;
                     let is_news = is_first && self.tail.first().is_none();
                     if is_news {
@@ -428,7 +435,7 @@ impl Replay<'_> {
         Ok(index)
     }
 
-    /// Judges the bad bytes at `at`: an error, unless they are what a crash leaves in the middle of a write.
+    /// Returns an error unless the bad bytes at `at` can be a torn write.
     fn torn_or_damaged(
         &self,
         segment: &Segment,
@@ -438,8 +445,8 @@ impl Replay<'_> {
         is_last: bool,
         what: &str,
     ) -> Result<(), DiskError> {
-        // A batch is written once the one before it is on disk. So the bad bytes belong to the batch
-        // after the last whole one, and were acknowledged only if a still later batch exists.
+        // A batch is written only after the previous one is flushed. The bad bytes therefore belong to the batch after
+        // the last complete one, and were acknowledged only if a later batch exists.
         let torn = if batch_is_whole {
             self.batch + 1
         } else {
@@ -448,7 +455,7 @@ impl Replay<'_> {
         let rest = at.next_multiple_of(8).min(bytes.len());
         let later = record::find_batch(&bytes[rest..], segment.sequence, torn + 1);
         let follow = match later {
-            Some(found) => format!("intact records follow at {}", rest + found),
+            Some(found) => format!("intact records follow at offset {}", rest + found),
             None if !is_last => "later segments follow".to_owned(),
             None => return Ok(()),
         };

@@ -20,9 +20,9 @@ const KEY_AT: usize = 24;
 const SALT_AT: usize = 40;
 const CRC_AT: usize = SALT_AT + SALT_BYTES;
 const MAGIC: &[u8; 8] = b"SHOALWAL";
-/// 1 was not sealed.
+/// Format 1 was not encrypted.
 const FORMAT: u32 = 2;
-/// Where the checksum stood in format 1.
+/// The offset of the checksum in format 1.
 const FIRST_CRC_AT: usize = 24;
 const SUFFIX: &str = ".wal";
 
@@ -179,7 +179,7 @@ pub(super) enum HeaderError {
     Format {
         found: u32,
     },
-    /// It is whole, and sealed under a key that is not here.
+    /// The header is intact, but its data key is not available.
     OtherKey,
 }
 

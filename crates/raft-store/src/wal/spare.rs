@@ -109,7 +109,7 @@ impl Shared {
                 State::Ready(_) => self.changed.wait(&mut state),
                 State::Failed(_) => {
                     let wait = self.changed.wait_for(&mut state, RETRY);
-                    // It stays a failure for others to see until an attempt succeeds.
+                    // The state stays `Failed` until an attempt succeeds.
                     if wait.timed_out() && matches!(*state, State::Failed(_)) {
                         self.allocate(&mut state);
                     }

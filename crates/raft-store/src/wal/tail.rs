@@ -16,7 +16,7 @@ pub(super) struct Tail {
     slots: VecDeque<Slot>,
     pub(super) marks: Marks,
     /// The commit index, if it has not been passed to the writer yet.
-    pub(super) committed_news: Option<Point>,
+    pub(super) unsent_commit: Option<Point>,
     pub(super) segments: BTreeMap<u64, Arc<Segment>>,
     /// The first write error. Once it is set, all writes are refused.
     pub(super) poison: Option<io::Error>,
@@ -30,9 +30,9 @@ pub(super) struct Tail {
 struct Slot {
     term: u64,
     leader: u64,
-    /// Tells an entry from a truncated one of the same index that is still being written.
+    /// Distinguishes the entry from a truncated one with the same index that is still being written.
     ticket: u64,
-    /// Where it lies, once it is on disk.
+    /// The entry's position, once it is on disk.
     position: Option<Position>,
     item: Option<Arc<Item>>,
 }
@@ -56,7 +56,7 @@ impl Tail {
             first: 0,
             slots: VecDeque::new(),
             marks: Marks::default(),
-            committed_news: None,
+            unsent_commit: None,
             segments: BTreeMap::new(),
             poison: None,
             next_ticket: 0,

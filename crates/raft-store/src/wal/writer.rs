@@ -20,19 +20,19 @@ use tokio::sync::oneshot;
 use super::{
     config::WalConfig,
     record::{Head, Marks, Record},
-    recover::{Recovered, Resume, Sealed},
+    recover::{ClosedSegment, Recovered, Resume},
     segment::{self, FILE_HEADER_BYTES, Segment},
     spare::Spare,
     tail::{Position, Tail},
 };
 use crate::{
     disk::sync_dir,
-    record::{self, Place},
+    record::{self, Location},
     seal::Nonces,
     stored::{Ballot, Item, Point},
 };
 
-/// A batch is closed when it holds this much, so that nobody waits for a flush without end.
+/// The maximum size of a batch, which bounds the wait for a flush.
 const BATCH_BYTES: usize = 4 << 20;
 
 /// The completion callback of a write. It is called exactly once, even if the writer dies.
@@ -87,7 +87,7 @@ pub(super) enum Op {
         item: (u64, Arc<Item>),
         done: Done,
     },
-    /// Writes nothing: all that was queued before is on disk when it is answered.
+    /// Writes nothing, and completes when all earlier operations are on disk.
     Sync(Done),
     TruncateAfter(Option<u64>),
     Purge(Point),
@@ -106,13 +106,13 @@ pub(super) struct Writer {
     spare: Spare,
     nonces: Nonces,
     active: Active,
-    sealed: VecDeque<Sealed>,
-    /// As the records up to here say.
+    sealed: VecDeque<ClosedSegment>,
+    /// The marks after the records encoded so far.
     marks: Marks,
-    /// Index of the last entry, or of the last one purged, as the records up to here say.
+    /// The index of the last entry or the last purged entry, after the records encoded so far.
     last: Option<u64>,
     batch: u64,
-    /// What is not written yet; it goes to the end of the active segment.
+    /// Encoded records that will be appended to the active segment.
     buffer: Vec<u8>,
     /// Where the last frame starts in `buffer`.
     last_frame: usize,
@@ -123,7 +123,7 @@ pub(super) struct Writer {
 
 struct Active {
     segment: Arc<Segment>,
-    /// Of a new segment, until it is written.
+    /// The header of a new segment, until it is written.
     header: Option<[u8; FILE_HEADER_BYTES]>,
     capacity: u64,
     offset: u64,
@@ -131,8 +131,7 @@ struct Active {
 }
 
 impl Active {
-    /// The segment that was written last. Its last batch may be in the memory of the kernel only, and is brought to the disk
-    /// before anything rests on it.
+    /// Reopens the last segment. Its last batch may be only in the page cache, so it is rewritten and flushed first.
     fn resume(config: &WalConfig, resume: Resume) -> io::Result<Self> {
         let (segment, unproven) = (resume.segment, resume.unproven);
         if !unproven.bytes.is_empty() {
@@ -153,7 +152,7 @@ impl Active {
         })
     }
 
-    /// A segment without any records, of a file of zeros.
+    /// Creates an empty segment from a zeroed file.
     fn new(config: &WalConfig, sequence: u64, file: File, capacity: u64) -> Self {
         let (header, sealer) = segment::new_header(sequence, &config.keys.current);
         Self {
@@ -226,7 +225,7 @@ impl Writer {
         if writer.active.header.is_some() {
             writer.begin_segment(previous_end)?;
         } else if !is_current {
-            // Nothing new is sealed under an older key.
+            // Never encrypt new records with an older key.
             writer.rotate(0)?;
         } else {
             writer.put_head(None)?;
@@ -310,7 +309,8 @@ impl Writer {
                 item: (ticket, item),
                 done,
             } => {
-                // A new segment may be begun for it, and says what holds before it.
+                // Update the marks afterwards: this record may start a new segment, whose head must have the earlier
+                // marks.
                 let index = item.at.index;
                 let item = &*item;
                 self.put_entry(&Record::Alone { group, vote, item }, index, ticket)?;
@@ -340,7 +340,7 @@ impl Writer {
         let result = items.iter().try_for_each(|(ticket, item)| {
             self.put_entry(&Record::Item(&**item), item.at.index, *ticket)
         });
-        // Only now: a flush in the middle, for a new segment, must not answer for the whole.
+        // Register the callback last, so that a flush for a new segment cannot report a partial append as complete.
         self.done.push(done);
         result
     }
@@ -360,7 +360,7 @@ impl Writer {
     fn put_at(&mut self, record: &Record<&Item>) -> io::Result<Position> {
         let start = self.buffer.len();
         let mut size = self.encode(record)?;
-        // A segment that is full to its last byte is one that was cut to what it holds.
+        // Never fill a segment completely, because recovery treats a full segment as truncated.
         if self.active.offset + self.buffer.len() as u64 >= self.active.capacity {
             self.buffer.truncate(start);
             self.flush()?;
@@ -378,18 +378,18 @@ impl Writer {
 
     fn encode(&mut self, record: &Record<&Item>) -> io::Result<usize> {
         let segment = &self.active.segment;
-        let place = Place {
+        let place = Location {
             context: segment.sequence,
             offset: self.active.offset + self.buffer.len() as u64,
         };
-        // A record that is encoded again, for the next segment, is sealed anew.
+        // Use a new nonce even if the record is encoded again for the next segment.
         let nonce = self.nonces.next();
         let (buffer, sealer) = (&mut self.buffer, segment.sealer());
         record::append(buffer, place, self.batch, record, sealer, nonce)
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
     }
 
-    /// Writes and flushes what is in the buffer, and answers everyone who waits for it.
+    /// Writes and flushes the buffer, and notifies all waiters.
     fn flush(&mut self) -> io::Result<()> {
         if !self.buffer.is_empty() {
             let sequence = self.active.segment.sequence;
@@ -419,15 +419,15 @@ impl Writer {
         let sequence = self.active.segment.sequence + 1;
         let new = create(&self.config, &self.spare, sequence, size)?;
         let old = std::mem::replace(&mut self.active, new);
-        self.sealed.push_back(Sealed {
+        self.sealed.push_back(ClosedSegment {
             sequence: old.segment.sequence,
             max_index: old.max_index,
         });
         let segment = self.active.segment.clone();
         self.shared.tail.lock().segments.insert(sequence, segment);
         self.begin_segment(Some(old.offset))?;
-        // Once the old segment is cut, the log is damaged without the new one; so that has its head by then. And nothing is
-        // reported as written into the new one before the old one shows that it exists.
+        // Flush the new head before truncating, because a truncated segment without a successor counts as damage.
+        // Truncate before acknowledging any write to the new segment, so that its loss can be detected.
         self.flush()?;
         cut(&old.segment.file, old.offset)
     }
@@ -439,18 +439,18 @@ impl Writer {
         self.put_head(previous_end)
     }
 
-    /// Says what holds here, and which entry is the last: readers then know of it even if the segments before are gone.
+    /// Writes the current marks and the last index, so that recovery does not need the earlier segments.
     fn put_head(&mut self, previous_end: Option<u64>) -> io::Result<()> {
         self.put(&Record::Head(Head {
             member: self.config.member,
             previous_end,
             marks: self.marks,
         }))?;
-        // There are none after it: to releases that do not look for this it changes nothing.
+        // This truncation deletes nothing, so older releases are unaffected by it.
         self.put(&Record::TruncateAfter(self.last))
     }
 
-    /// Removes the segments of which nothing is needed any more. Called when that is on disk.
+    /// Removes the segments whose entries are all purged. Call this only after the purge is flushed.
     fn delete_purged(&mut self) {
         if !std::mem::take(&mut self.purged) {
             return;
@@ -473,11 +473,11 @@ impl Writer {
             removed = true;
         }
         if removed && let Err(error) = sync_dir(&self.config.dir) {
-            tracing::warn!(path = %self.config.dir.display(), %error, "directory not flushed");
+            tracing::warn!(path = %self.config.dir.display(), %error, "failed to flush the raft log directory");
         }
     }
 
-    /// After a failed write nobody knows what is on disk: say so to everyone from now on.
+    /// Fails all pending and future writes, because the disk's contents are unknown after a write error.
     fn fail(&mut self, error: &io::Error) {
         tracing::error!(
             path = %self.active.segment.path.display(),
@@ -486,7 +486,7 @@ impl Writer {
             "failed to write the raft log; no further writes are accepted"
         );
         let text = format!(
-            "write the log at offset {} of {}: {error}",
+            "failed to write the log at offset {} of {}: {error}",
             self.active.offset,
             self.active.segment.path.display(),
         );
@@ -497,9 +497,9 @@ impl Writer {
     }
 }
 
-/// A new segment under its name, with room for a frame of `size` bytes.
+/// Creates the segment file, with room for a frame of `size` bytes.
 fn create(config: &WalConfig, spare: &Spare, sequence: u64, size: usize) -> io::Result<Active> {
-    // Header and head take far less.
+    // An upper bound for the size of the head records.
     const OVERHEAD: u64 = 512;
     let path = segment::path_of(&config.dir, sequence);
     let needed = size as u64 + OVERHEAD + FILE_HEADER_BYTES as u64;
@@ -519,7 +519,7 @@ fn create(config: &WalConfig, spare: &Spare, sequence: u64, size: usize) -> io::
     Ok(Active::new(config, sequence, file, capacity))
 }
 
-/// Gives the unused end of a segment back.
+/// Truncates a segment to its used size.
 fn cut(file: &File, end: u64) -> io::Result<()> {
     file.set_len(end)?;
     file.sync_all()

@@ -31,18 +31,18 @@ pub(crate) fn network(
     addresses: &BTreeSet<IpAddr>,
 ) -> Option<NetworkState> {
     let overlay = between_nodes(networks.values().map(AsRef::as_ref))?;
-    // Published ports of single addresses are of IPv4.
+    // The port is published on a single address, which must be IPv4 here.
     let IpAddr::V4(local) = overlay.local else {
         return None;
     };
-    // A node that left and joined again may still be listed by its earlier name, at its own address.
+    // A node that left and rejoined may still be listed under its old ID, with this node's own address.
     let is_here = |peer: IpAddr| addresses.contains(&peer) || loopback::is_alias(peer);
     let is_beside = |peer: &&IpAddr| **peer != overlay.local && is_here(**peer);
     overlay.peers.iter().find(is_beside)?;
     let subnet =
         shoal_types::spec::Ipv4Net::containing(NOWHERE, 30).expect("30 bits are few enough");
     let gateway = subnet.nth(1).expect("it has four addresses");
-    let is_any_sealed = networks.values().any(|state| state.is_sealed());
+    let is_any_sealed = networks.values().any(|state| state.is_encrypted());
     let sealed = is_any_sealed.then(|| encrypted::port(overlay.port));
     let published = |port| Published {
         protocol: Protocol::Udp,

@@ -11,7 +11,9 @@ use nix::errno::Errno;
 
 use crate::{
     check::is_host_address,
-    endpoint::{GATEWAY_MAC, INTERFACE_PREFIX, Leg, NUMBERS, Way, choose_ways},
+    endpoint::{
+        Attachment, ContainerRoutes, GATEWAY_MAC, INTERFACE_PREFIX, NUMBERS, assign_default_routes,
+    },
     model::{AttachError, ContainerEndpoints, Endpoint},
     netlink::{
         Batch, Connections, KernelError, Socket,
@@ -33,74 +35,80 @@ impl State {
         Ok(())
     }
 
-    /// Gives the container these networks, and ways out by them. Others that it has stay.
+    /// Connects the container to these networks and sets up its routes. Its other networks are unchanged.
     fn connect(
         &mut self,
         namespace: &OwnedFd,
         owner: &str,
         endpoints: &[Endpoint],
     ) -> Result<(), AttachError> {
-        let legs = self.legs(endpoints)?;
+        let attachments = self.attachments(endpoints)?;
         let failed = |error| AttachError::Namespace(KernelError::new("netlink socket", &error));
         let mut inside = Socket::route_in(namespace.as_fd()).map_err(failed)?;
         let container = Arc::new(Container {
-            // When descriptors have run out, the ways are chosen again when the container is attached next.
+            // If no file descriptor is available, the routes are recomputed only at the next attach.
             namespace: namespace.try_clone().ok().filter(|_| endpoints.len() > 1),
             endpoints: endpoints.to_vec(),
         });
-        for leg in &legs {
+        for attachment in &attachments {
             let failed = |doing| {
                 move |source| AttachError::Kernel {
-                    network: leg.endpoint.network.clone(),
-                    addr: leg.endpoint.addr,
+                    network: attachment.endpoint.network.clone(),
+                    addr: attachment.endpoint.addr,
                     doing,
                     source,
                 }
             };
-            let state = self.networks[&leg.endpoint.network].state.as_ref();
+            let state = self.networks[&attachment.endpoint.network].state.as_ref();
             let mtu = state.map_or(self.mtu.out, |state| self.mtu.of(state));
             let network = self
                 .networks
-                .get_mut(&leg.endpoint.network)
+                .get_mut(&attachment.endpoint.network)
                 .expect("checked by legs");
-            let found = find_pair(network, namespace, &mut inside, leg);
-            let link = if let Some(link) = found.map_err(failed("find its interface"))? {
+            let found = find_pair(network, namespace, &mut inside, attachment);
+            let link = if let Some(link) =
+                found.map_err(failed("find the container's interface"))?
+            {
                 link
             } else {
-                let present = inside.links().map_err(failed("list its interfaces"))?;
+                let present = inside
+                    .links()
+                    .map_err(failed("list the container's interfaces"))?;
                 let present: Vec<&str> = present.iter().map(|link| link.name.as_str()).collect();
-                let name = name_inside(leg.endpoint, endpoints, &present)?;
-                create_pair(network, namespace, leg, &name, mtu)
-                    .map_err(failed("create its interface"))?
+                let name = name_inside(attachment.endpoint, endpoints, &present)?;
+                create_pair(network, namespace, attachment, &name, mtu)
+                    .map_err(failed("create the container's interface"))?
             };
-            // From here on the address leads to this container, whatever fails below.
+            // Record the owner now, so that the address can be detached even if a later step fails.
             let Endpoint {
                 network: id, addr, ..
-            } = leg.endpoint;
+            } = attachment.endpoint;
             let attached = Attached {
                 owner: owner.to_owned(),
-                mac: leg.mac,
+                mac: attachment.mac,
                 container: container.clone(),
             };
             self.attached.insert((id.clone(), *addr), attached);
             let mut outside = Batch::default();
-            leg.way.reach((*addr, leg.mac), link.index, &mut outside);
+            attachment
+                .way
+                .reach((*addr, attachment.mac), link.index, &mut outside);
             network
                 .route
                 .apply(outside)
-                .map_err(failed("route to it"))?;
+                .map_err(failed("add the route to the container"))?;
             let (peer, _) = link.peer.expect("a pair has two ends");
             // Everything except rules is replaced. A rule may already exist, or may already be deleted.
             inside
-                .apply_ignoring(leg.inside(peer), &[Errno::EEXIST, Errno::ENOENT])
-                .map_err(failed("set up its interface"))?;
+                .apply_ignoring(attachment.inside(peer), &[Errno::EEXIST, Errno::ENOENT])
+                .map_err(failed("configure the container's interface"))?;
             inside
                 .settle(peer)
-                .map_err(failed("bring its interface up"))?;
+                .map_err(failed("bring up the container's interface"))?;
             network
                 .route
                 .settle(link.index)
-                .map_err(failed("bring its interface up"))?;
+                .map_err(failed("bring up the container's interface"))?;
         }
         Ok(())
     }
@@ -124,14 +132,19 @@ impl State {
         addr: Ipv4Addr,
         owner: &str,
     ) -> Result<(), KernelError> {
-        // The other networks take over before this one goes: nothing that is sent meanwhile is lost.
-        let turned = self.turn_from(network, addr, owner);
+        // Switch the routes to the other networks first, so that no packets are lost.
+        let turned = self.reroute_without(network, addr, owner);
         self.cut(network, addr, owner, Batch::delete_link)?;
         turned
     }
 
-    /// Has the container's ways out lead by its other networks.
-    fn turn_from(&mut self, network: &str, addr: Ipv4Addr, owner: &str) -> Result<(), KernelError> {
+    /// Moves the container's default route and DNS to its other networks.
+    fn reroute_without(
+        &mut self,
+        network: &str,
+        addr: Ipv4Addr,
+        owner: &str,
+    ) -> Result<(), KernelError> {
         let at = self.attached.get(&(network.to_owned(), addr));
         let Some(attached) = at.filter(|attached| attached.owner == owner) else {
             return Ok(());
@@ -150,7 +163,7 @@ impl State {
         let others: Vec<Endpoint> = others.cloned().collect();
         match self.connect(namespace, owner, &others) {
             Err(AttachError::Kernel { source, .. } | AttachError::Namespace(source)) => Err(source),
-            // What else can be wrong with an endpoint was found when it was attached.
+            // All other errors would have been reported when the endpoint was attached.
             _ => Ok(()),
         }
     }
@@ -162,7 +175,7 @@ impl State {
         owner: &str,
         by: impl FnOnce(&mut Batch, u32),
     ) -> Result<(), KernelError> {
-        // Of an address that was not attached since the daemon began, nobody knows better.
+        // If the owner is unknown because the daemon restarted, trust the caller.
         let now = self.attached.get(&(network.to_owned(), addr));
         if now.is_some_and(|now| now.owner != owner) {
             return Ok(());
@@ -184,9 +197,12 @@ impl State {
         self.attached.remove(&(network.to_owned(), addr));
     }
 
-    fn legs<'a>(&self, endpoints: &'a [Endpoint]) -> Result<Vec<Leg<'a>>, AttachError> {
+    fn attachments<'a>(
+        &self,
+        endpoints: &'a [Endpoint],
+    ) -> Result<Vec<Attachment<'a>>, AttachError> {
         let (mut networks, mut numbers) = (BTreeSet::new(), BTreeSet::new());
-        let mut legs: Vec<Leg<'_>> = Vec::new();
+        let mut attachments: Vec<Attachment<'_>> = Vec::new();
         for endpoint in endpoints {
             let (network, addr, number) = (&endpoint.network, endpoint.addr, endpoint.number);
             let known = self
@@ -209,7 +225,7 @@ impl State {
                     subnet: state.subnet,
                 });
             }
-            // The lowest bit of the first byte is that of groups (IEEE 802).
+            // The lowest bit of the first byte marks a multicast address (IEEE 802).
             if let Some(mac) = endpoint.mac.filter(|mac| mac[0] & 1 != 0 || *mac == [0; 6]) {
                 return Err(AttachError::Mac {
                     network: network.clone(),
@@ -217,26 +233,26 @@ impl State {
                 });
             }
             let mac = endpoint.mac.unwrap_or_else(|| mac_of(addr));
-            legs.push(Leg::new(endpoint, mac, state));
+            attachments.push(Attachment::new(endpoint, mac, state));
         }
-        choose_ways(&mut legs);
-        Ok(legs)
+        assign_default_routes(&mut attachments);
+        Ok(attachments)
     }
 
     fn has_containers(&self, id: &str) -> bool {
         self.attached.keys().any(|(on, _)| on == id)
     }
 
-    /// What the network's attached containers lack on its side, and what gives it to them. An
-    /// interface that is gone cannot be given back: its container must be attached again.
+    /// Returns the changes that the network's side of its containers needs, and describes them. A missing interface
+    /// cannot be restored here; its container must be attached again.
     fn plan_containers(&self, id: &str, routing: &Routing) -> (Batch, Vec<String>) {
         let (mut batch, mut found) = (Batch::default(), Vec::new());
         let state = self.networks.get(id).and_then(|n| n.state.as_ref());
         let Some(state) = state.filter(|_| self.has_containers(id)) else {
             return (batch, found);
         };
-        let way = Way::of(state);
-        // What is wanted goes over what still runs.
+        let way = ContainerRoutes::of(state);
+        // An address that the desired state puts on another node takes precedence over a local container.
         let is_elsewhere = |addr| {
             let overlay = state.tunnel();
             overlay.is_some_and(|overlay| overlay.remote.contains_key(addr))
@@ -334,22 +350,22 @@ fn name_inside(
         .expect("a namespace has fewer than 2^32 interfaces"))
 }
 
-/// Returns the existing pair of this leg, and clears the name for a new pair if there is none.
+/// Returns the existing veth pair of this attachment. If there is none, frees the name for a new pair.
 fn find_pair(
     network: &mut Network,
     container: &OwnedFd,
     inside: &mut Socket,
-    leg: &Leg<'_>,
+    attachment: &Attachment<'_>,
 ) -> Result<Option<Link>, KernelError> {
-    let name = interface_name(leg.endpoint.addr);
+    let name = interface_name(attachment.endpoint.addr);
     if let Some(link) = network.route.link(&name)? {
         let here = network.route.namespace_id(container.as_fd())?;
         if let Some((peer, _)) = link.peer.filter(|(_, peer)| Some(*peer) == here) {
-            ensure_mac(inside, peer, leg.mac)?;
+            ensure_mac(inside, peer, attachment.mac)?;
             return Ok(Some(link));
         }
-        // It leads into the namespace of a container that had the address before. Namespaces die
-        // some 30 ms after their last process; until then the name must not be in the way.
+        // The pair belongs to a previous owner of the address. Its namespace is destroyed about 30 ms after its last
+        // process exits, so rename the interface to free the name now.
         let mut batch = Batch::default();
         batch.link_up(link.index, false);
         batch.rename(link.index, &format!("x{:x}", link.index));
@@ -361,15 +377,15 @@ fn find_pair(
 fn create_pair(
     network: &mut Network,
     container: &OwnedFd,
-    leg: &Leg<'_>,
+    attachment: &Attachment<'_>,
     there: &str,
     mtu: u32,
 ) -> Result<Link, KernelError> {
-    let name = interface_name(leg.endpoint.addr);
+    let name = interface_name(attachment.endpoint.addr);
     let mut batch = Batch::default();
     batch.add_veth(
         (&name, GATEWAY_MAC),
-        (there, leg.mac),
+        (there, attachment.mac),
         container.as_fd(),
         mtu,
     );
@@ -396,7 +412,7 @@ fn ensure_mac(inside: &mut Socket, index: u32, mac: Mac) -> Result<(), KernelErr
     Ok(())
 }
 
-/// The network's end of the pair of the container with this address.
+/// Returns the name of the network's end of the veth pair for this container address.
 fn interface_name(addr: Ipv4Addr) -> String {
     format!("{INTERFACE_PREFIX}{:08x}", u32::from(addr))
 }

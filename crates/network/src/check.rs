@@ -63,7 +63,7 @@ pub(crate) fn check(
         state.names = fold_names(state.names);
         state.group_names = fold_group_names(state.group_names);
         state.ipv6 =
-            state.ipv6 && (state.has_way_out() || state.subnet6.is_some()) && can_ipv6(&state);
+            state.ipv6 && (state.has_egress() || state.subnet6.is_some()) && can_ipv6(&state);
         state.subnet6 = state.subnet6.filter(|_| state.ipv6);
         for reason in refusals {
             let network = state.id.clone();
@@ -143,7 +143,7 @@ fn check_network(state: &NetworkState, pool: Ipv4Net) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// What of an overlay concerns the whole of it.
+/// Validates the overlay settings that apply to the whole network.
 fn check_tunnel(state: &NetworkState, vnis: &BTreeMap<u32, String>) -> Result<(), Refusal> {
     let Some(Overlay {
         vni, port, local, ..
@@ -167,7 +167,8 @@ fn check_tunnel(state: &NetworkState, vnis: &BTreeMap<u32, String>) -> Result<()
     Ok(())
 }
 
-/// The host has one way to an address; `reached` are the subnets of networks that it leads to.
+/// Disables host access if the subnet overlaps one in `reached`, because the host can route each address to only one
+/// network.
 fn check_access(
     state: &mut NetworkState,
     reached: &mut Vec<(Net, String)>,
@@ -207,7 +208,7 @@ fn is_node_address(addr: IpAddr) -> bool {
     !addr.is_unspecified() && !addr.is_multicast() && !is_broadcast
 }
 
-/// Takes unusable nodes out of the overlay, and with them what is said to be there.
+/// Removes invalid peers from the overlay, together with their remote addresses.
 fn check_remote(state: &mut NetworkState, refusals: &mut Vec<Refusal>) {
     let (subnet, gateway) = (state.subnet, state.gateway);
     let Some(Overlay {
@@ -233,7 +234,7 @@ fn check_remote(state: &mut NetworkState, refusals: &mut Vec<Refusal>) {
             hops.insert(next_hop(other), other);
             Refusal::NodesAlike(other, *peer)
         } else if next_hop(*peer) == gateway {
-            // Nodes are next hops by their addresses, and nobody is his own next hop.
+            // A node's address is used as a next hop, which must not be a local address.
             Refusal::NodeIsGateway(*peer)
         } else {
             return true;
@@ -262,7 +263,7 @@ fn check_remote(state: &mut NetworkState, refusals: &mut Vec<Refusal>) {
 
 fn check_vips(state: &mut NetworkState, refusals: &mut Vec<Refusal>) {
     let (subnet, gateway) = (state.subnet, state.gateway);
-    // Stable, so of two vips of one address the first stays.
+    // The sort is stable, so the first of two VIPs with the same address is kept.
     state.vips.sort_by_key(|vip| vip.addr);
     let mut last = None;
     state.vips.retain(|&Vip { addr, .. }| {
@@ -336,7 +337,7 @@ fn check_port(
     if published.port == 0 || target == 0 {
         return Err(Refusal::PortZero(port));
     }
-    if !state.has_way_out() {
+    if !state.has_egress() {
         return Err(Refusal::PublishedInternal(port));
     }
     if let Some(by) = ports.get(&(published.protocol, published.one_address(), published.port)) {
@@ -345,7 +346,7 @@ fn check_port(
             by: by.clone(),
         });
     }
-    // Answers of other nodes' containers come back here in the ingress network alone.
+    // Only the ingress network routes replies from remote containers back through this node.
     let is_elsewhere = |addr: &Ipv4Addr| {
         let overlay = state.overlay.as_ref().filter(|_| !state.ingress);
         overlay.is_some_and(|overlay| overlay.remote.contains_key(addr))

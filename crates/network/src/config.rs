@@ -31,7 +31,7 @@ pub struct NetworkConfig {
 pub enum ConfigError {
     #[error("instance {0:?}: must be 4 to 8 lower-case letters and digits")]
     Instance(String),
-    #[error("uplink pool {0}: must hold at least two addresses and at most 2^21")]
+    #[error("uplink pool {0}: the prefix length must be between 11 and 31")]
     UplinkPool(Ipv4Net),
 }
 

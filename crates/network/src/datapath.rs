@@ -43,9 +43,9 @@ pub struct Datapath {
 /// The datapath could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    #[error("network configuration")]
+    #[error("invalid network configuration")]
     Config(#[from] ConfigError),
-    #[error("open the datapath in {path}")]
+    #[error("failed to open the network state in {path}")]
     Io {
         path: std::path::PathBuf,
         #[source]
@@ -57,8 +57,7 @@ impl Datapath {
     /// Opens the datapath in the calling thread's network namespace, which is the host's from
     /// here on. Nothing in the kernel changes before the first [`Datapath::apply`].
     ///
-    /// Must be called in a tokio runtime whose threads are in that namespace: names are forwarded
-    /// from there.
+    /// Call this in a Tokio runtime whose threads are in that namespace, because they forward DNS queries.
     #[expect(
         clippy::unused_async,
         reason = "needs a runtime around it, and may come to wait"
@@ -272,7 +271,7 @@ impl Datapath {
 
     /// Stops the DNS servers and closes the datapath for all clones. The kernel state is left in place.
     pub async fn close(self) {
-        // The answer comes when everything before this is done.
+        // This job runs after all earlier jobs have finished.
         let servers = self.run(|state| state.dns.take_servers()).await;
         for server in servers.into_iter().flatten() {
             server.end().await;
@@ -302,7 +301,7 @@ impl Datapath {
     ) -> Option<T> {
         let (answer, answered) = oneshot::channel();
         let job = move |state: &mut State| {
-            // Nobody waits any more if the caller was cancelled; the job is done all the same.
+            // If the caller was cancelled, the job still runs and its result is dropped.
             let _ = answer.send(job(state));
         };
         self.jobs.as_ref()?.send(Message::Job(Box::new(job))).ok()?;
@@ -313,8 +312,8 @@ impl Datapath {
 /// Part of an instance's kernel state or files could not be removed.
 #[derive(Debug, thiserror::Error)]
 pub enum RemoveError {
-    #[error("network configuration")]
+    #[error("invalid network configuration")]
     Config(#[from] ConfigError),
-    #[error("remove the instance's networks")]
+    #[error("failed to remove this daemon's networks")]
     Kernel(#[source] KernelError),
 }

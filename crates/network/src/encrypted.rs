@@ -39,7 +39,7 @@ use crate::{
 /// The interface's name. It is `DEVICE_APART` if several nodes share the host, so that its packets use a private namespace.
 const DEVICE: &str = "shoal-wg";
 const DEVICE_APART: &str = "shoal-wg-apart";
-/// The size of the WireGuard and UDP headers. The next two constants add the IP header.
+/// The size of the WireGuard and UDP headers, without the IP header.
 const OVERHEAD: u32 = 32 + 8;
 
 /// Returns the UDP port for encrypted traffic, given the data path port.
@@ -55,7 +55,7 @@ pub(crate) fn mtu(width: u32, local: IpAddr) -> u32 {
 
 /// The desired configuration of the WireGuard interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Wanted {
+pub(crate) struct Desired {
     local: IpAddr,
     port: u16,
     mtu: u32,
@@ -63,7 +63,7 @@ pub(crate) struct Wanted {
     peers: BTreeMap<TunnelKey, SocketAddr>,
 }
 
-impl Wanted {
+impl Desired {
     /// Returns `None` if no encrypted network reaches another node.
     pub(crate) fn of<'a>(
         networks: impl Iterator<Item = &'a NetworkState>,
@@ -94,14 +94,14 @@ impl Wanted {
 }
 
 #[derive(Debug)]
-pub(crate) struct Sealed {
+pub(crate) struct EncryptedTunnel {
     pin: PathBuf,
     secret: SecretKey,
     /// The generic netlink family of WireGuard, or `None` if the kernel does not support it.
     family: Option<u16>,
     inside: Option<Inside>,
     /// The configuration that was last applied, if the kernel is known to have it.
-    done: Option<Wanted>,
+    done: Option<Desired>,
 }
 
 #[derive(Debug)]
@@ -130,7 +130,7 @@ impl Inside {
     }
 }
 
-impl Sealed {
+impl EncryptedTunnel {
     /// Adopts the existing namespace and key, or generates a new key.
     pub(crate) fn open(config: &NetworkConfig) -> io::Result<Self> {
         let family = Socket::generic()?.wireguard_family();
@@ -180,7 +180,7 @@ impl Sealed {
     /// Makes the kernel match `wanted`. `underlay` is a socket in the namespace that carries the encrypted packets.
     pub(crate) fn apply(
         &mut self,
-        wanted: &Wanted,
+        wanted: &Desired,
         underlay: &mut Socket,
     ) -> Result<(), KernelError> {
         if self.done.as_ref() == Some(wanted) {
@@ -212,7 +212,7 @@ impl Sealed {
     /// Describes how the kernel differs from `wanted`. If `underlay` is given, also fixes the differences.
     fn plan(
         &mut self,
-        wanted: &Wanted,
+        wanted: &Desired,
         underlay: Option<&mut Socket>,
     ) -> Result<Vec<String>, KernelError> {
         let Some((inside, family)) = self.inside.as_mut().zip(self.family) else {

@@ -27,10 +27,10 @@ const LOOPBACK: u32 = 1;
 
 /// A container's configuration on one of its networks.
 #[derive(Debug)]
-pub(crate) struct Leg<'a> {
+pub(crate) struct Attachment<'a> {
     pub(crate) endpoint: &'a Endpoint,
     pub(crate) mac: Mac,
-    pub(crate) way: Way,
+    pub(crate) way: ContainerRoutes,
     /// Whether the container's default route uses this network.
     is_default: bool,
     /// Whether this network provides the source address for sockets that have not chosen one.
@@ -39,13 +39,13 @@ pub(crate) struct Leg<'a> {
     has_names: bool,
 }
 
-impl<'a> Leg<'a> {
-    /// Creates the configuration for one network. Call [`choose_ways`] on all of them to assign the default route and DNS.
+impl<'a> Attachment<'a> {
+    /// Creates the configuration for one network. Call [`assign_default_routes`] on all of them to assign the default route and DNS.
     pub(crate) fn new(endpoint: &'a Endpoint, mac: Mac, state: &Arc<NetworkState>) -> Self {
         Self {
             endpoint,
             mac,
-            way: Way::of(state),
+            way: ContainerRoutes::of(state),
             is_default: false,
             is_main: false,
             has_names: false,
@@ -76,7 +76,7 @@ impl<'a> Leg<'a> {
     }
 
     /// Adds the container's address and its routes through the gateway, for one IP version.
-    fn use_gateway(&self, batch: &mut Batch, interface: u32, place: Place) {
+    fn use_gateway(&self, batch: &mut Batch, interface: u32, place: Addressing) {
         let (addr, gateway, subnet) = (place.addr, place.gateway, place.subnet);
         let number = self.endpoint.number;
         batch.add_address(interface, addr, subnet.prefix);
@@ -101,7 +101,7 @@ impl<'a> Leg<'a> {
         // Send replies through the interface on which the request arrived.
         batch.add_route(to_gateway.table(table));
         batch.add_route(by_gateway(subnet).table(table));
-        if self.way.0.has_way_out() {
+        if self.way.0.has_egress() {
             batch.add_route(by_gateway(everything).table(table));
         }
         batch.add_source_rule(addr, table);
@@ -112,19 +112,23 @@ impl<'a> Leg<'a> {
 ///
 /// The ingress network gets the default route if the container has it. Clients of a published port can have any address,
 /// and a UDP server that does not set a source address replies from the default route's address.
-pub(crate) fn choose_ways(legs: &mut [Leg<'_>]) {
-    let default = legs
+pub(crate) fn assign_default_routes(attachments: &mut [Attachment<'_>]) {
+    let default = attachments
         .iter()
-        .position(|leg| leg.way.0.ingress)
-        .or_else(|| legs.iter().position(|leg| leg.way.0.has_way_out()));
-    if let Some(leg) = default.and_then(|at| legs.get_mut(at)) {
-        leg.is_default = true;
+        .position(|attachment| attachment.way.0.ingress)
+        .or_else(|| {
+            attachments
+                .iter()
+                .position(|attachment| attachment.way.0.has_egress())
+        });
+    if let Some(attachment) = default.and_then(|at| attachments.get_mut(at)) {
+        attachment.is_default = true;
     }
-    if let Some(leg) = legs.get_mut(default.unwrap_or(0)) {
-        leg.is_main = true;
+    if let Some(attachment) = attachments.get_mut(default.unwrap_or(0)) {
+        attachment.is_main = true;
     }
-    if let Some(leg) = legs.first_mut() {
-        leg.has_names = true;
+    if let Some(attachment) = attachments.first_mut() {
+        attachment.has_names = true;
     }
 }
 
@@ -139,31 +143,31 @@ fn table(number: u32) -> u32 {
 
 /// The routes from a network's namespace to its containers.
 #[derive(Debug, Clone)]
-pub(crate) struct Way(Arc<NetworkState>);
+pub(crate) struct ContainerRoutes(Arc<NetworkState>);
 
 /// A container's address, gateway and subnet for one IP version.
 #[derive(Debug, Clone, Copy)]
-struct Place {
+struct Addressing {
     addr: IpAddr,
     gateway: IpAddr,
     subnet: Net,
 }
 
-impl Way {
+impl ContainerRoutes {
     pub(crate) fn of(state: &Arc<NetworkState>) -> Self {
         Self(state.clone())
     }
 
     /// Returns the addressing of the container with this IPv4 address, for each IP version.
-    fn places(&self, addr: Ipv4Addr) -> impl Iterator<Item = Place> {
+    fn places(&self, addr: Ipv4Addr) -> impl Iterator<Item = Addressing> {
         let (subnet, gateway) = (self.0.subnet, self.0.gateway);
-        let v4 = Place {
+        let v4 = Addressing {
             addr: addr.into(),
             gateway: gateway.into(),
             subnet: subnet.into(),
         };
         let v6 = self.0.v6().and_then(|addresses| {
-            Some(Place {
+            Some(Addressing {
                 addr: addresses.of(addr)?.into(),
                 gateway: addresses.gateway(gateway).into(),
                 subnet: addresses.net(subnet),
@@ -174,17 +178,18 @@ impl Way {
 
     pub(crate) fn routes(&self, addr: Ipv4Addr, interface: u32) -> impl Iterator<Item = Route> {
         let (access, access6) = (self.0.host_access, self.0.access6().is_some());
-        self.places(addr).map(move |Place { addr, gateway, .. }| {
-            let route = Route::new(Net::host(addr), interface);
-            // With host access, the gateway address belongs to the host, so the kernel uses the uplink's address as the
-            // source.
-            let is_of_host = if addr.is_ipv4() { access } else { access6 };
-            if is_of_host {
-                route
-            } else {
-                route.source(gateway)
-            }
-        })
+        self.places(addr)
+            .map(move |Addressing { addr, gateway, .. }| {
+                let route = Route::new(Net::host(addr), interface);
+                // With host access, the gateway address belongs to the host, so the kernel uses the uplink's address as the
+                // source.
+                let is_of_host = if addr.is_ipv4() { access } else { access6 };
+                if is_of_host {
+                    route
+                } else {
+                    route.source(gateway)
+                }
+            })
     }
 
     /// Adds the routes and neighbours through which the network reaches a container on `interface`.

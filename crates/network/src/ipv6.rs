@@ -25,7 +25,7 @@ use crate::{
 
 /// The minimum MTU of an IPv6 link (RFC 8200). The kernel disables IPv6 on links with a smaller MTU.
 pub(crate) const LEAST_MTU: u32 = 1280;
-/// Bits of the common part of all addresses of a network.
+/// The length of the prefix that precedes the embedded IPv4 address.
 const PREFIX: u8 = 96;
 
 static IS_THERE: LazyLock<bool> = LazyLock::new(|| {

@@ -56,11 +56,11 @@ pub struct NetworkState {
 impl NetworkState {
     /// Returns whether the network has a link to the host.
     pub(crate) fn has_uplink(&self) -> bool {
-        self.has_way_out() || self.host_access
+        self.has_egress() || self.host_access
     }
 
     /// Returns whether the network has external access and can have published ports.
-    pub(crate) fn has_way_out(&self) -> bool {
+    pub(crate) fn has_egress(&self) -> bool {
         self.ingress || !self.internal
     }
 
@@ -72,14 +72,14 @@ impl NetworkState {
     }
 
     /// Returns whether IPv6 traffic can leave the network.
-    pub(crate) fn has_way_out6(&self) -> bool {
-        self.ipv6 && self.has_way_out()
+    pub(crate) fn has_egress6(&self) -> bool {
+        self.ipv6 && self.has_egress()
     }
 
     /// Returns the IPv6 subnet that the host has a route to.
     pub(crate) fn access6(&self) -> Option<&Subnet6> {
         let own = self.subnet6.as_ref().filter(|own| own.host_access);
-        own.filter(|_| self.has_way_out6())
+        own.filter(|_| self.has_egress6())
     }
 
     /// Returns the overlay if it has any peers.
@@ -90,7 +90,7 @@ impl NetworkState {
     }
 
     /// Returns whether the network's traffic between nodes is encrypted.
-    pub(crate) fn is_sealed(&self) -> bool {
+    pub(crate) fn is_encrypted(&self) -> bool {
         let overlay = self.overlay.as_ref();
         overlay.is_some_and(|overlay| overlay.keys.is_some())
     }
@@ -236,14 +236,14 @@ pub struct Endpoint {
 pub enum ApplyError {
     #[error("network {network}: {reason}")]
     Refused { network: String, reason: Refusal },
-    #[error("network {network}: {doing}")]
+    #[error("network {network}: failed to {doing}")]
     Network {
         network: String,
         doing: &'static str,
         #[source]
         source: KernelError,
     },
-    #[error("host: {doing}")]
+    #[error("host: failed to {doing}")]
     Host {
         doing: &'static str,
         #[source]
@@ -294,12 +294,12 @@ pub enum Refusal {
     SubnetTaken { subnet: Net, by: String },
     #[error("the host can reach containers by IP address only in local networks")]
     AccessBetweenNodes,
-    #[error("vip {addr} is not a host address of subnet {subnet}, or is the gateway")]
+    #[error("virtual IP {addr} is not a host address of subnet {subnet}, or is the gateway")]
     VipAddress { addr: Ipv4Addr, subnet: Ipv4Net },
-    #[error("vip {0} is given twice")]
+    #[error("duplicate virtual IP {0}")]
     DuplicateVip(Ipv4Addr),
     #[error(
-        "backend {backend} of vip {vip} is not a host address of subnet {subnet}, or is the gateway or a vip"
+        "backend {backend} of virtual IP {vip} is not a host address of subnet {subnet}, or is the gateway or a virtual IP"
     )]
     Backend {
         vip: Ipv4Addr,
@@ -312,7 +312,7 @@ pub enum Refusal {
     PublishedInternal(String),
     #[error("published port {port}: already published by network {by}")]
     PortTaken { port: String, by: String },
-    #[error("published port {port}: {addr} is not a vip of the network")]
+    #[error("published port {port}: {addr} is not a virtual IP of the network")]
     NoSuchVip { port: String, addr: Ipv4Addr },
     #[error("published port {port}: {addr} is not a host address of subnet {subnet}")]
     Target {
@@ -326,11 +326,11 @@ pub enum Refusal {
         "published port {port}: {addr} is on another node, and the network is not the ingress network"
     )]
     PortElsewhere { port: String, addr: Ipv4Addr },
-    #[error("vni {0} must be 1 to 16777215")]
+    #[error("VXLAN ID {0} must be between 1 and 16777215")]
     Vni(u32),
-    #[error("vni {vni} is already used by network {by}")]
+    #[error("VXLAN ID {vni} is already used by network {by}")]
     VniTaken { vni: u32, by: String },
-    #[error("the port of the overlay must not be 0")]
+    #[error("the VXLAN port must not be 0")]
     OverlayPort,
     #[error("{0} cannot be the address of a node")]
     NodeAddress(IpAddr),
@@ -351,7 +351,7 @@ pub enum Refusal {
     #[error("address {addr} is assigned to node {node}, which is not a peer")]
     UnknownPeer { addr: Ipv4Addr, node: IpAddr },
     #[error(
-        "address {addr} on another node is not a host address of subnet {subnet}, or is the gateway or a vip"
+        "address {addr} on another node is not a host address of subnet {subnet}, or is the gateway or a virtual IP"
     )]
     Remote { addr: Ipv4Addr, subnet: Ipv4Net },
 }
@@ -361,10 +361,10 @@ pub enum Refusal {
 pub enum AttachError {
     #[error("network {0} is not on this node")]
     UnknownNetwork(String),
-    #[error("network {0} is given twice")]
+    #[error("network {0} is listed more than once")]
     DuplicateNetwork(String),
     #[error(
-        "address {addr} is not a host address of network {network} ({subnet}), or is its gateway or a vip"
+        "address {addr} is not a host address of network {network} ({subnet}), or is its gateway or a virtual IP"
     )]
     Address {
         network: String,
@@ -379,7 +379,7 @@ pub enum AttachError {
     InterfaceTaken { name: String },
     #[error("MAC address {mac} for network {network} is not a unicast address")]
     Mac { network: String, mac: String },
-    #[error("attach {addr} to network {network}: {doing}")]
+    #[error("cannot attach {addr} to network {network}: failed to {doing}")]
     Kernel {
         network: String,
         addr: Ipv4Addr,
@@ -387,7 +387,7 @@ pub enum AttachError {
         #[source]
         source: KernelError,
     },
-    #[error("open the container's namespace")]
+    #[error("failed to open the container's network namespace")]
     Namespace(#[source] KernelError),
     #[error("the datapath has been closed")]
     Closed,

@@ -18,9 +18,9 @@ use crate::{
         link::{Link, Mac, mac_of},
         route::Route,
     },
-    overlay::{self, Mtu, Ways},
-    reach::{Asking, Reach},
-    ruleset::{Ruleset, Wanted},
+    overlay::{self, Mtu, PeerRoutes},
+    reach::{Prober, Reach},
+    ruleset::{Desired, Ruleset},
     sys,
     tables::{
         Tables,
@@ -28,24 +28,23 @@ use crate::{
     },
 };
 
-/// Sysctls of a network's namespace. Interfaces made later take the `default` values, so they are
-/// written before the first.
+/// The sysctls of a network's namespace. New interfaces inherit the `default` values, so these are written first.
 const SYSCTLS: [(&str, &str); 11] = [
     ("ipv4/ip_forward", "1"),
-    // The larger of `all` and the interface's own counts: with 0 here each decides for itself.
+    // The kernel uses the larger of `all` and the interface's value, so 0 lets each interface decide.
     ("ipv4/conf/all/rp_filter", "0"),
-    // A container sends from its own address or not at all.
+    // Containers must not spoof their source address.
     ("ipv4/conf/default/rp_filter", "1"),
-    // Other nodes ask for the gateway's address over the tunnel, and have it from another interface.
+    // Answer ARP probes on the tunnel for the gateway address, which is on another interface.
     ("ipv4/conf/all/arp_ignore", "0"),
     ("ipv4/conf/default/arp_ignore", "0"),
     // The name server at 127.0.0.11 is reached over the containers' interfaces.
     ("ipv4/conf/default/route_localnet", "1"),
-    // A backend that reaches itself by a vip comes back by the interface it left by; telling it
-    // a shorter way would be wrong.
+    // Packets from a backend to itself through a VIP leave on their incoming interface. An ICMP redirect would be
+    // wrong.
     ("ipv4/conf/all/send_redirects", "0"),
     ("ipv4/conf/default/send_redirects", "0"),
-    // No address of IPv6 but those that are given, and no route.
+    // Disable automatic IPv6 addresses and routes.
     ("ipv6/conf/default/addr_gen_mode", "1"),
     ("ipv6/conf/default/accept_ra", "0"),
     ("ipv6/conf/all/forwarding", "1"),
@@ -57,14 +56,14 @@ const IPV6_SYSCTLS: [&str; 2] = [
     "ipv6/conf/all/disable_ipv6",
 ];
 
-/// Written too where connections enter by other nodes: what the kernel itself says of such a
-/// connection, such as that a packet is too large, goes back through that node as well.
+/// Additional sysctls for the routing mesh. They make the kernel's own replies, such as ICMP "packet too big", return
+/// through the node at which the connection entered.
 const MESH_SYSCTLS: [(&str, &str); 2] =
     [("ipv4/fwmark_reflect", "1"), ("ipv6/fwmark_reflect", "1")];
 
 /// The host state that a network depends on.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Around<'a> {
+pub(crate) struct HostContext<'a> {
     pub(crate) config: &'a NetworkConfig,
     /// The namespace that carries traffic between nodes.
     pub(crate) underlay: BorrowedFd<'a>,
@@ -89,16 +88,15 @@ pub(crate) struct Network {
     pub(crate) route: Socket,
     ruleset: Ruleset,
     uplink: Option<Slot>,
-    /// Whether `uplink` says what the kernel has, or is still to be found out.
+    /// Whether `uplink` has been read from the kernel.
     uplink_is_seen: bool,
-    /// The interface to other nodes, as long as the base is known.
+    /// The index of the VXLAN interface. It is valid while `base_is_known` is set.
     tunnel: Option<u32>,
-    /// Where other nodes are asked whether they are there, once they were.
-    asking: Option<Asking>,
+    /// The socket for probing other nodes, opened on first use.
+    prober: Option<Prober>,
     /// The last state that was applied without an error.
     pub(crate) state: Option<Arc<NetworkState>>,
-    /// Links, addresses, routes and sysctls were compared with the kernel since the last change
-    /// that was not ours.
+    /// Whether the links, addresses, routes and sysctls are known to match the kernel.
     base_is_known: bool,
 }
 
@@ -117,7 +115,7 @@ impl Network {
             uplink: None,
             uplink_is_seen: false,
             tunnel: None,
-            asking: None,
+            prober: None,
             state: None,
             base_is_known: false,
         })
@@ -208,12 +206,12 @@ impl Network {
         let (Some(state), Some((interface, overlay))) = (state, tunnel) else {
             return Ok(BTreeSet::new());
         };
-        let asking = match self.asking.take().filter(|asking| asking.is_at(interface)) {
-            Some(asking) => asking,
-            None => Asking::open(self.namespace.as_fd(), interface)?,
+        let prober = match self.prober.take().filter(|prober| prober.is_at(interface)) {
+            Some(prober) => prober,
+            None => Prober::open(self.namespace.as_fd(), interface)?,
         };
-        let silent = asking.look(reach, overlay, state.gateway)?;
-        self.asking = Some(asking);
+        let silent = prober.look(reach, overlay, state.gateway)?;
+        self.prober = Some(prober);
         Ok(silent)
     }
 
@@ -230,10 +228,10 @@ impl Network {
         })
     }
 
-    /// What links, addresses and routes lack, and what gives it to them.
+    /// Returns the changes that the links, addresses and routes need, and describes them.
     fn plan_base(
         &mut self,
-        around: Around<'_>,
+        context: HostContext<'_>,
         state: &NetworkState,
         routing: &Routing,
     ) -> Result<(Batch, Vec<String>), KernelError> {
@@ -246,7 +244,7 @@ impl Network {
         let (mut batch, mut found) = (Batch::default(), Vec::new());
         let mut wanted_addresses = BTreeSet::new();
         let mut wanted_routes = BTreeSet::from([Route::unreachable(state.subnet.into())]);
-        let of_uplinks = around.config.uplink_prefix6();
+        let of_uplinks = context.config.uplink_prefix6();
         let subnet6 = state.v6().map(|addresses| addresses.net(state.subnet));
         let gateway6 = state.v6().map(|addresses| addresses.gateway(state.gateway));
         wanted_routes.extend(subnet6.map(Route::unreachable));
@@ -274,8 +272,8 @@ impl Network {
                 gateways.for_each(&mut has_address);
                 continue;
             };
-            let (near, far) = around.config.uplink_addresses(slot);
-            let v6 = |addr| state.has_way_out6().then(|| of_uplinks.addr(addr));
+            let (near, far) = context.config.uplink_addresses(slot);
+            let v6 = |addr| state.has_egress6().then(|| of_uplinks.addr(addr));
             let mac = mac_of(near);
             if state.host_access {
                 let to_host = Route::new(Net::host(state.gateway), link.index);
@@ -289,7 +287,7 @@ impl Network {
             for (near, far) in nears.zip(fars) {
                 has_address(far);
                 wanted_routes.insert(Route::new(Net::host(near), link.index).source(far));
-                if state.has_way_out() {
+                if state.has_egress() {
                     let everything = Net::everything(near);
                     wanted_routes.insert(Route::new(everything, link.index).via(near));
                 }
@@ -325,7 +323,7 @@ impl Network {
             if tunnel.is_some_and(|link| route.interface == Some(link.index)) {
                 continue;
             }
-            // Routes to single addresses are the containers', but for that to the gateway.
+            // Host routes within the subnet belong to containers, except for the route to the gateway.
             let is_inside = Net::from(state.subnet).contains(route.to.addr)
                 || subnet6.is_some_and(|subnet| subnet.contains(route.to.addr));
             let is_gateway = route.to == Net::host(state.gateway)
@@ -336,43 +334,43 @@ impl Network {
                 batch.delete_route(*route);
             }
         }
-        let ways = Ways::found(
+        let ways = PeerRoutes::found(
             &mut self.route,
             tunnel.map(|link| link.index),
             routes,
             neighbours,
         )?;
-        self.plan_tunnel(around, state, tunnel, ways, (&mut batch, &mut found))?;
+        self.plan_tunnel(context, state, tunnel, ways, (&mut batch, &mut found))?;
         Ok((batch, found))
     }
 
-    /// What the interface to other nodes and the ways over it lack.
+    /// Adds the changes that the VXLAN interface and its routes need.
     fn plan_tunnel(
         &mut self,
-        around: Around<'_>,
+        context: HostContext<'_>,
         state: &NetworkState,
         link: Option<&Link>,
-        is: Ways,
+        is: PeerRoutes,
         (batch, found): (&mut Batch, &mut Vec<String>),
     ) -> Result<(), KernelError> {
         match (link, state.tunnel()) {
             (Some(link), Some(overlay)) => {
-                let underlay = self.route.namespace_id(around.underlay)?;
+                let underlay = self.route.namespace_id(context.underlay)?;
                 if !overlay::can_stay(link, overlay, underlay) {
                     found.push("the VXLAN tunnel has the wrong configuration".to_owned());
                     return Ok(());
                 }
-                let mtu = around.mtu.of(state);
+                let mtu = context.mtu.of(state);
                 let is_mesh = state.is_mesh();
-                let sender = around.sender.map_or(overlay.local, IpAddr::from);
-                let wanted = overlay::Wanted {
+                let sender = context.sender.map_or(overlay.local, IpAddr::from);
+                let wanted = overlay::Desired {
                     sender,
                     mac: overlay::mac_of_node(overlay.local),
                     mtu,
                     is_mesh,
                 };
                 found.extend(wanted.change(link, batch));
-                let wanted = Ways::wanted(state, link.index, around.mtu);
+                let wanted = PeerRoutes::wanted(state, link.index, context.mtu);
                 let is = is.surviving(link, overlay);
                 found.extend(is.change_to(&wanted, link.index, batch));
             }
@@ -382,7 +380,7 @@ impl Network {
                     found.push("a tunnel to other nodes should not be there".to_owned());
                 }
                 let index = link.map_or(0, |link| link.index);
-                found.extend(is.change_to(&Ways::default(), index, batch));
+                found.extend(is.change_to(&PeerRoutes::default(), index, batch));
             }
         }
         self.tunnel = link.map(|link| link.index);
@@ -391,18 +389,18 @@ impl Network {
 
     pub(crate) fn apply_base(
         &mut self,
-        around: Around<'_>,
+        context: HostContext<'_>,
         state: &NetworkState,
     ) -> Result<(), KernelError> {
         let old = self.state.clone().filter(|old| same_base(old, state));
         if let Some(old) = old.filter(|_| self.base_is_known) {
-            return self.update_ways(&old, state, around.mtu);
+            return self.update_peer_routes(&old, state, context.mtu);
         }
         sys::in_namespace(self.namespace.as_fd(), || set_sysctls(&sysctls(state)))
             .and_then(|result| result)
             .map_err(|error| KernelError::new("sysctls", &error))?;
         let routing = self.routing()?;
-        let (batch, _) = self.plan_base(around, state, &routing)?;
+        let (batch, _) = self.plan_base(context, state, &routing)?;
         self.route.apply_ignoring(batch, ALREADY_DELETED)?;
         if let Some(link) = self.route.link(UPLINK)? {
             self.route.settle(link.index)?;
@@ -411,8 +409,8 @@ impl Network {
         Ok(())
     }
 
-    /// Everything is known: only nodes and containers on them that came, went or moved are sent.
-    fn update_ways(
+    /// Sends only the changes to peers and remote containers. The rest of the kernel state must be known.
+    fn update_peer_routes(
         &mut self,
         old: &NetworkState,
         new: &NetworkState,
@@ -422,7 +420,7 @@ impl Network {
             return Ok(());
         };
         let mut batch = Batch::default();
-        Ways::change(old, new, index, mtu, &mut batch);
+        PeerRoutes::change(old, new, index, mtu, &mut batch);
         self.route.apply_ignoring(batch, ALREADY_DELETED)
     }
 
@@ -442,12 +440,12 @@ impl Network {
     /// Describes how the kernel differs from `state`, and discards the cached state of anything that differs.
     pub(crate) fn differences(
         &mut self,
-        around: Around<'_>,
+        context: HostContext<'_>,
         state: &Arc<NetworkState>,
         ports: &[Entry],
         (routing, tables): (&Routing, Tables),
     ) -> Result<Vec<String>, KernelError> {
-        let (_, mut differences) = self.plan_base(around, state, routing)?;
+        let (_, mut differences) = self.plan_base(context, state, routing)?;
         let sysctls = sysctls(state);
         let values = sys::in_namespace(self.namespace.as_fd(), || {
             let values = sysctls.iter().map(|(name, _)| sys::sysctl(name));
@@ -463,7 +461,7 @@ impl Network {
             self.base_is_known = false;
         }
         if tables == Tables::All || !self.ruleset.is_untouched()? {
-            let wanted = self.wanted_table(around.config, state, ports);
+            let wanted = self.wanted_table(context.config, state, ports);
             differences.extend(self.ruleset.differences(wanted)?);
         }
         Ok(differences)
@@ -474,9 +472,9 @@ impl Network {
         config: &NetworkConfig,
         state: &'a Arc<NetworkState>,
         ports: &'a [Entry],
-    ) -> Wanted<'a> {
+    ) -> Desired<'a> {
         let far = self.uplink.map(|slot| config.uplink_addresses(slot).1);
-        Wanted {
+        Desired {
             layout: Layout::of(state, far, config.uplink_prefix6()),
             state,
             ports,
@@ -491,7 +489,7 @@ fn sysctls(state: &NetworkState) -> Vec<(&'static str, &'static str)> {
     SYSCTLS.into_iter().chain(ipv6).chain(mesh).collect()
 }
 
-/// Writes sysctls in the calling thread's namespace; a kernel without IPv6 lacks those.
+/// Writes sysctls in the calling thread's namespace. IPv6 sysctls are skipped if the kernel has no IPv6.
 fn set_sysctls(sysctls: &[(&str, &str)]) -> io::Result<()> {
     for (name, value) in sysctls {
         match sys::set_sysctl(name, value) {
@@ -502,8 +500,7 @@ fn set_sysctls(sysctls: &[(&str, &str)]) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether two states need the same links, addresses, routes and sysctls, but for what is on other
-/// nodes.
+/// Returns whether two states need the same links, addresses, routes and sysctls, ignoring peers and remote containers.
 fn same_base(old: &NetworkState, new: &NetworkState) -> bool {
     let of = |state: &NetworkState| {
         let (subnet, gateway) = (state.subnet, state.gateway);
@@ -513,7 +510,7 @@ fn same_base(old: &NetworkState, new: &NetworkState) -> bool {
             gateway,
             state.host_access,
             state.has_uplink(),
-            state.has_way_out(),
+            state.has_egress(),
             state.is_mesh(),
             state.v6().map(|addresses| {
                 let (gateway, net) = (addresses.gateway(gateway), addresses.net(subnet));
@@ -525,7 +522,7 @@ fn same_base(old: &NetworkState, new: &NetworkState) -> bool {
     of(old) == of(new)
 }
 
-/// What an interface to other nodes cannot change.
+/// Returns the settings that cannot be changed on an existing VXLAN interface.
 fn identity(overlay: &Overlay) -> (u32, u16, bool, bool) {
     let (is_v6, is_encrypted) = (overlay.local.is_ipv6(), overlay.keys.is_some());
     (overlay.vni, overlay.port, is_v6, is_encrypted)

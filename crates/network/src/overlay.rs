@@ -46,7 +46,7 @@ use crate::{
 /// The name of the VXLAN interface. Kernels before 6.15 require that it also differs from every name in the host's
 /// namespace.
 pub(crate) const DEVICE: &str = "shoal-vxlan";
-/// What a frame grows by: Ethernet, VXLAN and UDP headers, and that of the version.
+/// The size of the Ethernet, VXLAN and UDP headers, without the IP header.
 const OVERHEAD: u32 = 14 + 8 + 8;
 
 /// The smallest packet that IPv4 carries in one piece (RFC 791).
@@ -70,9 +70,9 @@ pub(crate) fn mtu(underlay: u32, local: IpAddr) -> u32 {
     underlay.saturating_sub(overhead).max(LEAST_MTU)
 }
 
-/// What `state`'s containers may send where packets between nodes may have `width` bytes.
+/// Returns the MTU of `state`'s containers for an underlay MTU of `width`.
 fn inside(state: &NetworkState, width: u32, local: IpAddr) -> u32 {
-    if state.is_sealed() {
+    if state.is_encrypted() {
         mtu(encrypted::mtu(width, local), local)
     } else {
         mtu(width, local)
@@ -81,15 +81,15 @@ fn inside(state: &NetworkState, width: u32, local: IpAddr) -> u32 {
 
 /// The routes, neighbours, forwarding entries and rules that lead to other nodes.
 #[derive(Debug, Default)]
-pub(crate) struct Ways {
-    /// With who made them: `true` for us.
+pub(crate) struct PeerRoutes {
+    /// The routes, each with whether Shoal created it.
     routes: BTreeSet<(Route, bool)>,
     neighbours: BTreeSet<(IpAddr, Mac)>,
     forwarding: BTreeSet<Forwarding>,
     rules: BTreeSet<Rule>,
 }
 
-impl Ways {
+impl PeerRoutes {
     /// Returns the desired entries for `state` on the interface `index`.
     pub(crate) fn wanted(state: &NetworkState, index: u32, mtu: &Mtu) -> Self {
         Self::towards(state, index, mtu, |_, _| true)
@@ -103,7 +103,7 @@ impl Ways {
         mtu: &Mtu,
         batch: &mut Batch,
     ) {
-        // Of thousands of containers a few differ, and nothing is made of the rest.
+        // Build routes only for the containers that changed, because there can be thousands.
         let differing = |of: &NetworkState, other: &NetworkState| {
             let other = other.tunnel().map(|overlay| &overlay.remote);
             Self::towards(of, index, mtu, |addr, node| {
@@ -113,7 +113,7 @@ impl Ways {
         differing(old, new).change_to(&differing(new, old), index, batch);
     }
 
-    /// To all nodes, and to those containers on them that `is_meant`.
+    /// Returns the entries for all peers, and for the remote containers that `is_meant` selects.
     fn towards(
         state: &NetworkState,
         index: u32,
@@ -169,8 +169,8 @@ impl Ways {
         ways
     }
 
-    /// By each of these nodes, which is also the mark, with the width of the way there; the next hops are of
-    /// one version.
+    /// Adds the rules and routes that return replies through each node. An item is the node's mark, next hop and path
+    /// MTU. All next hops must have the same IP version.
     fn add_answers(
         &mut self,
         hops: impl Iterator<Item = (Ipv4Addr, IpAddr, Option<u32>)>,
@@ -230,7 +230,7 @@ impl Ways {
         let mut found = Vec::new();
         self.change_neighbours(wanted, index, batch, &mut found);
         self.change_forwarding(wanted, index, batch, &mut found);
-        // A route comes after what it needs, and a rule after the route that it leads to.
+        // Add routes after their neighbours, and rules after their routes.
         self.change_routes(wanted, batch, &mut found);
         for rule in wanted.rules.difference(&self.rules) {
             found.push(format!("rule {} is missing", name(rule)));
@@ -244,12 +244,12 @@ impl Ways {
     }
 
     fn change_routes(&self, wanted: &Self, batch: &mut Batch, found: &mut Vec<String>) {
-        // The kernel replaces a route by one of the same place.
+        // A new route replaces one with the same destination, table and metric.
         let place = |route: &Route| (route.to, route.table, route.metric);
         let mut replaced = BTreeSet::new();
         for (route, _) in wanted.routes.difference(&self.routes) {
             let via = route.via.unwrap_or(route.to.addr);
-            found.push(format!("route to {} by node {via} is missing", route.to));
+            found.push(format!("route to {} via node {via} is missing", route.to));
             batch.add_route(*route);
             replaced.insert(place(route));
         }
@@ -323,7 +323,7 @@ fn name(rule: &Rule) -> String {
     match (&rule.from, rule.mark) {
         (Some(from), _) => format!("for packets from {from}"),
         (None, Some(0)) => "for unmarked packets".to_owned(),
-        (None, Some(mark)) => format!("for answers by node {}", Ipv4Addr::from(mark)),
+        (None, Some(mark)) => format!("for replies through node {}", Ipv4Addr::from(mark)),
         (None, None) => format!("{} of all packets", rule.priority),
     }
 }
@@ -360,7 +360,7 @@ pub(crate) fn can_stay(link: &Link, overlay: &Overlay, underlay: Option<i32>) ->
 
 /// The settings that can be changed on an existing interface.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Wanted {
+pub(crate) struct Desired {
     /// The source address of the VXLAN packets.
     pub(crate) sender: IpAddr,
     pub(crate) mac: Mac,
@@ -368,7 +368,7 @@ pub(crate) struct Wanted {
     pub(crate) is_mesh: bool,
 }
 
-impl Wanted {
+impl Desired {
     /// Adds the changes that `link` needs to `batch`, and describes the differences.
     pub(crate) fn change(self, link: &Link, batch: &mut Batch) -> Vec<String> {
         let Self {
@@ -390,7 +390,7 @@ impl Wanted {
             found.push(format!("the tunnel has mtu {} instead of {mtu}", link.mtu));
             batch.set_mtu(link.index, mtu);
         }
-        // Clients of published ports have any address, and come by the node they asked.
+        // The mesh needs no reverse path filter, because clients with any address arrive through the tunnel.
         let rp_filter = u32::from(!is_mesh);
         if link.rp_filter != rp_filter {
             found.push(format!("rp_filter of the tunnel is not {rp_filter}"));
@@ -445,8 +445,7 @@ impl Mtu {
         *self.at.get(&local).unwrap_or(&self.out)
     }
 
-    /// What packets of `state`'s containers to those on `node` may have, where that is less than their
-    /// interfaces take.
+    /// Returns the MTU for packets to containers on `node`, if it is below the containers' own MTU.
     fn towards(&self, state: &NetworkState, node: IpAddr) -> Option<u32> {
         let carried = inside(state, *self.narrow.get(&node)?, node);
         (carried < self.of(state)).then_some(carried)

@@ -13,8 +13,8 @@ use std::{
 
 use crate::{model::Overlay, netlink::header_bytes, sys};
 
-/// Of so many looks, one asks again. The kernel forgets what it has learnt after ten minutes
-/// (`net.ipv4.route.mtu_expires`), and looks come every minute.
+/// Known peers are probed again at every fourth call. Calls are a minute apart, and the kernel forgets a path MTU after
+/// ten minutes (`net.ipv4.route.mtu_expires`).
 const ASK_AGAIN: u32 = 4;
 const UDP_HEADER: u32 = 8;
 /// The largest datagram there is.
@@ -23,14 +23,14 @@ const LONGEST: u32 = 65_507;
 #[derive(Debug, Default)]
 pub(crate) struct Paths {
     looks: u32,
-    /// Stays open, since the kernel learns only from answers that are somebody's.
+    /// The probe socket stays open, because the kernel ignores ICMP errors that match no socket.
     probe: Option<(IpAddr, UdpSocket)>,
     asked: BTreeSet<IpAddr>,
 }
 
 /// The results of probing the paths.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Seen {
+pub(crate) struct ProbeResult {
     /// The path MTU to each node for which it is lower than the interface's MTU.
     pub(crate) narrow: BTreeMap<IpAddr, u32>,
     /// Whether any node was probed for the first time. Its result arrives shortly.
@@ -39,15 +39,15 @@ pub(crate) struct Seen {
 
 impl Paths {
     /// Probes the paths to all other nodes through an interface with the MTU `width`. Call this in the host's namespace.
-    pub(crate) fn look(&mut self, overlay: &Overlay, width: u32) -> io::Result<Seen> {
-        let mut seen = Seen::default();
+    pub(crate) fn look(&mut self, overlay: &Overlay, width: u32) -> io::Result<ProbeResult> {
+        let mut seen = ProbeResult::default();
         let local = SocketAddr::new(overlay.local, 0);
-        let asking = UdpSocket::bind(local)?;
+        let prober = UdpSocket::bind(local)?;
         for peer in &overlay.peers {
-            // A node without a way to it is the concern of others.
-            let known = asking
+            // Unreachable nodes are skipped here and detected elsewhere.
+            let known = prober
                 .connect(SocketAddr::new(*peer, overlay.port))
-                .and_then(|()| sys::path_mtu(&asking));
+                .and_then(|()| sys::path_mtu(&prober));
             if let Ok(known) = known
                 && known < width
             {
@@ -72,10 +72,10 @@ impl Paths {
         };
         let headers = header_bytes(overlay.local) + UDP_HEADER;
         let length = width.saturating_sub(headers).min(LONGEST);
-        // Nothing that a tunnel takes for a packet: its header would name a network.
+        // Zeros are not a valid VXLAN header, so the peer drops the probe.
         let nothing = vec![0; usize::try_from(length).unwrap_or(0)];
         for peer in due {
-            // One that cannot be sent is missed by nobody.
+            // A probe that cannot be sent is harmless.
             let _ = probe.send_to(&nothing, SocketAddr::new(peer, overlay.port));
             seen.is_new |= self.asked.insert(peer);
         }

@@ -19,9 +19,9 @@ use nix::{
 
 use crate::{model::Overlay, netlink::link::Mac, overlay::mac_of_node, sys};
 
-/// A node that owes so many answers is silent. One lost packet, or two, prove nothing.
-const OWED: u32 = 3;
-/// Nodes that are asked at once while they answer; more than that are asked in turns.
+/// The number of missed replies after which a node counts as silent. One or two lost packets are normal.
+const MAX_MISSED: u32 = 3;
+/// The maximum number of responsive nodes to probe per round. With more nodes, probes rotate.
 const AT_ONCE: usize = 25;
 
 /// `ETH_P_ARP` (linux/if_ether.h).
@@ -30,33 +30,33 @@ const ETHERTYPE: u16 = 0x0806;
 const FORMATS: [u8; 6] = [0, 1, 8, 0, 6, 4];
 const REQUEST: [u8; 2] = [0, 1];
 const REPLY: [u8; 2] = [0, 2];
-/// Of an Ethernet header and an ARP packet in bytes.
+/// The size of an Ethernet header and an ARP packet.
 const FRAME: usize = 14 + 28;
 
 /// The probe state of the other nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Reach {
-    /// By the hardware address of their ends of the tunnel.
+    /// The nodes, by the MAC address of their VXLAN interface.
     nodes: BTreeMap<Mac, Node>,
-    /// Whose turn was last.
+    /// The last node in the previous round's rotation.
     last: Option<Mac>,
 }
 
 #[derive(Debug)]
 struct Node {
     addr: IpAddr,
-    /// Questions since its last answer.
-    owed: u32,
+    /// The number of probes since the node's last reply.
+    missed: u32,
 }
 
 impl Reach {
-    /// Keeps to `peers`: others are forgotten, and new ones owe nothing.
+    /// Removes the nodes that are not in `peers`, and adds the new ones.
     fn keep_to(&mut self, peers: &BTreeSet<IpAddr>) {
         self.nodes.retain(|_, node| peers.contains(&node.addr));
         for addr in peers {
             let node = Node {
                 addr: *addr,
-                owed: 0,
+                missed: 0,
             };
             self.nodes.entry(mac_of_node(*addr)).or_insert(node);
         }
@@ -64,17 +64,17 @@ impl Reach {
 
     fn hear(&mut self, from: Mac) {
         if let Some(node) = self.nodes.get_mut(&from) {
-            node.owed = 0;
+            node.missed = 0;
         }
     }
 
     fn silent(&self) -> BTreeSet<IpAddr> {
-        let silent = self.nodes.values().filter(|node| node.owed >= OWED);
+        let silent = self.nodes.values().filter(|node| node.missed >= MAX_MISSED);
         silent.map(|node| node.addr).collect()
     }
 
-    /// Whom to ask now, each of whom owes one answer more: those that owe one already, and of the others
-    /// so many that each has its turn.
+    /// Returns the nodes to probe, and counts a probe for each: the next nodes in the rotation, and every node that
+    /// missed a reply.
     fn ask(&mut self) -> Vec<Mac> {
         let after = |mac: &Mac| self.last.is_none_or(|last| *mac > last);
         let (next, first): (Vec<Mac>, Vec<Mac>) = self.nodes.keys().partition(|mac| after(mac));
@@ -82,8 +82,8 @@ impl Reach {
         self.last = in_turn.last().copied();
         let mut asked = Vec::new();
         for (mac, node) in &mut self.nodes {
-            if node.owed > 0 || in_turn.contains(mac) {
-                node.owed += 1;
+            if node.missed > 0 || in_turn.contains(mac) {
+                node.missed += 1;
                 asked.push(*mac);
             }
         }
@@ -93,12 +93,12 @@ impl Reach {
 
 /// The socket that sends probes into a network's tunnel.
 #[derive(Debug)]
-pub(crate) struct Asking {
+pub(crate) struct Prober {
     socket: OwnedFd,
     interface: u32,
 }
 
-impl Asking {
+impl Prober {
     /// Opens the socket on the VXLAN interface in the network's `namespace`.
     pub(crate) fn open(namespace: BorrowedFd<'_>, interface: u32) -> io::Result<Self> {
         let socket = sys::in_namespace(namespace, || sys::frames(ETHERTYPE, interface))??;
@@ -134,7 +134,7 @@ impl Asking {
         for to in reach.ask() {
             let frame = question(mac_of_node(overlay.local), to, gateway);
             match send(self.socket.as_raw_fd(), &frame, MsgFlags::MSG_DONTWAIT) {
-                // No room in a queue: as if it had been lost on its way.
+                // Treat a full queue as a lost packet.
                 Ok(_) | Err(Errno::EAGAIN | Errno::ENOBUFS) => {}
                 Err(errno) => return Err(errno.into()),
             }
@@ -143,7 +143,8 @@ impl Asking {
     }
 }
 
-/// The sender has no address of IPv4, so nobody notes one for it, and none has to lead back.
+/// Builds an ARP probe. Its sender address is 0.0.0.0, so the peer creates no neighbour entry and needs no return
+/// route.
 fn question(from: Mac, to: Mac, gateway: Ipv4Addr) -> Vec<u8> {
     let parts: [&[u8]; 9] = [
         &to,
@@ -159,7 +160,7 @@ fn question(from: Mac, to: Mac, gateway: Ipv4Addr) -> Vec<u8> {
     parts.concat()
 }
 
-/// Who answers with `frame`, if it is an answer.
+/// Returns the sender of `frame` if it is an ARP reply.
 fn answer(frame: &[u8]) -> Option<Mac> {
     let (header, arp) = frame.split_at_checked(14)?;
     let is_reply = arp.starts_with(&FORMATS) && arp.get(6..8) == Some(&REPLY);
@@ -208,7 +209,7 @@ mod tests {
         assert_eq!(asked.len(), 59);
         assert!(asked.values().all(|times| *times == 5), "{asked:?}");
         // From its first turn on, the third.
-        assert_eq!(reach.nodes[&quiet].owed, 10);
+        assert_eq!(reach.nodes[&quiet].missed, 10);
     }
 
     #[test]

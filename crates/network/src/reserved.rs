@@ -26,7 +26,7 @@ use crate::{
     netlink::{KernelError, Listener, Socket},
 };
 
-/// A descriptor each, of those that the daemon may have. Ports beyond are published all the same.
+/// The maximum number of ports to reserve, because each needs a file descriptor. Further ports are still published.
 const MOST_HELD: usize = 256;
 
 /// A port of the host.
@@ -61,11 +61,12 @@ impl fmt::Display for PortUser {
 /// The ports that this datapath publishes.
 #[derive(Debug, Default)]
 pub(crate) struct Reserved {
-    /// Without a socket where something that does not listen is in the way, such as a connection of a client.
+    /// The socket that reserves each port. It is `None` if binding failed, for example because a client connection uses
+    /// the port.
     held: BTreeMap<HostPort, Option<OwnedFd>>,
-    /// Addresses of the host that are left to programs, at ports that are published at all others.
+    /// The host addresses at which other programs keep a port that is published on all other addresses.
     left: BTreeSet<(Protocol, Ipv4Addr, u16)>,
-    /// The programs looked for so far, by socket: to find one takes a look at all processes.
+    /// A cache of programs by socket inode, because a lookup scans all processes.
     programs: BTreeMap<u32, Option<(String, u32)>>,
 }
 
@@ -104,7 +105,7 @@ impl Reserved {
             let held = match hold_port(port) {
                 _ if count >= MOST_HELD => None,
                 Ok((socket, _)) => Some(socket),
-                // Older kernels do not name sockets that have a port and do not listen, such as those of another daemon.
+                // Older kernels do not list sockets that are bound but not listening, such as those of another daemon.
                 Err(error)
                     if is_taken(&error) && !seen.get_or_insert_with(all_ports).contains(&port) =>
                 {
@@ -153,7 +154,7 @@ impl Reserved {
     }
 }
 
-/// The sockets of others that listen at any of `ports`.
+/// Returns the sockets that listen on any of `ports`.
 fn listeners(ports: &BTreeSet<HostPort>) -> Vec<(HostPort, Listener)> {
     let mut found = Vec::new();
     for protocol in [Protocol::Tcp, Protocol::Udp] {
@@ -181,13 +182,14 @@ pub fn hold_port_at(
     let kind = match protocol {
         Protocol::Tcp => SockType::Stream,
         Protocol::Udp => SockType::Datagram,
-        // Many kernels have no sockets of it.
+        // Many kernels do not support SCTP sockets.
         Protocol::Sctp => return Err(Errno::EPROTONOSUPPORT.into()),
     };
     let any = IpAddr::from(Ipv4Addr::UNSPECIFIED);
     let socket = match addr {
         Some(addr) => bind_to((addr, port).into(), kind, Versions::One)?,
-        // Datagrams of IPv6 that are not led away would wait here unread, and their senders in vain.
+        // Bind only IPv4. IPv6 datagrams that are not forwarded would queue here unread, and their senders would get no
+        // error.
         None if kind == SockType::Datagram => bind_to((any, port).into(), kind, Versions::One)?,
         None => {
             let any6 = SocketAddr::from((Ipv6Addr::UNSPECIFIED, port));
@@ -205,10 +207,10 @@ pub fn hold_port_at(
     Ok((socket, v4.or(v6).unwrap_or(port)))
 }
 
-/// Whose packets a socket is for.
+/// The IP versions that a socket accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Versions {
-    /// That of its address.
+    /// Only the version of its address.
     One,
     Both,
 }
@@ -222,8 +224,8 @@ fn bind_to(addr: SocketAddr, kind: SockType, versions: Versions) -> nix::Result<
     }
     let addr = &addr;
     match bind(socket.as_raw_fd(), addr) {
-        // What is left of an earlier program's connections is in nobody's way (socket(7)). Afterwards the same would let others in, so
-        // it is not the first try: two daemons may want the port at the same moment.
+        // SO_REUSEADDR ignores a previous program's closing connections (socket(7)). It also lets other sockets bind,
+        // so it is set only briefly and only on retry: two daemons may want the port at the same time.
         Err(Errno::EADDRINUSE) if kind == SockType::Stream => {
             setsockopt(&socket, ReuseAddr, &true)?;
             bind(socket.as_raw_fd(), addr)?;
@@ -238,7 +240,7 @@ fn is_taken(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::AddrInUse
 }
 
-/// The ports of all sockets that the kernel names.
+/// Returns the ports of all sockets that the kernel lists.
 fn all_ports() -> BTreeSet<HostPort> {
     let of = |protocol| {
         let sockets = sockets(|socket| socket.sockets(protocol)).into_iter();
@@ -247,7 +249,7 @@ fn all_ports() -> BTreeSet<HostPort> {
     of(Protocol::Tcp).chain(of(Protocol::Udp)).collect()
 }
 
-/// None on kernels that cannot be asked.
+/// Returns the listed sockets, or an empty list if the kernel does not support sock_diag.
 fn sockets(list: impl FnOnce(&mut Socket) -> Result<Vec<Listener>, KernelError>) -> Vec<Listener> {
     let socket = Socket::diagnosis().map_err(|error| KernelError::new("netlink socket", &error));
     let found = socket.and_then(|mut socket| list(&mut socket));
@@ -259,7 +261,7 @@ fn sockets(list: impl FnOnce(&mut Socket) -> Result<Vec<Listener>, KernelError>)
 /// The programs that have these sockets open, as far as this process may see them.
 fn programs(inodes: &BTreeSet<u32>) -> BTreeMap<u32, (String, u32)> {
     let mut found = BTreeMap::new();
-    // Processes come and go meanwhile, and those of others may be closed to this one.
+    // Ignore errors, because processes can exit or be inaccessible.
     for process in fs::read_dir("/proc").into_iter().flatten().flatten() {
         let Some(pid) = process
             .file_name()

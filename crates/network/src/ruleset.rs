@@ -30,22 +30,21 @@ pub(crate) struct Ruleset {
 
 /// The inputs that determine the table's contents.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Wanted<'a> {
+pub(crate) struct Desired<'a> {
     pub(crate) layout: Layout,
     pub(crate) state: &'a Arc<NetworkState>,
     pub(crate) ports: &'a [Entry],
 }
 
-/// What the table holds: the vips of `state`, and `ports`.
+/// The cached contents of the table.
 #[derive(Debug)]
 struct Known {
-    /// The generation of the namespace's ruleset at which this was true. Everybody's changes
-    /// count, so as long as it stays nothing needs to be read.
+    /// The ruleset generation at which the cache was correct. Any program's change increments it.
     generation: u32,
     layout: Layout,
     state: Arc<NetworkState>,
     slots: Slots,
-    /// In how many vips an address is a backend.
+    /// The number of VIPs that use each backend address.
     uses: BTreeMap<Ipv4Addr, u32>,
     counts: BTreeSet<u32>,
     /// Sorted by protocol and port.
@@ -62,7 +61,7 @@ impl Ruleset {
     }
 
     /// Applies the differences in one transaction.
-    pub(crate) fn apply(&mut self, wanted: Wanted<'_>) -> Result<(), KernelError> {
+    pub(crate) fn apply(&mut self, wanted: Desired<'_>) -> Result<(), KernelError> {
         let known = self.known.take();
         let is_updated = match known.filter(|known| known.layout == wanted.layout) {
             Some(known) => self.update(known, wanted)?,
@@ -74,10 +73,9 @@ impl Ruleset {
         self.load(wanted)
     }
 
-    /// The table's content is known: only what changed is sent. Tells whether the ruleset was still of the known
-    /// generation; if not, nothing was changed.
-    fn update(&mut self, mut known: Known, wanted: Wanted<'_>) -> Result<bool, KernelError> {
-        let Wanted {
+    /// Sends only the changes from the cached contents. Returns false, and changes nothing, if the cache is stale.
+    fn update(&mut self, mut known: Known, wanted: Desired<'_>) -> Result<bool, KernelError> {
+        let Desired {
             layout,
             state,
             ports,
@@ -94,7 +92,7 @@ impl Ruleset {
             .collect();
         let ports = sorted(ports);
         let is_touched = |vip: &Ipv4Addr| old.contains_key(vip) || new.contains_key(vip);
-        // Containers may have other addresses of IPv6 than before.
+        // The containers' IPv6 addresses may have changed.
         let are_moved = known.state.subnet6 != state.subnet6;
         let differing = |entries: &[Entry], from: &[Entry]| -> Vec<Entry> {
             let differs = |entry: &&Entry| {
@@ -196,9 +194,9 @@ impl Ruleset {
         Ok(is_changed || self.is_untouched()?)
     }
 
-    /// Nothing is known: reads the table, and changes what differs; makes it anew if its rules
-    /// are not ours. Connections are not the table's, so they go on either way.
-    fn load(&mut self, wanted: Wanted<'_>) -> Result<(), KernelError> {
+    /// Reads the table and fixes the differences, or recreates it if its rules differ. Existing connections are
+    /// unaffected, because conntrack holds their state.
+    fn load(&mut self, wanted: Desired<'_>) -> Result<(), KernelError> {
         let before = nft::generation(&mut self.socket)?;
         let found = nft::dump(&mut self.socket, tables::network::TABLE)?;
         let Complete {
@@ -242,7 +240,7 @@ impl Ruleset {
     }
 
     /// Describes how the table differs from `wanted`. If it differs, the cached contents are discarded.
-    pub(crate) fn differences(&mut self, wanted: Wanted<'_>) -> Result<Vec<String>, KernelError> {
+    pub(crate) fn differences(&mut self, wanted: Desired<'_>) -> Result<Vec<String>, KernelError> {
         let found = nft::dump(&mut self.socket, tables::network::TABLE)?;
         let Complete { table, content, .. } = wanted.complete(found.as_ref());
         let differences = match found {
@@ -269,7 +267,7 @@ impl Ruleset {
     }
 }
 
-/// A table, with every element, and what they follow from.
+/// A table with all its elements, and the slots and counts from which they are derived.
 struct Complete {
     table: nft::Table,
     content: Content,
@@ -277,11 +275,11 @@ struct Complete {
     counts: BTreeSet<u32>,
 }
 
-impl Wanted<'_> {
-    /// All of it, given what the kernel has: backends keep their numbers, and chains for numbers that
-    /// are no longer used stay.
+impl Desired<'_> {
+    /// Builds the whole table. Backends keep the indices that they have in `found`, and chains for unused backend
+    /// counts are kept.
     fn complete(self, found: Option<&nft::Found>) -> Complete {
-        let Wanted {
+        let Desired {
             layout,
             state,
             ports,
@@ -327,8 +325,7 @@ impl Wanted<'_> {
     }
 }
 
-/// The vips of `old` and those of `new` that are not the same in the other; both are sorted by
-/// address.
+/// Returns the VIPs of `old` and of `new` that differ between the two. Both must be sorted by address.
 fn changed_vips<'a>(old: &'a [Vip], new: &'a [Vip]) -> (Vec<&'a Vip>, Vec<&'a Vip>) {
     let (mut gone, mut come) = (Vec::new(), Vec::new());
     if std::ptr::eq(old, new) {

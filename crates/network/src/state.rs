@@ -24,7 +24,7 @@ use crate::{
     check::{self, Checked},
     config::{NetworkConfig, Slot},
     dns::Dns,
-    encrypted::{self, Sealed},
+    encrypted::{self, EncryptedTunnel},
     host::Host,
     loopback,
     model::{ApplyError, Endpoint, NetworkState, Refusal},
@@ -53,7 +53,7 @@ pub(crate) struct State {
     /// The namespace that carries traffic between nodes; `None` means the host's.
     underlay: Option<Underlay>,
     /// The WireGuard tunnel for encrypted networks.
-    pub(crate) sealed: Sealed,
+    pub(crate) sealed: EncryptedTunnel,
     /// The other nodes at the time when this host's addresses were last read.
     peers: BTreeSet<IpAddr>,
     addresses: BTreeSet<IpAddr>,
@@ -77,11 +77,11 @@ pub(crate) struct Attached {
     pub(crate) container: Arc<Container>,
 }
 
-/// A container as it was attached last.
+/// A container's most recent attachment.
 #[derive(Debug)]
 pub(crate) struct Container {
-    /// Of one in several networks: when it loses one of them, its ways out are chosen again. The namespace lives until
-    /// the last address is detached, and that of a container in one network no longer than its processes.
+    /// The container's namespace, which is needed to recompute its routes when it leaves one of several networks. It is
+    /// `None` for a container on a single network, so that the namespace is freed as soon as its processes exit.
     pub(crate) namespace: Option<OwnedFd>,
     pub(crate) endpoints: Vec<Endpoint>,
 }
@@ -92,7 +92,7 @@ impl State {
         builder.recursive(true).mode(0o700).create(config.pins())?;
         let mut host = Host::open(&config)?;
         let mtu = host.mtu().map_err(|error| io::Error::from(error.errno()))?;
-        let sealed = Sealed::open(&config)?;
+        let sealed = EncryptedTunnel::open(&config)?;
         Ok(Self {
             config,
             host,
@@ -140,17 +140,17 @@ impl State {
         let known = self.pinned().into_iter().flatten().map(|(id, _)| id);
         untouched.extend(known.filter(|id| others(id) && !networks.contains_key(id)));
         self.applied = true;
-        if networks.values().any(|state| state.has_way_out()) {
+        if networks.values().any(|state| state.has_egress()) {
             match self.host.enable_forwarding() {
                 Ok(false) => {}
                 Ok(true) => self.networks.values_mut().for_each(Network::forget_base),
-                Err(source) => errors.push(ApplyError::host("turn forwarding on")(source)),
+                Err(source) => errors.push(ApplyError::host("enable IP forwarding")(source)),
             }
         }
         self.leave_subnets(&mut networks, &mut errors);
         self.free_vnis(&networks, &untouched, &mut errors);
         let content = self.host.content().ok().flatten().unwrap_or_default();
-        let are_any = networks.values().any(|state| state.has_way_out());
+        let are_any = networks.values().any(|state| state.has_egress());
         let accepted = self.host.accept_forwarded(are_any).err();
         errors.extend(accepted.map(ApplyError::host("add firewall rules for outbound traffic")));
         let mut entries = Vec::new();
@@ -168,7 +168,7 @@ impl State {
         } else if self.underlay.take().is_some() {
             self.networks.values_mut().for_each(Network::forget_base);
         }
-        self.apply_sealed(&mut networks, &untouched, &mut errors);
+        self.apply_encryption(&mut networks, &untouched, &mut errors);
         for (id, state) in networks.iter().filter(|(id, _)| *id != apart::ID) {
             match self.apply_network(id, state, &content, &mut errors) {
                 Ok(ports) => entries.extend(ports.host),
@@ -192,8 +192,8 @@ impl State {
         let applied = self.host.apply_ports(&entries, kept);
         errors.extend(applied.err().map(ApplyError::host("publish ports")));
         if sender != self.sender() {
-            let deleted = self.forget_ways(sender, &networks).err();
-            errors.extend(deleted.map(ApplyError::host("forget connections")));
+            let deleted = self.forget_node_connections(sender, &networks).err();
+            errors.extend(deleted.map(ApplyError::host("delete stale conntrack entries")));
         }
         self.remove_others(&networks, &untouched, &mut errors);
         errors
@@ -218,7 +218,7 @@ impl State {
         let subnets = match self.host.subnets() {
             Ok(subnets) => subnets,
             Err(source) => {
-                errors.push(ApplyError::host("list its routes")(source));
+                errors.push(ApplyError::host("list the routes")(source));
                 return;
             }
         };
@@ -230,13 +230,13 @@ impl State {
                 });
             };
             let subnet = Net::from(state.subnet);
-            let other = subnets.in_the_way(subnet).filter(|_| state.host_access);
+            let other = subnets.conflict(subnet).filter(|_| state.host_access);
             if let Some(other) = other {
                 Arc::make_mut(state).host_access = false;
                 refuse(subnet, other);
             }
             let subnet = state.access6().map(|own| Net::from(own.subnet));
-            let taken = subnet.and_then(|subnet| Some((subnet, subnets.in_the_way(subnet)?)));
+            let taken = subnet.and_then(|subnet| Some((subnet, subnets.conflict(subnet)?)));
             if let Some((subnet, other)) = taken
                 && let Some(own) = &mut Arc::make_mut(state).subnet6
             {
@@ -277,7 +277,7 @@ impl State {
     /// Deletes the host's unanswered tracked connections between nodes, so that other nodes'
     /// packets reach the current underlay. They arrive so often that the stale entries would never
     /// expire.
-    fn forget_ways(
+    fn forget_node_connections(
         &mut self,
         sender_before: Option<Ipv4Addr>,
         networks: &BTreeMap<String, Arc<NetworkState>>,
@@ -310,14 +310,14 @@ impl State {
     }
 
     /// Connects encrypted networks to other nodes, or confines them to this node if that fails.
-    fn apply_sealed(
+    fn apply_encryption(
         &mut self,
         networks: &mut BTreeMap<String, Arc<NetworkState>>,
         untouched: &BTreeSet<String>,
         errors: &mut Vec<ApplyError>,
     ) {
         let states = networks.values().map(AsRef::as_ref);
-        let wanted = encrypted::Wanted::of(states, self.underlay.is_some(), |local| {
+        let wanted = encrypted::Desired::of(states, self.underlay.is_some(), |local| {
             self.mtu.width(local)
         });
         let underlay = match &mut self.underlay {
@@ -332,7 +332,7 @@ impl State {
         };
         let Err(source) = done else { return };
         errors.push(ApplyError::host("encrypt traffic between nodes")(source));
-        for state in networks.values_mut().filter(|state| state.is_sealed()) {
+        for state in networks.values_mut().filter(|state| state.is_encrypted()) {
             if let Some(overlay) = &mut Arc::make_mut(state).overlay {
                 overlay.peers.clear();
                 overlay.remote.clear();
@@ -407,8 +407,8 @@ fn underlay<'a>(
     state: &NetworkState,
     host: &'a Host,
     own: Option<&'a Underlay>,
-    sealed: &'a Sealed,
+    sealed: &'a EncryptedTunnel,
 ) -> BorrowedFd<'a> {
-    let sealed = sealed.namespace().filter(|_| state.is_sealed());
+    let sealed = sealed.namespace().filter(|_| state.is_encrypted());
     sealed.unwrap_or_else(|| own.map_or_else(|| host.namespace(), Underlay::namespace))
 }

@@ -77,12 +77,15 @@ impl FromStr for Ipv6Net {
             .map_err(|_| error("the address is not valid"))?;
         let prefix: u8 = prefix
             .parse()
-            .map_err(|_| error("the prefix is not a number"))?;
-        let net = Self::containing(addr, prefix).ok_or_else(|| error("the prefix is over 128"))?;
+            .map_err(|_| error("the prefix length is not a number"))?;
+        let net = Self::containing(addr, prefix)
+            .ok_or_else(|| error("the prefix length must be at most 128"))?;
         if net.addr == addr {
             Ok(net)
         } else {
-            Err(error(&format!("it should be {net}")))
+            Err(error(&format!(
+                "the address has host bits set; it should be {net}"
+            )))
         }
     }
 }
@@ -138,7 +141,7 @@ mod tests {
         }
         assert_eq!(
             "fd00::1/64".parse::<Ipv6Net>().unwrap_err().to_string(),
-            "\"fd00::1/64\" is not an IPv6 network: it should be fd00::/64"
+            "\"fd00::1/64\" is not an IPv6 network: the address has host bits set; it should be fd00::/64"
         );
     }
 }

@@ -23,7 +23,7 @@ use nix::{
 /// Magic number of nsfs, the file system of namespace handles (linux/magic.h).
 const NSFS_MAGIC: i64 = 0x6e73_6673;
 
-/// Threads here run a handful of system calls; the default of 2 MiB would be mapped for nothing.
+/// The stack size of the helper threads, which make only a few system calls.
 const STACK: usize = 256 << 10;
 
 /// Runs `work` in the network namespace `ns` on a new thread. No other thread changes its namespace, so a failure cannot
@@ -56,7 +56,7 @@ pub(crate) fn create_pinned(path: &Path) -> io::Result<()> {
 
 /// Removes the pin. The namespace exists for as long as anything else refers to it.
 pub(crate) fn unpin(path: &Path) -> io::Result<()> {
-    // EINVAL: nothing is mounted there, because the daemon ended between file and mount.
+    // EINVAL means that nothing is mounted, because the daemon exited after creating the file.
     match umount2(path, MntFlags::MNT_DETACH) {
         Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => {}
         Err(errno) => return Err(errno.into()),
@@ -140,7 +140,7 @@ pub(crate) fn path_probe(local: SocketAddr) -> io::Result<UdpSocket> {
 
 /// Opens a socket for raw Ethernet frames of one type, on one interface in the calling thread's namespace (packet(7)).
 pub(crate) fn frames(ethertype: u16, interface: u32) -> io::Result<OwnedFd> {
-    // Of protocol 0, it gets nothing until it is bound.
+    // With protocol 0, the socket receives nothing until it is bound.
     let flags = SockFlag::SOCK_CLOEXEC;
     let socket = socket(AddressFamily::Packet, SockType::Raw, flags, None)?;
     let addr = libc::sockaddr_ll {

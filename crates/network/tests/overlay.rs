@@ -140,7 +140,7 @@ fn what_others_break_between_nodes_is_named_and_repaired() {
             ),
             (
                 "ip rule del pref 102".to_owned(),
-                "rule for answers by node 198.51.100.12",
+                "rule for replies through node 198.51.100.12",
             ),
             (
                 "ip rule del pref 101".to_owned(),
@@ -488,9 +488,9 @@ fn unusable_overlays_are_refused_by_name() {
             state
         };
         let wholly = [
-            (with(&|o| o.vni = 0), "vni 0 must be"),
-            (with(&|o| o.vni = 1 << 24), "vni 16777216 must be"),
-            (with(&|o| o.port = 0), "port of the overlay"),
+            (with(&|o| o.vni = 0), "VXLAN ID 0 must be"),
+            (with(&|o| o.vni = 1 << 24), "VXLAN ID 16777216 must be"),
+            (with(&|o| o.port = 0), "VXLAN port"),
             (
                 with(&|o| o.local = ip("0.0.0.0").into()),
                 "0.0.0.0 cannot be the address of a node",
@@ -515,7 +515,7 @@ fn unusable_overlays_are_refused_by_name() {
         };
         let said = texts(&datapath.apply(vec![net(), twice]).await);
         assert!(
-            said.contains("network z: vni 7 is already used by network a"),
+            said.contains("network z: VXLAN ID 7 is already used by network a"),
             "{said}"
         );
         let mut odd = with(&|o| {

@@ -347,7 +347,10 @@ fn a_network_that_fails_for_a_while_keeps_its_ports() {
         sh("mount -t tmpfs none /proc/sys");
         let text = texts(&datapath.apply(desired.to_vec()).await);
         sh("umount /proc/sys");
-        assert!(text.contains("network a: set up the namespace"), "{text}");
+        assert!(
+            text.contains("network a: failed to configure the network namespace"),
+            "{text}"
+        );
         assert_eq!(world.client.tcp(HOST, 8001).unwrap().0, "me");
         apply(&datapath, &desired).await;
     });
@@ -373,7 +376,10 @@ fn a_network_that_fails_after_a_restart_keeps_its_uplink_and_ports() {
         ));
         let again = world.open().await;
         let text = texts(&again.apply(desired.to_vec()).await);
-        assert!(text.contains("network a: make the namespace"), "{text}");
+        assert!(
+            text.contains("network a: failed to create the network namespace"),
+            "{text}"
+        );
         assert_eq!(world.client.tcp(HOST, 8001).unwrap().0, "me");
         sh(&format!("umount {}", pin.display()));
         apply(&again, &desired).await;
@@ -459,12 +465,12 @@ fn unusable_objects_are_refused_by_name_and_the_rest_is_applied() {
         let text = texts(&errors);
         for part in [
             "network lost-gateway: gateway 10.0.3.1 is not a host address of subnet 10.0.2.0/24",
-            "network odd: vip 10.0.4.100 is given twice",
-            "network odd: vip 10.0.5.100 is not a host address",
-            "network odd: backend 10.9.9.9 of vip 10.0.4.103",
+            "network odd: duplicate virtual IP 10.0.4.100",
+            "network odd: virtual IP 10.0.5.100 is not a host address",
+            "network odd: backend 10.9.9.9 of virtual IP 10.0.4.103",
             "network odd: published port 8001/tcp: already published by network good",
             "network odd: published port 0/tcp: port 0",
-            "network odd: published port 8077/tcp: 10.0.4.99 is not a vip",
+            "network odd: published port 8077/tcp: 10.0.4.99 is not a virtual IP",
             "network internal: published port 8088/tcp: the network is internal",
             "network ../escape: the id",
             "network pool: subnet 169.254.1.0/24 overlaps the uplink pool",
@@ -484,7 +490,10 @@ fn unusable_objects_are_refused_by_name_and_the_rest_is_applied() {
             (&[("good", "10.0.2.5")], "10.0.2.5"),
             (&[("good", "10.0.1.1")], "10.0.1.1"),
             (&[("good", "10.0.1.100")], "10.0.1.100"),
-            (&[("good", "10.0.1.5"), ("good", "10.0.1.6")], "given twice"),
+            (
+                &[("good", "10.0.1.5"), ("good", "10.0.1.6")],
+                "more than once",
+            ),
         ] {
             let error = datapath
                 .attach(container.ns.try_clone().unwrap(), group(endpoints))

@@ -14,29 +14,28 @@ use hickory_proto::{
 };
 use rand::seq::SliceRandom;
 
-use super::zone::{Asker, Zone, meaning};
+use super::zone::{Client, Zone, meaning};
 
-/// Seconds a program may remember an answer. Addresses of tasks come and go with deployments, and
-/// asking again costs some tens of microseconds.
+/// The TTL of answers, in seconds. It is short because task addresses change, and a query takes only microseconds.
 const TTL: u32 = 5;
-/// What a UDP answer may hold without EDNS (RFC 1035 section 2.3.4), and at most with it.
+/// The maximum size of a UDP response without EDNS (RFC 1035 section 2.3.4), and with it.
 const PLAIN_UDP: u16 = 512;
 const LARGEST_UDP: u16 = 4096;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Answer {
-    /// Send this.
+    /// Send this response.
     Message(Vec<u8>),
-    /// No network of the asker knows the name.
+    /// Forward the query, because none of the client's networks has the name.
     Forward,
-    /// Not a question; says nothing.
+    /// Send no response.
     Nothing,
 }
 
 /// Answers `question`. `datagram` is true if the query arrived over UDP.
 pub(super) fn answer(
     question: &[u8],
-    asker: &Asker,
+    client: &Client,
     zones: &[Arc<Zone>],
     datagram: bool,
 ) -> Answer {
@@ -55,10 +54,10 @@ pub(super) fn answer(
     if message.metadata.op_code != OpCode::Query {
         return finish(&message, ResponseCode::NotImp, Vec::new(), datagram);
     }
-    match look_up(query, asker, zones) {
+    match look_up(query, client, zones) {
         Some((code, records)) => finish(&message, code, records, datagram),
         None if zones.iter().any(|zone| zone.forwards) => Answer::Forward,
-        // Only internal networks: no question leaves the node.
+        // The client has only internal networks, so its queries must not leave the node.
         None => finish(&message, ResponseCode::NXDomain, Vec::new(), datagram),
     }
 }
@@ -74,7 +73,7 @@ pub(super) fn failure(question: &[u8]) -> Option<Vec<u8>> {
 
 fn look_up(
     query: &Query,
-    asker: &Asker,
+    client: &Client,
     zones: &[Arc<Zone>],
 ) -> Option<(ResponseCode, Vec<Record>)> {
     if query.query_class() != DNSClass::IN {
@@ -99,8 +98,8 @@ fn look_up(
             }
         });
     }
-    let meaning = meaning(asker, zones, &text)?;
-    // Where the name has nothing of the type that was asked for, it exists all the same.
+    let meaning = meaning(client, zones, &text)?;
+    // A name without records of the requested type still exists, so the code is NOERROR.
     let is_asked = |kind| [kind, RecordType::ANY].contains(&query.query_type());
     let v4 = meaning.addrs.iter().map(|addr| RData::A(A(*addr)));
     let v6 = meaning.v6().map(|addr| RData::AAAA(AAAA(addr)));
@@ -115,7 +114,7 @@ fn look_up(
     ))
 }
 
-/// The address that `d.c.b.a.in-addr.arpa` asks about, or its like for IPv6 (RFC 3596).
+/// Parses a reverse lookup name under `in-addr.arpa` or `ip6.arpa` (RFC 3596).
 fn reverse(name: &str) -> Option<IpAddr> {
     if let Some(digits) = name.strip_suffix(".ip6.arpa") {
         let digit = |text: &str| {
@@ -162,7 +161,7 @@ fn finish(question: &Message, code: ResponseCode, records: Vec<Record>, datagram
             Ok(bytes) if bytes.len() <= room => return Answer::Message(bytes),
             _ if message.answers.is_empty() => return Answer::Nothing,
             _ => {
-                // The asker comes again over TCP; over TCP there is nothing larger to offer.
+                // A UDP client retries over TCP. A TCP client gets as many records as fit.
                 message.metadata.truncation = true;
                 message.answers.truncate(message.answers.len() / 2);
             }
@@ -170,7 +169,7 @@ fn finish(question: &Message, code: ResponseCode, records: Vec<Record>, datagram
     }
 }
 
-/// FORMERR with the question's id, if that much can be read and it is a question.
+/// Returns FORMERR if the message has a readable query header.
 fn malformed(question: &[u8]) -> Answer {
     match question {
         [a, b, flags, _, ..] if question.len() >= 12 && flags & 0x80 == 0 => {
@@ -224,7 +223,7 @@ mod tests {
         message.add_query(Query::query(Name::from_ascii(name).unwrap(), kind));
         match answer(
             &message.to_vec().unwrap(),
-            &Asker::of_network("n"),
+            &Client::of_network("n"),
             zones,
             true,
         ) {
@@ -373,7 +372,7 @@ mod tests {
         message.edns = Some(edns);
         let question = message.to_vec().unwrap();
         let zones = [zone(false, &[("web", &[[10, 0, 1, 2]])])];
-        let Answer::Message(bytes) = answer(&question, &Asker::of_network("n"), &zones, true)
+        let Answer::Message(bytes) = answer(&question, &Client::of_network("n"), &zones, true)
         else {
             panic!("no answer");
         };
@@ -386,11 +385,14 @@ mod tests {
 
     #[test]
     fn junk_gets_no_answer_or_a_format_error() {
-        let asker = Asker::of_network("n");
-        assert_eq!(answer(&[1, 2, 3], &asker, &[], true), Answer::Nothing);
-        let Answer::Message(bytes) =
-            answer(&[0, 9, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 99], &asker, &[], true)
-        else {
+        let client = Client::of_network("n");
+        assert_eq!(answer(&[1, 2, 3], &client, &[], true), Answer::Nothing);
+        let Answer::Message(bytes) = answer(
+            &[0, 9, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 99],
+            &client,
+            &[],
+            true,
+        ) else {
             panic!("no answer");
         };
         let message = Message::from_vec(&bytes).unwrap();
@@ -401,7 +403,7 @@ mod tests {
         let mut response = Message::response(1, OpCode::Query);
         response.add_query(Query::query(Name::root(), RecordType::A));
         assert_eq!(
-            answer(&response.to_vec().unwrap(), &asker, &[], true),
+            answer(&response.to_vec().unwrap(), &client, &[], true),
             Answer::Nothing
         );
     }

@@ -17,11 +17,11 @@ use tokio::{
 
 use crate::endpoint::NAME_SERVER;
 
-/// As long as Docker's resolver waits for each server.
+/// The timeout for each server, as in Docker's resolver.
 const TIMEOUT: Duration = Duration::from_secs(4);
-/// As many servers as the resolver of libc asks (MAXNS, resolv.conf(5)).
+/// The maximum number of servers to try, as in libc (MAXNS, resolv.conf(5)).
 const SERVERS: usize = 3;
-/// Questions under way at once, as in Docker's resolver. More are answered with SERVFAIL.
+/// The maximum number of concurrent queries, as in Docker's resolver. Further queries get SERVFAIL.
 const CONCURRENCY: usize = 1024;
 const SERVFAIL: u8 = 2;
 const REFUSED: u8 = 5;
@@ -78,15 +78,19 @@ impl Forwarder {
                     refused = Some(answer);
                 }
                 Ok(Ok(answer)) => return Some(answer),
-                Ok(Err(error)) => tracing::debug!(%server, %error, "name server failed"),
-                Err(_) => tracing::debug!(%server, "name server timed out"),
+                Ok(Err(error)) => {
+                    tracing::debug!(%server, %error, "failed to query an upstream DNS server")
+                }
+                Err(_) => {
+                    tracing::debug!(%server, "failed to query an upstream DNS server: timed out")
+                }
             }
         }
         refused
     }
 }
 
-/// A host that was given 127.0.0.11 as its server would ask us to ask ourselves.
+/// Returns whether forwarding to `server` would loop back to this server.
 fn is_ourselves(server: SocketAddr) -> bool {
     server.ip() == NAME_SERVER
 }

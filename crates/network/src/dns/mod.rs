@@ -30,14 +30,14 @@ use crate::{
     sys,
 };
 use forward::Forwarder;
-use zone::{Asker, Zone};
+use zone::{Client, Zone};
 
 const PORT: u16 = 53;
-/// Programs ask again after 2.5 s at the earliest (musl).
-const TAKEN_OVER: Duration = Duration::from_secs(2);
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
-/// By then a daemon has taken over all containers that it will.
-const ALL_TAKEN_OVER: Duration = Duration::from_secs(30);
+/// How long a query waits for its container to be attached. Clients retry after 2.5 s at the earliest (musl).
+const REATTACH_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The time after startup within which the daemon has reattached all its containers.
+const STARTUP_PERIOD: Duration = Duration::from_secs(30);
 
 /// The name servers of all networks. They stop when this is dropped.
 #[derive(Debug)]
@@ -47,13 +47,13 @@ pub(crate) struct Dns {
     servers: BTreeMap<String, Server>,
 }
 
-/// What the servers read. Locks are held to clone an `Arc`, never longer.
+/// The state shared by all servers. Locks are held only to clone an `Arc`.
 #[derive(Debug)]
 struct Shared {
     started: Instant,
     zones: RwLock<HashMap<String, Arc<Zone>>>,
-    /// By the network that the question comes from, and the address it comes from.
-    askers: RwLock<HashMap<(String, Ipv4Addr), Arc<Asker>>>,
+    /// The clients, by network and source address.
+    clients: RwLock<HashMap<(String, Ipv4Addr), Arc<Client>>>,
     forwarder: Forwarder,
 }
 
@@ -81,7 +81,7 @@ impl Dns {
         let shared = Shared {
             started: Instant::now(),
             zones: RwLock::default(),
-            askers: RwLock::default(),
+            clients: RwLock::default(),
             forwarder: Forwarder::new(upstreams),
         };
         Self {
@@ -140,8 +140,8 @@ impl Dns {
     pub(crate) fn stop(&mut self, id: &str) {
         self.servers.remove(id);
         self.shared.zones.write().remove(id);
-        let mut askers = self.shared.askers.write();
-        askers.retain(|(network, _), _| network != id);
+        let mut clients = self.shared.clients.write();
+        clients.retain(|(network, _), _| network != id);
     }
 
     /// Removes and returns all servers, so that the caller can stop them.
@@ -152,25 +152,25 @@ impl Dns {
     /// Registers a container as a client. It can query from any of its addresses, and can resolve the names of all its
     /// networks.
     pub(crate) fn attach(&self, group: &ContainerEndpoints) {
-        let asker = Arc::new(Asker::new(group));
-        let mut askers = self.shared.askers.write();
+        let client = Arc::new(Client::new(group));
+        let mut clients = self.shared.clients.write();
         for endpoint in &group.endpoints {
-            askers.insert((endpoint.network.clone(), endpoint.addr), asker.clone());
+            clients.insert((endpoint.network.clone(), endpoint.addr), client.clone());
         }
     }
 
     pub(crate) fn detach(&self, network: &str, addr: Ipv4Addr) {
-        let mut askers = self.shared.askers.write();
-        let Some(gone) = askers.remove(&(network.to_owned(), addr)) else {
+        let mut clients = self.shared.clients.write();
+        let Some(gone) = clients.remove(&(network.to_owned(), addr)) else {
             return;
         };
         // The container's other addresses no longer know this network's names.
         let rest = Arc::new(gone.without(network));
-        for asker in askers
+        for client in clients
             .values_mut()
-            .filter(|asker| Arc::ptr_eq(asker, &gone))
+            .filter(|client| Arc::ptr_eq(client, &gone))
         {
-            *asker = rest.clone();
+            *client = rest.clone();
         }
     }
 }
@@ -180,36 +180,36 @@ impl Shared {
         self.zones.read().get(id).cloned()
     }
 
-    /// Who asks; `None` for a container that was not attached since the daemon began.
-    fn asker(&self, network: &str, addr: Ipv4Addr) -> Option<Arc<Asker>> {
-        let askers = self.askers.read();
-        askers.get(&(network.to_owned(), addr)).cloned()
+    /// Returns the client, or `None` if it has not been attached since the daemon started.
+    fn client(&self, network: &str, addr: Ipv4Addr) -> Option<Arc<Client>> {
+        let clients = self.clients.read();
+        clients.get(&(network.to_owned(), addr)).cloned()
     }
 
-    /// Who asks. A restarted daemon takes its containers over one after the other, and a name may mean another group's service to
-    /// a container whose group is not known: the question waits for that. After [`TAKEN_OVER`] the container knows the
-    /// network that the question comes from.
-    async fn known_asker(&self, network: &str, addr: Ipv4Addr) -> Arc<Asker> {
-        let asker = async {
+    /// Returns the client. Shortly after a restart, this waits for the container to be reattached, because without its
+    /// group a name could resolve to another group's service. After [`REATTACH_TIMEOUT`], it uses only the network on which
+    /// the query arrived.
+    async fn wait_for_client(&self, network: &str, addr: Ipv4Addr) -> Arc<Client> {
+        let client = async {
             loop {
-                if let Some(asker) = self.asker(network, addr) {
-                    return asker;
+                if let Some(client) = self.client(network, addr) {
+                    return client;
                 }
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        let patience = if self.started.elapsed() < ALL_TAKEN_OVER {
-            TAKEN_OVER
+        let patience = if self.started.elapsed() < STARTUP_PERIOD {
+            REATTACH_TIMEOUT
         } else {
             Duration::ZERO
         };
-        let known = tokio::time::timeout(patience, asker).await;
-        known.unwrap_or_else(|_| Arc::new(Asker::of_network(network)))
+        let known = tokio::time::timeout(patience, client).await;
+        known.unwrap_or_else(|_| Arc::new(Client::of_network(network)))
     }
 
-    fn zones_of(&self, asker: &Asker) -> Vec<Arc<Zone>> {
+    fn zones_of(&self, client: &Client) -> Vec<Arc<Zone>> {
         let zones = self.zones.read();
-        asker
+        client
             .networks
             .iter()
             .filter_map(|id| zones.get(id).cloned())

@@ -18,14 +18,14 @@ use super::{
     Shared,
     answer::{Answer, answer, failure},
     forward::framed,
-    zone::Asker,
+    zone::Client,
 };
 
-/// A connection that asks nothing for so long is closed.
+/// The idle timeout of a TCP connection.
 const IDLE: Duration = Duration::from_secs(10);
-/// Connections of one network at once.
+/// The maximum number of TCP connections per network.
 const CONNECTIONS: usize = 256;
-/// After a failed `accept`, as when descriptors run out, before the next.
+/// The delay after a failed `accept`, for example when file descriptors run out.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Serves queries until the future is dropped.
@@ -39,11 +39,11 @@ pub(super) async fn serve(shared: Arc<Shared>, network: String, udp: UdpSocket, 
 
 async fn serve_udp(shared: Arc<Shared>, network: Arc<str>, socket: UdpSocket) {
     let socket = Arc::new(socket);
-    // Ends with this function, so no question outlives its network.
+    // Dropping the set aborts its tasks, so no query outlives its network.
     let mut waiting = JoinSet::new();
     let mut buffer = vec![0; usize::from(u16::MAX)];
     loop {
-        // An error here is one datagram's, such as an ICMP answer to an earlier one.
+        // An error affects only one datagram, for example an ICMP error for an earlier response.
         let Ok((length, from)) = socket.recv_from(&mut buffer).await else {
             continue;
         };
@@ -52,8 +52,8 @@ async fn serve_udp(shared: Arc<Shared>, network: Arc<str>, socket: UdpSocket) {
         let IpAddr::V4(addr) = from.ip() else {
             continue;
         };
-        let asker = shared.asker(&network, addr);
-        let at_once = asker.map(|asker| shared.answer(&asker, question, true));
+        let client = shared.client(&network, addr);
+        let at_once = client.map(|client| shared.answer(&client, question, true));
         match at_once {
             Some(Answer::Nothing) => {}
             Some(Answer::Message(bytes)) => drop(socket.send_to(&bytes, from).await),
@@ -84,7 +84,7 @@ async fn serve_tcp(shared: Arc<Shared>, network: Arc<str>, listener: TcpListener
         while connections.try_join_next().is_some() {}
         let (shared, network) = (shared.clone(), network.clone());
         connections.spawn(async move {
-            // What goes wrong on a connection is the asker's own: it sees the connection end.
+            // An error affects only this client, which sees the connection close.
             let _ = serve_connection(&shared, &network, stream, from).await;
             drop(permit);
         });
@@ -112,11 +112,11 @@ async fn serve_connection(
 }
 
 impl Shared {
-    fn answer(&self, asker: &Asker, question: &[u8], datagram: bool) -> Answer {
-        answer(question, asker, &self.zones_of(asker), datagram)
+    fn answer(&self, client: &Client, question: &[u8], datagram: bool) -> Answer {
+        answer(question, client, &self.zones_of(client), datagram)
     }
 
-    /// What to send, once it is known; `None`: nothing.
+    /// Returns the response to send, if any.
     async fn respond(
         &self,
         network: &str,
@@ -124,14 +124,14 @@ impl Shared {
         question: &[u8],
         datagram: bool,
     ) -> Option<Vec<u8>> {
-        let asker = self.known_asker(network, from).await;
-        match self.answer(&asker, question, datagram) {
+        let client = self.wait_for_client(network, from).await;
+        match self.answer(&client, question, datagram) {
             Answer::Nothing => None,
             Answer::Message(bytes) => Some(bytes),
             Answer::Forward => {
-                let answered = match asker.permits.try_acquire() {
+                let answered = match client.permits.try_acquire() {
                     Ok(_permit) => {
-                        let upstreams = asker.upstreams.as_deref();
+                        let upstreams = client.upstreams.as_deref();
                         self.forwarder.ask(question, upstreams, !datagram).await
                     }
                     Err(_) => None,

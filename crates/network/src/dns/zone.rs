@@ -23,7 +23,7 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct Zone {
     state: Arc<NetworkState>,
-    /// Made when the first address is asked for: names change often, and few ask so.
+    /// The reverse index. It is built on first use, because names change often and reverse lookups are rare.
     by_address: OnceLock<HashMap<Ipv4Addr, String>>,
     /// Whether unknown names are forwarded upstream, which requires external access.
     pub(super) forwards: bool,
@@ -31,7 +31,7 @@ pub(super) struct Zone {
 
 /// A container that sends DNS queries.
 #[derive(Debug)]
-pub(super) struct Asker {
+pub(super) struct Client {
     /// The container's networks, in search order.
     pub(super) networks: Vec<String>,
     pub(super) group: Arc<str>,
@@ -42,18 +42,18 @@ pub(super) struct Asker {
     pub(super) permits: Semaphore,
 }
 
-/// Questions of one container that other servers are asked at once: an eighth of what the node asks, so that one that floods
-/// the node leaves room for the others.
+/// The maximum number of concurrent forwarded queries per container. It is an eighth of the node's limit, so one
+/// container cannot starve the others.
 const OPEN_QUESTIONS: usize = 128;
 
-impl Asker {
+impl Client {
     pub(super) fn new(container: &ContainerEndpoints) -> Self {
         let mut networks: Vec<String> = container
             .endpoints
             .iter()
             .map(|e| e.network.clone())
             .collect();
-        // Those that `search` leaves out come last, in the order they have.
+        // Networks that are not in `search` come last, in their original order.
         let place = |id: &String| container.search.iter().position(|other| other == id);
         networks.sort_by_key(|id| place(id).unwrap_or(usize::MAX));
         Self {
@@ -106,16 +106,16 @@ impl Meaning<'_> {
 
 /// Resolves the lower-case `name` for a container in the networks of `zones`. Returns `None` if none of them has the name.
 pub(super) fn meaning<'a>(
-    asker: &Asker,
+    client: &Client,
     zones: &'a [Arc<Zone>],
     name: &str,
 ) -> Option<Meaning<'a>> {
-    if let Some(addrs) = asker.names.get(name) {
+    if let Some(addrs) = client.names.get(name) {
         let addrs = addrs.clone();
         return Some(Meaning { addrs, zones });
     }
-    let whose = [Whose::Group(&asker.group), Whose::Anybody];
-    // Each with the name to find in it.
+    let whose = [Whose::Group(&client.group), Whose::Anybody];
+    // Searches each zone for the name that it is paired with.
     let first = |of: &[(&'a [Arc<Zone>], &str)]| {
         let found = |whose: &Whose<'_>| {
             of.iter().find_map(|&(zones, name)| {
@@ -146,7 +146,7 @@ impl Zone {
     /// Creates the zone of a validated state, whose names are already in lower case.
     pub(super) fn new(state: Arc<NetworkState>) -> Self {
         Self {
-            forwards: state.has_way_out(),
+            forwards: state.has_egress(),
             state,
             by_address: OnceLock::new(),
         }
@@ -172,7 +172,7 @@ impl Zone {
             consider(name, addrs);
         }
         for (name, meanings) in &self.state.group_names {
-            // A name that leads elsewhere in another group is not the address's own.
+            // A name that has other addresses in another group is not unique to this address.
             consider(name, &union(meanings.iter()));
         }
         by_address
@@ -189,7 +189,7 @@ impl Zone {
                 && old.name == state.name
                 && old.subnet == state.subnet
                 && old.subnet6 == state.subnet6
-                && self.forwards == state.has_way_out())
+                && self.forwards == state.has_egress())
     }
 
     fn addresses(&self, name: &str, whose: Whose<'_>) -> Option<Vec<Ipv4Addr>> {
@@ -206,7 +206,7 @@ impl Zone {
         }
     }
 
-    /// The part of a name before that of the network, which is its end.
+    /// Strips the network's name from the end of `name`.
     fn without_network<'a>(&self, name: &'a str) -> Option<&'a str> {
         let length = name.len().checked_sub(self.state.name.len())?;
         let (name, network) = name.split_at_checked(length)?;
@@ -216,8 +216,8 @@ impl Zone {
         name.strip_suffix('.')
     }
 
-    /// The address of IPv6 of a container that names lead to. Those that only serve clients of published ports are nobody's
-    /// to know.
+    /// Returns a container's IPv6 address in the network's explicit subnet. Derived addresses only serve published
+    /// ports, and are never returned.
     fn v6(&self, addr: Ipv4Addr) -> Option<Ipv6Addr> {
         self.state.subnet6.as_ref()?.addrs.get(&addr).copied()
     }
@@ -250,8 +250,8 @@ fn union<'a>(meanings: impl Iterator<Item = &'a GroupName>) -> Vec<Ipv4Addr> {
     addrs
 }
 
-/// Which name of an address is its own: one that no other address has, and the fullest of those, unless that is
-/// the container's short id.
+/// Ranks the names for a reverse lookup: unique names first, then names other than the container's short ID, then
+/// longer names.
 type Rank<'a> = (bool, bool, usize, std::cmp::Reverse<&'a str>);
 
 fn rank<'a>(name: &'a str, addrs: &[Ipv4Addr]) -> Rank<'a> {
@@ -314,10 +314,10 @@ mod tests {
         })))
     }
 
-    fn asker(of: u8) -> Asker {
-        Asker {
+    fn client(of: u8) -> Client {
+        Client {
             group: group(of),
-            ..Asker::of_network("a")
+            ..Client::of_network("a")
         }
     }
 
@@ -326,7 +326,7 @@ mod tests {
         let shared = zone("shared", &vec![(2, 1, vec![20]), (3, 1, vec![30])]);
         let own = zone("own", &vec![(1, 1, vec![10])]);
         let zones = [shared, own];
-        let means = |of, name: &str| Some(meaning(&asker(of), &zones, name)?.addrs);
+        let means = |of, name: &str| Some(meaning(&client(of), &zones, name)?.addrs);
         assert_eq!(means(1, "name1"), Some(vec![addr(10)]));
         assert_eq!(means(2, "name1"), Some(vec![addr(20)]));
         assert_eq!(means(2, "name1.shared"), Some(vec![addr(20)]));
@@ -343,7 +343,7 @@ mod tests {
             zone("shared", &vec![(2, 1, vec![20])]),
             zone("own", &vec![(1, 1, vec![])]),
         ];
-        let means = meaning(&asker(1), &zones, "name1");
+        let means = meaning(&client(1), &zones, "name1");
         assert_eq!(means.map(|means| means.addrs), Some(vec![]));
     }
 
@@ -382,7 +382,7 @@ mod tests {
                 let is_own = |(of, name, _): &(u8, u8, Vec<u8>)| (*of, *name) == (1, called);
                 if before.iter().flatten().any(is_own) {
                     let means = |all: &[Names]| {
-                        Some(meaning(&asker(1), &zones(all), &name(called))?.addrs)
+                        Some(meaning(&client(1), &zones(all), &name(called))?.addrs)
                     };
                     prop_assert_eq!(means(&before), means(&after));
                 }

@@ -12,7 +12,7 @@ use crate::{
     netlink::{Batch, KernelError, Net, route::Route},
 };
 
-/// Routes to larger networks lead wherever no other does. Some programs split the default route in two or four.
+/// Routes with a shorter prefix count as default routes. Some programs split the default route in two or four.
 const LARGEST: u8 = 8;
 
 /// The subnet and gateway that connect the host and a network's containers.
@@ -30,7 +30,7 @@ pub(crate) struct NearEnd {
     /// The host access settings for IPv6.
     pub(crate) access6: Option<Access>,
     /// Whether the network's packets may be forwarded beyond the host.
-    pub(crate) is_way_out: bool,
+    pub(crate) has_egress: bool,
 }
 
 impl NearEnd {
@@ -49,20 +49,20 @@ impl NearEnd {
                 subnet: own.subnet.into(),
                 gateway: own.gateway.into(),
             }),
-            is_way_out: state.has_way_out(),
+            has_egress: state.has_egress(),
         }
     }
 }
 
 /// The host's routes and addresses for networks with host access.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Ways {
+pub(super) struct AccessRoutes {
     gateways: BTreeSet<(u32, IpAddr)>,
-    /// With who made them: `true` for us.
+    /// The routes, each with whether Shoal created it.
     routes: BTreeSet<(Route, bool)>,
 }
 
-impl Ways {
+impl AccessRoutes {
     /// Collects the current state of the interfaces `ours`, whose uplink addresses are from `pools`.
     pub(super) fn found(
         ours: &BTreeSet<u32>,
@@ -71,7 +71,7 @@ impl Ways {
         addresses: &[(u32, IpAddr, u8)],
     ) -> Self {
         let is_ours = |interface: &u32| ours.contains(interface);
-        // The kernel gives interfaces ways to addresses of the link by itself.
+        // The kernel adds link-local and multicast routes automatically.
         let is_of_link = |addr| match addr {
             IpAddr::V4(_) => false,
             IpAddr::V6(addr) => addr.is_unicast_link_local() || addr.is_multicast(),
@@ -122,7 +122,7 @@ impl Ways {
                 batch.delete_route(*route);
             }
         }
-        // After the routes, which would go with it.
+        // Delete addresses after routes, because deleting an address also deletes its routes.
         for (on, addr) in &self.gateways {
             let mut wanted = accesses.iter();
             let is_wanted = wanted.any(|(at, _, access, _)| (*at, access.gateway) == (*on, *addr));
@@ -148,7 +148,7 @@ impl Ways {
 /// The subnets that the host has routes to.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Subnets {
-    /// Of this datapath's networks.
+    /// The subnets of this datapath's networks.
     own: BTreeSet<Net>,
     pub(crate) others: BTreeSet<Net>,
 }
@@ -161,7 +161,7 @@ impl Subnets {
         addresses: impl IntoIterator<Item = (u32, IpAddr, u8)>,
     ) -> Self {
         let addresses = addresses.into_iter().map(|(interface, addr, prefix)| {
-            // The address alone, if it says that everything is beside it.
+            // If the prefix is too short to be a real subnet, count only the address itself.
             let alone = Net::host(addr).prefix;
             let prefix = if prefix < LARGEST { alone } else { prefix };
             (Some(interface), addr, prefix)
@@ -184,7 +184,7 @@ impl Subnets {
 
     /// Returns another program's subnet that prevents a host route to `subnet`. An existing route is kept even if a
     /// conflict appeared later.
-    pub(crate) fn in_the_way(&self, subnet: Net) -> Option<Net> {
+    pub(crate) fn conflict(&self, subnet: Net) -> Option<Net> {
         let mut others = self.others.iter().copied();
         let other = others.find(|other| other.overlaps(subnet))?;
         (!self.own.contains(&subnet)).then_some(other)
@@ -249,7 +249,7 @@ mod tests {
             ("2001:db8::/112", Some("2001:db8::/64")),
             ("2001:db8:0:1::/64", None),
         ] {
-            assert_eq!(subnets.in_the_way(net(subnet)), other.map(net), "{subnet}");
+            assert_eq!(subnets.conflict(net(subnet)), other.map(net), "{subnet}");
         }
     }
 }

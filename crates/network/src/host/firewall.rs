@@ -16,7 +16,7 @@ use crate::netlink::{
     nft::{self, ChainName, ClosedChain, Expr, ForeignRule},
 };
 
-/// What our rules at the end of a chain accept. Their comment says it, after the name of our table.
+/// The traffic that Shoal's rules accept. It is recorded in each rule's comment, after the table name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Accepted {
     Sent,
@@ -48,11 +48,12 @@ impl Accepted {
 struct Change {
     chain: ChainName,
     deleted: Vec<ForeignRule>,
-    /// Both rules come to the end.
+    /// The pair of rules to append, if any.
     added: Option<Accepted>,
 }
 
-/// How to have the chains `closed` accept what containers send; `rules` are all there are, and our table is called `table`.
+/// Returns the changes that make the `closed` chains accept container traffic. `rules` lists all existing rules, and
+/// `table` is the name of Shoal's table.
 fn decide(table: &str, closed: &[ClosedChain], rules: &[ForeignRule]) -> Vec<Change> {
     let is_ours = |rule: &&ForeignRule| is_of(table, rule);
     let ours = rules.iter().filter(is_ours).map(|rule| &rule.chain);
@@ -92,7 +93,7 @@ fn is_of(table: &str, rule: &ForeignRule) -> bool {
     rest.is_some_and(|rest| rest.starts_with(": "))
 }
 
-/// Whether others have rules for our interfaces in the chain's table, maybe in a chain that it goes to.
+/// Returns whether another program has a rule for Shoal's interfaces anywhere in the chain's table.
 fn is_decided(table: &str, chain: &ChainName, rules: &[ForeignRule]) -> bool {
     let mut beside = rules.iter().filter(|rule| rule.chain.is_beside(chain));
     beside.any(|rule| rule.holds && !is_of(table, rule))

@@ -49,7 +49,7 @@ impl Host {
             };
             change(FORWARDING, "1")?;
             if ipv6::is_there() {
-                // A router takes no routes from other routers, unless it is told to.
+                // With forwarding on, the kernel ignores router advertisements unless `accept_ra` is 2.
                 for name in listening_to_routers() {
                     change(&name, "2")?;
                 }
@@ -57,11 +57,11 @@ impl Host {
             }
             Ok(true)
         })()
-        .map_err(|error: io::Error| KernelError::new("sysctls of forwarding", &error))
+        .map_err(|error: io::Error| KernelError::new("IP forwarding sysctls", &error))
     }
 
-    /// Has nothing forwarded between the interfaces that are here now. Only the first time counts: later, others may have made
-    /// interfaces for what they forward.
+    /// Blocks forwarding between the interfaces that exist now. Only the first call has an effect, because other
+    /// programs may later create interfaces that need forwarding.
     fn keep_apart(&mut self, sets: &[&str]) -> Result<(), KernelError> {
         let mut text = fs::read_to_string(self.config.forwarding_marker()).unwrap_or_default();
         let is_known = |set: &str| text.lines().any(|line| line.split(' ').next() == Some(set));
@@ -84,10 +84,11 @@ impl Host {
                 let _ = writeln!(text, "{set} {name}");
             }
         }
-        write_marker(&self.config.forwarding_marker(), &text)
-            .map_err(|error| KernelError::new("record of interfaces", &error))?;
+        write_marker(&self.config.forwarding_marker(), &text).map_err(|error| {
+            KernelError::new("file of interfaces with blocked forwarding", &error)
+        })?;
         self.strangers = strangers(&self.config);
-        // Before the first packet can be forwarded.
+        // Load the rules before forwarding is enabled.
         let kept = self.content()?.as_deref().cloned().unwrap_or_default();
         self.published = None;
         self.apply_ports(&[], kept)
@@ -101,7 +102,7 @@ impl Host {
             changed => changed,
         };
         (|| {
-            // Forwarding first, as it was turned on last.
+            // Restore the settings in reverse order.
             for (name, was) in changed?
                 .lines()
                 .rev()
@@ -109,21 +110,23 @@ impl Host {
                 .filter(|(name, _)| name.contains('/'))
             {
                 match sys::set_sysctl(name, was) {
-                    // An interface that has gone.
+                    // The interface no longer exists.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                     result => result?,
                 }
             }
             fs::remove_file(marker)
         })()
-        .map_err(|error: io::Error| KernelError::new("sysctls of forwarding", &error))
+        .map_err(|error: io::Error| KernelError::new("IP forwarding sysctls", &error))
     }
 
     /// Describes host settings that block published ports or outgoing traffic.
     pub(crate) fn warnings(&mut self) -> Result<Vec<String>, KernelError> {
         let mut found = Vec::new();
         if sys::sysctl(FORWARDING).is_ok_and(|is| is != "1") {
-            found.push("sysctl net.ipv4.ip_forward is off: nothing is forwarded".to_owned());
+            found.push(
+                "sysctl net.ipv4.ip_forward is off: container traffic is not forwarded".to_owned(),
+            );
         }
         if ipv6::is_there() && sys::sysctl(FORWARDING6).is_ok_and(|is| is != "1") {
             found.push(
@@ -156,7 +159,7 @@ fn write_marker(path: &Path, text: &str) -> io::Result<()> {
     options.open(path)?.write_all(text.as_bytes())
 }
 
-/// The settings of interfaces that take routes from routers as long as the host is none.
+/// Returns the `accept_ra` sysctls of the interfaces that accept router advertisements only while forwarding is off.
 fn listening_to_routers() -> Vec<String> {
     let all = fs::read_dir("/proc/sys/net/ipv6/conf")
         .into_iter()

@@ -28,7 +28,7 @@ use crate::{
 pub(crate) use access::NearEnd;
 pub use blocked::{Blocked, blocked_ranges};
 
-/// MTU where the host has no default route to take it from.
+/// The MTU to use if the host has no default route.
 const ETHERNET_MTU: u32 = 1500;
 
 /// The sockets and cached state for the namespace in which the datapath was opened. Its methods run on the datapath's
@@ -40,16 +40,15 @@ pub(crate) struct Host {
     table: nft::Table,
     pub(crate) route: Socket,
     nft: Socket,
-    /// What our table holds, and the generation at which that was true.
+    /// The cached contents of Shoal's table, and the ruleset generation at which they were read.
     known: Option<(u32, Arc<Content>)>,
-    /// Whether the kernel is to be asked if that is still its generation.
+    /// Whether the cached generation must be checked against the kernel.
     is_doubted: bool,
     /// The entries from which `known` was built, if they are known.
     published: Option<Vec<Entry>>,
-    /// The generation at which firewalls of others had the rules they should, and whether there were any networks that
-    /// need them.
+    /// The generation at which other programs' chains were last correct, and whether any network needed rules there.
     accepted: Option<(u32, bool)>,
-    /// Both sets of interfaces that nothing is forwarded between.
+    /// The IPv4 and IPv6 sets of interfaces between which forwarding is blocked.
     strangers: Content,
 }
 
@@ -88,7 +87,7 @@ impl Host {
         let links = self.route.links()?;
         let link = links.iter().find(|link| Some(link.index) == default);
         let out = link.map_or(ETHERNET_MTU, |link| link.mtu);
-        // An address of the loopback interface is reached by any other.
+        // Skip loopback, because traffic for its addresses uses another interface.
         let carrying: BTreeMap<_, _> = links
             .iter()
             .filter(|link| link.name != "lo")
@@ -109,8 +108,8 @@ impl Host {
             .forget_connections_to(addrs, Connections::Unanswered)
     }
 
-    /// Who sends datagrams to any of these ports of the host is led anew with the next. Otherwise they would go on to where the
-    /// first went, for as long as the sender does not pause.
+    /// Deletes the UDP flows to these host ports. Otherwise, a continuous sender would keep reaching the old
+    /// destination.
     fn forget_datagrams(&mut self, ports: &BTreeSet<u16>) -> Result<(), KernelError> {
         let addresses = self.route.addresses()?;
         let here: BTreeSet<IpAddr> = addresses.into_iter().map(|(_, addr, _)| addr).collect();
@@ -163,7 +162,7 @@ impl Host {
         tables::fill(&mut wanted, kept);
         wanted.extend(self.strangers.clone());
         self.published = None;
-        // Without our table nothing is known, and the next look reads it again.
+        // If the table is missing, nothing is cached, and the next call reads it again.
         let before = self.known.as_ref().map(|(generation, _)| *generation);
         let mut transaction = Transaction::new(&self.table);
         if current.is_none() {
@@ -181,7 +180,7 @@ impl Host {
             self.known = None;
             self.nft.apply(batch)?;
             let now = nft::generation(&mut self.nft)?;
-            // Nobody but us has changed anything since.
+            // The caches stay valid only if no other program changed the ruleset meanwhile.
             let is_next = |at: u32| nft::next_generation(at) == now;
             let accepted = self.accepted.filter(|(at, _)| is_next(*at));
             self.accepted = accepted.map(|(_, are_any)| (now, are_any));

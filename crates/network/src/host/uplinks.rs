@@ -8,7 +8,7 @@ use std::{
 
 use nix::errno::Errno;
 
-use super::{Host, NearEnd, access::Ways, forwarding::FORWARDING};
+use super::{Host, NearEnd, access::AccessRoutes, forwarding::FORWARDING};
 use crate::{
     config::Slot,
     ipv6,
@@ -21,8 +21,8 @@ use crate::{
     tables::network::UPLINK,
 };
 
-/// Behind the loopback interface's own route. Each interface has its own rank, or its route would take
-/// the place of another's.
+/// The base metric of the uplinks' routes to ::1, which is above that of the loopback interface. Each uplink has its
+/// own metric, so that the routes do not replace each other.
 const LOOPBACK_RANK: u32 = 1024;
 
 impl Host {
@@ -137,8 +137,8 @@ impl Host {
                 found.push(format!("interface {name} does not route 127.0.0.0/8"));
                 batch.route_localnet(link.index);
             }
-            // Off for an internal network: what it sends ends here, whatever ports the host publishes for others.
-            let wanted = if end.is_way_out && forwards { "1" } else { "0" };
+            // Forwarding is off for an internal network, so that it cannot reach other networks' published ports.
+            let wanted = if end.has_egress && forwards { "1" } else { "0" };
             if sys::sysctl(&format!("ipv4/conf/{name}/forwarding")).is_ok_and(|is| is != wanted) {
                 found.push(format!("forwarding on interface {name} is not {wanted}"));
                 batch.forwarding(link.index, wanted == "1");
@@ -166,8 +166,8 @@ impl Host {
                     batch.add_neighbour(link.index, far, mac_of_far);
                 }
             }
-            // What `route_localnet` does for IPv4. Nothing comes by it but answers: the kernel drops
-            // what arrives from or for ::1 before addresses are translated back.
+            // The IPv6 equivalent of `route_localnet`. Only replies use this route, because the kernel drops packets
+            // that arrive with the address ::1 before NAT is reversed.
             let loopback = Route::local(Ipv6Addr::LOCALHOST.into(), link.index)
                 .metric(LOOPBACK_RANK + link.index);
             if ipv6::is_there() && !routes.contains(&(loopback, true)) {
@@ -178,7 +178,7 @@ impl Host {
         let ours = uplinks.values().map(|link| link.index).collect();
         let pool = self.config.uplink_pool;
         let pools = [pool.into(), self.config.uplink_prefix6().net(pool)];
-        let ways = Ways::found(&ours, pools, &routes, &addresses);
+        let ways = AccessRoutes::found(&ours, pools, &routes, &addresses);
         found.extend(ways.change_to(&reached, &mut batch));
         Ok((batch, found))
     }

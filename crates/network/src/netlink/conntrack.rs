@@ -37,20 +37,19 @@ const DESTINATIONS: [u16; 2] = [2, 4];
 const FIXED: usize = 4;
 /// `IPS_SEEN_REPLY` (`linux/netfilter/nf_conntrack_common.h`).
 const SEEN_REPLY: u32 = 2;
-/// Of a filter's flags: the source address counts (`net/netfilter/nf_internals.h`).
+/// The filter flag that matches the source address (`net/netfilter/nf_internals.h`).
 const FILTER_SOURCE: u32 = 1;
-/// The number of the protocol counts.
+/// The filter flag that matches the protocol number.
 const FILTER_PROTOCOL: u32 = 1 << 3;
 
-/// To choose the connections of one address, the kernel looks at all that there are, whosever they are. Those of more
-/// addresses are chosen here, out of one list.
+/// The kernel scans the whole table for each filter. Above this number of addresses, one dump filtered here is faster.
 const FEW: usize = 8;
 
 /// Selects the connections to delete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Connections {
     All,
-    /// Those that nothing has come back by so far.
+    /// Connections that have not seen a reply.
     Unanswered,
 }
 
@@ -64,7 +63,7 @@ impl Socket {
         which: Connections,
     ) -> Result<(), KernelError> {
         if addrs.len() > FEW {
-            // A list is of one version.
+            // A dump covers one IP version.
             let (v4, v6): (Vec<_>, Vec<_>) = addrs.iter().partition(|addr| addr.is_ipv4());
             self.forget_listed(&v4, which)?;
             return self.forget_listed(&v6, which);
@@ -77,7 +76,7 @@ impl Socket {
         let mut batch = Batch::default();
         of(&mut batch, DELETE, NLM_F_ACK, &[addr], which);
         match self.apply_ignoring(batch, &[Errno::ENOENT]) {
-            // Kernels before 6.11 cannot choose those to forget.
+            // Kernels before 6.11 do not support filters on deletion.
             Err(error) if matches!(error.errno(), Errno::EINVAL | Errno::EOPNOTSUPP) => {
                 self.forget_listed(&[addr], which)
             }
@@ -102,7 +101,7 @@ impl Socket {
             };
             let status = attrs.be32(CTA_STATUS);
             let is_answered = status.is_some_and(|status| status & SEEN_REPLY != 0);
-            // Older kernels name others, too.
+            // Older kernels ignore the status filter.
             if which == Connections::Unanswered && is_answered {
                 continue;
             }
@@ -132,10 +131,10 @@ impl Socket {
         are_meant: impl Fn(IpAddr) -> bool,
     ) -> Result<(), KernelError> {
         let mut found = Vec::new();
-        // What is chosen is of one version.
+        // A filter covers one IP version.
         for version in [AF_INET, AF_INET6] {
             found.extend(self.query(|batch| {
-                let label = "datagrams under way";
+                let label = "list of UDP flows";
                 batch
                     .message(label, GET, NLM_F_DUMP, &nft::family(version, 0))
                     .nest(CTA_TUPLE_ORIG, |b| {
@@ -156,18 +155,18 @@ impl Socket {
             let addr = DESTINATIONS
                 .iter()
                 .find_map(|kind| parse(addrs.get(*kind)?));
-            // Older kernels name other protocols, too.
+            // Older kernels ignore the protocol filter.
             let is_datagram = by.get(CTA_PROTO_NUM) == Some(&[Protocol::Udp as u8]);
             let is_to_port = port.is_some_and(|port| ports.contains(&port));
             if is_datagram && is_to_port && addr.is_some_and(&are_meant) {
-                forget(&mut batch, "datagrams to a port of the host", connection);
+                forget(&mut batch, "UDP flow to a host port", connection);
             }
         }
         self.apply_ignoring(batch, &[Errno::ENOENT])
     }
 }
 
-/// Adds to `batch` that a connection is to be forgotten that was listed.
+/// Adds the deletion of a dumped connection to `batch`.
 fn forget(batch: &mut Batch, label: impl Into<Cow<'static, str>>, connection: &Received) {
     let version = connection.payload.first().copied().unwrap_or(0);
     let message = batch.message(label, DELETE, NLM_F_ACK, &nft::family(version, 0));
@@ -178,7 +177,8 @@ fn forget(batch: &mut Batch, label: impl Into<Cow<'static, str>>, connection: &R
     }
 }
 
-/// A message about connections of this kind and of the version of `addrs`; where that is one, those that it answers.
+/// Adds a request for the IP version of `addrs`. If there is only one address, it selects the connections served by
+/// that address.
 fn of(batch: &mut Batch, kind: u16, flags: u16, addrs: &[IpAddr], which: Connections) {
     let label = match addrs {
         [addr] => format!("connections to {addr}"),

@@ -19,7 +19,7 @@ const RTM_GETLINK: u16 = 18;
 const RTM_GETNSID: u16 = 90;
 
 const IFLA_EXT_MASK: u16 = 29;
-/// Leaves out the counters, which the kernel would add up over all processors.
+/// Omits the statistics, which the kernel would have to sum over all CPUs.
 const RTEXT_FILTER_SKIP_STATS: u32 = 1 << 3;
 const IFF_UP: u32 = 1;
 const IPV4_DEVCONF_FORWARDING: u16 = 1;
@@ -88,7 +88,7 @@ impl Batch {
             .attr(1, &mac);
         self.nest(18, |b| {
             b.attr_str(1, "veth").nest(2, |b| {
-                // Up here would be refused with ENOTCONN: the pair is not joined yet.
+                // Bringing the peer up here fails with ENOTCONN, because the pair is not linked yet.
                 b.nest_with(1, &link(0, 0, 0), |b| {
                     b.attr_str(3, peer_name)
                         .attr_u32(4, mtu)
@@ -298,7 +298,7 @@ fn parse_link(answer: &Received) -> Option<Link> {
     })
 }
 
-/// A setting of the interface; the list of them leaves number 0 out.
+/// Returns an IPv4 setting of the interface. Settings are numbered from 1.
 fn devconf(attrs: Attrs<'_>, setting: u16) -> u32 {
     let settings = attrs.nested(26).nested(u16::from(AF_INET)).get(1);
     let at = 4 * (usize::from(setting) - 1);
@@ -316,7 +316,7 @@ fn parse_vxlan(attrs: Attrs<'_>) -> Option<Vxlan> {
         data.get(kind)
             .is_some_and(|value| value.iter().any(|b| *b != 0))
     };
-    // A group or default peer, an interface to send by, learning, a proxy, metadata.
+    // The attributes for a multicast group or default peer, an outgoing interface, learning, proxying and metadata.
     let is_static = ![2, 3, 7, 11, 12, 16, 25].into_iter().any(is_set);
     Some(Vxlan {
         vni: data.u32(1)?,

@@ -17,7 +17,7 @@ const SOCK_DIAG_BY_FAMILY: u16 = 20;
 /// `TCP_CLOSE`: a UDP socket that is not connected.
 const CLOSED: u32 = 1 << 7;
 const LISTENING: u32 = 1 << 10;
-/// `TCP_BOUND_INACTIVE`: has a port and does not listen; named by kernels since 6.8.
+/// `TCP_BOUND_INACTIVE`: bound but not listening. Kernels report these since 6.8.
 const BOUND: u32 = 1 << 13;
 const ANY: u32 = u32::MAX;
 

@@ -45,17 +45,17 @@ pub(crate) const ALREADY_DELETED: &[Errno] = &[Errno::ESRCH, Errno::ENOENT];
 const NLMSG_ERROR: u16 = 2;
 const NLMSG_DONE: u16 = 3;
 const NLM_F_DUMP_INTR: u16 = 0x10;
-/// Flag of an error message: the kernel's own message is not repeated in it (`NETLINK_CAP_ACK`).
+/// Set on an error message that does not echo the request (`NETLINK_CAP_ACK`).
 const NLM_F_CAPPED: u16 = 0x100;
 const NLMSGERR_ATTR_MSG: u16 = 1;
 /// A dump answer holds at most 32 KiB; larger reads are never needed (netlink(7), `NLMSG_GOODSIZE`).
 const RECEIVE: usize = 64 << 10;
 /// 10,000 services with three backends each are one message of 1.6 MB.
 const SEND_BUFFER: usize = 64 << 20;
-/// Every refused message of a batch is answered; with the default a large bad batch would end in
-/// ENOBUFS instead of an error that says what is wrong.
+/// The kernel sends an error for each rejected message. With the default size, a large invalid batch would fail with
+/// ENOBUFS instead of a useful error.
 const RECEIVE_BUFFER: usize = 16 << 20;
-/// How often a dump is begun again because the kernel's tables changed under it.
+/// The number of retries for a dump that is interrupted by a concurrent change.
 const DUMP_TRIES: usize = 8;
 
 /// A request that the kernel rejected: its subject, the error, and the kernel's message if there is one.
@@ -232,7 +232,7 @@ impl Socket {
         let kernel = NetlinkAddr::new(0, 0);
         let started = Instant::now();
         let fd = self.fd.as_raw_fd();
-        // It returns when the kernel is done.
+        // The kernel processes the whole batch during this call.
         let sent = sendto(fd, &batch.bytes, &kernel, MsgFlags::empty());
         self.work.took += started.elapsed();
         sent.map_err(whole)?;
@@ -311,7 +311,7 @@ fn refusal(label: &str, flags: u16, payload: &[u8]) -> Option<KernelError> {
     if code == 0 {
         return None;
     }
-    // After the code comes the header of our message, and all of it unless the answer is capped.
+    // The code is followed by the request's header, and by its body unless the reply is capped.
     let ours = u32::from_ne_bytes(payload.get(4..8)?.try_into().ok()?) as usize;
     let skip = if flags & NLM_F_CAPPED != 0 {
         HEADER

@@ -75,7 +75,7 @@ impl Socket {
             .filter(is_here)
             .filter_map(|answer| {
                 let attrs = answer.attrs(12);
-                // Another port, vni or way out than the interface's own.
+                // These attributes override the interface's port, VNI or outgoing interface.
                 let is_plain = [6, 7, 8].iter().all(|kind| attrs.get(*kind).is_none());
                 let to = attrs.get(1).filter(|_| is_plain);
                 Some(Forwarding {

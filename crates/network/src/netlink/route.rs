@@ -15,11 +15,11 @@ const RTM_GETROUTE: u16 = 26;
 const RTNH_F_ONLINK: u32 = 4;
 /// The protocol number that marks Shoal's routes in `ip route`. Numbers from 20 up are available to programs.
 pub(super) const RTPROT_SHOAL: u8 = 83;
-/// In a deletion: whatever scope the route has.
+/// In a deletion, this matches any scope.
 const RT_SCOPE_NOWHERE: u8 = 255;
 const RTA_METRICS: u16 = 8;
 const RTAX_MTU: u16 = 2;
-/// What an IPv6 route gets that asks for none; the kernel knows no 0 there.
+/// The default metric of an IPv6 route. The kernel replaces 0 with this value.
 const IPV6_METRIC: u32 = 1024;
 
 pub(crate) const TABLE_MAIN: u32 = 254;
@@ -137,7 +137,7 @@ impl Batch {
     }
 
     fn route(&mut self, label: String, kind: u16, flags: u16, route: Route) {
-        // A deletion is of this very route, whoever made it.
+        // A deletion matches the route regardless of its scope and creator.
         let (scope, protocol) = match (kind, route.kind, route.via) {
             (RTM_DELROUTE, ..) => (RT_SCOPE_NOWHERE, 0),
             (_, RouteKind::Unicast, None) => (253, RTPROT_SHOAL),
@@ -203,7 +203,7 @@ fn parse_route(answer: &Received) -> Option<(Route, bool)> {
             prefix: fixed[1],
         },
         via: attrs.get(5).and_then(parse),
-        // A route that leads nowhere may show the loopback device.
+        // The kernel may report the loopback interface for a route that drops packets.
         interface: attrs.u32(4).filter(|_| kind < RouteKind::Blackhole),
         source: attrs.get(7).and_then(parse),
         table: attrs.u32(15).unwrap_or_else(|| u32::from(fixed[4])),

@@ -17,7 +17,7 @@ const CTRL_CMD_GETFAMILY: u8 = 3;
 const CTRL_ATTR_FAMILY_ID: u16 = 1;
 const CTRL_ATTR_FAMILY_NAME: u16 = 2;
 
-/// Command, version and two bytes of nothing begin every message.
+/// Each message starts with a command, a version and two reserved bytes.
 const GENL_HEADER: usize = 4;
 const WG_CMD_GET_DEVICE: u8 = 0;
 const WG_CMD_SET_DEVICE: u8 = 1;
@@ -37,10 +37,10 @@ const WGALLOWEDIP_A_FAMILY: u16 = 1;
 const WGALLOWEDIP_A_IPADDR: u16 = 2;
 const WGALLOWEDIP_A_CIDR_MASK: u16 = 3;
 
-/// In seconds: routers between nodes that translate addresses forget a way that is silent for longer.
+/// The keepalive interval in seconds. NAT routers drop mappings that are idle for longer.
 const KEEP_ALIVE: u16 = 25;
 
-/// One takes some 120 bytes, and all of a message's have to fit into 64 KiB.
+/// The number of peers per message. Each takes about 120 bytes, and an attribute is limited to 64 KiB.
 const PEERS_AT_ONCE: usize = 256;
 
 /// A node's private key.
@@ -58,7 +58,7 @@ impl SecretKey {
         Self::of(rand::random())
     }
 
-    /// In the form in which the kernel has it (RFC 7748, section 5).
+    /// Clamps the key as the kernel does (RFC 7748, section 5).
     fn of(mut bytes: [u8; 32]) -> Self {
         bytes[0] &= 0b1111_1000;
         bytes[31] = bytes[31] & 0b0111_1111 | 0b0100_0000;
@@ -88,7 +88,7 @@ pub(crate) struct Device {
 pub(crate) struct Found {
     pub(crate) secret: Option<SecretKey>,
     port: u16,
-    /// What each may send from. Where it is the kernel learns from what it sends.
+    /// Each peer's allowed IPs. Endpoints are not compared, because the kernel updates them from incoming packets.
     peers: BTreeMap<TunnelKey, Vec<Net>>,
 }
 
@@ -273,7 +273,7 @@ impl Socket {
             found.port = attrs
                 .array(WGDEVICE_A_LISTEN_PORT)
                 .map_or(found.port, u16::from_ne_bytes);
-            // One with many addresses goes on in the next message.
+            // A peer with many addresses continues in the next message.
             for (key, mut from) in attrs
                 .nested(WGDEVICE_A_PEERS)
                 .filter_map(|(_, peer)| parse_peer(Attrs::of(peer)))

@@ -9,7 +9,7 @@ use crate::{
     host::NearEnd,
     model::{ApplyError, NetworkState},
     netlink::{Connections, KernelError},
-    network::{Around, Network},
+    network::{HostContext, Network},
     overlay,
     tables::Content,
 };
@@ -26,7 +26,10 @@ impl State {
         if !self.networks.contains_key(id) {
             self.refresh_mtu();
             let network = Network::open(&self.config.pins().join(id)).map_err(|error| {
-                failed("make the namespace")(KernelError::new("network namespace", &error))
+                failed("create the network namespace")(KernelError::new(
+                    "network namespace",
+                    &error,
+                ))
             })?;
             self.networks.insert(id.to_owned(), network);
         }
@@ -41,10 +44,10 @@ impl State {
         self.apply_uplink(id, state)?;
         self.apply_tunnel(id, state)?;
         let ports = self.ports(id, state, content, errors);
-        let around = Around {
+        let context = HostContext {
             config: &self.config,
             underlay: underlay(state, &self.host, self.underlay.as_ref(), &self.sealed),
-            sender: self.sender().filter(|_| !state.is_sealed()),
+            sender: self.sender().filter(|_| !state.is_encrypted()),
             mtu: &self.mtu,
         };
         let network = self.networks.get_mut(id).expect("inserted above");
@@ -54,38 +57,46 @@ impl State {
             // host".
             network
                 .apply_table(&self.config, state, &ports.network)
-                .map_err(failed("load the table"))?;
+                .map_err(failed("update the nftables rules"))?;
             let forgotten = network.forget_connections_to(&departed.lost, Connections::All);
-            errors.extend(forgotten.err().map(failed("forget connections")));
+            errors.extend(
+                forgotten
+                    .err()
+                    .map(failed("delete stale conntrack entries")),
+            );
             // The table's state is known now, but that of the routes is not.
             network.forget_base();
         }
         network
-            .apply_base(around, state)
-            .map_err(failed("set up the namespace"))?;
+            .apply_base(context, state)
+            .map_err(failed("configure the network namespace"))?;
         network
             .apply_table(&self.config, state, &ports.network)
-            .map_err(failed("load the table"))?;
+            .map_err(failed("update the nftables rules"))?;
         // The network is set up. Later failures are reported, but do not unpublish its ports.
         for (addrs, which) in [
             (departed.ended, Connections::All),
             (departed.silent, Connections::Unanswered),
         ] {
             let forgotten = network.forget_connections_to(&addrs, which);
-            errors.extend(forgotten.err().map(failed("forget connections")));
+            errors.extend(
+                forgotten
+                    .err()
+                    .map(failed("delete stale conntrack entries")),
+            );
         }
         if let Err(error) = self.dns.serve(id, state, network.namespace()) {
             // Connections work without DNS, so continue.
             let source = KernelError::new("name server at 127.0.0.11", &error);
-            errors.push(failed("serve names")(source));
+            errors.push(failed("start the DNS server")(source));
         }
         if !was_known {
             let uplink = self.networks[id].uplink();
             let settled = uplink.map_or(Ok(()), |slot| self.host.settle_uplink(slot));
             let reached = self.repair_containers(id);
             let results = [
-                settled.map_err(failed("set up the uplink")),
-                reached.map_err(failed("reach its containers")),
+                settled.map_err(failed("bring up the uplink to the host")),
+                reached.map_err(failed("restore the routes to containers")),
             ];
             for error in results.into_iter().filter_map(Result::err) {
                 errors.push(error);
@@ -112,8 +123,9 @@ impl State {
         if self.sender() != Some(local) {
             let underlay = Underlay::open(network.namespace(), local);
             let underlay = underlay.map_err(|error| KernelError::new("netlink socket", &error));
-            self.underlay =
-                Some(underlay.map_err(ApplyError::network(apart::ID, "open its namespace"))?);
+            self.underlay = Some(
+                underlay.map_err(ApplyError::network(apart::ID, "open the network namespace"))?,
+            );
             self.networks.values_mut().for_each(Network::forget_base);
         }
         Ok(ports)
@@ -125,7 +137,7 @@ impl State {
         id: &str,
         state: &NetworkState,
     ) -> Result<(), ApplyError> {
-        let failed = ApplyError::network(id, "make the uplink");
+        let failed = ApplyError::network(id, "create the uplink to the host");
         let network = self.networks.get_mut(id).expect("opened before");
         if network.uplink_is_known(state) {
             return Ok(());
@@ -188,7 +200,7 @@ impl State {
             Some(overlay) if is_missing => {
                 let mtu = self.mtu.of(state);
                 let (socket, sender) = match &mut self.underlay {
-                    _ if state.is_sealed() => (self.sealed.route()?, overlay.local),
+                    _ if state.is_encrypted() => (self.sealed.route()?, overlay.local),
                     Some(underlay) => (&mut underlay.route, underlay.local.into()),
                     None => (&mut self.host.route, overlay.local),
                 };

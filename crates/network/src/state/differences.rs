@@ -7,7 +7,7 @@ use crate::{
     host::NearEnd,
     model::Difference,
     netlink::KernelError,
-    network::{Around, Network},
+    network::{HostContext, Network},
     sys,
     tables::Tables,
 };
@@ -46,16 +46,16 @@ impl State {
             };
             let ports = self.ports(&id, &state, &content, &mut Vec::new());
             let is = self.host.uplink_into(self.networks[&id].namespace())?;
-            let around = Around {
+            let context = HostContext {
                 config: &self.config,
                 underlay: underlay(&state, &self.host, self.underlay.as_ref(), &self.sealed),
-                sender: self.sender().filter(|_| !state.is_sealed()),
+                sender: self.sender().filter(|_| !state.is_encrypted()),
                 mtu: &self.mtu,
             };
             let network = self.networks.get_mut(&id).expect("its key was just listed");
             let routing = network.routing()?;
             let mut what =
-                network.differences(around, &state, &ports.network, (&routing, tables))?;
+                network.differences(context, &state, &ports.network, (&routing, tables))?;
             if is != network.uplink() {
                 what.push("its uplink is gone".to_owned());
                 network.set_uplink(is);
@@ -89,7 +89,7 @@ impl State {
         let ports = self.host.port_differences(&entries, tables)?;
         found.extend(ports.into_iter().map(host));
         let mut states = self.networks.values().filter_map(|n| n.state.as_ref());
-        let are_any = states.any(|state| state.has_way_out());
+        let are_any = states.any(|state| state.has_egress());
         let firewall = self.host.firewall_differences(are_any)?;
         found.extend(firewall.into_iter().map(host));
         let strays = self.stray_uplinks([])?.unwrap_or_default();

@@ -33,7 +33,7 @@ impl State {
             Ok(pins) => pins,
             Err(error) => {
                 let source = KernelError::new("list of pinned namespaces", &error);
-                errors.push(ApplyError::host("find networks")(source));
+                errors.push(ApplyError::host("list the existing networks")(source));
                 return;
             }
         };
@@ -52,7 +52,9 @@ impl State {
             errors.extend(tunnel.err().map(failed));
             if let Err(error) = sys::unpin(&pin) {
                 let source = KernelError::new("pinned namespace", &error);
-                errors.push(ApplyError::network(&id, "remove it")(source));
+                errors.push(ApplyError::network(&id, "remove the network namespace")(
+                    source,
+                ));
             }
         }
         let used = self.used_uplinks();
@@ -67,9 +69,13 @@ impl State {
                 if failed.is_empty() {
                     self.swept = Some(used);
                 }
-                errors.extend(failed.into_iter().map(ApplyError::host("remove uplinks")));
+                errors.extend(
+                    failed
+                        .into_iter()
+                        .map(ApplyError::host("remove unused uplink interfaces")),
+                );
             }
-            Err(source) => errors.push(ApplyError::host("find uplinks")(source)),
+            Err(source) => errors.push(ApplyError::host("list the uplink interfaces")(source)),
         }
     }
 

@@ -32,7 +32,7 @@ impl State {
         };
         let uplink = self.config.uplink_addresses(slot).1;
         let of_uplinks = self.config.uplink_prefix6();
-        let uplink6 = state.has_way_out6().then(|| of_uplinks.addr(uplink));
+        let uplink6 = state.has_egress6().then(|| of_uplinks.addr(uplink));
         let mut taken = BTreeSet::new();
         let (any, by_address): (Vec<&Published>, Vec<&Published>) = state
             .published

@@ -19,7 +19,7 @@ use crate::{
     },
 };
 
-/// Before connection tracking: what must never enter leaves no trace there.
+/// The priority before connection tracking, so that dropped packets create no entries.
 const RAW: i32 = -300;
 const DSTNAT: i32 = -100;
 const FILTER: i32 = 0;
@@ -96,8 +96,8 @@ pub(crate) fn table(config: &NetworkConfig) -> Table {
             Set::new(STRANGERS6, &[Field::Interface], Data::None),
         ],
         chains: vec![
-            // Uplinks route 127.0.0.0/8 for the answers to the host itself; a container must not
-            // reach the host's loopback that way.
+            // Uplinks route 127.0.0.0/8 for replies to the host. Containers must not use that to reach the host's
+            // loopback addresses.
             Chain::filter(
                 "raw",
                 Hook::Prerouting,
@@ -109,8 +109,8 @@ pub(crate) fn table(config: &NetworkConfig) -> Table {
                     Expr::Drop,
                 ]],
             ),
-            // What comes from others for the host's loopback must not get to where the host's own packets for it are led: a
-            // port published at 127.0.0.1 is for the host alone.
+            // Do not translate external packets for loopback addresses: a port published on 127.0.0.1 is only for the
+            // host.
             Chain::nat(
                 "pre",
                 Hook::Prerouting,
@@ -118,8 +118,8 @@ pub(crate) fn table(config: &NetworkConfig) -> Table {
                 published(&[Expr::DestinationOutside(loopback)]),
             ),
             Chain::nat("out", Hook::Output, DSTNAT, published(&[])),
-            // An uplink is reached only by a published port or in answer. What the host did not forward before it had
-            // containers, it does not forward now.
+            // Only published ports and replies may reach an uplink. Traffic that the host did not forward before stays
+            // blocked.
             Chain::filter(
                 "guard",
                 Hook::Forward,
@@ -140,8 +140,8 @@ pub(crate) fn table(config: &NetworkConfig) -> Table {
                 SRCNAT,
                 vec![
                     from(&Expr::IsV4, false, pool.into()),
-                    // From a container of a network that the host routes to. Kernels before 5.7 do not know here where a packet came
-                    // from.
+                    // This matches containers of networks with host access. Kernels before 5.7 do not know the incoming
+                    // interface here.
                     from_uplinks(Expr::IsV4),
                     from(&Expr::IsV6, false, config.uplink_prefix6().net(pool)),
                     from_uplinks(Expr::IsV6),
@@ -209,12 +209,12 @@ pub(crate) fn uplink_port(content: &Content, entry: (Protocol, IpAddr, u16)) -> 
         IpAddr::V6(ip) => ("pubip6", ip.octets().to_vec()),
     };
     let key = [&address[..], &protocol(entry.0), &port(entry.2)].concat();
-    // Behind an address of the same version.
+    // The port follows an address of the same IP version.
     let found = content.get(set)?.get(&key)?.get(address.len()..)?;
     Some(u16::from_be_bytes(found.get(..2)?.try_into().ok()?))
 }
 
-/// Drops what comes by and leaves by an interface of this set.
+/// Returns a rule that drops packets whose incoming and outgoing interfaces are both in the set.
 fn between(version: Expr, set: &'static str) -> Vec<Expr> {
     let is_in = Expr::In(set);
     let (incoming, outgoing) = (Expr::Incoming(reg::R0), Expr::Outgoing(reg::R0));
@@ -228,7 +228,7 @@ fn between(version: Expr, set: &'static str) -> Vec<Expr> {
     ]
 }
 
-/// Rules for packets to the host; those of IPv4 go on only `if_v4` holds.
+/// Returns the DNAT rules for published ports. `if_v4` is an additional condition for IPv4.
 fn published(if_v4: &[Expr]) -> Vec<Vec<Expr>> {
     let to_address = [
         Expr::DestinationAddress(reg::R0),

@@ -22,7 +22,7 @@ pub(crate) type Content = BTreeMap<&'static str, Elements>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tables {
     All,
-    /// Those of rulesets that somebody changed since they were as desired, as their generation tells.
+    /// Only the tables whose ruleset generation has changed since they were last correct.
     Touched,
 }
 
@@ -56,7 +56,7 @@ pub(crate) fn change(transaction: &mut Transaction<'_>, old: &Content, new: &Con
     let none = Elements::new();
     for (set, new) in new {
         let changed = differing(old.get(set).unwrap_or(&none), new);
-        // What is replaced must go first: the kernel refuses a second element of the same key.
+        // Delete replaced elements first, because the kernel rejects duplicate keys.
         let gone = changed.iter().filter(|(_, was, _)| was.is_some());
         transaction.delete(set, gone.map(|(key, _, _)| *key));
         let added = changed.iter();

@@ -39,7 +39,7 @@ use crate::{
 pub(crate) const TABLE: &str = "shoal";
 /// The network's end of its uplink.
 pub(crate) const UPLINK: &str = "uplink";
-/// Chains for these numbers of backends are made at once; more when they are needed.
+/// Chains for up to this many backends are created with the table, and others on demand.
 const COUNTS_AT_FIRST: u32 = 8;
 
 /// Before connection tracking.
@@ -88,12 +88,12 @@ pub(crate) fn counts(backends: impl IntoIterator<Item = usize>) -> BTreeSet<u32>
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Layout {
     gateway: Ipv4Addr,
-    /// The addresses of its uplink, of which the second is of IPv6.
+    /// The uplink's IPv4 and IPv6 addresses.
     uplink: Option<(Ipv4Addr, Option<IpAddr>)>,
     has_v6: bool,
     /// The host routes to the containers, so it sees them by their own addresses.
     host_access: bool,
-    /// The same of those of IPv6.
+    /// Like `host_access`, for IPv6.
     host_access6: bool,
     /// Connections may enter by one node and be answered on another.
     is_mesh: bool,
@@ -103,7 +103,7 @@ pub(crate) struct Layout {
 impl Layout {
     /// Returns the layout of `state`. `of_uplinks` is the prefix of the uplink's IPv6 address.
     pub(crate) fn of(state: &NetworkState, uplink: Option<Ipv4Addr>, of_uplinks: Prefix) -> Self {
-        let v6 = |addr| state.has_way_out6().then(|| of_uplinks.addr(addr).into());
+        let v6 = |addr| state.has_egress6().then(|| of_uplinks.addr(addr).into());
         Self {
             gateway: state.gateway,
             uplink: uplink.map(|addr| (addr, v6(addr))),
@@ -193,8 +193,8 @@ pub(crate) fn chains_for(count: u32) -> [Chain; 2] {
     };
     let to_port4 = |modulus| to_port(modulus, Expr::IsV4, "bep", Expr::Dnat);
     let to_port6 = |modulus| to_port(modulus, Expr::IsV6, "bep6", Expr::Dnat6);
-    // A transaction may fall between reading the count and the backend; the drawn number may then
-    // be one too high, but number 0 is there as long as there is any backend.
+    // A transaction can shrink the count between the two lookups, so the random index may not exist. The second rule
+    // falls back to index 0.
     let port_rules = vec![to_port4(count), to_port4(1), to_port6(count), to_port6(1)];
     [
         Chain::regular(format!("n{count}"), vec![to_vip(count), to_vip(1)]),
@@ -306,7 +306,7 @@ fn prerouting(uplink: Option<(Ipv4Addr, Option<IpAddr>)>) -> Vec<Vec<Expr>> {
     rules
 }
 
-/// Nothing passes from one container to another.
+/// Returns the chain that blocks traffic between containers.
 fn isolation() -> Chain {
     let rule = vec![
         Expr::FromPrefix(INTERFACE_PREFIX.to_owned()),
@@ -316,7 +316,7 @@ fn isolation() -> Chain {
     Chain::filter("isolate", Hook::Forward, 0, vec![rule])
 }
 
-/// A container sends from its own address or not at all; IPv6 has no `rp_filter`.
+/// Returns the chain that drops spoofed IPv6 source addresses, because IPv6 has no `rp_filter`.
 fn own_address() -> Chain {
     let from_container = Expr::FromPrefix(INTERFACE_PREFIX.to_owned());
     let rule = vec![
@@ -328,8 +328,9 @@ fn own_address() -> Chain {
     Chain::filter("own", Hook::Prerouting, RAW, vec![rule])
 }
 
-/// Sees to it that a connection from another node is answered through that node, which is known by
-/// the hardware address of its end of the tunnel: the last four bytes are the node's address.
+/// Returns the chains that route replies through the node at which a connection entered. The last four bytes of that
+/// node's tunnel MAC address identify it. The mark is cleared on the way out, so that it cannot affect the host's
+/// routing of the VXLAN packets.
 ///
 /// The mark that a packet got here must not be seen by the host's rules, when they decide where the
 /// tunnel's own packets go.
@@ -363,8 +364,8 @@ fn mesh() -> [Chain; 3] {
 }
 
 fn postrouting(layout: &Layout) -> Vec<Vec<Expr>> {
-    // A backend that drew itself would answer itself without passing the translation back; with
-    // the gateway as source it answers the gateway.
+    // If a backend reaches itself through a VIP, its reply would bypass the reverse translation. Use the gateway as the
+    // source, so that the reply returns here.
     let mut rules = vec![vec![
         Expr::IsV4,
         Expr::SourceAddress(reg::R0),
@@ -372,7 +373,7 @@ fn postrouting(layout: &Layout) -> Vec<Vec<Expr>> {
         Expr::In("self"),
         Expr::Snat(layout.gateway.into()),
     ]];
-    // The host sees no addresses of networks that it does not route to, so these may overlap.
+    // Hide the containers' addresses from the host unless it routes to them, so that networks can overlap.
     let mut leaving = |version, addr| rules.push(vec![version, Expr::To(UPLINK), Expr::Snat(addr)]);
     if let Some((addr, v6)) = layout.uplink {
         if !layout.host_access {

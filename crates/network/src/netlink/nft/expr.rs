@@ -51,38 +51,37 @@ const RTN_LOCAL: u32 = 2;
 const EQUAL: u32 = 0;
 const UNEQUAL: u32 = 1;
 const NFT_REJECT_TCP_RST: u32 = 1;
-/// Of either version, with a code of its own for each reason.
+/// An ICMP or ICMPv6 error, depending on the packet.
 const NFT_REJECT_ICMPX_UNREACH: u32 = 2;
 const ICMPX_PORT_UNREACHABLE: u8 = 1;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Expr {
-    /// The packet is of IPv4; before whatever reads an address.
+    /// Matches IPv4 packets. It must precede any expression that reads an address.
     IsV4,
     IsV6,
-    /// Of IPv4, as the next.
+    /// Loads the IPv4 source address into a register.
     SourceAddress(u32),
     DestinationAddress(u32),
-    /// Of IPv6.
+    /// Loads the IPv6 destination address into four registers.
     DestinationAddress6(u32),
     DestinationPort(u32),
     Protocol(u32),
-    /// Keeps a register's value with the packet, which loses it when it leaves the namespace.
+    /// Sets the packet's mark from a register. The mark is cleared when the packet leaves the namespace.
     SetMark(u32),
     Mark(u32),
-    /// Takes the mark away.
+    /// Clears the packet's mark.
     Unmark,
-    /// Bytes three to six of the Ethernet address a packet came from, as a number.
+    /// Loads the last four bytes of the source MAC address, as a number.
     Sender(u32),
-    /// The last two of them.
+    /// Loads the last two bytes of the source MAC address.
     SenderLow(u32),
-    /// Whether the packet goes against the direction of its connection's first one.
+    /// Matches by whether the packet is in its connection's reply direction.
     IsReply(bool),
-    /// Keeps a register's value with the connection.
+    /// Sets the connection's mark from a register.
     SetConnectionMark(u32),
     ConnectionMark(u32),
-    /// Before connection tracking: connections that begin with such packets are told apart from
-    /// all others by this number of 16 bits, but their replies are not.
+    /// Sets the 16-bit conntrack zone for the original direction only. It must run before connection tracking.
     SetOriginalZone(u32),
     /// A random number below `modulus`.
     Random {
@@ -107,16 +106,16 @@ pub(crate) enum Expr {
     SourceIn(Net),
     DestinationIn(Net),
     DestinationOutside(Net),
-    /// Answers to the source would not leave by the interface that the packet came in on.
+    /// Matches if the reverse path check fails.
     SourceIsElsewhere,
     ProtocolIs(u8),
     /// The destination is an address of this namespace.
     DestinationIsLocal,
-    /// The first packet's direction of a connection whose destination was not translated.
+    /// Matches the original direction of a connection without DNAT.
     NotTranslated,
-    /// The packet is of a connection that has been accepted, or about one.
+    /// Matches established and related connections.
     IsAccepted,
-    /// The same, as iptables says it: it refuses to work with tables that say it otherwise.
+    /// Like `IsAccepted`, in the form that iptables requires in its tables.
     IsAcceptedForIptables,
     /// Translates the destination to the IPv4 address in `R0`.
     DnatAddress,
@@ -126,7 +125,7 @@ pub(crate) enum Expr {
     Dnat6,
     Snat(IpAddr),
     Masquerade,
-    /// For chains of others: no table of ours accepts anything on their behalf.
+    /// Used only in other programs' chains. Shoal's own tables never accept packets.
     Accept,
     Drop,
     RejectTcp,
@@ -338,7 +337,7 @@ fn mask(batch: &mut Batch, mask: &[u8]) {
     });
 }
 
-/// Whether the address at an offset, that of IPv4 or that of IPv6, is in `net`, or is not.
+/// Compares the address at the IPv4 or IPv6 offset with `net`.
 fn within(batch: &mut Batch, net: Net, [v4, v6]: [u32; 2], how: u32) {
     let (offset, length, bits) = match net.addr {
         IpAddr::V4(_) => (v4, 4, 32_u8),
@@ -353,7 +352,7 @@ fn within(batch: &mut Batch, net: Net, [v4, v6]: [u32; 2], how: u32) {
     compare(batch, how, &octets(net.addr));
 }
 
-/// Goes on if the packet is of this version.
+/// Matches packets of this IP version.
 fn version(batch: &mut Batch, version: u8) {
     meta(batch, META_NFPROTO, reg::R0);
     equals(batch, &[version]);
@@ -367,7 +366,7 @@ fn fib(batch: &mut Batch, result: u32, flags: u32) {
     });
 }
 
-/// Compares as many bytes of the name as are given: fewer than 16 make a prefix.
+/// Matches an interface name. A name of fewer than 16 bytes matches as a prefix.
 fn interface(batch: &mut Batch, key: u32, name: &[u8]) {
     meta(batch, key, reg::R0);
     equals(batch, name);

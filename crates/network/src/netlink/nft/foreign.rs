@@ -103,7 +103,7 @@ pub(crate) fn foreign_rules(
     Ok(answers.iter().filter_map(rule).collect())
 }
 
-/// A rule's comment. What iptables has saved and restored has it in an expression.
+/// Returns a rule's comment. After `iptables-restore`, it is stored in a match expression.
 fn comment_of(rule: Attrs<'_>) -> String {
     let kept = comment_in(rule.get(7).unwrap_or_default());
     let of_match = |(_, expression): (u16, &[u8])| {

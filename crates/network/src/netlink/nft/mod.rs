@@ -28,7 +28,7 @@ const NFNL_MSG_BATCH_BEGIN: u16 = 0x10;
 const NFNL_MSG_BATCH_END: u16 = 0x11;
 /// The family of all our tables, whose rules see packets of both versions.
 const NFPROTO_INET: u8 = 1;
-/// What a packet is.
+/// The IP version of a packet.
 const NFPROTO_IPV4: u8 = 2;
 const NFPROTO_IPV6: u8 = 10;
 
@@ -69,7 +69,7 @@ pub(crate) type Elements = BTreeMap<Vec<u8>, Vec<u8>>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Field {
     Address,
-    /// Of IPv6.
+    /// An IPv6 address.
     Address6,
     Protocol,
     Port,
@@ -79,7 +79,7 @@ pub(crate) enum Field {
 }
 
 impl Field {
-    /// The number `nft` knows the type by (its datatype.h).
+    /// Returns the type's number in `nft` (datatype.h).
     fn number(self) -> u32 {
         match self {
             Self::Address => 7,
@@ -110,8 +110,8 @@ fn type_of(fields: &[Field]) -> (u32, u32) {
     (kind, fields.iter().map(|field| field.length()).sum())
 }
 
-/// Tells `nft` in which byte order to print keys and data: those of libnftnl's udata types 0 and 1,
-/// with 1 for the host's order and 2 for that of the network.
+/// Returns the user data that gives `nft` the byte order of keys (libnftnl type 0) and values (type 1). 1 is host
+/// order, and 2 is network order.
 fn byte_orders(set: &Set) -> Vec<u8> {
     let order = |fields: &[Field]| match fields {
         [Field::Mark | Field::Interface] => 1_u32,
@@ -389,8 +389,7 @@ impl<'a> Transaction<'a> {
 
     fn message(&mut self, label: String, kind: u16, flags: u16) -> &mut Batch {
         self.empty = false;
-        // Refusals come without asking. The acknowledgement is asked for because only then does
-        // the kernel also answer for what it refuses at the very end, when it commits.
+        // Errors are always reported, except that errors at commit time are reported only with NLM_F_ACK.
         self.batch
             .message(label, kind, flags | NLM_F_ACK, &family(NFPROTO_INET, 0))
     }
@@ -407,13 +406,13 @@ pub(super) fn signature(rule: &[Expr]) -> Vec<u8> {
     comment(&format!("shoal {:016x}", fnv64(&batch.bytes)))
 }
 
-/// What the kernel keeps of a rule for those who made it: type 0 is the comment in the format of libnftnl's udata.
+/// Encodes a comment as a rule's user data (libnftnl type 0).
 fn comment(text: &str) -> Vec<u8> {
     let length = u8::try_from(text.len() + 1).expect("a short comment");
     [&[0, length][..], text.as_bytes(), &[0]].concat()
 }
 
-/// The comment that [`comment`] has made, or another program; empty without one.
+/// Decodes the comment in a rule's user data. Returns an empty string if there is none.
 fn comment_in(kept: &[u8]) -> String {
     match kept {
         [0, length, text @ ..] => {

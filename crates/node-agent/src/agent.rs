@@ -145,12 +145,12 @@ impl Agent {
         let mut wishes = inner.engine.networks().wishes();
         inner.describe(
             |node| &mut node.containers,
-            wishes.borrow_and_update().to_vec(),
+            wishes.borrow_and_update().clone(),
         );
         let describing = inner.clone();
         tokio::spawn(async move {
             while wishes.changed().await.is_ok() {
-                let requests = wishes.borrow_and_update().to_vec();
+                let requests = wishes.borrow_and_update().clone();
                 describing.describe(|node| &mut node.containers, requests);
             }
         });

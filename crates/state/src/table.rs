@@ -66,10 +66,6 @@ impl<K, V> Table<K, V> {
         Rows::of(&self.root).map(|(key, value)| (key, value))
     }
 
-    pub fn keys(&self) -> impl Iterator<Item = &K> {
-        self.iter().map(|(key, _)| key)
-    }
-
     pub fn values(&self) -> impl Iterator<Item = &V> {
         self.iter().map(|(_, value)| value)
     }
@@ -325,16 +321,6 @@ impl<'a, K, V> Iterator for Rows<'a, K, V> {
     }
 }
 
-impl<K: Ord + Clone, V: Clone> FromIterator<(K, V)> for Table<K, V> {
-    fn from_iter<I: IntoIterator<Item = (K, V)>>(rows: I) -> Self {
-        let mut table = Self::default();
-        for (key, value) in rows {
-            table.insert(key, value);
-        }
-        table
-    }
-}
-
 impl<K: fmt::Debug, V: fmt::Debug> fmt::Debug for Table<K, V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_map().entries(self.iter()).finish()
@@ -429,10 +415,13 @@ mod tests {
 
     #[test]
     fn a_large_table_stays_flat_and_ends_as_it_began() {
-        let mut table: Table<u32, u32> = (0..100_000).map(|i| (i * 7919 % 100_000, i)).collect();
+        let mut table = Table::<u32, u32>::default();
+        for i in 0..100_000 {
+            table.insert(i * 7919 % 100_000, i);
+        }
         assert_eq!(table.len(), 100_000);
         assert!(table.checked_depth() <= 6);
-        assert!(table.keys().copied().eq(0..100_000));
+        assert!(table.iter().map(|(key, _)| *key).eq(0..100_000));
         for i in 0..100_000 {
             assert!(table.remove(&(i * 31 % 100_000)).is_some());
         }
@@ -452,7 +441,10 @@ mod tests {
                 }
             }
         }
-        let table: Table<u32, u32> = (0..10_000).map(|i| (i, 0)).collect();
+        let mut table = Table::<u32, u32>::default();
+        for i in 0..10_000 {
+            table.insert(i, 0);
+        }
         let mut copy = table.clone();
         copy.insert(5000, 1);
         let (mut old, mut new) = (Vec::new(), Vec::new());

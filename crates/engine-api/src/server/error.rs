@@ -201,9 +201,7 @@ impl From<ControlError> for ApiError {
                 let text = crate::convert::with_field(&message, &field);
                 rpc(StatusCode::BAD_REQUEST, "InvalidArgument", &text).with_field(&field)
             }
-            ControlError::Ambiguous { .. } => {
-                rpc(StatusCode::BAD_REQUEST, "InvalidArgument", &text)
-            }
+
             ControlError::NotFound { kind, reference } => {
                 Self::not_found(kind.as_str(), &reference)
             }

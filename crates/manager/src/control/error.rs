@@ -14,12 +14,7 @@ pub enum ControlError {
     Invalid { field: String, message: String },
     #[error("{kind} {reference} not found")]
     NotFound { kind: Kind, reference: String },
-    #[error("{kind} {reference} is ambiguous ({matches} matches found)")]
-    Ambiguous {
-        kind: Kind,
-        reference: String,
-        matches: usize,
-    },
+
     #[error("name conflicts with an existing object: {kind} {name} already exists")]
     NameConflict { kind: Kind, name: String },
     #[error("{message}")]

@@ -207,7 +207,6 @@ impl Manager {
         let port = &self.0.port;
         Control {
             store: port.store.clone(),
-
             quorum: port.quorum.subscribe(),
             claims: port.claims.clone(),
         }

@@ -71,7 +71,7 @@ pub enum Effect {
         problems: Vec<String>,
     },
     /// Pass on the set's overlay addresses for standalone containers.
-    PlaceContainers(Arc<Assignments>),
+    AttachContainers(Arc<Assignments>),
     /// Tell the worker that its task is no longer assigned.
     Retire(TaskId),
     /// Send the worker its task's new desired state.
@@ -120,7 +120,7 @@ pub fn pass(view: &View) -> Vec<Effect> {
         let problems = nodes.problems;
         effects.push(Effect::ApplyNetworks { networks, problems });
     }
-    effects.push(Effect::PlaceContainers(set.clone()));
+    effects.push(Effect::AttachContainers(set.clone()));
 
     let ahead = assign_tasks(view, set, &mut effects);
     if !progress.has_scanned_mounts {
@@ -341,7 +341,7 @@ mod tests {
                 Save(set.clone()),
                 ReservePorts(BTreeSet::new()),
                 apply(),
-                PlaceContainers(set.clone()),
+                AttachContainers(set.clone()),
                 Start(task.clone(), Box::new(status(TaskState::Failed))),
                 ScanMounts,
                 ReleaseVolumes,
@@ -354,7 +354,7 @@ mod tests {
         assert_eq!(
             node.reconcile(&set, |_| false),
             [
-                PlaceContainers(set.clone()),
+                AttachContainers(set.clone()),
                 ReleaseVolumes,
                 Acknowledge(Generation(7))
             ]
@@ -399,7 +399,7 @@ mod tests {
                 Save(restarted.clone()),
                 ReservePorts(BTreeSet::new()),
                 apply(),
-                PlaceContainers(restarted.clone()),
+                AttachContainers(restarted.clone()),
                 Start(
                     restarted.tasks[0].clone(),
                     Box::new(restarted.tasks[0].status.clone())

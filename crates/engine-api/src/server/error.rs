@@ -201,7 +201,6 @@ impl From<ControlError> for ApiError {
                 let text = crate::convert::with_field(&message, &field);
                 rpc(StatusCode::BAD_REQUEST, "InvalidArgument", &text).with_field(&field)
             }
-
             ControlError::NotFound { kind, reference } => {
                 Self::not_found(kind.as_str(), &reference)
             }

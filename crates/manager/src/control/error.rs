@@ -14,7 +14,6 @@ pub enum ControlError {
     Invalid { field: String, message: String },
     #[error("{kind} {reference} not found")]
     NotFound { kind: Kind, reference: String },
-
     #[error("name conflicts with an existing object: {kind} {name} already exists")]
     NameConflict { kind: Kind, name: String },
     #[error("{message}")]

@@ -13,7 +13,6 @@ use crate::{cluster::no_quorum::NoQuorum, propose};
 #[derive(Clone)]
 pub struct Control {
     pub(crate) store: Store,
-
     /// Set while too few managers are reachable to elect a leader.
     pub(crate) quorum: watch::Receiver<Option<Arc<NoQuorum>>>,
     pub(crate) claims: Claims,

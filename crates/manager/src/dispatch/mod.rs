@@ -7,5 +7,5 @@ mod stops;
 
 pub use assignments::assignments;
 pub(crate) use assignments::managers;
-pub use session::news;
+pub use session::assignment_message;
 pub(crate) use session::{Caller, SessionEnd, not_a_member, serve};

@@ -318,7 +318,7 @@ async fn send_messages<S: AsyncWrite>(
                 let known = || hub.sessions.applied_by_others(session.node, &state);
                 stops.hold_back(sent.as_ref(), &mut next, computed_at, known);
             }
-            let message = news(sent.as_ref(), &next);
+            let message = assignment_message(sent.as_ref(), &next);
             hub.sessions
                 .note_examined(session, generation, message.is_some());
             if let Some(message) = message {
@@ -363,7 +363,10 @@ async fn send_messages<S: AsyncWrite>(
 }
 
 /// Returns the message that brings a node from `last`, the previous set of this session, to `next`.
-pub fn news(last: Option<&Assignments>, next: &Assignments) -> Option<ManagerMessage> {
+pub fn assignment_message(
+    last: Option<&Assignments>,
+    next: &Assignments,
+) -> Option<ManagerMessage> {
     match last {
         None => Some(ManagerMessage::Assignments(next.clone())),
         Some(last) if same_content(last, next) => None,

@@ -150,7 +150,7 @@ impl Inner {
             }
             Effect::ScanMounts => return self.scan_mounts().await,
             Effect::Sweep(set) => return self.sweep(set).await,
-            Effect::PlaceContainers(set) => self.engine.networks().placed(&set.containers),
+            Effect::AttachContainers(set) => self.engine.networks().placed(&set.containers),
             Effect::Retire(id) => self.assign(id, None),
             Effect::Update(task) => self.assign(&task.id, Some(task)),
             Effect::Start(task, status) => self.start_worker(task, status, workers),

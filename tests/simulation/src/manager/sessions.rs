@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use rand::RngExt;
 use shoal_manager::{
     LivenessConfig,
-    for_simulation::{assignments, news},
+    for_simulation::{assignment_message, assignments},
 };
 use shoal_raft_store::{Change, Command};
 use shoal_types::{
@@ -173,7 +173,7 @@ impl World {
             }
         } else {
             let next = assignments(&manager.state, node);
-            if let Some(message) = news(session.sent.as_ref(), &next) {
+            if let Some(message) = assignment_message(session.sent.as_ref(), &next) {
                 session.sent = Some(next);
                 messages.push(message);
             }

@@ -26,7 +26,7 @@ impl Build {
         let usable = local
             .as_ref()
             .filter(|image| !self.request.pull && image.config.platform().runs_on(platform));
-        if let Some(image) = usable.and_then(|image| self.store.hold(image)) {
+        if let Some(image) = usable.and_then(|image| self.store.hold(&image.id)) {
             return Ok(image);
         }
         let reference = Reference::parse(name).map_err(|error| {
@@ -50,11 +50,11 @@ impl Build {
             platform.runs_on(&Platform::host())
                 && (self.request.is_classic || self.store.step(&marker(&local)).is_some())
         });
-        let pulled = images.pull_for_build(name, platform.clone(), sets_tag, auth, progress);
+        let pulled = images.pull_for(name, platform.clone(), sets_tag, auth, progress);
         let image = pulled
             .await
             .map_err(|error| active.error(error_chain(&error)))?;
-        let held = self.store.hold(&image);
+        let held = self.store.hold(&image.id);
         let held =
             held.ok_or_else(|| active.error(format!("image {name} was removed during the pull")))?;
         let marker = marker(&held);

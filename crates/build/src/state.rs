@@ -195,11 +195,6 @@ impl State {
         Arc::make_mut(last.expect("every state has a record"))
     }
 
-    /// Records a step that only changed the configuration.
-    pub(crate) fn note(&mut self, created_by: &str) {
-        self.add_history(created_by, true);
-    }
-
     /// Continues with the files that a step produced.
     pub(crate) fn adopt(&mut self, key: String, image: &Image, created_by: &str) {
         self.image = image.id.to_string();
@@ -227,7 +222,8 @@ impl State {
         self.add_history(created_by, image.lower.is_empty());
     }
 
-    fn add_history(&mut self, created_by: &str, is_empty: bool) {
+    /// Adds a history entry. `is_empty` marks a step without a layer.
+    pub(crate) fn add_history(&mut self, created_by: &str, is_empty: bool) {
         let mut step = json!({"created_by": created_by, "comment": "shoal"});
         if let Some(created) = &self.created {
             step["created"] = json!(created);

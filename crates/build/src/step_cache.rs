@@ -62,7 +62,7 @@ impl Build {
                 .unwrap_or(name);
             // A pull would move the tag away from the node's image.
             let own = self.engine.images().get(name).ok();
-            let found = match own.and_then(|image| self.store.hold(&image)) {
+            let found = match own.and_then(|image| self.store.hold(&image.id)) {
                 Some(image) => Ok(image),
                 None => self.image(name, &self.plan.platform, active).await,
             };

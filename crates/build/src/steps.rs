@@ -171,7 +171,7 @@ impl Build {
         active: &ActiveStep,
     ) -> Result<bool, BuildError> {
         if !self.request.is_classic {
-            state.note(created_by);
+            state.add_history(created_by, true);
             return Ok(true);
         }
         let key = key(&json!([

@@ -132,12 +132,7 @@ impl ImageStore {
 impl BuildStore {
     /// Keeps the layers of an image for this build, even if the image is removed. Returns `None` if
     /// it was already removed.
-    pub fn hold(&self, image: &Image) -> Option<Arc<Image>> {
-        self.pin_image(&image.id)
-    }
-
-    /// Pins all layers of an image. Returns `None` if it was removed before they were pinned.
-    fn pin_image(&self, id: &ImageId) -> Option<Arc<Image>> {
+    pub fn hold(&self, id: &ImageId) -> Option<Arc<Image>> {
         let catalog = self.images.inner.catalog();
         let stored = catalog.stored(id)?;
         self.pin(stored.document.diff_ids());
@@ -165,7 +160,7 @@ impl BuildStore {
         // If this fails, the step is only pruned sooner.
         let file = self.images.inner.blobs.open_blob(&id.0);
         let _ = file.and_then(|file| file.set_modified(jiff::Timestamp::now().into()));
-        self.pin_image(id)
+        self.hold(id)
     }
 
     /// Waits until no other stage or build works on the step of this key.

@@ -92,8 +92,8 @@ pub use push::{Extent, PushError, Pushed};
 pub use record::RecordError;
 pub use reference::{ParseReferenceError, Reference};
 pub use registry::{
-    FoundRepository, ManifestError, Manifests, ParseAuthError, Proxies, RegistryAuth,
-    RegistryConfig, RegistryConfigError, RegistryError, ResolveError,
+    ConnectionError, FoundRepository, ManifestError, Manifests, ParseAuthError, Proxies,
+    RegistryAuth, RegistryConfig, RegistryConfigError, RegistryError, ResolveError,
 };
 pub use remove::{ImageUser, Removal, RemoveError, Removed};
 pub use save::SaveError;

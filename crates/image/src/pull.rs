@@ -93,22 +93,11 @@ impl ImageStore {
         auth: Option<RegistryAuth>,
         progress: ProgressSink,
     ) -> BoxFuture<'a, Result<Arc<Image>, PullError>> {
-        self.pull_for(reference, Platform::host(), auth, progress)
+        self.pull_for(reference, Platform::host(), true, auth, progress)
     }
 
-    /// Like [`ImageStore::pull`], for the given platform.
+    /// Like [`ImageStore::pull`], for the given platform. Without `sets_tag`, the tag is not changed.
     pub fn pull_for<'a>(
-        &'a self,
-        reference: &'a str,
-        platform: Platform,
-        auth: Option<RegistryAuth>,
-        progress: ProgressSink,
-    ) -> BoxFuture<'a, Result<Arc<Image>, PullError>> {
-        self.pull_for_build(reference, platform, true, auth, progress)
-    }
-
-    /// Like [`ImageStore::pull_for`]. Without `sets_tag`, the tag is not changed.
-    pub fn pull_for_build<'a>(
         &'a self,
         reference: &'a str,
         platform: Platform,

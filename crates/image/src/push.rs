@@ -44,18 +44,10 @@ pub enum PushError {
     Lookup(#[from] LookupError),
     #[error(transparent)]
     Registry(#[from] RegistryError),
-    #[error("failed to read {reference} for the push")]
-    Io {
-        reference: String,
-        #[source]
-        source: io::Error,
-    },
-    #[error("failed to record the pushed digest of {reference}")]
-    Index {
-        reference: String,
-        #[source]
-        source: IndexError,
-    },
+    #[error("failed to read {0} for the push")]
+    Io(String, #[source] io::Error),
+    #[error("failed to record the pushed digest of {0}")]
+    Index(String, #[source] IndexError),
 }
 
 /// The result of a push.
@@ -102,10 +94,9 @@ impl ImageStore {
             operation.skip_sweep();
             let (image, working) = (id.clone(), operation.clone());
             let packed = self.blocking(move |inner| recompress_as_gzip(inner, &image, &working));
-            packed.await.map_err(|source| PushError::Io {
-                reference: reference.familiar(),
-                source,
-            })?;
+            packed
+                .await
+                .map_err(|source| PushError::Io(reference.familiar(), source))?;
             let catalog = self.inner.catalog();
             let push = Push {
                 store: self,
@@ -279,10 +270,7 @@ impl Push<'_> {
             .store
             .blocking(move |inner| LocalContent::of(inner, &catalog, &stored, &operation.pins))
             .await;
-        let view = view.map_err(|source| PushError::Io {
-            reference: self.reference.familiar(),
-            source,
-        })?;
+        let view = view.map_err(|source| PushError::Io(self.reference.familiar(), source))?;
         Ok((view, names))
     }
 
@@ -442,7 +430,7 @@ impl Push<'_> {
         self.operation.pins.add(&digest);
         let recorded = self.store.blocking(move |inner| {
             if let Err(source) = inner.blobs.put(&raw) {
-                return Err(PushError::Io { reference, source });
+                return Err(PushError::Io(reference, source));
             }
             let update = inner.apply(|catalog| {
                 let Some(stored) = catalog.stored(&id) else {
@@ -459,7 +447,7 @@ impl Push<'_> {
                 }
                 changes
             });
-            update.map_err(|source| PushError::Index { reference, source })
+            update.map_err(|source| PushError::Index(reference, source))
         });
         recorded.await
     }

@@ -93,7 +93,7 @@ async fn a_build_keeps_every_directory_of_a_removed_image() {
     assert_eq!(image.lower.len(), 3);
 
     let build_store = t.store.build_store();
-    build_store.hold(&image).unwrap();
+    build_store.hold(&image.id).unwrap();
     t.store.remove("app:1", FORCE, &nobody).await.unwrap();
     for from_top in 0..image.lower.len() {
         assert!(t.layer(&image, from_top).exists(), "{from_top}");

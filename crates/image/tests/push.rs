@@ -150,7 +150,7 @@ async fn an_image_for_several_machines_is_kept_whole() {
     let platform = "linux/s390x".parse().unwrap();
     let pulled = t
         .store
-        .pull_for(&foreign, platform, None, ProgressSink::none())
+        .pull_for(&foreign, platform, true, None, ProgressSink::none())
         .await;
     assert_eq!(pulled.unwrap().config.platform().architecture, "s390x");
 }

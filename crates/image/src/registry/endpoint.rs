@@ -9,7 +9,7 @@ use reqwest::{Client, Url};
 use super::{
     auth::RegistryAuth,
     client::{self, ClientKind, Trust},
-    error::{RegistryConfigError, RegistryError, shown},
+    error::{ConnectionError, RegistryConfigError, RegistryError, shown},
     proxy::{Proxies, in_range, is_loopback, mask},
 };
 use crate::{reference::HUB, unpack::names::percent_decode};
@@ -89,12 +89,12 @@ impl Endpoint {
         url: &Url,
         source: reqwest::Error,
     ) -> RegistryError {
-        RegistryError::Connection {
+        RegistryError::Connection(ConnectionError {
             method,
             url: shown(url),
             proxy: self.proxies.shown_for(url).filter(|_| source.is_connect()),
             failure: source.without_url(),
-        }
+        })
     }
 }
 

@@ -38,14 +38,8 @@ pub enum RegistryError {
         status: StatusCode,
         cause: String,
     },
-    #[error("{}", connection_message(.method, .url, .proxy.as_deref(), .failure, None))]
-    Connection {
-        method: Method,
-        url: String,
-        /// The proxy through which the connection could not be established.
-        proxy: Option<String>,
-        failure: reqwest::Error,
-    },
+    #[error(transparent)]
+    Connection(ConnectionError),
     /// An insecure registry failed over both protocols.
     #[error("{https}; and without TLS: {http}")]
     BothSchemes { https: Box<Self>, http: Box<Self> },
@@ -92,14 +86,14 @@ pub enum RegistryError {
 impl RegistryError {
     /// Whether no response was received.
     pub(super) fn is_connection(&self) -> bool {
-        matches!(self, Self::Connection { .. })
+        matches!(self, Self::Connection(_))
     }
 
     /// Combines the HTTPS failure (`self`) with the failure of the plain HTTP attempt after it. A
     /// response from the registry replaces the HTTPS failure, but a TLS server also responds to a
     /// plain request, with status 400.
     pub(super) fn then_without_tls(self, http: Self) -> Self {
-        let is_plain_server = matches!(&self, Self::Connection { failure, .. } if matches!(
+        let is_plain_server = matches!(&self, Self::Connection(ConnectionError { failure, .. }) if matches!(
             root_cause(failure).downcast_ref::<rustls::Error>(),
             Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType))
         ));
@@ -118,28 +112,16 @@ impl RegistryError {
 
     /// Whether the connection could not be established.
     pub(super) fn never_connected(&self) -> bool {
-        matches!(self, Self::Connection { failure, .. } if failure.is_connect() || failure.is_builder())
+        matches!(self, Self::Connection(ConnectionError { failure, .. }) if failure.is_connect() || failure.is_builder())
     }
 
     /// Returns the message for a client that contacts the registry itself. `how_to_allow` replaces the advice to
     /// start the daemon with `--insecure-registry`.
     pub fn client_message(&self, how_to_allow: &str) -> Option<String> {
-        let Self::Connection {
-            method,
-            url,
-            proxy,
-            failure,
-        } = self
-        else {
-            return None;
-        };
-        Some(connection_message(
-            method,
-            url,
-            proxy.as_deref(),
-            failure,
-            Some(how_to_allow),
-        ))
+        match self {
+            Self::Connection(error) => Some(error.message(Some(how_to_allow))),
+            _ => None,
+        }
     }
 
     /// Whether the object does not exist or is inaccessible to this user: HTTP 404 in Docker's API.
@@ -151,28 +133,32 @@ impl RegistryError {
     }
 }
 
-/// Describes a failed connection by its root cause, without the layers of the HTTP client.
-fn connection_message(
-    method: &Method,
-    url: &str,
-    proxy: Option<&str>,
-    failure: &reqwest::Error,
-    how_to_allow: Option<&str>,
-) -> String {
-    let cause = root_cause(failure);
-    let host = url.split('/').nth(2).unwrap_or("HOST");
-    let tls = cause
-        .downcast_ref()
-        .and_then(|tls| tls_message(tls, host, how_to_allow));
-    let cause = tls.unwrap_or_else(|| cause.to_string());
-    // Users search for Go's term `proxyconnect`.
-    let through =
-        proxy.map(|proxy| format!("proxyconnect: failed to connect through the proxy {proxy}: "));
-    format!(
-        "{} {url:?}: {}{cause}",
-        title(method),
-        through.unwrap_or_default()
-    )
+/// A request got no response.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", self.message(None))]
+pub struct ConnectionError {
+    pub(super) method: Method,
+    pub(super) url: String,
+    /// The proxy through which the connection could not be established.
+    pub(super) proxy: Option<String>,
+    pub(super) failure: reqwest::Error,
+}
+
+impl ConnectionError {
+    /// Describes the failure by its root cause, without the layers of the HTTP client.
+    fn message(&self, how_to_allow: Option<&str>) -> String {
+        let (url, cause) = (&self.url, root_cause(&self.failure));
+        let host = url.split('/').nth(2).unwrap_or("HOST");
+        let tls = cause
+            .downcast_ref()
+            .and_then(|tls| tls_message(tls, host, how_to_allow));
+        let cause = tls.unwrap_or_else(|| cause.to_string());
+        // Users search for Go's term `proxyconnect`.
+        let through = self.proxy.as_ref().map_or_else(String::new, |proxy| {
+            format!("proxyconnect: failed to connect through the proxy {proxy}: ")
+        });
+        format!("{} {url:?}: {through}{cause}", title(&self.method))
+    }
 }
 
 fn root_cause(error: &reqwest::Error) -> &(dyn std::error::Error + 'static) {
@@ -328,12 +314,12 @@ mod tests {
             .use_preconfigured_tls(tls);
         let url = format!("https://{host}/v2/");
         let asked = client.build().unwrap().get(&url);
-        let error = RegistryError::Connection {
+        let error = RegistryError::Connection(ConnectionError {
             method: Method::GET,
             failure: asked.send().await.unwrap_err(),
             url,
             proxy: None,
-        };
+        });
         let for_client = error.client_message("add --insecure").unwrap();
         assert!(for_client.ends_with(", add --insecure"), "{for_client}");
         let said = error.to_string();

@@ -22,7 +22,7 @@ use tokio::sync::OnceCell;
 use super::{
     auth::{Challenge, RegistryAuth, TokenCache, TokenResponse},
     endpoint::Endpoint,
-    error::{ErrorBody, RegistryError, shown},
+    error::{ConnectionError, ErrorBody, RegistryError, shown},
     manifest::MANIFEST_MAX,
     retry::{self, ATTEMPTS, RetryAction, back_off},
 };
@@ -507,13 +507,12 @@ pub(super) async fn read_body(
     let mut body = bytes::BytesMut::new();
     let whole = async {
         while let Some(chunk) = response.chunk().await.map_err(|source| {
-            let (method, url, failure) = (Method::GET, shown(url), source.without_url());
-            RegistryError::Connection {
-                method,
-                url,
+            RegistryError::Connection(ConnectionError {
+                method: Method::GET,
+                url: shown(url),
                 proxy: None,
-                failure,
-            }
+                failure: source.without_url(),
+            })
         })? {
             body.extend_from_slice(&chunk);
             if body.len() as u64 > limit {

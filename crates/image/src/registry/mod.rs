@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 
 pub use auth::{ParseAuthError, RegistryAuth};
 pub use endpoint::RegistryConfig;
-pub use error::{RegistryConfigError, RegistryError, ResolveError};
+pub use error::{ConnectionError, RegistryConfigError, RegistryError, ResolveError};
 pub use manifest::ManifestError;
 pub(crate) use manifest::{
     IndexEntry, MANIFEST_MAX, Manifest, OCI_CONFIG, OCI_INDEX, OCI_MANIFEST, build, choose, links,

@@ -70,21 +70,21 @@ impl Header {
     }
 
     pub(super) fn path(&self) -> Vec<u8> {
-        let name = text(&self.0[NAME]);
+        let name = until_nul(&self.0[NAME]);
         let magic = &self.0[MAGIC];
         let range = match () {
             () if !magic.starts_with(b"ustar") || magic == GNU_MAGIC => return name.to_vec(),
             () if self.0[STAR_TRAILER] == *b"tar\0" => STAR_PREFIX,
             () => PREFIX,
         };
-        match text(&self.0[range]) {
+        match until_nul(&self.0[range]) {
             b"" => name.to_vec(),
             prefix => [prefix, name].join(&b'/'),
         }
     }
 
     pub(super) fn link(&self) -> Vec<u8> {
-        text(&self.0[LINK]).to_vec()
+        until_nul(&self.0[LINK]).to_vec()
     }
 
     pub(super) fn mode(&self) -> Result<u32, TarError> {
@@ -153,7 +153,7 @@ fn extents(entries: &[u8]) -> Result<Vec<Extent>, TarError> {
         .collect()
 }
 
-fn text(field: &[u8]) -> &[u8] {
+pub(super) fn until_nul(field: &[u8]) -> &[u8] {
     field.split(|&b| b == 0).next().unwrap_or_default()
 }
 

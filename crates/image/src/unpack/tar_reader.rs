@@ -9,7 +9,7 @@ use std::io::{self, Read};
 
 use super::{
     error::{EXTENDED_MAX, REST_MAX, TarError},
-    header::{BLOCK, Header, more_sparse},
+    header::{BLOCK, Header, more_sparse, until_nul},
     member::{Extent, Kind, Member, PaxRecords},
     xattrs::xattrs,
 };
@@ -94,11 +94,11 @@ impl<R: Read> TarReader<R> {
                     }
                 }
                 b'L' => {
-                    long_path = Some(until_nul(self.read_extended(&header)?));
+                    long_path = Some(until_nul(&self.read_extended(&header)?).to_vec());
                     pending = true;
                 }
                 b'K' => {
-                    long_link = Some(until_nul(self.read_extended(&header)?));
+                    long_link = Some(until_nul(&self.read_extended(&header)?).to_vec());
                     pending = true;
                 }
                 // A volume label, and the continuation of a file that began in another archive.
@@ -359,13 +359,6 @@ impl<R: Read> Read for TarReader<R> {
             }
         }
     }
-}
-
-fn until_nul(mut data: Vec<u8>) -> Vec<u8> {
-    if let Some(end) = data.iter().position(|&b| b == 0) {
-        data.truncate(end);
-    }
-    data
 }
 
 /// Records are `length key=value\n`; values may hold any byte, newlines too (binary xattrs do).

@@ -68,7 +68,7 @@ async fn pull(
         };
         for reference in references {
             let platform = foreign.clone().unwrap_or_else(Platform::host);
-            let pulled = images.pull_for(&reference, platform, auth.clone(), sink.clone());
+            let pulled = images.pull_for(&reference, platform, true, auth.clone(), sink.clone());
             pulled.await.map_err(|error| match foreign {
                 Some(_) => foreign_pull_error(&error),
                 None => pull_error(&reference, error),

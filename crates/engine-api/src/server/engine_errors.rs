@@ -80,7 +80,9 @@ pub(super) fn pull_error(reference: &str, error: PullError) -> ApiError {
             ApiError::bad_request(error.to_string()).with_code(ErrorCode::InvalidReference)
         }
         PullError::Registry(error) => registry_error(reference, &error),
-        error => ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, error_chain(&error)),
+        error @ PullError::Failed { .. } => {
+            ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, error_chain(&error))
+        }
     }
 }
 

@@ -48,7 +48,7 @@ impl Membership for SwarmMembership {
         let Some(manager) = member.manager() else {
             let managers = self.node.agent().assignments().managers.clone();
             let advertised = member.record().advertised().ok().map(|addr| addr.ip());
-            let addr = advertised.or(self.node.agent().description().data_addr);
+            let addr = advertised.or_else(|| self.node.agent().description().data_addr);
             return SwarmState::Active(Box::new(ActiveSwarm {
                 node,
                 node_addr: addr.map_or_else(String::new, |ip| ip.to_string()),

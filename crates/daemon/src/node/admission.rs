@@ -131,7 +131,7 @@ impl JoinParams {
 
     /// Asks each manager once. An error comes with the time for which it is worth retrying.
     async fn ask_each(&self, request: &JoinRequest) -> Result<Accepted, (JoinError, Duration)> {
-        let refused = |reason| Err((JoinError::Refused(reason), Duration::ZERO));
+        let refused = |reason| (JoinError::Refused(reason), Duration::ZERO);
         let mut failures = Vec::new();
         let mut queue: Vec<String> = self.remotes.iter().rev().cloned().collect();
         let mut redirects = 0;
@@ -139,7 +139,7 @@ impl JoinParams {
         while let Some(addr) = queue.pop() {
             match ask_one(&addr, &self.token, request).await {
                 Ok(JoinAnswer::Accepted(accepted)) => return Ok(*accepted),
-                Ok(JoinAnswer::Refused { reason }) => return refused(reason),
+                Ok(JoinAnswer::Refused { reason }) => return Err(refused(reason)),
                 Ok(JoinAnswer::Elsewhere { leader }) => {
                     redirects += 1;
                     match leader {
@@ -154,7 +154,7 @@ impl JoinParams {
                 }
                 // A token for another swarm fails with every manager.
                 Err(error @ AskOneError::Connect(ConnectError::Fingerprint { .. })) => {
-                    return refused(error_chain(&error));
+                    return Err(refused(error_chain(&error)));
                 }
                 Err(error) => {
                     answered |= !error.is_transient();

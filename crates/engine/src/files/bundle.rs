@@ -311,7 +311,7 @@ impl Bundle {
             match self.nodes[id as usize].what {
                 NodeKind::Directory => {}
                 NodeKind::Removed => {
-                    self.nodes[id as usize] = Node::new(&implied(), NodeKind::Directory)
+                    self.nodes[id as usize] = Node::new(&implied(), NodeKind::Directory);
                 }
                 _ => return Err(invalid(path, "has a parent that is not a directory")),
             }

@@ -79,10 +79,10 @@ impl Forwarder {
                 }
                 Ok(Ok(answer)) => return Some(answer),
                 Ok(Err(error)) => {
-                    tracing::debug!(%server, %error, "failed to query an upstream DNS server")
+                    tracing::debug!(%server, %error, "failed to query an upstream DNS server");
                 }
                 Err(_) => {
-                    tracing::debug!(%server, "failed to query an upstream DNS server: timed out")
+                    tracing::debug!(%server, "failed to query an upstream DNS server: timed out");
                 }
             }
         }

@@ -39,7 +39,7 @@ pub(super) struct LeaderExit {
 /// A leader that this member follows.
 struct Leader {
     term: u64,
-    leader: u64,
+    id: u64,
     node: BasicNode,
     /// The sets of voters. An election needs a majority of each.
     configs: Vec<BTreeSet<u64>>,
@@ -81,12 +81,12 @@ impl Succession {
         let Some(current) = self.current() else {
             return;
         };
-        if !self.network.is_gone(current.leader, &current.node).await || !self.still(&current) {
+        if !self.network.is_gone(current.id, &current.node).await || !self.still(&current) {
             return;
         }
         tracing::info!(
             raft.term = current.term,
-            raft.leader = current.leader,
+            raft.leader = current.id,
             "the leader's process has exited"
         );
         self.leader_exit.gone.send_replace(current.term);
@@ -122,7 +122,7 @@ impl Succession {
         let turn = heirs.position(|id| *id == self.me);
         Some(Leader {
             term: metrics.current_term,
-            leader,
+            id: leader,
             node,
             configs: membership.get_joint_config().clone(),
             others: others.filter(|(id, _)| *id != leader).collect(),

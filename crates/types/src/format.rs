@@ -57,8 +57,10 @@ impl FeatureLevel {
     pub const BASE: Self = Self(0);
     /// Nodes read [`Format::Six`], and preserve extension fields that they do not know.
     pub const EXTENSIONS: Self = Self(1);
+    /// Nodes handle volume claims, cluster images, schedules and replaced configs.
+    pub const DATA: Self = Self(2);
     /// The highest level that this build supports.
-    pub const CURRENT: Self = Self::EXTENSIONS;
+    pub const CURRENT: Self = Self::DATA;
 }
 
 impl fmt::Display for FeatureLevel {

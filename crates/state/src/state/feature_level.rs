@@ -24,6 +24,12 @@ impl State {
         Ok(Some(Change::RaiseFeatureLevel(level)))
     }
 
+    /// Returns whether a command that needs `level` would be admitted. The leader checks this before it uses a feature
+    /// that no user has asked for.
+    pub fn supports(&self, level: FeatureLevel) -> bool {
+        self.admit(level).is_ok()
+    }
+
     /// Rejects a node that does not support the cluster's feature level.
     pub fn admit_node(&self, node: NodeId, description: &NodeDescription) -> Result<(), Rejection> {
         check_support(node, description, self.feature_level())

@@ -62,6 +62,8 @@ pub fn service_warnings(spec: &wire::ServiceSpec) -> Option<Vec<String>> {
             )
         })
     });
-    let warnings: Vec<String> = options.collect();
+    let warnings: Vec<String> = options
+        .chain(super::options::warnings(&spec.labels))
+        .collect();
     (!warnings.is_empty()).then_some(warnings)
 }

@@ -10,6 +10,7 @@ mod error;
 mod fields;
 mod mount;
 mod normalize;
+pub mod options;
 mod reference;
 mod service;
 mod service_out;

@@ -18,6 +18,7 @@ use super::{
     container::container_spec,
     error::{Result, SpecError},
     fields::{dns_name, duration, is_job, only_empty},
+    options,
     service_out::service_spec_out,
 };
 use crate::wire;
@@ -59,7 +60,7 @@ pub fn service_spec(
         endpoint: endpoint_spec(spec.endpoint_spec.unwrap_or_default())?,
         extensions: Default::default(),
     };
-    stored.labels.remove(ServiceSpec::RESERVED_LABEL);
+    options::apply(&mut stored)?;
     stored.extensions.client_diff = client_diff::compute(service_spec_out(&stored, false), sent);
     Ok(stored)
 }

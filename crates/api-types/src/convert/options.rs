@@ -1,0 +1,81 @@
+//! Shoal's own service options. The API carries them as `shoal.*` service labels, because Docker's clients drop unknown
+//! fields when they update a service.
+//!
+//! The labels stay in the spec, and `apply` derives typed extension fields from them, so nothing is converted back.
+
+use std::{collections::BTreeMap, fmt::Display, time::Duration};
+
+use shoal_types::spec::ServiceSpec;
+
+use super::error::{Result, SpecError};
+
+const PREFIX: &str = "shoal.";
+
+/// The labels that are options.
+const KNOWN: &[&str] = &[];
+
+type Labels = BTreeMap<String, String>;
+
+/// Sets the extension fields of `spec` from its labels.
+pub(super) fn apply(spec: &mut ServiceSpec) -> Result<()> {
+    spec.labels.remove(ServiceSpec::RESERVED_LABEL);
+    Ok(())
+}
+
+/// Warns about `shoal.*` labels that are not options. They are not errors, because earlier releases accepted any label.
+pub(super) fn warnings(labels: &Labels) -> impl Iterator<Item = String> {
+    let is_unknown = |label: &&String| {
+        label.starts_with(PREFIX)
+            && *label != ServiceSpec::RESERVED_LABEL
+            && !KNOWN.contains(&label.as_str())
+    };
+    labels.keys().filter(is_unknown).map(|label| {
+        let hint = nearest(label).map(|known| format!(" (did you mean {known}?)"));
+        let hint = hint.unwrap_or_default();
+        format!("the label {label} is not a service option and has no effect{hint}")
+    })
+}
+
+/// Returns the option that is at most two edits away from `label`.
+fn nearest(label: &str) -> Option<&'static str> {
+    let candidates = KNOWN.iter().copied();
+    let candidates = candidates.filter(|known| known.len().abs_diff(label.len()) <= 2);
+    let distances = candidates.map(|known| (strsim::osa_distance(label, known), known));
+    let (distance, known) = distances.min()?;
+    (distance <= 2).then_some(known)
+}
+
+/// Returns the error for a bad option. `fix` says which values are valid.
+fn invalid(label: &str, fix: impl Display) -> SpecError {
+    SpecError::invalid(format!("Labels.{label}"), format!("invalid {label}: {fix}"))
+}
+
+/// Parses an option that has a fixed set of values.
+fn choice<T: Copy>(labels: &Labels, label: &str, values: &[(&str, T)]) -> Result<Option<T>> {
+    let Some(text) = labels.get(label) else {
+        return Ok(None);
+    };
+    if let Some((_, value)) = values.iter().find(|(name, _)| name == text) {
+        return Ok(Some(*value));
+    }
+    let names: Vec<&str> = values.iter().map(|(name, _)| *name).collect();
+    let fix = format!("expected {}, not {text:?}", names.join(" or "));
+    Err(invalid(label, fix))
+}
+
+/// Parses an option that is a duration from one second to one year.
+fn duration(labels: &Labels, label: &str) -> Result<Option<Duration>> {
+    const RANGE: std::ops::RangeInclusive<Duration> =
+        Duration::from_secs(1)..=Duration::from_hours(365 * 24);
+    let Some(text) = labels.get(label) else {
+        return Ok(None);
+    };
+    let signed = text.parse::<jiff::SignedDuration>().ok();
+    match signed.and_then(|signed| Duration::try_from(signed).ok()) {
+        Some(duration) if RANGE.contains(&duration) => Ok(Some(duration)),
+        _ => Err(invalid(
+            label,
+            format!("expected a duration from 1s to 8760h, such as 1h30m, not {text:?}"),
+        )),
+    }
+}

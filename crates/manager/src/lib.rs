@@ -19,6 +19,7 @@ mod draft;
 #[doc(hidden)]
 pub mod for_simulation;
 mod hub;
+pub mod images;
 mod init;
 mod liveness;
 mod manager;

@@ -13,7 +13,7 @@ use std::{
 
 use serde_json::{Map, Value};
 use shoal_transport::codec;
-use shoal_types::{TaskId, TaskStatus, spec::PortConfig, wire::Assignments};
+use shoal_types::{TaskId, TaskStatus, image::ImageRole, spec::PortConfig, wire::Assignments};
 use tracing::warn;
 
 #[derive(Debug, thiserror::Error)]
@@ -86,10 +86,13 @@ impl Saved {
 
     /// Replaces the saved set.
     pub(crate) fn store(&self, set: &Assignments) -> Result<(), SaveError> {
-        let public = Assignments {
+        let mut public = Assignments {
             secrets: Vec::new(),
             ..set.clone()
         };
+        // Release 0.2.0 cannot read a set with images. Only cluster images prevent a downgrade, so only they are saved.
+        let images = &mut public.extensions.images;
+        images.retain(|_, role| *role != ImageRole::Keep);
         let bytes = codec::encode(&public)?;
         let temporary = self.path.with_extension("new");
         fs::write(&temporary, bytes)

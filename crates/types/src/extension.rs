@@ -17,8 +17,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, de::DeserializeOwned, ser};
 
 use crate::{
-    TunnelKey,
+    NodeId, TunnelKey,
     format::{self, FeatureLevel},
+    image::{CopyStatus, ImageRole},
 };
 
 macro_rules! extensions {
@@ -82,6 +83,8 @@ extensions! {
         1 => tunnel_key: Option<TunnelKey>, level BASE;
         /// The highest level that the node supports.
         2 => feature_level: FeatureLevel, level BASE;
+        /// The node's copies of the cluster images in its assignments, by image ID.
+        3 => images: BTreeMap<String, CopyStatus>, level BASE;
     }
 
     /// Extension fields of a [`Service`](crate::object::Service).
@@ -97,7 +100,10 @@ extensions! {
     pub struct TaskExtensions {}
 
     /// Extension fields of a [`TaskSpec`](crate::spec::TaskSpec). Changing one replaces the service's tasks.
-    pub struct TaskSpecExtensions {}
+    pub struct TaskSpecExtensions {
+        /// Set if the image is a [cluster image](crate::image): the node that had it first.
+        1 => image_origin: Option<NodeId>, level DATA;
+    }
 
     /// Extension fields of a [`NetworkSpec`](crate::spec::NetworkSpec).
     pub struct NetworkSpecExtensions {}
@@ -106,7 +112,10 @@ extensions! {
     pub struct NamedExtensions {}
 
     /// Extension fields of an [`Assignments`](crate::wire::Assignments) set.
-    pub struct AssignmentsExtensions {}
+    pub struct AssignmentsExtensions {
+        /// The images that the node must keep, by reference.
+        1 => images: BTreeMap<String, ImageRole>, level DATA;
+    }
 }
 
 /// Conversion between a struct of extension fields and its encoded form.

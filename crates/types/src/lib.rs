@@ -11,6 +11,7 @@
 pub mod extension;
 pub mod format;
 mod id;
+pub mod image;
 pub mod object;
 mod shared;
 pub mod spec;

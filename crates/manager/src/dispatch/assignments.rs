@@ -5,6 +5,8 @@ use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 use shoal_raft_store::{AddressOwner, State};
 use shoal_types::{
     Generation, Id, NetworkId, NodeId, ServiceId, TaskState,
+    extension::AssignmentsExtensions,
+    format::FeatureLevel,
     object::{AttachmentRequest, Named, NamedKind, Network, Node, NodeState, Service, Task},
     spec::{EndpointMode, FileReference, PublishMode, Role},
     template,
@@ -13,6 +15,8 @@ use shoal_types::{
         PublishedPort,
     },
 };
+
+use crate::images::ImagePlan;
 
 /// The number of low bits of a generation that hold the version. The higher bits hold the epoch.
 const VERSION_BITS: u32 = 48;
@@ -24,15 +28,16 @@ fn generation(state: &State) -> Generation {
     Generation(u64::from(epoch) << VERSION_BITS | state.version().0)
 }
 
-/// A cache of network assignments, computed once per state and shared by all nodes.
+/// The parts of assignments that are computed once per state and shared by all nodes.
 #[derive(Debug, Default)]
-pub(crate) struct Networks {
+pub(crate) struct SharedParts {
     /// The newest state that was requested.
     newest: Option<Arc<State>>,
     cached: BTreeMap<NetworkId, Arc<NetworkAssignment>>,
+    images: Option<ImagePlan>,
 }
 
-impl Networks {
+impl SharedParts {
     /// Returns `state`, or a newer one that is already cached. Alternating between two states would recompute
     /// everything each time.
     pub(crate) fn newest(&mut self, state: &Arc<State>) -> Arc<State> {
@@ -52,6 +57,7 @@ impl Networks {
             }
             true
         });
+        self.images = None;
         self.newest.insert(state.clone()).clone()
     }
 
@@ -66,7 +72,7 @@ impl Networks {
 
 /// Returns the assignments of `node`.
 pub fn assignments(state: &State, node: NodeId) -> Assignments {
-    assignments_with(&mut Networks::default(), state, node)
+    assignments_with(&mut SharedParts::default(), state, node)
 }
 
 /// Returns the empty set for a removed node. It lists the managers, so that the node can reconnect and learn why it is
@@ -80,7 +86,11 @@ pub(super) fn empty_assignments(state: &State) -> Assignments {
 }
 
 /// Returns the assignments of `node`.
-pub(crate) fn assignments_with(shared: &mut Networks, state: &State, node: NodeId) -> Assignments {
+pub(crate) fn assignments_with(
+    shared: &mut SharedParts,
+    state: &State,
+    node: NodeId,
+) -> Assignments {
     let tasks: Vec<Arc<Task>> = state
         .tasks_on(node)
         .filter(|task| is_assigned(task))
@@ -111,6 +121,13 @@ pub(crate) fn assignments_with(shared: &mut Networks, state: &State, node: NodeI
         networks.extend(state.network(id).map(|network| (*id, network)));
     }
     let are_any_encrypted = networks.values().any(|network| network.spec.is_encrypted());
+    let mut extensions = AssignmentsExtensions::default();
+    if let Some(own) = own
+        && own.description.extensions.feature_level >= FeatureLevel::DATA
+    {
+        let plan = shared.images.get_or_insert_with(|| ImagePlan::new(state));
+        extensions.images = plan.roles(state, own, &tasks);
+    }
     Assignments {
         generation: generation(state),
         tasks,
@@ -125,7 +142,7 @@ pub(crate) fn assignments_with(shared: &mut Networks, state: &State, node: NodeI
         peers: peers(state, node, are_any_encrypted),
         data_path_port: state.cluster().map_or(0, |cluster| cluster.data_path_port),
         containers,
-        extensions: Default::default(),
+        extensions,
     }
 }
 

@@ -18,7 +18,7 @@ use shoal_types::{
 use self::{reports::Reports, sessions::Sessions, tickets::Tickets};
 use crate::{
     clock::Clock,
-    dispatch::assignments::{Networks, assignments_with},
+    dispatch::assignments::{SharedParts, assignments_with},
     liveness::LivenessConfig,
 };
 
@@ -29,7 +29,7 @@ pub(crate) struct Hub {
     pub(crate) sessions: Sessions,
     pub(crate) reports: Reports,
     pub(crate) tickets: Tickets,
-    networks: Mutex<Networks>,
+    shared: Mutex<SharedParts>,
 }
 
 impl Hub {
@@ -39,7 +39,7 @@ impl Hub {
             sessions: Sessions::new(clock, config),
             reports: Reports::default(),
             tickets: Tickets::default(),
-            networks: Mutex::default(),
+            shared: Mutex::default(),
         }
     }
 
@@ -52,7 +52,7 @@ impl Hub {
     pub(crate) fn end_term(&self) {
         self.sessions.stop();
         self.reports.clear();
-        *self.networks.lock() = Networks::default();
+        *self.shared.lock() = SharedParts::default();
     }
 
     /// Asks the agent of `node` to open a stream. Returns `None` if it is not connected, or does not answer in time.
@@ -63,8 +63,8 @@ impl Hub {
 
     /// Returns the assignments of `node` in `state` or a newer state. All nodes' sets share their networks.
     pub(crate) fn assignments(&self, state: &Arc<State>, node: NodeId) -> Assignments {
-        let mut networks = self.networks.lock();
-        let state = networks.newest(state);
-        assignments_with(&mut networks, &state, node)
+        let mut shared = self.shared.lock();
+        let state = shared.newest(state);
+        assignments_with(&mut shared, &state, node)
     }
 }

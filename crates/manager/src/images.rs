@@ -1,0 +1,187 @@
+//! Decides which images each node keeps, and which nodes hold the copies of a cluster image.
+//!
+//! Everything here is derived from the state: specs name the cluster images, and nodes report their copies in their
+//! descriptions. Nothing else is stored, so no record can outlive its service or be missing when a task starts.
+
+#[cfg(test)]
+mod tests;
+
+use std::{cmp::Reverse, collections::BTreeMap, iter, sync::Arc};
+
+use shoal_raft_store::State;
+use shoal_types::{
+    NodeId,
+    format::FeatureLevel,
+    image::{CopyStatus, ImageRole, digest_of},
+    object::{Node, NodeState, Service, Task},
+    spec::TaskSpec,
+};
+
+/// The number of copies of each cluster image.
+const COPIES: usize = 3;
+/// The most nodes that are asked for a copy, including those that failed to fetch it.
+const MAX_TARGETS: usize = 2 * COPIES;
+
+/// Images by reference, with a node's obligation for each.
+type Roles = BTreeMap<String, ImageRole>;
+
+/// Returns the current and the previous task spec of a service.
+fn specs_of(service: &Service) -> impl Iterator<Item = &TaskSpec> {
+    let previous = service.previous.iter().map(|previous| &*previous.spec.task);
+    iter::once(&*service.spec.task).chain(previous)
+}
+
+/// Returns a current or previous spec that uses the cluster image `id`.
+fn spec_with<'a>(state: &'a State, id: &str) -> Option<&'a TaskSpec> {
+    let mut specs = state.services().flat_map(|service| specs_of(service));
+    specs.find(|spec| spec.cluster_image() == Some(id))
+}
+
+fn status(node: &Node, id: &str) -> Option<CopyStatus> {
+    node.description.extensions.images.get(id).copied()
+}
+
+fn holds(node: &Node, id: &str) -> bool {
+    status(node, id) == Some(CopyStatus::Present)
+}
+
+/// Returns the origin to store in a new spec with the image `reference`, or `None` if that is not a cluster image.
+///
+/// `current` is the spec that is replaced. `holder` is the manager that received the request, if it has the image. An
+/// unchanged image keeps its origin, because a different one would replace the service's tasks.
+pub fn origin(
+    state: &State,
+    current: Option<&TaskSpec>,
+    reference: &str,
+    holder: Option<NodeId>,
+) -> Option<NodeId> {
+    if let Some(current) = current.filter(|current| current.container.image == reference) {
+        return current.extensions.image_origin;
+    }
+    let id = digest_of(reference)?;
+    let holder = holder.filter(|_| state.supports(FeatureLevel::DATA));
+    holder.or_else(|| spec_with(state, id)?.extensions.image_origin)
+}
+
+/// Returns the nodes that have the cluster image `id`, including nodes that are down. The origin comes last if it has not
+/// reported the image, as is the case right after a deployment.
+pub fn holders(state: &State, id: &str) -> Vec<NodeId> {
+    let reported = state.nodes().filter(|node| holds(node, id));
+    let mut holders: Vec<NodeId> = reported.map(|node| node.id).collect();
+    let origin = spec_with(state, id).and_then(|spec| spec.extensions.image_origin);
+    let origin = origin.filter(|node| state.node(node).is_some() && !holders.contains(node));
+    holders.extend(origin);
+    holders
+}
+
+/// Returns whether `node` is asked to keep a copy of the cluster image `id`.
+pub fn is_copy_target(state: &State, node: NodeId, id: &str) -> bool {
+    spec_with(state, id).is_some() && copy_targets(state, id).contains(&node)
+}
+
+/// Returns the nodes that should have a copy of the cluster image `id`: managers first, then nodes that have it already.
+///
+/// A node that failed to fetch the image keeps trying, but does not count. The result is empty while no live node has the
+/// image.
+fn copy_targets(state: &State, id: &str) -> Vec<NodeId> {
+    let live = state.nodes().filter(|n| n.status.state != NodeState::Down);
+    let mut live: Vec<&Arc<Node>> = live.collect();
+    if !live.iter().any(|node| holds(node, id)) {
+        return Vec::new();
+    }
+    live.sort_by_cached_key(|node| {
+        let preference = (node.is_manager(), holds(node, id));
+        (Reverse(preference), rank(node.id, id))
+    });
+    let (mut targets, mut copies) = (Vec::new(), 0);
+    for node in live.into_iter().take(MAX_TARGETS) {
+        targets.push(node.id);
+        copies += usize::from(status(node, id) != Some(CopyStatus::Failed));
+        if copies == COPIES {
+            break;
+        }
+    }
+    targets
+}
+
+/// Orders the nodes differently for each image, which spreads the copies (rendezvous hashing with FNV-1a).
+fn rank(node: NodeId, id: &str) -> u64 {
+    let bytes = node.as_str().bytes().chain(id.bytes());
+    bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+    })
+}
+
+/// The images of all current and previous specs in one state. It is computed once and shared by all nodes.
+#[derive(Debug)]
+pub(crate) struct ImagePlan {
+    all: Roles,
+    cluster_images: Vec<ClusterImage>,
+}
+
+#[derive(Debug)]
+struct ClusterImage {
+    reference: String,
+    id: String,
+    origin: Option<NodeId>,
+    targets: Vec<NodeId>,
+}
+
+impl ImagePlan {
+    pub(crate) fn new(state: &State) -> Self {
+        let (mut all, mut cluster_images) = (Roles::new(), Vec::new());
+        for spec in state.services().flat_map(|service| specs_of(service)) {
+            if add(&mut all, spec)
+                && let Some(id) = spec.cluster_image()
+            {
+                cluster_images.push(ClusterImage {
+                    reference: spec.container.image.clone(),
+                    id: id.to_owned(),
+                    origin: spec.extensions.image_origin,
+                    targets: copy_targets(state, id),
+                });
+            }
+        }
+        Self {
+            all,
+            cluster_images,
+        }
+    }
+
+    /// Returns the images for the assignments of `node`, which has `tasks`.
+    ///
+    /// A manager keeps the images of all services. A worker keeps those of the services that it has tasks of, including
+    /// ended tasks, and every cluster image that it holds.
+    pub(crate) fn roles(&self, state: &State, node: &Node, tasks: &[Arc<Task>]) -> Roles {
+        let mut roles = Roles::new();
+        if node.is_manager() {
+            roles.clone_from(&self.all);
+        } else {
+            let services = tasks.iter().filter_map(|task| state.service(&task.service));
+            for spec in services.flat_map(|service| specs_of(service)) {
+                add(&mut roles, spec);
+            }
+        }
+        for image in &self.cluster_images {
+            if image.targets.contains(&node.id) {
+                roles.insert(image.reference.clone(), ImageRole::Copy);
+            } else if image.origin == Some(node.id) || holds(node, &image.id) {
+                roles.insert(image.reference.clone(), ImageRole::Report);
+            }
+        }
+        roles
+    }
+}
+
+/// Adds the image of `spec` to `roles`, and returns whether that changed them.
+fn add(roles: &mut Roles, spec: &TaskSpec) -> bool {
+    let role = match spec.cluster_image() {
+        Some(_) => ImageRole::Report,
+        None => ImageRole::Keep,
+    };
+    let is_new = roles.get(&spec.container.image).copied() < Some(role);
+    if is_new {
+        roles.insert(spec.container.image.clone(), role);
+    }
+    is_new
+}

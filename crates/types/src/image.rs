@@ -1,0 +1,40 @@
+//! Cluster images: images that were built or loaded on a manager, and that nodes copy from each other.
+//!
+//! A spec refers to a cluster image as `name:tag@sha256:ID`. The ID is the digest of the image's configuration, which lists
+//! the digests of the uncompressed layers. It is therefore the same on every node, however the layers are compressed.
+
+use serde::{Deserialize, Serialize};
+
+use crate::spec::TaskSpec;
+
+/// A node's obligation for one image in its assignments. Each variant includes the earlier ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum ImageRole {
+    /// Do not prune the image.
+    Keep,
+    /// The image is a cluster image: also report its [`CopyStatus`].
+    Report,
+    /// Also fetch the image if it is missing.
+    Copy,
+}
+
+/// The status of a node's copy of a cluster image.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CopyStatus {
+    Present,
+    /// The node's last attempt to fetch the image failed.
+    Failed,
+}
+
+/// Returns the digest of a reference of the form `name@digest`.
+pub fn digest_of(reference: &str) -> Option<&str> {
+    reference.split_once('@').map(|(_, digest)| digest)
+}
+
+impl TaskSpec {
+    /// Returns the ID of the spec's image, if it is a cluster image.
+    pub fn cluster_image(&self) -> Option<&str> {
+        let origin = self.extensions.image_origin;
+        origin.and(digest_of(&self.container.image))
+    }
+}

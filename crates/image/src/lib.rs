@@ -54,6 +54,7 @@ mod locks;
 mod open;
 mod patch;
 pub mod pattern;
+pub mod peer;
 mod platform;
 mod progress;
 mod pull;

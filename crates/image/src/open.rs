@@ -148,6 +148,7 @@ impl ImageStore {
             leases: Leases::default(),
             layer_locks: KeyedLocks::default(),
             downloads: Semaphore::new(DOWNLOADS),
+            pull_activity: 0.into(),
             unpackers: Arc::new(Semaphore::new(unpackers)),
             catalog: RwLock::new(Arc::new(catalog)),
             index: Mutex::new(index),

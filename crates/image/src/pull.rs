@@ -1,6 +1,10 @@
 //! Pulling images from registries.
 
-use std::{fs::File, io, sync::Arc};
+use std::{
+    fs::File,
+    io,
+    sync::{Arc, atomic::Ordering},
+};
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, try_join_all};
@@ -313,6 +317,10 @@ impl Pull {
                 let archive = inner.blobs.open_blob(&blob.digest).map_err(io_error)?;
                 let report =
                     progress.counter(blob.digest.short(), "Extracting", blob.size, PROGRESS_STEP);
+                let report = |unpacked| {
+                    inner.pull_activity.fetch_add(1, Ordering::Relaxed);
+                    report(unpacked);
+                };
                 let pending =
                     inner.unpack_layer(blob.digest.as_str(), archive, Some(&diff_id), &report)?;
                 let id = blob.digest.clone();
@@ -335,7 +343,10 @@ impl Pull {
         let temporary = inner.blobs.temporary_path("download");
         let file = File::create_new(temporary.path())
             .map_err(|source| PullProblem::Io("create temporary file", source))?;
-        let progress = |received| self.progress.bytes(id, "Downloading", received, blob.size);
+        let progress = |received| {
+            inner.pull_activity.fetch_add(1, Ordering::Relaxed);
+            self.progress.bytes(id, "Downloading", received, blob.size);
+        };
         session
             .download(blob, file, &inner.limits, &progress)
             .await?;

@@ -4,7 +4,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -52,6 +52,8 @@ pub(crate) struct Inner {
     pub(crate) leases: Leases,
     pub(crate) layer_locks: KeyedLocks,
     pub(crate) downloads: Semaphore,
+    /// Incremented whenever a pull downloads or unpacks more of a layer.
+    pub(crate) pull_activity: AtomicU64,
     pub(crate) unpackers: Arc<Semaphore>,
     pub(crate) catalog: RwLock<Arc<Catalog>>,
     /// Held for a whole update, so that changes are always computed from the catalog that they are

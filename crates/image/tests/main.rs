@@ -12,6 +12,7 @@ mod layers;
 mod leases;
 mod misbehaving;
 mod patches;
+mod peers;
 mod push;
 mod registry;
 mod stacks;

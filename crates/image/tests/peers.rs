@@ -1,0 +1,222 @@
+//! Transfers between stores, over in-process connections.
+
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use base64::Engine as _;
+use futures_util::future::BoxFuture;
+use shoal_image::{
+    Image, ProgressSink,
+    peer::{Access, FetchError, Peer, PeerServer, PeerStream},
+};
+use tokio::io::AsyncReadExt as _;
+
+use crate::{
+    common::{TestStore, gzip, image_config, listing, load_layers, registry::RealRegistry},
+    registry::layer,
+};
+
+/// A store that serves one image.
+struct Holder {
+    server: PeerServer,
+    reference: String,
+    /// The registry credentials, if the holder pulls the image.
+    auth: Option<String>,
+    /// All connections break once the holder has sent this many bytes.
+    limit: u64,
+    sent: Arc<AtomicU64>,
+}
+
+impl Holder {
+    fn new(t: &TestStore, reference: &str) -> Self {
+        Self {
+            server: PeerServer::new(t.store.clone()),
+            reference: reference.to_owned(),
+            auth: None,
+            limit: u64::MAX,
+            sent: Arc::default(),
+        }
+    }
+
+    fn sent(&self) -> u64 {
+        self.sent.load(Ordering::SeqCst)
+    }
+}
+
+impl Peer for Holder {
+    fn name(&self) -> &'static str {
+        "holder"
+    }
+
+    fn connect(&self) -> BoxFuture<'_, io::Result<Box<dyn PeerStream>>> {
+        let (client, near) = tokio::io::duplex(64 << 10);
+        let (far, served) = tokio::io::duplex(64 << 10);
+        let (server, reference) = (self.server.clone(), self.reference.clone());
+        let access = match self.auth.clone() {
+            None => Access::Stored,
+            auth => Access::Registry { auth },
+        };
+        tokio::spawn(async move { server.serve(&reference, access, Box::new(served)).await });
+        let (sent, left) = (self.sent.clone(), self.limit.saturating_sub(self.sent()));
+        tokio::spawn(async move {
+            let (mut requests, mut to_client) = tokio::io::split(near);
+            let (answers, mut to_server) = tokio::io::split(far);
+            let mut answers = tokio_util::io::InspectReader::new(answers.take(left), |bytes| {
+                sent.fetch_add(bytes.len() as u64, Ordering::SeqCst);
+            });
+            tokio::select! {
+                _ = tokio::io::copy(&mut requests, &mut to_server) => {}
+                _ = tokio::io::copy(&mut answers, &mut to_client) => {}
+            }
+        });
+        Box::pin(async move { Ok(Box::new(client) as Box<dyn PeerStream>) })
+    }
+}
+
+async fn fetch(t: &TestStore, holders: &[&Holder]) -> Result<Arc<Image>, FetchError> {
+    let mut peers: Vec<&dyn Peer> = Vec::new();
+    for holder in holders {
+        peers.push(*holder);
+    }
+    let reference = &holders[0].reference;
+    t.store.fetch(reference, peers, ProgressSink::none()).await
+}
+
+/// Returns a store with an image of these layers, and the image's pinned reference.
+async fn store_with(layers: &[Vec<u8>]) -> (TestStore, String) {
+    let t = TestStore::new().await;
+    let image = load_layers(&t, layers, "app:1").await.unwrap();
+    (t, format!("app:1@{}", image.id))
+}
+
+/// Changes one byte in the middle of the largest blob.
+fn corrupt(t: &TestStore) {
+    let blobs = std::fs::read_dir(t.dir.path().join("blobs/sha256")).unwrap();
+    let blobs = blobs.map(|entry| entry.unwrap().path());
+    let path = blobs
+        .max_by_key(|path| path.metadata().unwrap().len())
+        .unwrap();
+    let mut bytes = std::fs::read(&path).unwrap();
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    std::fs::write(path, bytes).unwrap();
+}
+
+#[tokio::test]
+async fn only_missing_layers_are_transferred_and_no_tag_is_set() {
+    let base = layer("base", 1_000_000);
+    let (source, first) = store_with(&[base.clone(), layer("one", 100)]).await;
+    let target = TestStore::new().await;
+    let image = fetch(&target, &[&Holder::new(&source, &first)])
+        .await
+        .unwrap();
+    let original = source.store.get("app:1").unwrap();
+    assert_eq!(target.store.get(&first).unwrap().id, original.id);
+    assert!(image.repo_tags.is_empty());
+    assert_eq!(
+        listing(&target.layer(&image, 1)),
+        listing(&source.layer(&original, 1))
+    );
+
+    let second = load_layers(&source, &[base, layer("second", 100)], "app:1")
+        .await
+        .unwrap();
+    let holder = Holder::new(&source, &format!("app:1@{}", second.id));
+    assert_eq!(fetch(&target, &[&holder]).await.unwrap().id, second.id);
+    assert!(holder.sent() < 10_000, "{} bytes", holder.sent());
+    target.assert_clean();
+}
+
+#[tokio::test]
+async fn a_corrupt_blob_is_fetched_from_the_next_holder() {
+    let layers = [layer("data", 500_000)];
+    let (damaged, reference) = store_with(&layers).await;
+    let (intact, _) = store_with(&layers).await;
+    corrupt(&damaged);
+    let (bad, good) = (
+        Holder::new(&damaged, &reference),
+        Holder::new(&intact, &reference),
+    );
+    let target = TestStore::new().await;
+
+    let error = fetch(&target, &[&bad]).await.unwrap_err();
+    assert!(matches!(error, FetchError::Unavailable(ref failures) if failures.len() == 1));
+    assert!(target.store.list().is_empty());
+    target.assert_clean();
+
+    let image = fetch(&target, &[&bad, &good]).await.unwrap();
+    let original = intact.store.get("app:1").unwrap();
+    assert_eq!(
+        listing(&target.layer(&image, 0)),
+        listing(&intact.layer(&original, 0))
+    );
+}
+
+#[tokio::test]
+async fn the_next_holder_resumes_a_transfer_or_restarts_a_damaged_one() {
+    let layers = [layer("data", 3_000_000)];
+    let (first, reference) = store_with(&layers).await;
+    let (second, _) = store_with(&layers).await;
+    for (is_damaged, expected) in [(false, 900_000..1_100_000), (true, 3_900_000..4_100_000)] {
+        if is_damaged {
+            corrupt(&first);
+        }
+        let mut breaking = Holder::new(&first, &reference);
+        breaking.limit = 2_000_000;
+        let next = Holder::new(&second, &reference);
+        let target = TestStore::new().await;
+        fetch(&target, &[&breaking, &next]).await.unwrap();
+        assert!(expected.contains(&next.sent()), "{} bytes", next.sent());
+    }
+}
+
+#[tokio::test]
+async fn a_connection_reads_only_the_image_that_it_was_opened_for() {
+    let (source, public) = store_with(&[layer("public", 10)]).await;
+    let private = load_layers(&source, &[layer("private", 100_000)], "private:1")
+        .await
+        .unwrap();
+    // The first holder sends the private image's configuration, and then fails.
+    let mut documents = Holder::new(&source, &format!("private@{}", private.id));
+    documents.limit = 2_000;
+    let other = Holder::new(&source, &public);
+    let target = TestStore::new().await;
+    let error = fetch(&target, &[&documents, &other]).await.unwrap_err();
+    assert!(
+        error.to_string().contains("the image has no layer"),
+        "{error}"
+    );
+}
+
+#[tokio::test]
+async fn a_private_image_is_served_only_for_credentials_that_the_registry_accepted() {
+    let registry = RealRegistry::start(true, false).await;
+    let plain = layer("data", 1000);
+    let config = image_config(&[&plain]);
+    let (digest, _) = registry
+        .push_image("app", "1", &config, &[gzip(&plain)])
+        .await;
+    let reference = format!("{}/app:1@{digest}", registry.host);
+    let header = |password: &str| {
+        let auth = serde_json::json!({"username": "user", "password": password});
+        Some(base64::engine::general_purpose::URL_SAFE.encode(auth.to_string()))
+    };
+    let hub = TestStore::new().await;
+    let mut holder = Holder::new(&hub, &reference);
+
+    holder.auth = header("secret");
+    fetch(&TestStore::new().await, &[&holder]).await.unwrap();
+    holder.auth = header("wrong");
+    let target = TestStore::new().await;
+    fetch(&target, &[&holder]).await.unwrap_err();
+
+    drop(registry);
+    holder.auth = header("secret");
+    let image = fetch(&target, &[&holder]).await.unwrap();
+    assert_eq!(target.store.get(&reference).unwrap().id, image.id);
+}

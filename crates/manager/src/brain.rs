@@ -6,6 +6,7 @@
 
 mod assign;
 mod nodes;
+mod predecessors;
 #[cfg(test)]
 mod tests;
 
@@ -18,10 +19,11 @@ use std::{
 use rand::Rng;
 use shoal_raft_store::{Change, Command, ObjectChange, Rejection, State};
 use shoal_types::{
-    NodeId, ServiceId, TaskId, TaskState, TaskStatus, Timestamp,
+    Desired, NodeId, ServiceId, TaskId, TaskState, TaskStatus, Timestamp,
     object::{EndpointAtBirth, Service, Task, UpdateState, UpdateStatus},
 };
 
+use self::predecessors::Predecessors;
 use crate::{
     IdMap,
     allocate::Allocator,
@@ -40,6 +42,7 @@ const CHANGES_PER_PASS: usize = 8 * CHANGES_PER_COMMAND;
 pub struct Brain {
     index: NodeIndex,
     allocator: Allocator,
+    predecessors: Predecessors,
     /// Services to process in the next pass.
     services: BTreeSet<ServiceId>,
     /// Nodes with a change that may affect their tasks.
@@ -491,12 +494,16 @@ fn is_waiting(task: &Task) -> bool {
 }
 
 /// Returns whether a task's change requires its service to be processed. The states of a starting
-/// task before `Running` do not.
+/// task before `Running` do not, except that a predecessor stops when its successor is ready.
 fn affects_service(before: Option<&Task>, after: Option<&Task>) -> bool {
     let (Some(before), Some(after)) = (before, after) else {
         return true;
     };
+    let threshold = match after.desired {
+        Desired::Ready => TaskState::Ready,
+        _other => TaskState::Running,
+    };
     before.desired != after.desired
         || before.node != after.node
-        || (before.status.state != after.status.state && after.status.state >= TaskState::Running)
+        || (before.status.state != after.status.state && after.status.state >= threshold)
 }

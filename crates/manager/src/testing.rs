@@ -118,3 +118,14 @@ pub(crate) fn cluster_changes() -> Vec<Change> {
         network(3, "front", false),
     ]
 }
+
+/// The changes that make nodes 1 to `nodes` report the newest feature level.
+pub(crate) fn upgrade_nodes(nodes: u32) -> Vec<Change> {
+    let upgrade = |n| {
+        let mut description = Box::new(node(n).description);
+        description.extensions.feature_level = shoal_types::format::FeatureLevel::DATA;
+        let id = node_id(n);
+        Change::SetNodeDescription { id, description }
+    };
+    (1..=nodes).map(upgrade).collect()
+}

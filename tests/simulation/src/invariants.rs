@@ -8,7 +8,7 @@ use std::{
 
 use shoal_raft_store::{Change, Command, ObjectChange, State};
 use shoal_types::{
-    NetworkId, NodeId, ServiceId, TaskId, Timestamp,
+    NetworkId, NodeId, ServiceId, TaskId, TaskState, Timestamp,
     object::{NodeState, Service, Task, TaskSlot},
     spec::{PublishMode, UpdateOrder},
 };
@@ -272,12 +272,25 @@ impl Witness {
         }
         let node = self.state.node(&task.node?)?;
         let tasks = self.state.tasks_on(node.id);
-        let unfinished = tasks.filter(|task| !task.status.state.is_terminal());
+        let unfinished = tasks
+            .filter(|task| !task.status.state.is_terminal() && !self.shares_with_predecessor(task));
         let reserved: u64 = unfinished.map(|t| t.spec.reservations.nano_cpus).sum();
         (reserved > node.description.resources.nano_cpus).then(|| {
             let text = format!("{reserved} nano-CPUs on {} with {}", node.id, task.name());
             ("reservations fit their node", text)
         })
+    }
+
+    /// The task has not started, and an older task of its slot still holds the resources and ports on the same node.
+    fn shares_with_predecessor(&self, task: &Task) -> bool {
+        let is_predecessor = |other: &Arc<Task>| {
+            other.id != task.id
+                && (other.node, &other.slot) == (task.node, &task.slot)
+                && other.status.state == TaskState::Running
+        };
+        task.desired != shoal_types::Desired::Running
+            && task.status.state <= TaskState::Ready
+            && self.state.tasks_of(task.service).any(is_predecessor)
     }
 
     /// Two tasks that are to run do not publish one port on one node.
@@ -291,7 +304,11 @@ impl Witness {
                 .collect()
         };
         let mine = ports(task);
-        let runs = |task: &Task| task.desired.wants_run() && !task.status.state.is_terminal();
+        let runs = |task: &Task| {
+            task.desired.wants_run()
+                && !task.status.state.is_terminal()
+                && !self.shares_with_predecessor(task)
+        };
         if mine.is_empty() || !runs(task) {
             return None;
         }

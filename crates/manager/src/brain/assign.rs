@@ -1,12 +1,14 @@
 //! Allocates addresses to tasks and assigns them to nodes.
 
+use std::sync::Arc;
+
 use shoal_raft_store::Change;
 use shoal_types::{
     ServiceId, TaskId, TaskState, Timestamp, Version,
     object::{Task, TaskSlot},
 };
 
-use super::{Brain, is_waiting};
+use super::{Brain, is_waiting, predecessors::Predecessors};
 use crate::{
     IdMap,
     draft::Draft,
@@ -18,11 +20,17 @@ impl Brain {
     #[expect(clippy::vec_box, reason = "commands hold boxed tasks")]
     pub(super) fn assign_tasks(&mut self, draft: &mut Draft, new_tasks: Vec<Box<Task>>) {
         let mut placers = IdMap::default();
+        let mut waiting: Vec<TaskId> = Vec::new();
         if std::mem::take(&mut self.retry) {
-            let waiting: Vec<TaskId> = self.waiting.iter().copied().collect();
-            for id in waiting {
-                self.advance(draft, id, &mut placers);
-            }
+            waiting.extend(&self.waiting);
+        }
+        let unplaced = waiting.iter().filter_map(|id| draft.state.task(id));
+        let unplaced = unplaced
+            .map(Arc::as_ref)
+            .chain(new_tasks.iter().map(Box::as_ref));
+        self.predecessors = Predecessors::discount(&draft.state, &mut self.index, unplaced);
+        for id in waiting {
+            self.advance(draft, id, &mut placers);
         }
         for mut task in new_tasks {
             self.try_to_allocate(draft, &mut task);
@@ -31,6 +39,7 @@ impl Brain {
             }
             self.create(draft, task);
         }
+        std::mem::take(&mut self.predecessors).restore(&mut self.index);
     }
 
     /// Adds a new task. The allocator never returns an address twice in a pass, and a pass handles
@@ -127,6 +136,10 @@ impl Brain {
                 .or_insert_with(|| Placer::new(&self.index, Request::of(task), now))
                 .place(&mut self.index, task),
         };
+        let placed = placed.or_else(|reason| {
+            let took_over = self.predecessors.take_over(&mut self.index, task);
+            took_over.then_some(()).ok_or(reason)
+        });
         match placed {
             Ok(()) => {
                 task.status.state = TaskState::Assigned;

@@ -220,3 +220,65 @@ fn what_cannot_be_placed_says_why_and_is_placed_when_a_node_comes() {
     assert_eq!(task.node, Some(testing::node_id(2)));
     assert_eq!(task.status.err, "");
 }
+
+/// Plans until nothing changes, with agents that do as they are told. Calls `check` after every step.
+fn converge(state: &mut State, brain: &mut Brain, check: impl Fn(&State)) {
+    for _ in 0..40 {
+        for command in decide(brain, state).commands {
+            commit(state, brain, &command);
+        }
+        check(state);
+        let report = |task: &Arc<Task>| Change::SetTaskStatus {
+            id: task.id,
+            reporter: task.node,
+            status: TaskStatus {
+                state: match task.desired {
+                    Desired::Ready => TaskState::Ready,
+                    Desired::Running => TaskState::Running,
+                    _stops => TaskState::Shutdown,
+                },
+                ..task.status.clone()
+            },
+        };
+        let assigned = state.tasks().filter(|task| task.node.is_some());
+        let (at, changes) = (state.clock(), assigned.map(report).collect());
+        commit(state, brain, &Command { at, changes });
+    }
+}
+
+#[test]
+fn a_stop_first_update_keeps_the_spread_and_needs_no_spare_capacity() {
+    for (nano_cpus, max_replicas) in [(0, 0), (2_000_000_000, 0), (0, 1)] {
+        let mut state = state(3);
+        let node = |n| Change::CreateNode(Box::new(testing::node(n)));
+        apply(&mut state, vec![node(2), node(3)]).expect("fits");
+        apply(&mut state, testing::upgrade_nodes(3)).expect("fits");
+        for force_update in [1, 2] {
+            let service = state.service(&testing::service_id(1)).unwrap().clone();
+            let mut spec = service.spec.clone();
+            spec.task.reservations.nano_cpus = nano_cpus;
+            spec.task.placement.max_replicas_per_node = max_replicas;
+            spec.task.force_update = force_update;
+            let update = Change::UpdateServiceSpec {
+                id: service.id,
+                version: service.meta.version,
+                spec: Box::new(spec),
+            };
+            apply(&mut state, vec![update]).expect("fits");
+            let mut brain = Brain::new(&state);
+            converge(&mut state, &mut brain, |state| {
+                for stopped in state.tasks().filter(|task| !task.desired.wants_run()) {
+                    let mut slot = state.tasks().filter(|task| task.slot == stopped.slot);
+                    assert!(
+                        slot.any(|t| t.desired.wants_run() && t.status.state >= TaskState::Ready)
+                    );
+                }
+            });
+            let running = state.tasks().filter(|task| {
+                task.status.state == TaskState::Running && task.spec.force_update == force_update
+            });
+            let nodes: BTreeSet<_> = running.map(|task| task.node).collect();
+            assert_eq!(nodes.len(), 3, "{nano_cpus} {max_replicas}");
+        }
+    }
+}

@@ -1,10 +1,12 @@
 //! Finds tasks that must leave their node because its labels or resources changed.
 
+use std::collections::BTreeSet;
+
 use shoal_raft_store::State;
 use shoal_types::{
-    TaskId,
+    Desired, TaskId,
     object::{Node, Task},
-    spec::{Availability, TaskSpec},
+    spec::{Availability, Resources, TaskSpec},
 };
 
 use crate::schedule::Constraint;
@@ -29,8 +31,18 @@ pub(crate) fn enforce(state: &State, node: &Node) -> Vec<TaskId> {
     let has = &node.description.resources;
     let (mut cpus, mut memory) = (has.nano_cpus, has.memory_bytes);
     let mut rejected = Vec::new();
-    for task in tasks {
-        let reserved = &task.spec.reservations;
+    let running = tasks.iter().filter(|task| task.desired == Desired::Running);
+    let running: BTreeSet<_> = running.map(|task| (task.service, &task.slot)).collect();
+    let nothing = Resources::default();
+    for task in &tasks {
+        // A successor that waits for its predecessor to stop shares that task's reservation.
+        let shares =
+            task.desired == Desired::Ready && running.contains(&(task.service, &task.slot));
+        let reserved = if shares {
+            &nothing
+        } else {
+            &task.spec.reservations
+        };
         let fits = reserved.nano_cpus <= cpus && reserved.memory_bytes <= memory;
         if fits && may_stay(state, node, task) {
             cpus -= reserved.nano_cpus;

@@ -31,7 +31,7 @@ use self::slot::{SlotTasks, sort_by_slot};
 pub(crate) use self::{
     enforce::{REASON, REJECTED, enforce},
     plan::{Action, ServicePlan},
-    view::ServiceView,
+    view::{ServiceView, update_order},
 };
 
 /// Returns the actions that the service in `view` needs.

@@ -12,7 +12,7 @@ use super::{
     dirty::is_dirty,
     plan::{Action, ServicePlan},
     slot::{SlotTasks, should_restart},
-    view::ServiceView,
+    view::{ServiceView, update_order},
 };
 
 /// How long a successor waits for its predecessor to stop, in addition to the predecessor's grace
@@ -127,7 +127,7 @@ pub(super) fn is_leaving(view: &ServiceView<'_>, task: &Task) -> bool {
         })
 }
 
-/// Stops the slot's other tasks once an up-to-date task is running.
+/// Stops the slot's other tasks once an up-to-date task is running or, in a stop-first update, is ready to start.
 fn hand_over(view: &ServiceView<'_>, live: &[&Arc<Task>], plan: &mut ServicePlan) {
     let current = live
         .iter()
@@ -136,9 +136,25 @@ fn hand_over(view: &ServiceView<'_>, live: &[&Arc<Task>], plan: &mut ServicePlan
     let Some(current) = current else { return };
     for task in live.iter().filter(|task| task.id != current.id) {
         let duplicate = !is_dirty(view, task);
-        if duplicate || current.status.state == TaskState::Running {
+        if duplicate || takes_over(view, current) {
             plan.retire(task, Desired::Shutdown);
         }
+    }
+}
+
+/// Returns whether the predecessors of `successor` should stop now.
+fn takes_over(view: &ServiceView<'_>, successor: &Task) -> bool {
+    let waits_for_stop = successor.desired == Desired::Ready
+        && update_order(view.service) == UpdateOrder::StopFirst
+        && view.now >= successor.not_before;
+    match successor.status.state {
+        TaskState::Running => true,
+        TaskState::Ready => waits_for_stop,
+        // A network has no free address, so the successor needs its predecessor's.
+        TaskState::New => {
+            waits_for_stop && !successor.status.err.is_empty() && view.service.err.is_empty()
+        }
+        _other => false,
     }
 }
 
@@ -156,6 +172,10 @@ pub(super) fn promote(
         plan.wake(task.not_before);
         return;
     }
+    let has_predecessor = slot.live(view).any(|t| t.desired == Desired::Running);
+    if has_predecessor && update_order(view.service) == UpdateOrder::StopFirst {
+        return;
+    }
     let asked = task.not_before.max(task.meta.created_at);
     // A clock that was set forward must not shorten the wait.
     let waiting_since = asked.max(view.clock_stable_since);
@@ -163,7 +183,9 @@ pub(super) fn promote(
         .stopping(view)
         .filter(|other| other.id != task.id)
         .map(|other| {
-            waiting_since.after(other.spec.container.stop_grace.saturating_add(STOP_TIMEOUT))
+            // A predecessor may have been told to stop long after its successor was created.
+            let since = waiting_since.max(other.meta.updated_at);
+            since.after(other.spec.container.stop_grace.saturating_add(STOP_TIMEOUT))
         })
         .max();
     match deadline {

@@ -1,6 +1,7 @@
 //! Whole plans: a service with its tasks in, everything that is to be done out.
 
 mod drain;
+mod prepare;
 mod restart;
 
 use std::{collections::BTreeMap, time::Duration};
@@ -603,6 +604,7 @@ proptest! {
         replicas in 0u64..6,
         tasks in proptest::collection::vec((1u64..8, 0u32..4, 0usize..14, 0usize..5), 0..14),
         start_first: bool,
+        prepares_first: bool,
         parallelism in 0u64..3,
     ) {
         use TaskState::*;
@@ -614,6 +616,9 @@ proptest! {
             Desired::Ready, Desired::Running, Desired::Running, Desired::Shutdown, Desired::Remove,
         ];
         let mut scene = Scene::replicas(3);
+        if prepares_first {
+            scene.apply(testing::upgrade_nodes(3));
+        }
         for (id, (slot, node, state, desired)) in (1..).zip(tasks) {
             let state = states[state];
             let node = match state { New | Pending => 0, _assigned => node.max(1) };

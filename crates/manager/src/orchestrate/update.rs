@@ -8,6 +8,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use shoal_types::{
     Desired, TaskState, Timestamp,
+    format::FeatureLevel,
     object::{Task, TaskSlot, UpdateState, UpdateStatus},
     spec::{Availability, FailureAction, UpdateConfig, UpdateOrder},
 };
@@ -15,7 +16,7 @@ use shoal_types::{
 use super::{
     plan::{Action, ServicePlan},
     restart::is_leaving,
-    slot::{SlotSelection, SlotTasks},
+    slot::{SlotSelection, SlotTasks, should_restart},
     view::{ServiceView, ran},
 };
 
@@ -33,10 +34,12 @@ pub(super) fn decide(
     let dirty: Vec<&SlotTasks<'_>> = selection
         .kept
         .iter()
-        .filter(|slot| slot.is_dirty(view) && takes_updates(view, slot))
+        .filter(|slot| {
+            slot.is_dirty(view) && takes_updates(view, slot) && !has_given_up(view, slot)
+        })
         .collect();
     if !view.is_updating() {
-        if !dirty.is_empty() {
+        if dirty.iter().any(|slot| !restarted.contains(slot.at)) {
             plan.push(Action::SetUpdate(UpdateStatus {
                 state: UpdateState::Updating,
                 started_at: view.now,
@@ -172,6 +175,9 @@ fn step(
         0 => u64::MAX,
         limit => limit.saturating_sub(in_flight),
     };
+    let start_first = config.order == UpdateOrder::StartFirst;
+    // An older leader would start a prepared successor beside its running predecessor.
+    let prepare_first = !start_first && view.state.supports(FeatureLevel::DATA);
     dirty.retain(|slot| !restarted.contains(slot.at));
     dirty.sort_by_key(|slot| (slot.is_running(view), slot.at));
     for slot in dirty
@@ -179,14 +185,16 @@ fn step(
         .take(usize::try_from(capacity).unwrap_or(usize::MAX))
     {
         let old: Vec<_> = slot.live(view).collect();
-        let start_first = config.order == UpdateOrder::StartFirst;
         // If an update interrupted another, there are several outdated tasks. The most advanced one
         // keeps serving, unless a task that is leaving its node does.
         let served = slot.wanted().any(|task| is_leaving(view, task));
         let keeper = old
             .iter()
             .max_by_key(|task| task.status.state)
-            .filter(|task| start_first && (!served || task.status.state == TaskState::Running));
+            .filter(|task| match task.status.state {
+                TaskState::Running => start_first || prepare_first,
+                _not_running => start_first && !served,
+            });
         for task in &old {
             if keeper.is_none_or(|keeper| keeper.id != task.id) {
                 plan.retire(task, Desired::Shutdown);
@@ -195,9 +203,10 @@ fn step(
         // A task that this step stops may also keep running for a while.
         let superseded = old.len() > usize::from(keeper.is_some());
         let stopping = superseded || served || slot.stopping(view).next().is_some();
+        let waits = stopping || (prepare_first && keeper.is_some());
         plan.create(
             slot.at.clone(),
-            if stopping {
+            if waits {
                 Desired::Ready
             } else {
                 Desired::Running
@@ -257,6 +266,18 @@ fn react_to_failures(
 
 fn has_updated_task(view: &ServiceView<'_>, slot: &SlotTasks<'_>) -> bool {
     slot.tasks.iter().any(|task| view.in_update(task))
+}
+
+/// Returns whether the update's task in this slot was rejected, and the restart policy allows no further attempt. The slot
+/// keeps its old task until the next update.
+fn has_given_up(view: &ServiceView<'_>, slot: &SlotTasks<'_>) -> bool {
+    let (Some(update), Some(newest)) = (&view.service.update, slot.tasks.last()) else {
+        return false;
+    };
+    newest.spec_version == view.service.spec_version
+        && newest.meta.created_at >= update.started_at
+        && newest.status.state == TaskState::Rejected
+        && !should_restart(view, newest, slot)
 }
 
 /// Tasks on a paused node are not updated.

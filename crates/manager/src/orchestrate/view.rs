@@ -6,7 +6,7 @@ use shoal_raft_store::State;
 use shoal_types::{
     TaskId, TaskState, Timestamp,
     object::{Node, NodeState, Service, Task, UpdateState},
-    spec::Availability,
+    spec::{Availability, UpdateOrder},
 };
 
 /// A service and all of its tasks, at one moment.
@@ -65,6 +65,15 @@ impl ServiceView<'_> {
                 && task.not_before == Timestamp::EPOCH
                 && task.meta.created_at >= update.started_at
         })
+    }
+}
+
+/// Returns the order of the service's current or last update or rollback.
+pub(crate) fn update_order(service: &Service) -> UpdateOrder {
+    use UpdateState::{RollbackCompleted, RollbackPaused, RollbackStarted};
+    match service.update.as_ref().map(|update| update.state) {
+        Some(RollbackStarted | RollbackPaused | RollbackCompleted) => service.spec.rollback.order,
+        _update => service.spec.update.order,
     }
 }
 

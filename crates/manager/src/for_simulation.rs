@@ -11,6 +11,7 @@ pub use crate::{
     dispatch::{assignment_message, assignments},
     liveness::Liveness,
     reconcile::{GATHER, Pace, RESYNC, RETRY, observe},
+    volumes::{Discard, Transfer, TransferredVolume, discards, transfers},
 };
 
 /// Validates the new spec of service `id`, as `Control::update_service` does.

@@ -29,6 +29,7 @@ mod reconcile;
 mod schedule;
 #[cfg(test)]
 mod testing;
+mod volumes;
 
 pub use cluster::{Missing, NoQuorum};
 pub use control::{

@@ -4,13 +4,16 @@ use serde::{Deserialize, Serialize};
 use shoal_types::{
     ConfigId, Desired, NetworkId, NodeId, ObjectId, SecretId, ServiceId, TaskId, TaskStatus,
     Timestamp, Version,
-    format::{FeatureLevel, variant_since_6},
+    format::{FeatureLevel, variant_since_6, variant_since_data},
     object::{
         AnyNamed, Cluster, Config, ContainerAttachment, Endpoint, Kind, ManagerStatus, Network,
         NetworkAttachment, Node, NodeDescription, NodeStatus, Secret, Task, UpdateStatus,
+        VolumeClaim,
     },
     spec::{GenericResource, NodeSpec, ServiceSpec},
 };
+
+use crate::volume_change::VolumeChange;
 
 /// Changes that take effect together or not at all. One command is one entry of the Raft log.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -189,6 +192,16 @@ pub enum Change {
         #[serde(serialize_with = "variant_since_6")]
         kind: Kind,
         id: ObjectId,
+    },
+
+    Volume(#[serde(serialize_with = "variant_since_data")] VolumeChange),
+    /// Like `AssignTask`. Rejected unless the node is the home of the volumes, and they are at the claimed epochs.
+    AssignTaskWithVolumes {
+        id: TaskId,
+        node: NodeId,
+        generic: Vec<GenericResource>,
+        #[serde(serialize_with = "variant_since_data")]
+        volumes: Vec<VolumeClaim>,
     },
 }
 

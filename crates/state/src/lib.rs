@@ -11,9 +11,11 @@ mod object_change;
 mod rejection;
 mod state;
 mod table;
+mod volume_change;
 
 pub use command::{Applied, Change, Command};
 pub use object_change::ObjectChange;
 pub use rejection::Rejection;
 pub use state::{AddressOwner, State, snapshot::StoredObject};
 pub use table::Table;
+pub use volume_change::VolumeChange;

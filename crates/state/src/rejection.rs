@@ -69,9 +69,16 @@ pub enum Rejection {
         hostname: String,
         required: FeatureLevel,
     },
+    #[error("volume {name} was claimed, moved or released in the meantime; try again")]
+    VolumeChanged { name: String },
 }
 
 impl Rejection {
+    pub(crate) fn volume_changed(name: &str) -> Self {
+        let name = name.to_owned();
+        Self::VolumeChanged { name }
+    }
+
     pub(crate) fn not_found(kind: Kind, id: impl ToString) -> Self {
         let id = id.to_string();
         Self::NotFound { kind, id }

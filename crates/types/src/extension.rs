@@ -20,6 +20,8 @@ use crate::{
     NodeId, TunnelKey,
     format::{self, FeatureLevel},
     image::{CopyStatus, ImageRole},
+    object::volume::{VolumeClaim, VolumeCopy},
+    spec::volume_policy::VolumePolicy,
 };
 
 macro_rules! extensions {
@@ -71,6 +73,8 @@ extensions! {
     pub struct ClusterExtensions {
         /// The highest level that a write has needed. Nodes below it cannot join or connect.
         1 => feature_level: FeatureLevel, level EXTENSIONS;
+        /// The volume policy of services that set none; `None` selects `prefer`.
+        2 => volume_policy: Option<VolumePolicy>, level DATA;
     }
 
     /// Extension fields of a [`Node`](crate::object::Node).
@@ -85,6 +89,8 @@ extensions! {
         2 => feature_level: FeatureLevel, level BASE;
         /// The node's copies of the cluster images in its assignments, by image ID.
         3 => images: BTreeMap<String, CopyStatus>, level BASE;
+        /// The node's named volumes.
+        4 => volumes: BTreeMap<String, VolumeCopy>, level BASE;
     }
 
     /// Extension fields of a [`Service`](crate::object::Service).
@@ -94,10 +100,17 @@ extensions! {
     pub struct ServiceSpecExtensions {
         /// A JSON patch that turns the API's form of this spec into the form that the client sent.
         1 => client_diff: Option<String>, level BASE;
+        /// `None` selects the cluster's policy.
+        2 => volume_policy: Option<VolumePolicy>, level DATA;
+        /// A task starts only after its predecessor is known to have ended.
+        3 => single_writer: bool, level DATA;
     }
 
     /// Extension fields of a [`Task`](crate::object::Task).
-    pub struct TaskExtensions {}
+    pub struct TaskExtensions {
+        /// The claimed volumes that the task mounts. They are set when it is assigned.
+        1 => volumes: Vec<VolumeClaim>, level DATA;
+    }
 
     /// Extension fields of a [`TaskSpec`](crate::spec::TaskSpec). Changing one replaces the service's tasks.
     pub struct TaskSpecExtensions {

@@ -126,6 +126,15 @@ pub fn variant_since_6<T: Serialize, S: Serializer>(
     value.serialize(serializer)
 }
 
+/// Like [`variant_since_6`], for a variant that needs [`FeatureLevel::DATA`].
+pub fn variant_since_data<T: Serialize, S: Serializer>(
+    value: &T,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    require_level(FeatureLevel::DATA);
+    variant_since_6(value, serializer)
+}
+
 macro_rules! since {
     ($($name:ident => $format:ident),+ $(,)?) => {$(
         /// For `#[serde(with)]` on a field that this format added. In older formats the field takes no bytes and has

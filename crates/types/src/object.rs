@@ -2,6 +2,7 @@
 
 mod meta;
 pub(crate) mod named;
+pub(crate) mod volume;
 
 use std::{
     collections::BTreeMap,
@@ -25,7 +26,7 @@ use crate::{
     },
 };
 
-pub use self::{meta::Meta, named::*};
+pub use self::{meta::Meta, named::*, volume::*};
 
 /// The settings of the swarm. There is exactly one such object.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -97,6 +97,7 @@ impl From<Rejection> for ControlError {
             | Rejection::AddressTaken { .. }
             | Rejection::Predefined { .. }
             | Rejection::NodeTooOld { .. }
+            | Rejection::VolumeChanged { .. }
             | Rejection::VniTaken { .. }
             | Rejection::IngressExists { .. } => Self::Precondition { message },
             Rejection::PortTaken { .. } => Self::invalid("EndpointSpec.Ports", message),

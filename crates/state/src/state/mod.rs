@@ -7,6 +7,7 @@ mod preconditions;
 pub(crate) mod snapshot;
 #[cfg(test)]
 mod tests;
+mod volumes;
 
 use std::{net::Ipv4Addr, sync::Arc};
 
@@ -153,9 +154,9 @@ impl State {
         K::downcast(self.named.get(&(K::KIND, id.erase()))?)
     }
 
-    /// Returns a named object by its name, ignoring case.
+    /// Returns a named object by its name, compared as [`Kind::name_key`] does.
     pub fn get_by_name<K: NamedKind>(&self, name: &str) -> Option<&Arc<Named<K>>> {
-        let id = self.named_ids.get(&(K::KIND, name.to_lowercase()))?;
+        let id = self.named_ids.get(&(K::KIND, K::KIND.name_key(name)))?;
         self.get(Id::<K>::from(*id))
     }
 

@@ -18,6 +18,7 @@ impl State {
         self.service_at(task.service, task.spec_version)?;
         if let Some(node) = task.node {
             self.existing_node(node)?;
+            self.check_claims(node, &task.extensions.volumes)?;
         }
         self.check_attachments(task.id, &task.attachments)
     }

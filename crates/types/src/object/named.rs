@@ -7,14 +7,14 @@ use std::{collections::BTreeMap, fmt, hash::Hash, sync::Arc};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::meta::Meta;
+use super::{meta::Meta, volume::VolumeState};
 use crate::{
     Id, ObjectId,
     extension::NamedExtensions,
     format::{self, FeatureLevel},
 };
 
-/// An object of kind `K`. Its name is unique among the objects of that kind, ignoring case.
+/// An object of kind `K`. Its name is unique among the objects of that kind; see [`Kind::name_key`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub struct Named<K: NamedKind> {
@@ -168,10 +168,23 @@ named_kinds! {
     Secret(File): "secret", level BASE, check check_secret;
     /// A config: like a secret, but readable through the API.
     Config(File): "config", level BASE, check check_config;
+    /// The record of a claimed local volume.
+    Volume(VolumeState): "volume", level DATA, check check_volume;
 }
 
+pub type VolumeId = Id<kind::Volume>;
 pub type SecretId = Id<kind::Secret>;
 pub type ConfigId = Id<kind::Config>;
+
+impl Kind {
+    /// Returns the form in which names of this kind are compared. Volumes are directories, so their case matters.
+    pub fn name_key(self, name: &str) -> String {
+        match self {
+            Self::Volume => name.to_owned(),
+            _ => name.to_lowercase(),
+        }
+    }
+}
 
 impl fmt::Display for Kind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -218,6 +231,12 @@ fn check_config(config: &Config) -> Result<(), InvalidObject> {
     check_file_name(&config.name)?;
     ensure(config.body.data.len() <= LIMIT, "Data", || {
         format!("config data must be at most {LIMIT} bytes")
+    })
+}
+
+fn check_volume(volume: &Volume) -> Result<(), InvalidObject> {
+    ensure(!volume.name.is_empty(), "Name", || {
+        "an anonymous volume cannot be claimed".to_owned()
     })
 }
 

@@ -7,6 +7,7 @@ mod name;
 mod network;
 mod service;
 mod volume;
+pub(crate) mod volume_policy;
 
 pub use constraint::{Constraint, ConstraintError};
 pub use container::{
@@ -26,3 +27,4 @@ pub use service::{
     TaskSpec, UpdateConfig, UpdateOrder,
 };
 pub use volume::{VolumeMount, VolumeOptionError};
+pub use volume_policy::{ParseVolumePolicyError, VolumePolicy};

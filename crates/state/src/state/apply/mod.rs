@@ -7,6 +7,7 @@ mod node;
 mod service;
 mod task;
 mod transaction;
+mod volume;
 
 use shoal_types::{Version, object::Kind};
 
@@ -86,7 +87,14 @@ fn apply_change(tx: &mut Transaction<'_>, change: &Change) -> Result<(), Rejecti
 
         Change::CreateTask(task) => task::create(tx, task)?,
         Change::AllocateTask { id, attachments } => task::allocate(tx, *id, attachments)?,
-        Change::AssignTask { id, node, generic } => task::assign(tx, *id, *node, generic)?,
+        Change::AssignTask { id, node, generic } => task::assign(tx, *id, *node, generic, &[])?,
+        Change::AssignTaskWithVolumes {
+            id,
+            node,
+            generic,
+            volumes,
+        } => task::assign(tx, *id, *node, generic, volumes)?,
+        Change::Volume(change) => volume::change(tx, change)?,
         Change::ExplainTask { id, err } => task::explain(tx, *id, err)?,
         Change::SetTaskDesired { id, desired } => task::set_desired(tx, *id, *desired),
         Change::SetTaskStatus {

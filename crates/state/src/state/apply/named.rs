@@ -67,7 +67,7 @@ fn existing(state: &State, kind: Kind, id: ObjectId) -> Result<AnyNamed, Rejecti
 
 /// Checks that no other object of the same kind has the name.
 fn check_name(state: &State, object: &AnyNamed) -> Result<(), Rejection> {
-    let key = (object.kind(), object.name().to_lowercase());
+    let key = (object.kind(), object.kind().name_key(object.name()));
     match state.named_ids.get(&key) {
         Some(id) if *id != object.id() => Err(Rejection::name_taken(object.kind(), object.name())),
         _ => Ok(()),

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use shoal_types::{
     Desired, NodeId, TaskId, TaskState, TaskStatus,
-    object::{Kind, NetworkAttachment, Task},
+    object::{Kind, NetworkAttachment, Task, VolumeClaim},
     spec::GenericResource,
 };
 
-use super::transaction::Transaction;
+use super::{transaction::Transaction, volume};
 use crate::{ObjectChange, Rejection};
 
 pub(super) fn create(tx: &mut Transaction<'_>, task: &Task) -> Result<(), Rejection> {
@@ -19,6 +19,7 @@ pub(super) fn create(tx: &mut Transaction<'_>, task: &Task) -> Result<(), Reject
     let mut task = task.clone();
     task.meta = tx.created();
     tx.share_spec(&mut task);
+    volume::add_user(tx, &task, &task.extensions.volumes);
     tx.set(ObjectChange::task(None, Some(Arc::new(task))));
     Ok(())
 }
@@ -47,12 +48,16 @@ pub(super) fn assign(
     id: TaskId,
     node: NodeId,
     generic: &[GenericResource],
+    volumes: &[VolumeClaim],
 ) -> Result<(), Rejection> {
     let (task, now) = (existing(tx, id)?, tx.now());
     tx.existing_node(node)?;
     if task.node.is_none() && task.status.state <= TaskState::Pending {
+        tx.check_claims(node, volumes)?;
+        volume::add_user(tx, &task, volumes);
         update(tx, task, |task| {
             task.node = Some(node);
+            task.extensions.volumes = volumes.to_vec();
             task.generic = generic.to_vec();
             task.status.state = TaskState::Assigned;
             task.status.at = now;
@@ -88,6 +93,9 @@ pub(super) fn set_status(
     };
     let is_owner = reporter.is_none() || reporter == task.node;
     if is_owner && task.status.state <= status.state && task.status != *status {
+        if matches!(status.state, TaskState::Running | TaskState::Complete) {
+            volume::mark_used(tx, &task);
+        }
         update(tx, task, |task| task.status.clone_from(status));
     }
 }

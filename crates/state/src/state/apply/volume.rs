@@ -1,0 +1,181 @@
+//! Changes of volumes, and the effects of tasks on them.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use shoal_types::{
+    NodeId, Slot,
+    object::{
+        AnyNamed, Move, MoveFailure, MovePhase, Task, TaskSlot, Volume, VolumeClaim, VolumeId,
+        VolumeState,
+    },
+};
+
+use super::{named, transaction::Transaction};
+use crate::{ObjectChange, Rejection, VolumeChange};
+
+pub(super) fn change(tx: &mut Transaction<'_>, change: &VolumeChange) -> Result<(), Rejection> {
+    let now = tx.now();
+    match change {
+        VolumeChange::Claim {
+            id,
+            name,
+            previous,
+            epoch,
+            home,
+            user,
+        } => claim(tx, *id, name, *previous, (*home, *epoch), user.as_ref()),
+        VolumeChange::Release { name, epoch } => {
+            let volume = existing(tx, name, |volume| volume.epoch == *epoch)?;
+            update(tx, volume, |volume| {
+                let (epoch, users) = (volume.last_epoch + 1, std::mem::take(&mut volume.users));
+                *volume = VolumeState::new(None, epoch, users, now);
+            });
+            Ok(())
+        }
+        VolumeChange::Forget { name, epoch } => {
+            let volume = existing(tx, name, |volume| volume.epoch == *epoch)?;
+            tx.set(ObjectChange::named(Some(AnyNamed::Volume(volume)), None));
+            Ok(())
+        }
+        VolumeChange::StartMove { names, moving } => start_move(tx, names, *moving),
+        VolumeChange::AdvanceMove {
+            names,
+            moving,
+            phase,
+        } => update_moving(tx, names, *moving, moving.phase < *phase, |volume| {
+            volume.moving = Some(Move {
+                phase: *phase,
+                ..*moving
+            });
+        }),
+        VolumeChange::FinishMove { names, moving } => {
+            tx.existing_node(moving.to)?;
+            let is_synced = moving.phase == MovePhase::Syncing;
+            update_moving(tx, names, *moving, is_synced, |volume| {
+                volume.home = Some(moving.to);
+                volume.epoch = moving.epoch;
+                volume.has_data = true;
+                volume.since = now;
+                volume.moving = None;
+                volume.failure = None;
+            })
+        }
+        VolumeChange::AbortMove {
+            names,
+            moving,
+            error,
+        } => update_moving(tx, names, *moving, true, |volume| {
+            let earlier = volume.failure.as_ref().map_or(0, |last| last.attempts);
+            volume.moving = None;
+            volume.failure = error.clone().map(|message| MoveFailure {
+                to: moving.to,
+                at: now,
+                attempts: earlier.saturating_add(1),
+                message,
+            });
+        }),
+    }
+}
+
+fn claim(
+    tx: &mut Transaction<'_>,
+    id: VolumeId,
+    name: &str,
+    previous: Option<u64>,
+    (home, epoch): (NodeId, u64),
+    user: Option<&(String, Slot)>,
+) -> Result<(), Rejection> {
+    tx.existing_node(home)?;
+    let users = user.cloned().map(|user| BTreeMap::from([user]));
+    let now = tx.now();
+    if previous.is_none() && tx.volume(name).is_none() {
+        let body = VolumeState::new(Some(home), epoch, users.unwrap_or_default(), now);
+        return named::create(tx, Volume::new(id, name, body).into());
+    }
+    let volume = existing(tx, name, |volume| {
+        Some(volume.epoch) == previous && volume.last_epoch < epoch
+    })?;
+    update(tx, volume, |volume| {
+        let users = users.unwrap_or_else(|| std::mem::take(&mut volume.users));
+        *volume = VolumeState::new(Some(home), epoch, users, now);
+    });
+    Ok(())
+}
+
+fn start_move(tx: &mut Transaction<'_>, names: &[String], moving: Move) -> Result<(), Rejection> {
+    tx.existing_node(moving.to)?;
+    for name in names {
+        let volume = existing(tx, name, |volume| {
+            let is_at_rest = volume.home == Some(moving.from) && volume.moving.is_none();
+            is_at_rest && moving.from != moving.to && volume.last_epoch < moving.epoch
+        })?;
+        update(tx, volume, |volume| {
+            volume.last_epoch = moving.epoch;
+            volume.moving = Some(moving);
+            if moving.is_requested {
+                volume.failure = None;
+            }
+        });
+    }
+    Ok(())
+}
+
+/// Edits volumes that are all in the move `moving`.
+fn update_moving(
+    tx: &mut Transaction<'_>,
+    names: &[String],
+    moving: Move,
+    is_allowed: bool,
+    edit: impl Fn(&mut VolumeState),
+) -> Result<(), Rejection> {
+    for name in names {
+        let volume = existing(tx, name, |v| is_allowed && v.moving == Some(moving))?;
+        update(tx, volume, &edit);
+    }
+    Ok(())
+}
+
+/// Records that the service of a newly assigned task uses the task's volumes, and drops users that were removed.
+pub(super) fn add_user(tx: &mut Transaction<'_>, task: &Task, claims: &[VolumeClaim]) {
+    let TaskSlot::Slot(slot) = task.slot else {
+        return;
+    };
+    for claim in claims {
+        if let Some(volume) = tx.volume(&claim.name).cloned() {
+            let mut users = volume.body.users.clone();
+            users.retain(|service, _| tx.service_named(service).is_some());
+            users.insert(task.service_name.clone(), slot);
+            update(tx, volume, |volume| volume.users = users);
+        }
+    }
+}
+
+/// Records that `task` has run on its volumes.
+pub(super) fn mark_used(tx: &mut Transaction<'_>, task: &Task) {
+    for claim in &task.extensions.volumes {
+        if let Ok(volume) = existing(tx, &claim.name, |volume| volume.epoch == claim.epoch) {
+            update(tx, volume, |volume| volume.has_data = true);
+        }
+    }
+}
+
+fn existing(
+    tx: &Transaction<'_>,
+    name: &str,
+    is_expected: impl FnOnce(&VolumeState) -> bool,
+) -> Result<Arc<Volume>, Rejection> {
+    let volume = tx.volume(name).filter(|volume| is_expected(&volume.body));
+    volume
+        .cloned()
+        .ok_or_else(|| Rejection::volume_changed(name))
+}
+
+fn update(tx: &mut Transaction<'_>, before: Arc<Volume>, edit: impl FnOnce(&mut VolumeState)) {
+    let mut after = (*before).clone();
+    edit(&mut after.body);
+    if after.body != before.body {
+        after.meta = tx.updated(&before.meta);
+        let before = AnyNamed::Volume(before);
+        tx.set(ObjectChange::named(Some(before), Some(after.into())));
+    }
+}

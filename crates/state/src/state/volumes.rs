@@ -1,0 +1,52 @@
+//! Queries on volumes.
+
+use std::sync::Arc;
+
+use shoal_types::{
+    NodeId,
+    object::{Node, Volume, VolumeClaim, VolumeCopy, kind},
+    spec::{ServiceSpec, VolumePolicy},
+};
+
+use super::State;
+use crate::Rejection;
+
+impl State {
+    /// Returns the records of all claimed volumes, by id.
+    pub fn volumes(&self) -> impl Iterator<Item = &Arc<Volume>> {
+        self.list::<kind::Volume>()
+    }
+
+    /// Returns the record of a claimed volume. The name is case-sensitive.
+    pub fn volume(&self, name: &str) -> Option<&Arc<Volume>> {
+        self.get_by_name::<kind::Volume>(name)
+    }
+
+    /// Returns the nodes that last reported a volume of this name, including nodes that are down.
+    pub fn volume_copies(&self, name: &str) -> impl Iterator<Item = (&Arc<Node>, VolumeCopy)> {
+        self.nodes()
+            .filter_map(move |node| Some((node, *node.description.extensions.volumes.get(name)?)))
+    }
+
+    /// Returns the volume policy of a service: its own, or else the cluster's.
+    pub fn volume_policy(&self, spec: &ServiceSpec) -> VolumePolicy {
+        let default = self.cluster().and_then(|c| c.extensions.volume_policy);
+        let own = spec.extensions.volume_policy;
+        own.or(default).unwrap_or_default()
+    }
+
+    /// Checks that a task on `node` may use the volumes that it claims.
+    pub(super) fn check_claims(
+        &self,
+        node: NodeId,
+        claims: &[VolumeClaim],
+    ) -> Result<(), Rejection> {
+        for claim in claims {
+            let volume = self.volume(&claim.name);
+            if !volume.is_some_and(|volume| volume.body.admits(node, claim)) {
+                return Err(Rejection::volume_changed(&claim.name));
+            }
+        }
+        Ok(())
+    }
+}

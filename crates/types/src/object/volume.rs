@@ -1,0 +1,140 @@
+//! The cluster's record of a local volume: the node that has its data, and the move in progress.
+//!
+//! An epoch identifies one copy of the data. Every claim and every attempt to move takes a new epoch, and a node stores
+//! the epoch with its copy. The first epoch of a claim is the time in milliseconds, so that a copy from another cluster or
+//! an earlier claim is never mistaken for a copy of this one.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{NodeId, Slot, Timestamp};
+
+/// The body of a [`Volume`](super::Volume).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeState {
+    /// The node that has the current data; `None` after a release.
+    pub home: Option<NodeId>,
+    /// The epoch of the current data.
+    pub epoch: u64,
+    /// The epoch of the claim. Copies with a lower epoch hold other data, and are never overwritten or deleted.
+    pub first_epoch: u64,
+    /// The highest epoch that was used, including failed moves.
+    pub last_epoch: u64,
+    /// A task has run on the volume or it has moved, so it must never be created again.
+    pub has_data: bool,
+    /// When the volume got its home.
+    pub since: Timestamp,
+    /// The names of the services that have mounted the volume, each with the slot that did so last.
+    pub users: BTreeMap<String, Slot>,
+    pub moving: Option<Move>,
+    /// The last failed move. It is cleared when the volume gets a new home, or a user requests a move.
+    pub failure: Option<MoveFailure>,
+}
+
+impl VolumeState {
+    /// Returns the state after a claim or a release.
+    pub fn new(
+        home: Option<NodeId>,
+        epoch: u64,
+        users: BTreeMap<String, Slot>,
+        since: Timestamp,
+    ) -> Self {
+        Self {
+            home,
+            epoch,
+            first_epoch: epoch,
+            last_epoch: epoch,
+            has_data: false,
+            since,
+            users,
+            moving: None,
+            failure: None,
+        }
+    }
+
+    /// Returns whether the current data descends from the copy with `epoch`, or the copy is the result of a failed move.
+    /// Only such a copy may be overwritten or deleted.
+    pub fn supersedes(&self, epoch: u64) -> bool {
+        let is_arriving = self.moving.as_ref().is_some_and(|m| m.epoch == epoch);
+        (self.first_epoch..=self.last_epoch).contains(&epoch) && epoch != self.epoch && !is_arriving
+    }
+
+    /// Returns whether a move needs the volume to be unused.
+    pub fn is_frozen(&self) -> bool {
+        let phase = self.moving.as_ref().map(|moving| moving.phase);
+        phase >= Some(MovePhase::Stopping)
+    }
+
+    /// Returns whether a task with `claim` may use the volume on `node`.
+    pub fn admits(&self, node: NodeId, claim: &VolumeClaim) -> bool {
+        self.home == Some(node) && self.epoch == claim.epoch && !self.is_frozen()
+    }
+}
+
+/// A move in progress. Volumes that one task uses move together, and have equal values.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Move {
+    /// The epoch of the target's copy.
+    pub epoch: u64,
+    pub from: NodeId,
+    pub to: NodeId,
+    pub phase: MovePhase,
+    /// A user requested the move. Other moves are cancelled when their cause is gone.
+    pub is_requested: bool,
+}
+
+/// The phases of a move, in order. The source is the home in all of them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum MovePhase {
+    /// The source or the target is busy with another move.
+    Queued,
+    /// The data is copied while the tasks run.
+    Copying,
+    /// The tasks are stopped.
+    Stopping,
+    /// The remaining differences are copied, and the target installs its copy.
+    Syncing,
+}
+
+impl MovePhase {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Queued => "queued",
+            Self::Copying => "copying",
+            Self::Stopping => "stopping",
+            Self::Syncing => "syncing",
+        }
+    }
+}
+
+/// Why the last move failed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MoveFailure {
+    pub to: NodeId,
+    pub at: Timestamp,
+    /// The number of consecutive failures.
+    pub attempts: u32,
+    pub message: String,
+}
+
+/// A task's right to use a volume on its node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeClaim {
+    /// The name, with templates expanded.
+    pub name: String,
+    pub epoch: u64,
+    /// If set, the node creates the volume or adopts the existing one, and stores `epoch` with it. Otherwise the volume
+    /// must exist and have this epoch.
+    pub may_create: bool,
+}
+
+/// A named volume as its node reports it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VolumeCopy {
+    /// 0 if the volume was never claimed.
+    pub epoch: u64,
+    /// The volume has mount options, so its data is not in the node's data root and cannot be claimed.
+    pub has_options: bool,
+}

@@ -1,0 +1,51 @@
+//! The policy for a service's local volumes.
+
+use std::{fmt, str::FromStr};
+
+use serde::{Deserialize, Serialize};
+
+/// Determines where a task runs when the home of its volume is drained or lost. Later variants are stricter.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum VolumePolicy {
+    /// Tasks ignore homes, as in Swarm.
+    Any,
+    /// The volume moves on a drain. If it cannot, or its home is lost, the task starts without the data.
+    #[default]
+    Prefer,
+    /// The volume moves on a drain. If it cannot, or its home is lost, the task waits.
+    Follow,
+    /// The volume moves only by request, and the task waits for its home.
+    Stay,
+}
+
+impl VolumePolicy {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Any => "any",
+            Self::Prefer => "prefer",
+            Self::Follow => "follow",
+            Self::Stay => "stay",
+        }
+    }
+}
+
+impl fmt::Display for VolumePolicy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+/// The text is not the name of a policy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("expected prefer, follow, stay or any")]
+pub struct ParseVolumePolicyError;
+
+impl FromStr for VolumePolicy {
+    type Err = ParseVolumePolicyError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let mut all = [Self::Any, Self::Prefer, Self::Follow, Self::Stay].into_iter();
+        all.find(|policy| policy.as_str() == text)
+            .ok_or(ParseVolumePolicyError)
+    }
+}

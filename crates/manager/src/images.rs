@@ -105,7 +105,7 @@ fn copy_targets(state: &State, id: &str) -> Vec<NodeId> {
 }
 
 /// Orders the nodes differently for each image, which spreads the copies (rendezvous hashing with FNV-1a).
-fn rank(node: NodeId, id: &str) -> u64 {
+pub(crate) fn rank(node: NodeId, id: &str) -> u64 {
     let bytes = node.as_str().bytes().chain(id.bytes());
     bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)

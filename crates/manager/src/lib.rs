@@ -31,7 +31,7 @@ mod schedule;
 mod testing;
 mod volumes;
 
-pub use cluster::{Missing, NoQuorum};
+pub use cluster::{ImageGrant, ImageRead, Missing, NoQuorum};
 pub use control::{
     ClusterSettings, Control, ControlError, DryRun, Rotation, Unavailable, new_unlock_key,
 };

@@ -23,7 +23,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     clock::Clock,
-    cluster::{self, MemberAddress, NoQuorum, Port, TlsPeers},
+    cluster::{self, ImageRead, MemberAddress, NoQuorum, Port, TlsPeers},
     control::{Claims, Control},
     dispatch::{self, Caller, SessionEnd, reports},
     hub::Hub,
@@ -242,12 +242,27 @@ impl Manager {
         })
     }
 
-    /// Serves a connection on the cluster port to its end, except for requests to the API.
+    /// Serves a connection on the cluster port to its end, except for API and image requests.
     pub fn serve(&self, incoming: Incoming) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             tokio::select! {
                 () = self.0.port.serve(incoming) => {}
                 () = self.0.stop.cancelled() => {}
+            }
+        })
+    }
+
+    /// Serves a connection with [`Purpose::Image`]. Returns the request if this node's image store must answer it.
+    pub fn serve_image(&self, caller: NodeId, stream: Stream) -> BoxFuture<'_, Option<ImageRead>> {
+        Box::pin(async move {
+            let served = cluster::serve_image(&self.0.port, self.0.node, caller, stream);
+            match self.0.stop.run_until_cancelled(served).await? {
+                Ok(read) => read,
+                Err(error) => {
+                    let error = crate::error_chain(&error);
+                    tracing::debug!(node.id = %caller, error, "failed to serve an image request");
+                    None
+                }
             }
         })
     }

@@ -21,6 +21,7 @@ use shoal_engine::{
     Ending, Engine, Registration,
     container::stop_signal,
     datapath::{HostPort, PortUser},
+    image::peer::PeerServer,
 };
 use shoal_transport::dial::Dialer;
 use shoal_types::{
@@ -34,6 +35,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, info_span, warn};
 
 use crate::{
+    images::ClusterImages,
     network,
     reply::{self, Serve},
     saved::Saved,
@@ -65,6 +67,7 @@ pub struct Agent {
 struct Inner {
     engine: Engine,
     context: Arc<WorkerContext>,
+    image_server: PeerServer,
     name_servers: fn() -> io::Result<Vec<SocketAddr>>,
     saved: Saved,
     description: watch::Sender<NodeDescription>,
@@ -113,6 +116,7 @@ impl Agent {
         let taken = watch::Sender::default();
         let context = WorkerContext {
             engine: config.engine.clone(),
+            images: ClusterImages::new(config.engine.images().clone()),
             taken: taken.subscribe(),
             assignments: assignments.subscribe(),
             loaded,
@@ -121,6 +125,7 @@ impl Agent {
             saved: saved.clone(),
         };
         let inner = Arc::new(Inner {
+            image_server: PeerServer::new(config.engine.images().clone()),
             engine: config.engine,
             context: Arc::new(context),
             name_servers: config.name_servers,
@@ -172,8 +177,16 @@ impl Agent {
     pub fn join(&self, node: NodeId, dialer: Dialer, serve: Serve) {
         self.inner.is_suspended.store(false, Ordering::Relaxed);
         let (engine, back) = (self.inner.engine.clone(), dialer.clone());
+        let images = self.image_server();
         let on_request = move |ticket, open: Open| {
-            let reply = reply::answer(engine.clone(), back.clone(), serve.clone(), ticket, open);
+            let reply = reply::answer(
+                engine.clone(),
+                images.clone(),
+                back.clone(),
+                serve.clone(),
+                ticket,
+                open,
+            );
             tokio::spawn(reply.in_current_span());
         };
         let session = Session {
@@ -184,6 +197,7 @@ impl Agent {
             assignments: self.inner.assignments.clone(),
             applied: self.inner.applied.subscribe(),
             serve: Box::new(on_request),
+            image_dialer: self.inner.context.images.dialer.clone(),
             last_error: self.inner.trouble.clone(),
         };
         let session = tokio::spawn(
@@ -263,6 +277,11 @@ impl Agent {
 
     pub fn engine(&self) -> &Engine {
         &self.inner.engine
+    }
+
+    /// Returns the server that sends this node's images to other nodes.
+    pub fn image_server(&self) -> PeerServer {
+        self.inner.image_server.clone()
     }
 
     pub fn description(&self) -> NodeDescription {

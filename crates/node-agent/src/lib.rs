@@ -10,6 +10,7 @@ mod description;
 #[doc(hidden)]
 pub mod for_simulation;
 
+mod images;
 mod network;
 mod pass;
 mod reply;

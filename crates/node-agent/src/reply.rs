@@ -1,9 +1,13 @@
-//! Answers a manager's request for a task's logs or for the container API, on a new connection.
+//! Answers a manager's request for a task's logs, the container API or an image, on a new connection.
 
 use std::{sync::Arc, time::Duration};
 
 use futures_util::StreamExt;
-use shoal_engine::{Engine, runtime::Stream as Output};
+use shoal_engine::{
+    Engine,
+    image::peer::{Access, PeerError, PeerServer},
+    runtime::Stream as Output,
+};
 use shoal_transport::{
     dial::{DialError, Dialer},
     session::{self, SendError},
@@ -30,6 +34,8 @@ enum ReplyError {
     Timeout,
     #[error(transparent)]
     Send(#[from] SendError),
+    #[error(transparent)]
+    Image(#[from] PeerError),
 }
 
 /// Serves API requests on a stream, in the background.
@@ -37,12 +43,25 @@ pub type Serve = Arc<dyn Fn(Stream) + Send + Sync>;
 
 /// Connects to the manager that issued `ticket`, and serves `open`. There is no retry: a manager that still needs the
 /// stream requests it again.
-pub(crate) async fn answer(engine: Engine, dialer: Dialer, serve: Serve, ticket: u64, open: Open) {
+pub(crate) async fn answer(
+    engine: Engine,
+    images: PeerServer,
+    dialer: Dialer,
+    serve: Serve,
+    ticket: u64,
+    open: Open,
+) {
     match open {
         Open::Logs { task, options } => {
             if let Err(error) = send_logs(&engine, &dialer, ticket, task, options).await {
                 let error = error_chain(&error);
                 debug!(task.id = %task, error, "failed to send task logs to the manager");
+            }
+        }
+        Open::Image { image } => {
+            if let Err(error) = send_image(&images, &dialer, ticket, &image).await {
+                let error = error_chain(&error);
+                debug!(image, error, "failed to send an image to the manager");
             }
         }
         Open::Containers => match dial_back(&dialer, ticket).await {
@@ -63,6 +82,18 @@ async fn dial_back(dialer: &Dialer, ticket: u64) -> Result<Stream, ReplyError> {
     let dial = dialer.dial_for(Purpose::Reply { ticket });
     let stream = time::timeout(DIAL_TIMEOUT, dial).await;
     Ok(stream.map_err(|_elapsed| ReplyError::Timeout)??)
+}
+
+async fn send_image(
+    images: &PeerServer,
+    dialer: &Dialer,
+    ticket: u64,
+    image: &str,
+) -> Result<(), ReplyError> {
+    let stream = dial_back(dialer, ticket).await?;
+    Ok(images
+        .serve(image, Access::Stored, Box::new(stream))
+        .await?)
 }
 
 async fn send_logs(

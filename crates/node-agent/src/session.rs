@@ -130,6 +130,8 @@ pub(crate) struct Session {
     pub(crate) applied: watch::Receiver<Generation>,
     /// Starts serving a manager's request for logs or the container API. Must not block.
     pub(crate) serve: Box<dyn Fn(u64, Open) + Send + Sync>,
+    /// Holds the dialer while the session's manager serves images.
+    pub(crate) image_dialer: watch::Sender<Option<Dialer>>,
     /// The last session error, while there is no session.
     pub(crate) last_error: Arc<Mutex<Option<String>>>,
 }
@@ -177,6 +179,7 @@ impl Session {
         &mut self,
         backoff: &mut Backoff,
     ) -> Result<std::convert::Infallible, SessionError> {
+        self.image_dialer.send_replace(None);
         let stream = self.dialer.dial().await?;
         let (mut to_manager, mut from_manager) =
             session::open::<AgentMessage, ManagerMessage, _>(stream);
@@ -298,6 +301,9 @@ impl Session {
             ManagerMessage::Refused { reason } => return Err(SessionError::Refused(reason)),
             ManagerMessage::Elsewhere { leader } => return Err(self.elsewhere(leader)),
             ManagerMessage::Open { ticket, open } => (self.serve)(ticket, open),
+            ManagerMessage::ServesImages => {
+                self.image_dialer.send_replace(Some(self.dialer.clone()));
+            }
             ManagerMessage::Welcome { .. } => {}
         }
         Ok(())
@@ -398,6 +404,7 @@ mod tests {
             assignments,
             applied: watch::channel(Generation(0)).1,
             serve: Box::new(|ticket, open| panic!("{ticket}: {open:?}")),
+            image_dialer: watch::Sender::new(None),
             last_error: Arc::default(),
         };
         (

@@ -102,11 +102,11 @@ impl Dialer {
         self.dial_for(Purpose::Session).await
     }
 
-    /// Opens a connection for `purpose`, trying the managers in turn. A reply goes only to the
+    /// Opens a connection for `purpose`, trying the managers in turn. A reply or an image request goes only to the
     /// manager that holds the session.
     pub async fn dial_for(&self, purpose: Purpose) -> Result<Stream, DialError> {
         let routes = match purpose {
-            Purpose::Reply { .. } => {
+            Purpose::Reply { .. } | Purpose::Image => {
                 let session = self.session.lock().clone();
                 vec![session.ok_or(DialError::NoSession)?]
             }
@@ -132,6 +132,25 @@ impl Dialer {
             DialError::NoneHere
         } else {
             DialError::Unreachable(failures)
+        })
+    }
+
+    /// Opens a connection to one manager, within this process if it runs on this node.
+    pub async fn dial_manager(
+        &self,
+        peer: &ManagerPeer,
+        purpose: Purpose,
+    ) -> Result<Stream, DialError> {
+        let route = match &self.remote {
+            Some(remote) if remote.tls.credentials().identity().node != peer.node => {
+                Route::Remote(peer.clone())
+            }
+            _ => Route::Local,
+        };
+        let connected = self.connect(&route, purpose).await;
+        connected.map_err(|failure| match failure {
+            Some(failure) => DialError::Unreachable(vec![failure]),
+            None => DialError::NoneHere,
         })
     }
 

@@ -25,7 +25,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Duplex for T {}
 pub type Stream = Box<dyn Duplex>;
 
 /// Writes one message as a frame and flushes it.
-pub(crate) async fn write_frame<T: Serialize>(
+pub async fn write_frame<T: Serialize>(
     stream: &mut (impl AsyncWrite + Unpin),
     message: &T,
 ) -> Result<(), SendError> {
@@ -38,7 +38,7 @@ pub(crate) async fn write_frame<T: Serialize>(
 }
 
 /// Reads one message of at most `limit` bytes; `None` when the stream ends before it begins.
-pub(crate) async fn read_frame<T: DeserializeOwned>(
+pub async fn read_frame<T: DeserializeOwned>(
     stream: &mut (impl AsyncRead + Unpin),
     limit: usize,
 ) -> Result<Option<T>, ReceiveError> {

@@ -19,6 +19,7 @@ use crate::{
 
 mod assignments;
 mod changes;
+mod images;
 
 pub use self::{
     assignments::{
@@ -26,6 +27,7 @@ pub use self::{
         PublishedPort,
     },
     changes::{AssignmentChanges, ChangesError, NetworkChange},
+    images::{ImageAnswer, ImageRequest, ImageSource},
 };
 
 /// The first frame of a connection on the cluster port, which selects its protocol.
@@ -47,6 +49,8 @@ pub enum Purpose {
     Member,
     /// One [`Farewell`] and its [`MemberAnswer`]. Managers of release 0.1.0 refuse it.
     Farewell,
+    /// One [`ImageRequest`] and its [`ImageAnswer`]. Sent only after [`ManagerMessage::ServesImages`].
+    Image,
 }
 
 /// A separate connection for one class of Raft messages, so that they do not wait behind others.
@@ -157,6 +161,8 @@ pub enum Open {
     Logs { task: TaskId, options: LogOptions },
     /// The node's container API, over HTTP. Agents of release 0.1.0 do not support this.
     Containers,
+    /// One request to the node's image store, for this image only. Needs the feature level `DATA`.
+    Image { image: String },
 }
 
 /// Selects the records of a task's output.
@@ -219,4 +225,6 @@ pub enum ManagerMessage {
     Open { ticket: u64, open: Open },
     /// This manager is not the leader. Reconnect to `leader`, if it is known.
     Elsewhere { leader: Option<ManagerPeer> },
+    /// This manager accepts [`Purpose::Image`]. It follows the first `Welcome` if the agent supports the feature level `DATA`.
+    ServesImages,
 }

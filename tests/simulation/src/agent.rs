@@ -341,7 +341,7 @@ impl World {
                 self.agent(host).preferred = leader;
                 self.session_ends(host, known);
             }
-            ManagerMessage::Open { .. } => {}
+            ManagerMessage::Open { .. } | ManagerMessage::ServesImages => {}
         }
     }
 

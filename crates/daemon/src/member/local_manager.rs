@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use shoal_engine::image::peer::PeerServer;
 use shoal_manager::Manager;
 use shoal_node_agent::Serve;
 use shoal_transport::{
@@ -13,10 +14,13 @@ use tokio::{sync::watch, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, info_span, warn};
 
+use super::images;
+
 pub(super) struct LocalManager {
     pub(super) manager: Manager,
     /// `false` while the manager's request to join the Raft group is unanswered.
     pub(super) is_confirmed: bool,
+    image_server: PeerServer,
     stop: CancellationToken,
     tasks: Vec<JoinHandle<()>>,
 }
@@ -27,6 +31,7 @@ impl LocalManager {
         manager: Manager,
         port: Option<ClusterListener>,
         serve_api: Serve,
+        image_server: PeerServer,
         failure: watch::Sender<Option<String>>,
     ) -> Self {
         let stop = CancellationToken::new();
@@ -36,12 +41,14 @@ impl LocalManager {
             failure.send_replace(Some(error_chain(&error)));
         })];
         if let Some(port) = port {
-            let serving = port.run(handler(manager.clone(), serve_api), stop.clone());
+            let handler = handler(manager.clone(), serve_api, image_server.clone());
+            let serving = port.run(handler, stop.clone());
             tasks.push(tokio::spawn(serving.instrument(info_span!("cluster_port"))));
         }
         Self {
             manager,
             is_confirmed: true,
+            image_server,
             stop,
             tasks,
         }
@@ -50,11 +57,18 @@ impl LocalManager {
     /// Returns a dialer that reaches this manager without the network.
     pub(super) fn serve_in_process(&mut self) -> Dialer {
         let (dialer, mut listener) = dial::local();
-        let manager = self.manager.clone();
+        let (manager, server) = (self.manager.clone(), self.image_server.clone());
         let accept = async move {
             while let Some((purpose, stream)) = listener.accept().await {
-                let manager = manager.clone();
-                let serving = async move { manager.serve_local(purpose, stream).await };
+                let (manager, server) = (manager.clone(), server.clone());
+                let serving = async move {
+                    if purpose == Purpose::Image {
+                        let node = manager.node();
+                        images::serve(manager, server, node, stream).await;
+                    } else {
+                        manager.serve_local(purpose, stream).await;
+                    }
+                };
                 tokio::spawn(serving.in_current_span());
             }
         };
@@ -74,9 +88,21 @@ impl LocalManager {
     }
 }
 
-fn handler(manager: Manager, serve_api: Serve) -> Arc<dyn Fn(Incoming) + Send + Sync> {
+fn handler(
+    manager: Manager,
+    serve_api: Serve,
+    server: PeerServer,
+) -> Arc<dyn Fn(Incoming) + Send + Sync> {
     Arc::new(move |incoming: Incoming| {
-        if incoming.purpose != Purpose::Api {
+        if let (Purpose::Image, Some(caller)) = (incoming.purpose, incoming.identity) {
+            let serving = images::serve(
+                manager.clone(),
+                server.clone(),
+                caller.node,
+                incoming.stream,
+            );
+            tokio::spawn(serving.in_current_span());
+        } else if incoming.purpose != Purpose::Api {
             let manager = manager.clone();
             tokio::spawn(async move { manager.serve(incoming).await }.in_current_span());
         } else if manager.may_use_api(&incoming) {

@@ -5,6 +5,7 @@
 mod autolock;
 mod connector;
 mod error;
+mod images;
 mod leave;
 mod local_manager;
 mod reconcile;

@@ -243,7 +243,8 @@ impl Member {
         }
         let manager = Manager::open(config).await?;
         let (serve_api, failure) = (self.parts.serve_api.clone(), self.parts.failure.clone());
-        Ok(LocalManager::new(manager, port, serve_api, failure))
+        let images = self.parts.agent.image_server();
+        Ok(LocalManager::new(manager, port, serve_api, images, failure))
     }
 
     /// Makes an opened manager available to this node's API and agent.

@@ -126,13 +126,18 @@ impl Container {
             let error = shoal_types::text::without_error_numbers(&error_chain(&error));
             StepError::Permanent(format!("No such image: {name}: {error}"))
         })?;
-        if self.tools.events.is_new_pull(name, began) {
-            let labels = image_labels(Some(&pulled));
-            self.events.emit(EventKind::Pulled { labels });
-        }
+        self.report_pull(name, &pulled, began);
         // If the image was removed since the pull, the next attempt pulls it again.
         let lease = images.lease(pulled.id.as_str(), id).await;
         lease.map_err(StepError::transient)
+    }
+
+    /// Emits the event for a pull that started at `began`, unless a concurrent pull of `name` has emitted it.
+    pub fn report_pull(&self, name: &str, image: &Image, began: Instant) {
+        if self.tools.events.is_new_pull(name, began) {
+            let labels = image_labels(Some(image));
+            self.events.emit(EventKind::Pulled { labels });
+        }
     }
 
     /// Creates the container and the sources of its mounts, without starting it. Call [`Self::attach`] afterwards.

@@ -6,6 +6,8 @@
 pub(crate) mod address;
 mod exit_probe;
 mod farewell;
+mod image_sources;
+mod images;
 mod join;
 mod member;
 pub(crate) mod no_quorum;
@@ -16,14 +18,19 @@ mod quorum;
 mod roles;
 mod serve;
 
-pub use self::no_quorum::{Missing, NoQuorum};
 pub(crate) use self::{
     address::{MemberAddress, leader},
     farewell::answer as answer_farewell,
+    images::serve as serve_image,
     member::answer as answer_member,
     peers::TlsPeers,
     port::{Port, is_manager},
     quorum::watch as watch_quorum,
     roles::run as keep_roles,
     serve::{check_revoked, log_session},
+};
+pub use self::{
+    image_sources::ImageGrant,
+    images::ImageRead,
+    no_quorum::{Missing, NoQuorum},
 };

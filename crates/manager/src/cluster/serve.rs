@@ -64,8 +64,8 @@ impl Port {
             (Purpose::Farewell, Some(caller)) => {
                 farewell::serve(self, &caller, remote, stream).await
             }
-            // The daemon serves API connections itself.
-            (Purpose::Api, _) | (_, None) => Err(CallError::Unauthorised),
+            // The daemon serves API and image connections itself.
+            (Purpose::Api | Purpose::Image, _) | (_, None) => Err(CallError::Unauthorised),
         };
         if let Err(error) = result {
             tracing::debug!(

@@ -10,6 +10,7 @@ use shoal_raft_store::{State, Store};
 use shoal_transport::session::{self, ReceiveError, Receiver, SendError, Sender};
 use shoal_types::{
     Generation, NodeId,
+    format::FeatureLevel,
     object::{Config, NodeDescription, NodeState, Secret, Task},
     spec::{PortConfig, PublishMode},
     wire::{
@@ -146,6 +147,7 @@ async fn welcome<S: AsyncRead + AsyncWrite>(
     let state = store.state();
     let known = state.node(&node);
     let was_down = known.is_some_and(|known| known.status.state == NodeState::Down);
+    let supports_images = description.extensions.feature_level >= FeatureLevel::DATA;
     // Stored only now, because a refused agent's description may be another machine's.
     if known.is_some_and(|known| known.description != description) {
         hub.reports.add_description(node, description);
@@ -157,6 +159,9 @@ async fn welcome<S: AsyncRead + AsyncWrite>(
         .ok_or(SessionEnd::Superseded)?;
     let period = hub.sessions.heartbeat_period(&store.state());
     to_agent.send(&welcome_for(period)).await?;
+    if supports_images {
+        to_agent.send(&ManagerMessage::ServesImages).await?;
+    }
     Ok((session, period))
 }
 

@@ -34,6 +34,7 @@ use crate::{network, saved::Saved, session::Outbox};
 /// The parts of the node that all workers share.
 pub(crate) struct WorkerContext {
     pub(crate) engine: shoal_engine::Engine,
+    pub(crate) images: crate::images::ClusterImages,
     pub(crate) outbox: Arc<Outbox>,
     pub(crate) description: watch::Receiver<NodeDescription>,
     pub(crate) saved: Saved,

@@ -90,6 +90,7 @@ pub(super) fn admit(
         | Purpose::Renew
         | Purpose::Session
         | Purpose::Reply { .. }
+        | Purpose::Image
         | Purpose::Farewell => false,
     };
     if for_managers && identity.role != Role::Manager {

@@ -11,10 +11,11 @@ use shoal_engine::{
     runtime::{ContainerFile, Phase},
 };
 use shoal_types::{TaskState, object::Task, text::error_chain};
-use tokio::sync::watch;
-use tracing::warn;
+use tokio::{sync::watch, time::Instant};
+use tracing::{info, warn};
 
 use super::{Assignment, Worker};
+use crate::images::FetchError;
 use crate::task::{
     blueprint,
     files::{self, FilesError},
@@ -97,9 +98,7 @@ impl Worker {
             };
             reason.send_if_modified(|last| std::mem::replace(last, now) != *last);
         });
-        let spec = &task.spec.container;
-        let auth = spec.registry_auth.as_deref();
-        let mut pull = pin!(self.container.image(&spec.image, auth, progress));
+        let mut pull = pin!(self.lease_image(task, progress));
         loop {
             // Cancel-safe: the pull is polled again, and the reason stays in its channel.
             tokio::select! {
@@ -110,6 +109,42 @@ impl Worker {
                 }
             }
         }
+    }
+
+    /// Leases the task's image, and gets it first if needed. A cluster image comes only from other nodes. A registry's
+    /// image comes from the manager that pulls it for the cluster, or else from the registry.
+    async fn lease_image(&self, task: &Task, progress: ProgressSink) -> Result<Lease, StepError> {
+        let (images, spec) = (&self.context.images, &task.spec.container);
+        let name = spec.image.as_str();
+        let is_cluster_image = task.spec.cluster_image().is_some();
+        let is_missing = self.context.engine.images().get(name).is_err();
+        if is_missing && (is_cluster_image || images.can_pull(name)) {
+            let began = Instant::now();
+            match images.fetch(name, progress.clone()).await {
+                Ok(image) => self.container.report_pull(name, &image, began),
+                Err(error) if is_cluster_image => {
+                    let error = error_chain(&error);
+                    return Err(StepError::Transient(format!(
+                        "failed to fetch image {name}: {error}"
+                    )));
+                }
+                Err(FetchError::NoSource) => {}
+                Err(error) => {
+                    let error = error_chain(&error);
+                    info!(
+                        image = name,
+                        error, "failed to pull the image through a manager; pulling it directly"
+                    );
+                }
+            }
+        }
+        if is_cluster_image {
+            let store = self.context.engine.images();
+            let lease = store.lease(name, self.container.id().as_str()).await;
+            return lease.map_err(StepError::transient);
+        }
+        let auth = spec.registry_auth.as_deref();
+        self.container.image(name, auth, progress).await
     }
 
     /// Resolves `host-gateway` to the node's address in the first of the task's networks that has one.

@@ -1,0 +1,202 @@
+//! Decides which images a node may read, and from which nodes.
+
+use rand::{Rng, seq::SliceRandom as _};
+use shoal_raft_store::State;
+use shoal_types::{
+    NodeId,
+    format::FeatureLevel,
+    image::digest_of,
+    object::{Node, NodeState},
+    wire::{ImageSource, ManagerPeer},
+};
+
+use crate::images::{holders, is_copy_target, rank};
+
+/// The maximum number of sources in an answer.
+const MAX_SOURCES: usize = 16;
+
+/// The kind of image that a node may read.
+#[derive(Clone, PartialEq, Eq)]
+pub enum ImageGrant {
+    /// A cluster image, which its holders serve.
+    Cluster,
+    /// A registry's image, which a manager pulls with the credentials of the node's task.
+    Registry { auth: Option<String> },
+}
+
+/// Returns a grant if an active task on `node` uses `image`, or if the node is asked to keep a copy of it.
+pub(super) fn grant(state: &State, node: NodeId, image: &str) -> Option<ImageGrant> {
+    state.node(&node)?;
+    let id = digest_of(image)?;
+    let mut tasks = state.tasks_on(node);
+    let task = tasks.find(|task| task.desired.wants_run() && task.spec.container.image == image);
+    match task {
+        Some(task) if task.spec.cluster_image().is_some() => Some(ImageGrant::Cluster),
+        _ if is_copy_target(state, node, id) => Some(ImageGrant::Cluster),
+        Some(task) => {
+            let auth = task.spec.container.registry_auth.clone();
+            Some(ImageGrant::Registry { auth })
+        }
+        None => None,
+    }
+}
+
+/// Returns the nodes from which `caller` should fetch the image with this digest. `leader` relays for workers.
+pub(super) fn sources(
+    state: &State,
+    caller: NodeId,
+    digest: &str,
+    grant: &ImageGrant,
+    leader: NodeId,
+    rng: &mut impl Rng,
+) -> Vec<ImageSource> {
+    let mut nodes: Vec<&Node> = Vec::new();
+    match grant {
+        ImageGrant::Cluster => {
+            let holders = holders(state, digest);
+            nodes.extend(holders.iter().filter_map(|id| Some(&**state.node(id)?)));
+            // The shuffle spreads the load. Nodes that are down are kept, so that an error names them.
+            nodes.shuffle(rng);
+            nodes
+                .sort_by_key(|node| (node.status.state == NodeState::Down, node.manager.is_none()));
+        }
+        ImageGrant::Registry { .. } => nodes.extend(puller(state, caller, digest)),
+    }
+    let relay = state.node(&leader).and_then(|node| address(node));
+    let others = nodes.into_iter().filter(|node| node.id != caller);
+    let sources = others.filter_map(|node| {
+        Some(ImageSource {
+            node: node.id,
+            hostname: node.description.hostname.clone(),
+            via: address(node).or_else(|| relay.clone())?,
+        })
+    });
+    sources.take(MAX_SOURCES).collect()
+}
+
+/// Returns the manager that pulls a registry's image for all nodes with the platform of `caller`.
+fn puller<'a>(state: &'a State, caller: NodeId, digest: &str) -> Option<&'a Node> {
+    if !state.supports(FeatureLevel::DATA) {
+        return None;
+    }
+    let platform = &state.node(&caller)?.description.platform;
+    let managers = state.nodes().filter(|node| {
+        node.manager.is_some()
+            && node.status.state == NodeState::Ready
+            && node.description.platform == *platform
+    });
+    let chosen = managers.min_by_key(|node| rank(node.id, digest))?;
+    Some(&**chosen)
+}
+
+fn address(node: &Node) -> Option<ManagerPeer> {
+    let addr = node.manager.as_ref()?.addr.clone();
+    Some(ManagerPeer {
+        node: node.id,
+        addr,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::{SeedableRng as _, rngs::StdRng};
+    use shoal_raft_store::StoredObject;
+    use shoal_types::{
+        Desired, RaftId, Version,
+        image::CopyStatus,
+        object::{ManagerStatus, Task},
+    };
+
+    use super::*;
+    use crate::testing::{self, node_id};
+
+    const DIGEST: &str = "sha256:1";
+    const IMAGE: &str = "app:1@sha256:1";
+
+    /// Returns managers 1 to 3 and workers 4 to 6, with one task on node 6.
+    fn cluster(edit_node: impl Fn(u32, &mut Node), edit_task: impl FnOnce(&mut Task)) -> State {
+        let nodes = (1..=6).map(|n| {
+            let mut node = testing::node(n);
+            node.description.extensions.feature_level = FeatureLevel::DATA;
+            node.manager = (n <= 3).then(|| ManagerStatus {
+                raft: RaftId(n.into()),
+                addr: format!("10.0.0.{n}:2377"),
+            });
+            edit_node(n, &mut node);
+            StoredObject::Node((None, Some(node.into())))
+        });
+        let mut task = testing::task(1, 1);
+        let mut spec = testing::task_spec();
+        IMAGE.clone_into(&mut spec.container.image);
+        (task.spec, task.node) = (spec.into(), Some(node_id(6)));
+        edit_task(&mut task);
+        State::restore(
+            Version(1),
+            nodes.chain([StoredObject::Task((None, Some(task.into())))]),
+        )
+    }
+
+    /// Returns each source with the manager that serves it.
+    fn routes(state: &State, caller: u32, grant: &ImageGrant) -> Vec<(NodeId, NodeId)> {
+        let mut rng = StdRng::seed_from_u64(1);
+        let sources = sources(state, node_id(caller), DIGEST, grant, node_id(1), &mut rng);
+        sources
+            .iter()
+            .map(|source| (source.node, source.via.node))
+            .collect()
+    }
+
+    #[test]
+    fn a_node_may_read_only_the_images_of_its_active_tasks() {
+        let state = cluster(|_, _| {}, |_| {});
+        assert!(grant(&state, node_id(6), IMAGE) == Some(ImageGrant::Registry { auth: None }));
+        assert!(grant(&state, node_id(5), IMAGE).is_none());
+        assert!(grant(&state, node_id(6), "app:1@sha256:2").is_none());
+        let stopped = cluster(|_, _| {}, |task| task.desired = Desired::Shutdown);
+        assert!(grant(&stopped, node_id(6), IMAGE).is_none());
+    }
+
+    #[test]
+    fn live_managers_come_first_and_the_leader_relays_for_workers() {
+        let edit = |n: u32, node: &mut Node| {
+            if [2, 3, 4, 6].contains(&n) {
+                let images = &mut node.description.extensions.images;
+                images.insert(DIGEST.to_owned(), CopyStatus::Present);
+            }
+            if n == 2 {
+                node.status.state = NodeState::Down;
+            }
+        };
+        let expected = [(3, 3), (4, 1), (2, 2)].map(|(node, via)| (node_id(node), node_id(via)));
+        assert_eq!(
+            routes(&cluster(edit, |_| {}), 6, &ImageGrant::Cluster),
+            expected
+        );
+    }
+
+    #[test]
+    fn one_manager_pulls_for_all_nodes_of_its_platform() {
+        let registry = ImageGrant::Registry { auth: None };
+        let edit = |n: u32, node: &mut Node| {
+            if n == 4 {
+                "aarch64".clone_into(&mut node.description.platform.architecture);
+            }
+        };
+        let state = cluster(edit, |_| {});
+        let chosen = routes(&state, 6, &registry);
+        assert_eq!(chosen.len(), 1);
+        for n in 1..=5 {
+            let pulls_itself = n == 4 || node_id(n) == chosen[0].0;
+            let expected = if pulls_itself {
+                Vec::new()
+            } else {
+                chosen.clone()
+            };
+            assert_eq!(routes(&state, n, &registry), expected);
+        }
+        let old = |_: u32, node: &mut Node| {
+            node.description.extensions.feature_level = FeatureLevel::BASE
+        };
+        assert!(routes(&cluster(old, |_| {}), 6, &registry).is_empty());
+    }
+}

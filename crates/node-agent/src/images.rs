@@ -1,0 +1,147 @@
+//! Fetches images from other nodes, through the managers.
+
+use std::{io, sync::Arc, time::Duration};
+
+use futures_util::future::BoxFuture;
+use shoal_engine::image::{
+    Image, ImageStore, ProgressSink,
+    peer::{self, Peer, PeerStream},
+};
+use shoal_transport::{
+    dial::{DialError, Dialer},
+    session::{ReceiveError, SendError},
+    stream::{Stream, read_frame, write_frame},
+};
+use shoal_types::{
+    text::error_chain,
+    wire::{ImageAnswer, ImageRequest, ImageSource, Purpose},
+};
+use tokio::{sync::watch, time::timeout};
+
+/// The time to wait for a session, and for the leader's list of sources.
+const SOURCES_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_ANSWER_BYTES: usize = 64 << 10;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FetchError {
+    #[error("timed out asking the leader which nodes have the image")]
+    Timeout,
+    #[error(transparent)]
+    Dial(#[from] DialError),
+    #[error(transparent)]
+    Send(#[from] SendError),
+    #[error(transparent)]
+    Receive(#[from] ReceiveError),
+    #[error("the manager sent no valid answer")]
+    NoAnswer,
+    #[error("the manager refused the request: {reason}")]
+    Refused { reason: String },
+    #[error("no other node has the image: build or load it again on a manager")]
+    NoSource,
+    #[error(transparent)]
+    Transfer(#[from] peer::FetchError),
+}
+
+/// The images of the other nodes. Clones share their state.
+#[derive(Clone)]
+pub(crate) struct ClusterImages {
+    store: ImageStore,
+    /// Set while the agent has a session with a leader that serves images.
+    pub(crate) dialer: watch::Sender<Option<Dialer>>,
+}
+
+impl ClusterImages {
+    pub(crate) fn new(store: ImageStore) -> Self {
+        let dialer = watch::Sender::new(None);
+        Self { store, dialer }
+    }
+
+    /// Returns whether a manager can be asked to pull this image from its registry.
+    pub(crate) fn can_pull(&self, reference: &str) -> bool {
+        self.dialer.borrow().is_some() && peer::is_shareable(reference)
+    }
+
+    /// Returns the image `reference`, which must include a digest, and fetches it from other nodes if needed. This node
+    /// contacts no registry. Dropping the future cancels the fetch.
+    pub(crate) async fn fetch(
+        &self,
+        reference: &str,
+        progress: ProgressSink,
+    ) -> Result<Arc<Image>, FetchError> {
+        if let Ok(image) = self.store.get(reference) {
+            return Ok(image);
+        }
+        let sources = timeout(SOURCES_TIMEOUT, self.sources(reference)).await;
+        let sources = sources.map_err(|_elapsed| FetchError::Timeout)??;
+        if sources.is_empty() {
+            return Err(FetchError::NoSource);
+        }
+        let peers = sources.iter().map(|source| source as &dyn Peer).collect();
+        Ok(self.store.fetch(reference, peers, progress).await?)
+    }
+
+    async fn sources(&self, reference: &str) -> Result<Vec<Source>, FetchError> {
+        let mut dialers = self.dialer.subscribe();
+        let dialer = dialers
+            .wait_for(Option::is_some)
+            .await
+            .ok()
+            .and_then(|dialer| dialer.clone());
+        let dialer = dialer.ok_or(DialError::NoSession)?;
+        let mut stream = dialer.dial_for(Purpose::Image).await?;
+        let image = reference.to_owned();
+        let ImageAnswer::Sources(nodes) = ask(&mut stream, ImageRequest::Sources { image }).await?
+        else {
+            return Err(FetchError::NoAnswer);
+        };
+        let sources = nodes.into_iter().map(|node| Source {
+            dialer: dialer.clone(),
+            image: reference.to_owned(),
+            node,
+        });
+        Ok(sources.collect())
+    }
+}
+
+async fn ask(stream: &mut Stream, request: ImageRequest) -> Result<ImageAnswer, FetchError> {
+    write_frame(stream, &request).await?;
+    match read_frame::<ImageAnswer>(stream, MAX_ANSWER_BYTES).await? {
+        Some(ImageAnswer::Refused { reason }) => Err(FetchError::Refused { reason }),
+        answer => answer.ok_or(FetchError::NoAnswer),
+    }
+}
+
+/// One node's copy of an image.
+struct Source {
+    dialer: Dialer,
+    image: String,
+    node: ImageSource,
+}
+
+impl Source {
+    async fn open(&self) -> Result<Stream, FetchError> {
+        let mut stream = self
+            .dialer
+            .dial_manager(&self.node.via, Purpose::Image)
+            .await?;
+        let (image, from) = (self.image.clone(), self.node.node);
+        match ask(&mut stream, ImageRequest::Read { image, from }).await? {
+            ImageAnswer::Connected => Ok(stream),
+            _ => Err(FetchError::NoAnswer),
+        }
+    }
+}
+
+impl Peer for Source {
+    fn name(&self) -> &str {
+        &self.node.hostname
+    }
+
+    fn connect(&self) -> BoxFuture<'_, io::Result<Box<dyn PeerStream>>> {
+        Box::pin(async move {
+            let stream = self.open().await;
+            let stream = stream.map_err(|error| io::Error::other(error_chain(&error)))?;
+            Ok(Box::new(stream) as Box<dyn PeerStream>)
+        })
+    }
+}

@@ -104,6 +104,8 @@ extensions! {
         2 => volume_policy: Option<VolumePolicy>, level DATA;
         /// A task starts only after its predecessor is known to have ended.
         3 => single_writer: bool, level DATA;
+        /// The limit up to which the restart delay doubles after early failures. `None` keeps the delay constant.
+        4 => restart_max_delay: Option<std::time::Duration>, level DATA;
     }
 
     /// Extension fields of a [`Task`](crate::object::Task).

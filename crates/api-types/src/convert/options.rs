@@ -11,14 +11,18 @@ use super::error::{Result, SpecError};
 
 const PREFIX: &str = "shoal.";
 
+/// The limit up to which the restart delay doubles while tasks keep failing.
+pub const RESTART_MAX_DELAY: &str = "shoal.restart.max-delay";
+
 /// The labels that are options.
-const KNOWN: &[&str] = &[];
+const KNOWN: &[&str] = &[RESTART_MAX_DELAY];
 
 type Labels = BTreeMap<String, String>;
 
 /// Sets the extension fields of `spec` from its labels.
 pub(super) fn apply(spec: &mut ServiceSpec) -> Result<()> {
     spec.labels.remove(ServiceSpec::RESERVED_LABEL);
+    spec.extensions.restart_max_delay = duration(&spec.labels, RESTART_MAX_DELAY)?;
     Ok(())
 }
 

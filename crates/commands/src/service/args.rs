@@ -135,6 +135,9 @@ pub(crate) struct Common {
     /// Maximum number of times that a task is restarted
     #[arg(long, value_name = "uint", value_parser = uint)]
     pub(crate) restart_max_attempts: Option<u64>,
+    /// Double the restart delay up to this limit while tasks keep failing; 0 keeps it constant (s|m|h)
+    #[arg(long, value_name = "duration")]
+    pub(crate) restart_max_delay: Option<GoDuration>,
     /// Period in which restarts count towards --restart-max-attempts (ns|us|ms|s|m|h)
     #[arg(long, value_name = "duration")]
     pub(crate) restart_window: Option<GoDuration>,

@@ -170,6 +170,7 @@ fn mode(args: &CreateArgs) -> Result<ServiceMode> {
 
 /// Applies the flags that mean the same in `create` and `update`. An omitted flag changes nothing.
 pub(super) fn apply_common(spec: &mut ServiceSpec, common: &Common) {
+    apply_restart_max_delay(spec, common);
     let container = spec.container_mut();
     assign(
         &mut container.command,
@@ -231,6 +232,15 @@ fn apply_resources(task: &mut TaskSpec, common: &Common) {
         assign(&mut resources.swap_bytes, common.memory_swap.map(i64::from));
         assign(&mut resources.memory_swappiness, common.memory_swappiness);
     }
+}
+
+fn apply_restart_max_delay(spec: &mut ServiceSpec, common: &Common) {
+    let label = shoal_api_types::convert::options::RESTART_MAX_DELAY;
+    match common.restart_max_delay {
+        Some(delay) if delay.0 == 0 => spec.labels.remove(label),
+        Some(delay) => spec.labels.insert(label.to_owned(), delay.to_string()),
+        None => None,
+    };
 }
 
 fn apply_restart_policy(task: &mut TaskSpec, common: &Common) {

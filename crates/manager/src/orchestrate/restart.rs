@@ -12,12 +12,15 @@ use super::{
     dirty::is_dirty,
     plan::{Action, ServicePlan},
     slot::{SlotTasks, should_restart},
-    view::{ServiceView, update_order},
+    view::{ServiceView, ran, update_order},
 };
 
 /// How long a successor waits for its predecessor to stop, in addition to the predecessor's grace
 /// period (SwarmKit `defaultOldTaskTimeout`).
 const STOP_TIMEOUT: Duration = Duration::from_mins(1);
+
+/// A task that ran this long resets the restart delay.
+const BACKOFF_RESET: Duration = Duration::from_mins(1);
 
 /// Replaces ended tasks, starts waiting tasks and stops superseded ones. Returns whether a
 /// replacement was created, in which case nothing else may be planned for the slot.
@@ -109,10 +112,24 @@ pub(super) fn successor_start(view: &ServiceView<'_>, task: &Task) -> Timestamp 
     let delay = if is_drained || was_lost {
         Duration::ZERO
     } else {
-        task.spec.restart.delay
+        restart_delay(view, task)
     };
     // A non-zero start time marks a task as a successor.
     Timestamp(view.now.after(delay).0.max(1))
+}
+
+/// Returns the delay after `task` has ended. With a maximum delay, an early failure doubles the delay that `task` itself
+/// waited for.
+fn restart_delay(view: &ServiceView<'_>, task: &Task) -> Duration {
+    let delay = task.spec.restart.delay;
+    let has_failed = matches!(task.status.state, TaskState::Failed | TaskState::Rejected);
+    match view.service.spec.extensions.restart_max_delay {
+        Some(max) if has_failed && !delay.is_zero() && ran(view, task) < BACKOFF_RESET => {
+            let waited = task.not_before.since(task.meta.created_at);
+            waited.saturating_mul(2).min(max).max(delay)
+        }
+        _constant => delay,
+    }
 }
 
 /// The task runs on a drained node, and the service lets a successor start before it stops.

@@ -159,3 +159,35 @@ fn attempts_are_counted_until_one_has_run_for_the_window() {
     assert_eq!(failing(second, Duration::ZERO), first_and_two_attempts);
     assert!(failing(second, second).1);
 }
+
+#[test]
+fn the_delay_doubles_up_to_its_maximum_while_tasks_fail_early() {
+    use TaskState::{Complete, Failed};
+    let mut scene = Scene::replicas(1);
+    scene.edit(|s| s.extensions.restart_max_delay = Some(Duration::from_secs(30)));
+    scene.task(10, 1, 1, TaskState::Running);
+    let mut id = 10;
+    // How a task ends, after how many seconds, and the delay that follows.
+    for (end, seconds, delay) in [
+        (Failed, 1, 5),
+        (Failed, 1, 10),
+        (Failed, 59, 20),
+        (Failed, 1, 30),
+        (Failed, 1, 30),
+        (Failed, 60, 5),
+        (Failed, 1, 10),
+        (Complete, 1, 5),
+    ] {
+        scene.pass_time(Duration::from_secs(seconds));
+        scene.status(id, end);
+        let due = scene.now.after(Duration::from_secs(delay));
+        let successor = Action::Create {
+            slot: TaskSlot::Slot(Slot(1)),
+            desired: Desired::Ready,
+            not_before: due,
+        };
+        assert_eq!(scene.step(id + 10)[1], successor, "{end} after {seconds} s");
+        id += 11;
+        scene.now = due;
+    }
+}

@@ -393,7 +393,7 @@ impl Brain {
                 },
                 Some(service),
             ) => {
-                new_tasks.push(Box::new(Task {
+                let mut task = Box::new(Task {
                     service_name: service.spec.name.clone(),
                     slot,
                     service_labels: service.spec.labels.clone(),
@@ -414,9 +414,16 @@ impl Brain {
                         service.id,
                         service.spec.task.clone(),
                     )
-                }));
+                });
+                let run = service.extensions.runs.active();
+                task.extensions.run = run.map_or(0, |run| run.number);
+                new_tasks.push(task);
                 return;
             }
+            (Action::Run(step), Some(service)) => Change::StepRuns {
+                id: service.id,
+                step,
+            },
             (Action::SetUpdate(update), Some(service)) => Change::SetServiceUpdate {
                 id: service.id,
                 spec_version: service.spec_version,
@@ -444,7 +451,10 @@ impl Brain {
             }
             (Action::Forget { task }, _) => Change::RemoveTask { id: task },
             // A removed service gets no new tasks or updates.
-            (Action::Create { .. } | Action::SetUpdate(_) | Action::Rollback(_), None) => return,
+            (
+                Action::Create { .. } | Action::Run(_) | Action::SetUpdate(_) | Action::Rollback(_),
+                None,
+            ) => return,
         };
         self.push(draft, change);
     }

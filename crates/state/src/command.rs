@@ -7,7 +7,7 @@ use shoal_types::{
     format::{FeatureLevel, variant_since_6, variant_since_data},
     object::{
         AnyNamed, Cluster, Config, ContainerAttachment, Endpoint, Kind, ManagerStatus, Network,
-        NetworkAttachment, Node, NodeDescription, NodeStatus, Secret, Task, UpdateStatus,
+        NetworkAttachment, Node, NodeDescription, NodeStatus, RunStep, Secret, Task, UpdateStatus,
         VolumeClaim,
     },
     spec::{GenericResource, NodeSpec, ServiceSpec},
@@ -202,6 +202,14 @@ pub enum Change {
         generic: Vec<GenericResource>,
         #[serde(serialize_with = "variant_since_data")]
         volumes: Vec<VolumeClaim>,
+    },
+
+    /// Starts, skips or ends a run of a scheduled job. A start is rejected unless it has the next number and a time that
+    /// has not been handled.
+    StepRuns {
+        #[serde(serialize_with = "variant_since_6")]
+        id: ServiceId,
+        step: RunStep,
     },
 }
 

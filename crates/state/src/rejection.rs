@@ -71,6 +71,16 @@ pub enum Rejection {
     },
     #[error("volume {name} was claimed, moved or released in the meantime; try again")]
     VolumeChanged { name: String },
+    #[error(
+        "service {name} has no schedule: to run a job without a schedule again, use \"service update --force\""
+    )]
+    NotScheduled { name: String },
+    #[error(
+        "run {number} of service {name} is still active: wait for it, or set shoal.schedule.overlap=replace"
+    )]
+    RunActive { name: String, number: u64 },
+    #[error("another run of service {name} has just started")]
+    RunOutdated { name: String },
 }
 
 impl Rejection {

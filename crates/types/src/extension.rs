@@ -94,7 +94,10 @@ extensions! {
     }
 
     /// Extension fields of a [`Service`](crate::object::Service).
-    pub struct ServiceExtensions {}
+    pub struct ServiceExtensions {
+        /// The runs of a scheduled job.
+        5 => runs: crate::object::Runs, level DATA;
+    }
 
     /// Extension fields of a [`ServiceSpec`](crate::spec::ServiceSpec).
     pub struct ServiceSpecExtensions {
@@ -106,12 +109,16 @@ extensions! {
         3 => single_writer: bool, level DATA;
         /// The limit up to which the restart delay doubles after early failures. `None` keeps the delay constant.
         4 => restart_max_delay: Option<std::time::Duration>, level DATA;
+        /// The times at which a job runs. Without a schedule, it runs once for each version of the spec.
+        5 => schedule: Option<crate::spec::Schedule>, level DATA;
     }
 
     /// Extension fields of a [`Task`](crate::object::Task).
     pub struct TaskExtensions {
         /// The claimed volumes that the task mounts. They are set when it is assigned.
         1 => volumes: Vec<VolumeClaim>, level DATA;
+        /// The number of the run that the task belongs to; 0 unless its job has a schedule.
+        5 => run: u64, level DATA;
     }
 
     /// Extension fields of a [`TaskSpec`](crate::spec::TaskSpec). Changing one replaces the service's tasks.

@@ -2,6 +2,7 @@
 
 mod meta;
 pub(crate) mod named;
+mod runs;
 pub(crate) mod volume;
 
 use std::{
@@ -27,6 +28,7 @@ use crate::{
 };
 
 pub use self::{meta::Meta, named::*, volume::*};
+pub use runs::{Run, RunOutcome, RunStep, Runs};
 
 /// The settings of the swarm. There is exactly one such object.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

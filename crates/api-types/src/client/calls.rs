@@ -162,6 +162,11 @@ impl Client {
             .decode()
     }
 
+    /// Starts a run of a scheduled job.
+    pub fn run_service(&self, service: &str) -> Call<wire::RunStarted> {
+        self.post(&["services", service, "run"]).decode()
+    }
+
     pub fn remove_service(&self, service: &str) -> Call<()> {
         self.delete(&["services", service])
     }

@@ -1,6 +1,9 @@
 //! Converts the network attachments of a service.
 
-use shoal_types::{NetworkId, spec::NetworkAttachmentSpec};
+use shoal_types::{
+    NetworkId,
+    spec::{NetworkAttachmentSpec, Zone},
+};
 
 use super::error::{Result, SpecError};
 use crate::wire;
@@ -8,6 +11,11 @@ use crate::wire;
 /// Resolves the names and ids that a spec refers to.
 pub trait Resolve {
     fn network(&self, reference: &str) -> Option<NetworkId>;
+
+    /// Looks up a time zone such as `Europe/Berlin`.
+    fn time_zone(&self, _name: &str) -> Option<Zone> {
+        None
+    }
 }
 
 /// Driver options that dockerd interprets itself, and the feature that each one needs. No driver reads any other option of a

@@ -12,6 +12,7 @@ mod mount;
 mod normalize;
 pub mod options;
 mod reference;
+mod schedule;
 mod service;
 mod service_out;
 mod swarm;

@@ -2,7 +2,7 @@
 
 use std::mem::take;
 
-use shoal_types::NetworkId;
+use shoal_types::{NetworkId, spec::Zone};
 
 use super::{
     attachment::Resolve, error::SpecError, service::service_spec, service_out::service_spec_out,
@@ -14,6 +14,11 @@ struct NoNetworks;
 impl Resolve for NoNetworks {
     fn network(&self, _reference: &str) -> Option<NetworkId> {
         None
+    }
+
+    /// Accepts any name, because only the cluster knows its zones, and the normalized spec does not show the rule.
+    fn time_zone(&self, _name: &str) -> Option<Zone> {
+        Some(Zone::default())
     }
 }
 

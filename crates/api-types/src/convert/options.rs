@@ -14,10 +14,23 @@ const PREFIX: &str = "shoal.";
 /// The limit up to which the restart delay doubles while tasks keep failing.
 pub const RESTART_MAX_DELAY: &str = "shoal.restart.max-delay";
 
-/// The labels that are options.
-const KNOWN: &[&str] = &[RESTART_MAX_DELAY];
+pub const SCHEDULE: &str = "shoal.schedule";
+pub const SCHEDULE_LATE: &str = "shoal.schedule.late";
+pub const SCHEDULE_OVERLAP: &str = "shoal.schedule.overlap";
+pub const SCHEDULE_TIMEOUT: &str = "shoal.schedule.timeout";
+pub const SCHEDULE_ZONE: &str = "shoal.schedule.zone";
 
-type Labels = BTreeMap<String, String>;
+/// The labels that are options.
+const KNOWN: &[&str] = &[
+    SCHEDULE,
+    SCHEDULE_LATE,
+    SCHEDULE_OVERLAP,
+    SCHEDULE_TIMEOUT,
+    SCHEDULE_ZONE,
+    RESTART_MAX_DELAY,
+];
+
+pub(super) type Labels = BTreeMap<String, String>;
 
 /// Sets the extension fields of `spec` from its labels.
 pub(super) fn apply(spec: &mut ServiceSpec) -> Result<()> {
@@ -50,12 +63,16 @@ fn nearest(label: &str) -> Option<&'static str> {
 }
 
 /// Returns the error for a bad option. `fix` says which values are valid.
-fn invalid(label: &str, fix: impl Display) -> SpecError {
+pub(super) fn invalid(label: &str, fix: impl Display) -> SpecError {
     SpecError::invalid(format!("Labels.{label}"), format!("invalid {label}: {fix}"))
 }
 
 /// Parses an option that has a fixed set of values.
-fn choice<T: Copy>(labels: &Labels, label: &str, values: &[(&str, T)]) -> Result<Option<T>> {
+pub(super) fn choice<T: Copy>(
+    labels: &Labels,
+    label: &str,
+    values: &[(&str, T)],
+) -> Result<Option<T>> {
     let Some(text) = labels.get(label) else {
         return Ok(None);
     };
@@ -68,7 +85,7 @@ fn choice<T: Copy>(labels: &Labels, label: &str, values: &[(&str, T)]) -> Result
 }
 
 /// Parses an option that is a duration from one second to one year.
-fn duration(labels: &Labels, label: &str) -> Result<Option<Duration>> {
+pub(super) fn duration(labels: &Labels, label: &str) -> Result<Option<Duration>> {
     const RANGE: std::ops::RangeInclusive<Duration> =
         Duration::from_secs(1)..=Duration::from_hours(365 * 24);
     let Some(text) = labels.get(label) else {

@@ -19,6 +19,7 @@ use super::{
     error::{Result, SpecError},
     fields::{dns_name, duration, is_job, only_empty},
     options,
+    schedule::schedule,
     service_out::service_spec_out,
 };
 use crate::wire;
@@ -50,6 +51,13 @@ pub fn service_spec(
     if template.networks.is_empty() {
         template.networks = spec.networks;
     }
+    // Unlimited retries, the default of jobs, would block all later runs of a schedule.
+    if template.restart_policy.is_none() && spec.labels.contains_key(options::SCHEDULE) {
+        template.restart_policy = Some(wire::RestartPolicy {
+            condition: "none".to_owned(),
+            ..wire::RestartPolicy::default()
+        });
+    }
     let mut stored = ServiceSpec {
         name: spec.name,
         labels: spec.labels,
@@ -61,6 +69,7 @@ pub fn service_spec(
         extensions: Default::default(),
     };
     options::apply(&mut stored)?;
+    stored.extensions.schedule = schedule(&stored, resolve)?;
     stored.extensions.client_diff = client_diff::compute(service_spec_out(&stored, false), sent);
     Ok(stored)
 }

@@ -43,12 +43,20 @@ pub fn service(
             }),
         update_status: service.update.as_ref().map(update_status),
         service_status: None,
-        job_status: job.then(|| wire::JobStatus {
-            job_iteration: wire::Version {
-                index: service.spec_version.0,
-            },
-            last_execution: updated(&service.meta),
-        }),
+        job_status: job.then(|| job_status(service)),
+    }
+}
+
+fn job_status(service: &Service) -> wire::JobStatus {
+    if let Some(schedule) = &service.spec.extensions.schedule {
+        return super::schedule::job_status(service, schedule);
+    }
+    wire::JobStatus {
+        job_iteration: wire::Version {
+            index: service.spec_version.0,
+        },
+        last_execution: updated(&service.meta),
+        schedule: None,
     }
 }
 

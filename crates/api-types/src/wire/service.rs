@@ -85,6 +85,31 @@ object! {
     JobStatus {
         job_iteration: Version = "JobIteration";
         last_execution: Time = "LastExecution";
+        /// Shoal's addition, for a job with a schedule. `JobIteration` is then the number of the newest run.
+        schedule: Option<ScheduleStatus> = "Schedule" omitempty;
+    }
+
+    ScheduleStatus {
+        next_run: Time = "NextRun";
+        /// The newest scheduled time that did not start a run.
+        last_skipped: Option<Time> = "LastSkipped" omitempty;
+        /// Oldest first.
+        runs: Vec<JobRun> = "Runs";
+    }
+
+    JobRun {
+        number: u64 = "Number";
+        /// `running`, `succeeded`, `failed`, `timed out`, `replaced` or `no tasks`.
+        state: String = "State";
+        /// Absent if a user started the run.
+        scheduled_at: Option<Time> = "ScheduledAt" omitempty;
+        started_at: Time = "StartedAt";
+        ended_at: Option<Time> = "EndedAt" omitempty;
+    }
+
+    /// The response to `POST /services/{id}/run`.
+    RunStarted {
+        number: u64 = "Number";
     }
 
     /// The ports and virtual IPs that were allocated.
@@ -363,6 +388,12 @@ object! {
         mode: u32 = "Mode" omitempty;
         options: Vec<Vec<String>> = "Options" omitempty;
     }
+}
+
+impl JobRun {
+    pub const RUNNING: &str = "running";
+    pub const SUCCEEDED: &str = "succeeded";
+    pub const FAILED: &str = "failed";
 }
 
 impl ServiceSpec {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use shoal_api_types::wire::{PlacementPreference, Spread};
 
-use super::wait::WaitFlags;
+use super::{schedule::ScheduleFlags, wait::WaitFlags};
 use crate::opts::{
     BadValue, Bytes, FileReference, GoDuration, Mount, NanoCpus, NetworkAttachment, Ports,
     PositiveDuration, ShellWords, Ulimit, float32, generic, int, list, uint,
@@ -143,6 +143,8 @@ pub(crate) struct Common {
     pub(crate) restart_window: Option<GoDuration>,
     #[command(flatten)]
     pub(crate) rollback_config: RollbackFlags,
+    #[command(flatten)]
+    pub(crate) schedule: ScheduleFlags,
     /// Time to wait for a container to stop before killing it (ns|us|ms|s|m|h)
     #[arg(long, value_name = "duration")]
     pub(crate) stop_grace_period: Option<GoDuration>,

@@ -8,6 +8,7 @@ mod pretty;
 mod progress;
 mod ps;
 mod rollout;
+mod schedule;
 mod spec;
 mod unplaced;
 mod update;
@@ -63,6 +64,13 @@ pub(crate) enum ServiceCommand {
         #[arg(value_name = "SERVICE")]
         service: String,
     },
+    /// Start a run of a scheduled job now
+    Run {
+        #[command(flatten)]
+        flags: WaitFlags,
+        #[arg(value_name = "SERVICE")]
+        service: String,
+    },
     /// Set the number of replicas of one or more services
     #[command(override_usage = "shoal service scale SERVICE=REPLICAS [SERVICE=REPLICAS...]")]
     Scale {
@@ -105,6 +113,11 @@ pub(crate) async fn run(session: &Session, command: ServiceCommand) -> Result {
             for_each_name(&services, false, |service| api.remove_service(service)).await
         }
         ServiceCommand::Rollback { flags, service } => rollback(api, &service, flags).await,
+        ServiceCommand::Run { flags, service } => {
+            let number = api.run_service(&service).await?.number;
+            output::line(number.to_string())?;
+            wait(api, &service, flags, Operation::Run(number)).await
+        }
         ServiceCommand::Scale { flags, scales } => scale(api, &scales, flags).await,
         ServiceCommand::Update(args) => update(session, &args).await,
     }

@@ -6,12 +6,12 @@ use jiff::Timestamp;
 use shoal_api_types::{
     client::Client,
     wire::{
-        ContainerSpec, HealthConfig, Map, Placement, ResourceRequirements, Service, UpdateConfig,
-        UpdateStatus,
+        ContainerSpec, HealthConfig, Map, Placement, ResourceRequirements, ScheduleStatus, Service,
+        UpdateConfig, UpdateStatus,
     },
 };
 
-use super::list;
+use super::{list, schedule};
 use crate::{
     error::Result,
     opts::GoDuration,
@@ -78,6 +78,9 @@ fn show(service: &Service, networks: &[String], now: Timestamp) -> String {
     if spec.mode.replicated.is_some() {
         page.line(" Replicas:\t", spec.mode.replicas().unwrap_or(0));
     }
+    if let Some(status) = schedule::status(service) {
+        runs(&mut page, status);
+    }
     update_status(
         &mut page,
         service.update_status.clone().unwrap_or_default(),
@@ -122,6 +125,17 @@ fn show(service: &Service, networks: &[String], now: Timestamp) -> String {
         health(&mut page, check);
     }
     page.0 + "\n"
+}
+
+fn runs(page: &mut Page, status: &ScheduleStatus) {
+    page.line(" Next run:\t", human::utc(status.next_run));
+    if let Some(skipped) = status.last_skipped {
+        page.line(" Last skipped:\t", human::utc(skipped));
+    }
+    for run in page.section("Runs:", &status.runs).iter().rev() {
+        let started = human::utc(run.started_at);
+        page.line(" ", format!("{}:\t{started}\t{}", run.number, run.state));
+    }
 }
 
 fn update_status(page: &mut Page, status: UpdateStatus, now: Timestamp) {

@@ -25,6 +25,8 @@ pub(crate) enum Operation {
     Rollout,
     /// A completed rollback counts as success.
     Rollback,
+    /// The run of a scheduled job with this number.
+    Run(u64),
 }
 
 /// The result of one poll.

@@ -171,6 +171,7 @@ fn mode(args: &CreateArgs) -> Result<ServiceMode> {
 /// Applies the flags that mean the same in `create` and `update`. An omitted flag changes nothing.
 pub(super) fn apply_common(spec: &mut ServiceSpec, common: &Common) {
     apply_restart_max_delay(spec, common);
+    common.schedule.apply(&mut spec.labels);
     let container = spec.container_mut();
     assign(
         &mut container.command,

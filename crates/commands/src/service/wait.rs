@@ -15,7 +15,7 @@ use tokio::{
 use super::{
     progress::{last_failed, view},
     rollout::{Operation, Rollout, Status},
-    unplaced,
+    schedule, unplaced,
 };
 use crate::{
     error::{CliError, Result},
@@ -56,6 +56,11 @@ pub(crate) async fn wait(
     let mut starting: BTreeMap<String, Instant> = BTreeMap::new();
     loop {
         let inspected = api.service(service, false).await?;
+        if let Some(schedule) = schedule::status(&inspected)
+            && !matches!(operation, Operation::Run(_))
+        {
+            return board.message(&format!("next run: {}", human::utc(schedule.next_run)));
+        }
         let status = inspected.update_status.clone().unwrap_or_default();
         let rolls_back = status.state.starts_with("rollback");
         let filters = Filters::default()
@@ -71,7 +76,10 @@ pub(crate) async fn wait(
             board.show(&line.name, &line.text, line.fraction)?;
         }
         let now = Instant::now();
-        let outcome = rollout.observe(&inspected, &view, now);
+        let outcome = match operation {
+            Operation::Run(number) => schedule::run_status(&inspected, number),
+            Operation::Rollout | Operation::Rollback => rollout.observe(&inspected, &view, now),
+        };
         let tasks = tasks
             .into_iter()
             .filter(|task| task.status.state == "starting");

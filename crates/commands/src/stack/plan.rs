@@ -58,7 +58,12 @@ pub(super) fn show(desired: &Desired, existing: &Existing, prunes: bool) -> Stri
         if !changes.is_empty() {
             lines.push(format!("Update service {name}"));
             lines.extend(changes.iter().map(|change| format!("  {change}")));
-        } else if service.spec.mode.is_job() {
+        } else if service.spec.mode.is_job()
+            && !service
+                .spec
+                .labels
+                .contains_key(shoal_api_types::convert::options::SCHEDULE)
+        {
             lines.push(format!("Run job {name} again"));
         }
     }

@@ -73,7 +73,10 @@ pub(crate) fn task<'a>(
             .collect(),
         generic_resources: generic_resources(&task.generic),
         job_iteration: job.then_some(wire::Version {
-            index: task.spec_version.0,
+            index: match task.extensions.run {
+                0 => task.spec_version.0,
+                run => run,
+            },
         }),
         volumes: None,
     }

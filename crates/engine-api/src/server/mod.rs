@@ -31,6 +31,7 @@ mod router;
 mod routes;
 mod stream;
 mod swarm_events;
+mod time_zone;
 mod upgrade;
 mod version;
 

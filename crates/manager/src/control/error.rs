@@ -94,6 +94,9 @@ impl From<Rejection> for ControlError {
             Rejection::OutOfSequence { kind, id, .. } => Self::OutOfSequence { kind, id },
             Rejection::InUse { kind, .. } => Self::InUse { kind, message },
             Rejection::NoPreviousSpec { .. }
+            | Rejection::NotScheduled { .. }
+            | Rejection::RunActive { .. }
+            | Rejection::RunOutdated { .. }
             | Rejection::AddressTaken { .. }
             | Rejection::Predefined { .. }
             | Rejection::NodeTooOld { .. }

@@ -1,11 +1,11 @@
 //! Requests that create, update and remove services.
 
 use rand::{RngExt, rng};
-use shoal_raft_store::{Applied, Change, State};
+use shoal_raft_store::{Applied, Change, Rejection, State};
 use shoal_transport::clock;
 use shoal_types::{
     ServiceId, Version,
-    object::{UpdateState, UpdateStatus},
+    object::{RunStep, UpdateState, UpdateStatus},
     spec::ServiceSpec,
 };
 
@@ -58,6 +58,21 @@ impl Control {
             update,
         })
         .await
+    }
+
+    /// Starts a run of a scheduled job now, and returns its number.
+    pub async fn run_service(&self, id: ServiceId) -> Result<u64, ControlError> {
+        let state = self.basis().await?;
+        let service = state.existing_service(id)?;
+        // Checked before the proposal, which would raise the cluster's feature level.
+        if service.spec.extensions.schedule.is_none() {
+            let name = service.spec.name.clone();
+            return Err(Rejection::NotScheduled { name }.into());
+        }
+        let number = service.extensions.runs.last + 1;
+        let step = RunStep::Start { number, due: None };
+        self.propose(Change::StepRuns { id, step }).await?;
+        Ok(number)
     }
 
     pub async fn remove_service(&self, id: ServiceId) -> Result<Applied, ControlError> {

@@ -1,11 +1,11 @@
 //! Jobs: services whose tasks run to completion. Each change of the spec starts a new iteration.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use shoal_types::{
     Desired, Slot, TaskState,
-    object::TaskSlot,
-    spec::{RestartCondition, ServiceMode},
+    object::{RunOutcome, Task, TaskSlot},
+    spec::{Availability, RestartCondition, ServiceMode},
 };
 
 use super::{
@@ -24,7 +24,16 @@ pub(super) fn decide(view: &ServiceView<'_>, plan: &mut ServicePlan) {
     for task in old {
         plan.retire(task, Desired::Remove);
     }
-    let slots = SlotTasks::all(&current);
+    advance(view, &current, plan);
+}
+
+/// Plans one iteration, whose `tasks` are sorted by slot. Returns its outcome if no task runs or remains to be created.
+pub(super) fn advance(
+    view: &ServiceView<'_>,
+    tasks: &[&Arc<Task>],
+    plan: &mut ServicePlan,
+) -> Option<RunOutcome> {
+    let slots = SlotTasks::all(tasks);
     let (mut complete, mut active, mut abandoned) = (0u64, 0u64, 0u64);
     for slot in &slots {
         if slot
@@ -40,6 +49,7 @@ pub(super) fn decide(view: &ServiceView<'_>, plan: &mut ServicePlan) {
         }
     }
     let taken: BTreeSet<&TaskSlot> = slots.iter().map(|slot| slot.at).collect();
+    let mut awaits_node = false;
     let missing: Vec<TaskSlot> = match view.service.spec.mode {
         ServiceMode::ReplicatedJob {
             max_concurrent,
@@ -57,18 +67,29 @@ pub(super) fn decide(view: &ServiceView<'_>, plan: &mut ServicePlan) {
                 .take(view.max_new_tasks)
                 .collect()
         }
-        _global => global::eligible(view)
-            .into_iter()
-            .filter(|node| schedule::takes_new_tasks(node))
-            .map(|node| TaskSlot::Node(node.id))
-            .filter(|slot| !taken.contains(slot))
-            .collect(),
+        _global => {
+            let mut nodes = global::eligible(view);
+            nodes.retain(|node| {
+                node.spec.availability == Availability::Active
+                    && !taken.contains(&TaskSlot::Node(node.id))
+            });
+            // A node that is reconnecting gets its task when it is ready.
+            awaits_node = !nodes.is_empty();
+            nodes.retain(|node| schedule::takes_new_tasks(node));
+            nodes.iter().map(|node| TaskSlot::Node(node.id)).collect()
+        }
     };
     plan.unfinished = missing.len() == view.max_new_tasks;
+    let is_over = active == 0 && missing.is_empty() && !awaits_node;
     for slot in missing {
         plan.create(slot, Desired::Complete);
     }
     reap::decide(view, &slots, plan);
+    is_over.then_some(match (abandoned, complete) {
+        (0, 0) => RunOutcome::Empty,
+        (0, _) => RunOutcome::Succeeded,
+        _ => RunOutcome::Failed,
+    })
 }
 
 /// Replaces failed tasks in the slot. Returns whether a task runs or will run there.

@@ -3,6 +3,7 @@
 //! The same view gives the same plan, and repeated plans converge. A slot never has two running tasks, except briefly
 //! during a start-first update. All progress is in the store, so a new leader resumes restart delays and updates.
 
+mod cron;
 mod dirty;
 mod enforce;
 mod global;
@@ -36,6 +37,9 @@ pub(crate) use self::{
 
 /// Returns the actions that the service in `view` needs.
 pub(crate) fn decide(view: &ServiceView<'_>) -> ServicePlan {
+    if let Some(schedule) = &view.service.spec.extensions.schedule {
+        return cron::decide(view, schedule);
+    }
     let mut plan = ServicePlan::default();
     if view.service.spec.mode.is_job() {
         job::decide(view, &mut plan);

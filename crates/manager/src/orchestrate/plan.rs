@@ -2,7 +2,7 @@
 
 use shoal_types::{
     Desired, TaskId, Timestamp,
-    object::{Task, TaskSlot, UpdateStatus},
+    object::{RunStep, Task, TaskSlot, UpdateStatus},
 };
 
 /// One step of a service's plan.
@@ -26,6 +26,8 @@ pub(crate) enum Action {
     Forget {
         task: TaskId,
     },
+    /// Starts, skips or ends a run of a scheduled job.
+    Run(RunStep),
     SetUpdate(UpdateStatus),
     /// Rolls back to the previous spec. Nothing else can be planned until this is done.
     Rollback(UpdateStatus),

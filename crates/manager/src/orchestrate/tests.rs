@@ -1,5 +1,6 @@
 //! Whole plans: a service with its tasks in, everything that is to be done out.
 
+mod cron;
 mod drain;
 mod prepare;
 mod restart;
@@ -139,6 +140,8 @@ impl Scene {
                     let mut task = testing::task(WEB, id);
                     task.spec = service.spec.task.clone();
                     task.spec_version = service.spec_version;
+                    task.extensions.run =
+                        service.extensions.runs.active().map_or(0, |run| run.number);
                     task.slot = slot;
                     task.desired = desired;
                     task.not_before = not_before;
@@ -158,6 +161,10 @@ impl Scene {
                     },
                 },
                 Action::Forget { task } => Change::RemoveTask { id: task },
+                Action::Run(step) => Change::StepRuns {
+                    id: service.id,
+                    step,
+                },
                 Action::SetUpdate(update) => Change::SetServiceUpdate {
                     id: service.id,
                     spec_version: service.spec_version,

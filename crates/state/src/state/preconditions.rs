@@ -15,7 +15,12 @@ impl State {
     /// Checks the preconditions of [`Change::CreateTask`](crate::Change::CreateTask), except that the id is new. That
     /// check is the slowest in a large table, so only `apply` makes it.
     pub fn accepts(&self, task: &Task) -> Result<(), Rejection> {
-        self.service_at(task.service, task.spec_version)?;
+        let service = self.service_at(task.service, task.spec_version)?;
+        let active = service.extensions.runs.active();
+        if task.extensions.run != active.map_or(0, |run| run.number) {
+            let name = service.spec.name.clone();
+            return Err(Rejection::RunOutdated { name });
+        }
         if let Some(node) = task.node {
             self.existing_node(node)?;
             self.check_claims(node, &task.extensions.volumes)?;

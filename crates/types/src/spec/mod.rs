@@ -5,6 +5,7 @@ mod container;
 mod log;
 mod name;
 mod network;
+mod schedule;
 mod service;
 mod volume;
 pub(crate) mod volume_policy;
@@ -20,6 +21,7 @@ pub use log::{
 };
 pub use name::{NameError, check_name};
 pub use network::{Ipam, Ipv4Net, NetworkSpec, ParseNetError};
+pub use schedule::{Cron, Overlap, Schedule, ScheduleError, Times, Zone};
 pub use service::{
     Availability, EndpointMode, EndpointSpec, FailureAction, GenericResource,
     NetworkAttachmentSpec, NodeSpec, Placement, Platform, PortConfig, Protocol, PublishMode,

@@ -9,7 +9,7 @@ use shoal_manager::State as Cluster;
 use shoal_types::{
     NetworkId, TaskState,
     object::{NodeState, Service},
-    spec::{Availability, ServiceMode},
+    spec::{Availability, ServiceMode, Zone},
 };
 
 use crate::{
@@ -20,6 +20,7 @@ use crate::{
         error::{ApiError, ApiResult},
         find, names,
         query::Query,
+        time_zone,
     },
     wire,
 };
@@ -36,6 +37,10 @@ impl convert::Resolve for Resolve<'_> {
             return Some(NetworkId::HOST);
         }
         find::network(self.0, reference).ok().map(|n| n.id)
+    }
+
+    fn time_zone(&self, name: &str) -> Option<Zone> {
+        time_zone::find(name)
     }
 }
 
@@ -81,7 +86,9 @@ fn show(state: &Cluster, service: &Service, defaults: bool) -> wire::Service {
 fn status(state: &Cluster, service: &Service) -> wire::ServiceStatus {
     let is_job = convert::is_job(service.spec.mode);
     let current = state.tasks_of(service.id).filter(|task| {
-        if is_job {
+        if service.spec.extensions.schedule.is_some() {
+            task.extensions.run == service.extensions.runs.last
+        } else if is_job {
             task.spec_version == service.spec_version
         } else {
             task.desired.wants_run()
@@ -195,6 +202,17 @@ fn stored_auth(service: &Service, from: &str) -> ApiResult<Option<String>> {
             "unsupported registryAuthFrom value {other:?}: expected spec or previous-spec"
         ))),
     }
+}
+
+pub(crate) async fn run(
+    backend: Backend,
+    Path(id): Path<String>,
+) -> ApiResult<Json<wire::RunStarted>> {
+    let manager = backend.manager()?;
+    let state = manager.basis().await?;
+    let service = find::service(&state, &id)?.id;
+    let number = manager.run_service(service).await?;
+    Ok(Json(wire::RunStarted { number }))
 }
 
 pub(crate) async fn remove(backend: Backend, Path(id): Path<String>) -> ApiResult<()> {

@@ -136,6 +136,7 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         GET    "/services/{id}"                   Cluster,     Inspect => services::inspect;
         DELETE "/services/{id}"                   Cluster,     Deploy  => services::remove;
         POST   "/services/{id}/update"            Cluster,     Deploy  => services::update;
+        POST   "/services/{id}/run"               Cluster,     Deploy  => services::run;
         GET    "/services/{id}/logs"              Leader,      Read    => logs::service;
 
         GET    "/tasks"                           Cluster,     Inspect => tasks::list;

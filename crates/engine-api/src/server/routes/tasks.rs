@@ -82,9 +82,12 @@ fn found<Id: Ord>(
         .map(Some)
 }
 
-/// Whether the task matches its service's current spec.
+/// Whether the task matches its service's current spec, or belongs to the newest run of a scheduled job.
 fn is_up_to_date(state: &Cluster, task: &Task) -> bool {
     state.service(&task.service).is_some_and(|service| {
+        if service.spec.extensions.schedule.is_some() {
+            return task.extensions.run == service.extensions.runs.last;
+        }
         task.spec_version == service.spec_version
             || (task.spec == service.spec.task
                 && task.endpoint.mode == service.spec.endpoint.mode

@@ -4,6 +4,7 @@ mod cluster;
 mod named;
 mod network;
 mod node;
+mod run;
 mod service;
 mod task;
 mod transaction;
@@ -83,6 +84,7 @@ fn apply_change(tx: &mut Transaction<'_>, change: &Change) -> Result<(), Rejecti
             spec_version,
             update,
         } => service::set_update_status(tx, *id, *spec_version, update)?,
+        Change::StepRuns { id, step } => service::step_runs(tx, *id, *step)?,
         Change::RemoveService { id } => service::remove(tx, *id)?,
 
         Change::CreateTask(task) => task::create(tx, task)?,

@@ -4,11 +4,11 @@ use std::{mem, sync::Arc};
 
 use shoal_types::{
     ServiceId, Version,
-    object::{Endpoint, Kind, PreviousSpec, Service, UpdateStatus},
+    object::{Endpoint, Kind, PreviousSpec, RunStep, Service, UpdateStatus},
     spec::{PortConfig, PublishMode, ServiceSpec},
 };
 
-use super::transaction::Transaction;
+use super::{run, transaction::Transaction};
 use crate::{AddressOwner, ObjectChange, Rejection, State, rejection::check_version};
 
 pub(super) fn create(
@@ -22,7 +22,7 @@ pub(super) fn create(
     }
     check_spec(tx, id, spec)?;
     let endpoint = endpoint.filter(|endpoint| check_endpoint(tx, id, endpoint).is_ok());
-    let service = Service {
+    let mut service = Service {
         id,
         meta: tx.created(),
         spec: spec.clone(),
@@ -33,6 +33,7 @@ pub(super) fn create(
         err: String::new(),
         extensions: Default::default(),
     };
+    run::follow_spec(&mut service, None, tx.now());
     tx.set(ObjectChange::service(None, Some(Arc::new(service))));
     Ok(())
 }
@@ -75,12 +76,14 @@ fn replace_spec(
     status: Option<UpdateStatus>,
 ) -> Result<(), Rejection> {
     check_spec(tx, before.id, &spec)?;
+    let (schedule, now) = (before.spec.extensions.schedule.clone(), tx.now());
     update(tx, before, |service| {
         service.previous = Some(PreviousSpec {
             spec: Box::new(mem::replace(&mut service.spec, spec)),
             version: mem::replace(&mut service.spec_version, spec_version),
         });
         service.update = status;
+        run::follow_spec(service, schedule.as_ref(), now);
     });
     Ok(())
 }
@@ -111,6 +114,19 @@ pub(super) fn set_update_status(
 ) -> Result<(), Rejection> {
     let service = tx.service_at(id, spec_version)?.clone();
     update(tx, service, |service| service.update.clone_from(status));
+    Ok(())
+}
+
+pub(super) fn step_runs(
+    tx: &mut Transaction<'_>,
+    id: ServiceId,
+    step: RunStep,
+) -> Result<(), Rejection> {
+    let service = tx.existing_service(id)?.clone();
+    let runs = run::after_step(tx, id, step)?;
+    if runs != service.extensions.runs {
+        update(tx, service, |service| service.extensions.runs = runs);
+    }
     Ok(())
 }
 

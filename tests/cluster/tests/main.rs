@@ -40,6 +40,7 @@ mod files;
 mod harness;
 mod health;
 mod hostile_images;
+mod image_transfer;
 mod isolation;
 mod joining;
 mod joining_slow;

@@ -1,0 +1,87 @@
+//! Images travel between nodes over the cluster port.
+
+use std::{fs, path::Path};
+
+use cluster_tests::{
+    Cluster, GuardedRegistry, Host, REGISTRY, Registry,
+    line::{docker, load_busybox, shoal},
+    wait_for,
+};
+
+/// Creates the service `app` without waiting for its tasks.
+fn create(manager: &Host, options: &str, image: &str) {
+    let create = "service create --detach --name app --stop-signal KILL";
+    docker(manager, &format!("{create} {options} {image} sleep 1000"));
+}
+
+/// Changes one byte in the middle of the host's largest blob.
+fn corrupt_layer(host: &Host) {
+    let blobs = fs::read_dir(Path::new(&host.data_root()).join("image/blobs/sha256")).unwrap();
+    let blobs = blobs.map(|entry| entry.unwrap().path());
+    let path = blobs.max_by_key(|path| path.metadata().unwrap().len()).unwrap();
+    let mut bytes = fs::read(&path).unwrap();
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 0xff;
+    fs::write(path, bytes).unwrap();
+}
+
+#[test]
+fn a_corrupt_layer_is_fetched_from_a_worker_instead() {
+    let cluster = Cluster::formed(1, 3);
+    let manager = cluster.host(0);
+    load_busybox(manager);
+    let id = shoal(manager, "image inspect --format {{.Id}} busybox:1");
+    create(manager, "--constraint node.role==manager", "busybox:1");
+    let lacks_image = |i: &usize| {
+        let inspected = cluster.host(*i).try_shoal(&["image", "inspect", id.trim()]);
+        !inspected.status.success()
+    };
+    let others = wait_for(
+        "three copies of the image",
+        || (0..4).filter(lacks_image).collect::<Vec<usize>>(),
+        |others| others.len() == 1,
+    );
+
+    // Managers are asked first.
+    corrupt_layer(manager);
+    let hostname = Cluster::hostname(others[0]);
+    let placement = format!("--constraint-rm node.role==manager --constraint-add node.hostname=={hostname}");
+    shoal(manager, &format!("service update --detach {placement} app"));
+    wait_for(
+        "the task to run on the node without a copy",
+        || cluster.running(0, "app"),
+        |tasks| tasks.iter().any(|task| task.node == hostname),
+    );
+    let log = cluster.host(others[0]).log();
+    assert!(log.contains("failed to fetch a layer from a node"), "{log}");
+}
+
+#[test]
+fn a_cluster_downloads_a_private_image_once() {
+    let cluster = Cluster::with_hosts(3, |_, host| Ok(host.with_args(&["--insecure-registry", "0.0.0.0/0"])));
+    cluster.form(2);
+    let manager = cluster.host(0);
+    Registry::start(manager, false).push("team/app", "1");
+    let layer = fs::metadata(manager.path("save/layer.tar")).unwrap().len();
+    let registry = GuardedRegistry::start(manager, cluster.addr(0));
+    manager.docker(&["login", "-u", "diver", "-p", "open sesame", &registry.name]);
+
+    let (_, before) = registry.passed();
+    let image = format!("{}/team/app:1", registry.name);
+    create(manager, "--mode global --with-registry-auth", &image);
+    cluster.wait_running(0, "app", 3);
+    let passed = registry.passed().1 - before;
+    assert!(passed < layer * 3 / 2, "{passed} bytes for a layer of {layer}");
+}
+
+#[test]
+fn a_node_pulls_directly_if_its_manager_cannot() {
+    let cluster = Cluster::formed(1, 1);
+    // The registry listens on the worker's loopback interface.
+    let registry = Registry::start(cluster.host(1), false);
+    let image = format!("{REGISTRY}/team/app@{}", registry.push("team/app", "1"));
+    create(cluster.host(0), "--no-resolve-image --constraint node.role==worker", &image);
+    cluster.wait_running(0, "app", 1);
+    let log = cluster.host(1).log();
+    assert!(log.contains("pulling it directly"), "{log}");
+}

@@ -13,11 +13,12 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::{
     deadline::Deadline,
+    sandbox::Sandbox,
     stats::{Series, Unit},
     swarm::daemon::{Daemon, Tools},
 };
 
-const LAYERS: u32 = 5;
+pub(crate) const LAYERS: u32 = 5;
 const LAYER_MEBIBYTES: usize = 40;
 const FILES: u32 = 10_000;
 const REGISTRY: &str = "127.0.0.1:5000";
@@ -58,20 +59,20 @@ pub(crate) fn measure(daemon: &Daemon, plan: &Plan) -> (Vec<Series>, Vec<String>
 }
 
 /// The Docker CLI, or another CLI that takes the same arguments.
-struct Docker<'a> {
+pub(crate) struct Docker<'a> {
     program: PathBuf,
-    daemon: &'a Daemon,
+    socket: &'a Path,
 }
 
 impl<'a> Docker<'a> {
-    fn new(daemon: &'a Daemon, plan: &Plan) -> Result<Self> {
-        let program = plan.tools.find("docker")?;
-        Ok(Self { program, daemon })
+    pub(crate) fn new(socket: &'a Path, tools: &Tools) -> Result<Self> {
+        let program = tools.find("docker")?;
+        Ok(Self { program, socket })
     }
 
     /// Runs a command and returns its duration in milliseconds.
-    fn run(&self, args: &[&str]) -> Result<f64> {
-        let socket = self.daemon.engine.socket().display().to_string();
+    pub(crate) fn run(&self, args: &[&str]) -> Result<f64> {
+        let socket = self.socket.display();
         let began = Instant::now();
         let output = Command::new(&self.program)
             .env("DOCKER_HOST", format!("unix://{socket}"))
@@ -89,7 +90,7 @@ impl<'a> Docker<'a> {
 
 /// Measures builds of a Dockerfile that copies many files in one of its last steps.
 fn build(daemon: &Daemon, plan: &Plan, series: &mut [Series; 7]) -> Result<()> {
-    let docker = Docker::new(daemon, plan)?;
+    let docker = Docker::new(daemon.engine.socket(), &plan.tools)?;
     let context = super::containers::directory(daemon, "context")?;
     for number in 0..FILES {
         let directory = context.join(format!("src/{:02}", number % 100));
@@ -109,7 +110,7 @@ fn build(daemon: &Daemon, plan: &Plan, series: &mut [Series; 7]) -> Result<()> {
     }
     let own = Docker {
         program: daemon.program().unwrap_or(&docker.program).to_owned(),
-        daemon,
+        socket: docker.socket,
     };
     let mut changes = 0;
     for (client, same, changed) in [(&docker, 1, 2), (&own, 4, 5)] {
@@ -154,7 +155,7 @@ fn dockerfile() -> String {
 }
 
 fn transfer(daemon: &Daemon, plan: &Plan, series: &mut [Series; 2]) -> Result<()> {
-    let docker = Docker::new(daemon, plan)?;
+    let docker = Docker::new(daemon.engine.socket(), &plan.tools)?;
     let context = super::containers::directory(daemon, "layers")?;
     let mut copies = Vec::new();
     for number in 0..LAYERS {
@@ -171,7 +172,8 @@ fn transfer(daemon: &Daemon, plan: &Plan, series: &mut [Series; 2]) -> Result<()
         &name,
         &context.display().to_string(),
     ])?;
-    let registry = Registry::start(daemon, &plan.tools)?;
+    let place = daemon.engine.socket().with_file_name("registry");
+    let registry = Registry::start(&daemon.sandbox, &place, REGISTRY, &plan.tools)?;
     while plan.deadline.allows(series[0].samples.len(), plan.samples) {
         registry.empty()?;
         series[0]
@@ -189,7 +191,7 @@ fn transfer(daemon: &Daemon, plan: &Plan, series: &mut [Series; 2]) -> Result<()
 }
 
 /// Writes the file for one layer. Half of its contents is compressible.
-fn fill(path: &Path, seed: u64) -> Result<()> {
+pub(crate) fn fill(path: &Path, seed: u64) -> Result<()> {
     let mut file = BufWriter::new(File::create(path)?);
     let mut state = 0x9e37_79b9_7f4a_7c15 ^ (seed + 1);
     let mut block = [0_u8; 4096];
@@ -207,24 +209,30 @@ fn fill(path: &Path, seed: u64) -> Result<()> {
 }
 
 /// Debian's `docker-registry`, running in the daemon's sandbox. It cannot outlive the sandbox.
-struct Registry {
+pub(crate) struct Registry {
     process: Child,
     storage: PathBuf,
 }
 
 impl Registry {
-    fn start(daemon: &Daemon, tools: &Tools) -> Result<Self> {
-        let place = super::containers::directory(daemon, "registry")?;
+    /// Starts a registry with its files in `place`. The port of `address` must be 5000.
+    pub(crate) fn start(
+        sandbox: &Sandbox,
+        place: &Path,
+        address: &str,
+        tools: &Tools,
+    ) -> Result<Self> {
+        fs::create_dir_all(place).context("create the registry's directory")?;
         let storage = place.join("storage");
         let config = place.join("config.yml");
         let text = format!(
-            "version: 0.1\nlog: {{level: error}}\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: {{addr: \"{REGISTRY}\"}}\n",
+            "version: 0.1\nlog: {{level: error}}\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: {{addr: \"{address}\"}}\n",
             storage.display()
         );
         fs::write(&config, text).context("write the registry's configuration")?;
         let process = Command::new("nsenter")
             .args(["--net", "--mount", "--uts", "--target"])
-            .arg(daemon.sandbox.init().to_string())
+            .arg(sandbox.init().to_string())
             .arg("--")
             .arg(tools.find("docker-registry")?)
             .arg("serve")
@@ -235,7 +243,7 @@ impl Registry {
             .spawn()
             .context("start nsenter (util-linux)")?;
         let mut registry = Self { process, storage };
-        // Check from inside the sandbox, because the registry listens on its loopback interface.
+        // Check from inside the sandbox, because the registry is not reachable from outside.
         for _ in 0..200 {
             if let Some(status) = registry.process.try_wait()? {
                 bail!("docker-registry ended ({status})");

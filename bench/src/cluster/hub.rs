@@ -23,6 +23,11 @@ pub(crate) struct Hub {
 }
 
 impl Hub {
+    /// Returns the address of dockerd's registry, which runs on the first node.
+    pub(crate) fn registry() -> String {
+        format!("{}:5000", Self::address(0))
+    }
+
     /// Call this from the main thread, like `Sandbox::start`.
     pub(crate) fn new() -> Result<Self> {
         let holder = Command::new("setpriv")

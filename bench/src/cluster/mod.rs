@@ -9,6 +9,7 @@ mod failover;
 mod heal;
 mod hiccup;
 mod hub;
+mod images;
 mod loss;
 mod machines;
 mod node;
@@ -48,6 +49,8 @@ pub(crate) enum Case {
     Heal,
     /// Requests between containers of two nodes.
     Traffic,
+    /// A built image is deployed to five nodes.
+    Images,
     /// Hundreds of agents on three managers.
     Agents,
 }
@@ -212,9 +215,15 @@ async fn one_swarm(
 ) -> Result<()> {
     let cases: &[Case] = match size {
         (_, 0) => &[Case::Failover, Case::Writes],
-        _ if side.is_shoal() => &[Case::Hiccup, Case::Loss, Case::Heal, Case::Traffic],
+        _ if side.is_shoal() => &[
+            Case::Images,
+            Case::Hiccup,
+            Case::Loss,
+            Case::Heal,
+            Case::Traffic,
+        ],
         // dockerd has no `doctor`, and no VIPs on a kernel without IPVS.
-        _ => &[Case::Hiccup, Case::Loss],
+        _ => &[Case::Images, Case::Hiccup, Case::Loss],
     };
     if !cases.iter().any(|case| plan.wants(*case)) {
         return Ok(());
@@ -237,6 +246,9 @@ async fn one_swarm(
                 failover::measure(&mut machines, trials, limit).await
             }
             Case::Writes => writes::measure(&mut machines, plan.effort()).await,
+            Case::Images => {
+                images::measure(&mut machines, &plan.tools, plan.trials(side, 5, 5)).await
+            }
             Case::Hiccup => {
                 let trials = plan.trials(side, 20, 1);
                 let limit = Deadline::after(Duration::from_mins(10));

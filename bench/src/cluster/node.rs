@@ -65,6 +65,8 @@ impl Side {
                 format!("/{cgroup}/{number}").into(),
                 "--storage-driver".into(),
                 "overlay2".into(),
+                "--insecure-registry".into(),
+                Hub::registry().into(),
             ],
         };
         args.extend(["--host".into(), socket]);

@@ -18,7 +18,9 @@ fn create(manager: &Host, options: &str, image: &str) {
 fn corrupt_layer(host: &Host) {
     let blobs = fs::read_dir(Path::new(&host.data_root()).join("image/blobs/sha256")).unwrap();
     let blobs = blobs.map(|entry| entry.unwrap().path());
-    let path = blobs.max_by_key(|path| path.metadata().unwrap().len()).unwrap();
+    let path = blobs
+        .max_by_key(|path| path.metadata().unwrap().len())
+        .unwrap();
     let mut bytes = fs::read(&path).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 0xff;
@@ -45,7 +47,8 @@ fn a_corrupt_layer_is_fetched_from_a_worker_instead() {
     // Managers are asked first.
     corrupt_layer(manager);
     let hostname = Cluster::hostname(others[0]);
-    let placement = format!("--constraint-rm node.role==manager --constraint-add node.hostname=={hostname}");
+    let placement =
+        format!("--constraint-rm node.role==manager --constraint-add node.hostname=={hostname}");
     shoal(manager, &format!("service update --detach {placement} app"));
     wait_for(
         "the task to run on the node without a copy",
@@ -58,7 +61,9 @@ fn a_corrupt_layer_is_fetched_from_a_worker_instead() {
 
 #[test]
 fn a_cluster_downloads_a_private_image_once() {
-    let cluster = Cluster::with_hosts(3, |_, host| Ok(host.with_args(&["--insecure-registry", "0.0.0.0/0"])));
+    let cluster = Cluster::with_hosts(3, |_, host| {
+        Ok(host.with_args(&["--insecure-registry", "0.0.0.0/0"]))
+    });
     cluster.form(2);
     let manager = cluster.host(0);
     Registry::start(manager, false).push("team/app", "1");
@@ -71,7 +76,10 @@ fn a_cluster_downloads_a_private_image_once() {
     create(manager, "--mode global --with-registry-auth", &image);
     cluster.wait_running(0, "app", 3);
     let passed = registry.passed().1 - before;
-    assert!(passed < layer * 3 / 2, "{passed} bytes for a layer of {layer}");
+    assert!(
+        passed < layer * 3 / 2,
+        "{passed} bytes for a layer of {layer}"
+    );
 }
 
 #[test]
@@ -80,7 +88,11 @@ fn a_node_pulls_directly_if_its_manager_cannot() {
     // The registry listens on the worker's loopback interface.
     let registry = Registry::start(cluster.host(1), false);
     let image = format!("{REGISTRY}/team/app@{}", registry.push("team/app", "1"));
-    create(cluster.host(0), "--no-resolve-image --constraint node.role==worker", &image);
+    create(
+        cluster.host(0),
+        "--no-resolve-image --constraint node.role==worker",
+        &image,
+    );
     cluster.wait_running(0, "app", 1);
     let log = cluster.host(1).log();
     assert!(log.contains("pulling it directly"), "{log}");

@@ -29,6 +29,7 @@ const STATES: [&str; 13] = [
     "rejected",
 ];
 const PENDING: u64 = 3;
+const PREPARING: u64 = 6;
 const RUNNING: u64 = 9;
 const COMPLETE: u64 = 10;
 const FAILED: u64 = 12;
@@ -217,9 +218,20 @@ fn task_line(name: String, task: &Task, total: u64, failed: Option<&Task>) -> Op
     if !error.is_empty() {
         return Some(Line::new(name, task_error(error)));
     }
+    if let Some(pull) = pull_progress(task) {
+        return Some(Line::new(name, pull));
+    }
     let rank = state(task);
     let line = Line::new(name, format!("{:<9}", task.status.state));
     (desired_state(task) <= RUNNING && rank <= total).then(|| line.with_bar(rank, total))
+}
+
+/// Returns the message of a preparing task if it says more than the state, which it does during a long pull.
+pub(super) fn pull_progress(task: &Task) -> Option<&str> {
+    let status = &task.status;
+    let is_preparing = state(task) == PREPARING && desired_state(task) <= COMPLETE;
+    let has_details = !status.message.is_empty() && status.message != status.state;
+    (is_preparing && has_details).then_some(status.message.as_str())
 }
 
 /// Returns the task that failed most recently.

@@ -9,7 +9,7 @@ use shoal_api_types::{
     wire::{Service, Task},
 };
 
-use super::{lookup::node_id, unplaced::explain_unplaced};
+use super::{lookup::node_id, progress::pull_progress, unplaced::explain_unplaced};
 use crate::{
     error::{CliError, Result},
     opts::{self, Filter, reference},
@@ -153,12 +153,23 @@ pub(crate) async fn print_tasks(
         .format(&args.format, args.quiet, "tasksFormat");
     let truncate = !(args.no_trunc || args.quiet);
     let errors = errors(&tasks, &names);
+    let pull = |task: &Task| {
+        Some(format!(
+            "{}: {}",
+            task_name(task, &names),
+            pull_progress(task)?
+        ))
+    };
+    let pulls: BTreeSet<String> = tasks.iter().filter_map(pull).collect();
     let rows = rows(tasks, &names, truncate, is_table(&format), Timestamp::now());
     table::print_whole(&format, args.quiet, args.no_trunc, &COLUMNS, &rows)?;
     let Some(most) = output::columns().filter(|_| format.is_empty() && truncate) else {
         return Ok(());
     };
     let shown = table::fitted(&format, args.quiet, &COLUMNS, &rows, Some(most))?;
+    for pull in pulls {
+        output::line(format!("\n{pull}"))?;
+    }
     let mut cut = errors.iter().filter(|(error, _)| !shown.contains(*error));
     // Errors that the table shortened are repeated in full.
     cut.try_for_each(|(error, tasks)| output::line(format!("\n{}", error_line(error, tasks))))

@@ -8,6 +8,7 @@ pub(crate) mod machine;
 pub(crate) mod mounts;
 pub(crate) mod payload;
 pub(crate) mod ports;
+pub(crate) mod pull_progress;
 pub(crate) mod requests;
 pub(crate) mod resources;
 pub(crate) mod worker;

@@ -2,6 +2,7 @@
 
 use std::{net::Ipv4Addr, pin::pin, sync::Arc};
 
+use parking_lot::Mutex;
 use shoal_engine::{
     container::{
         StepError,
@@ -11,7 +12,10 @@ use shoal_engine::{
     runtime::{ContainerFile, Phase},
 };
 use shoal_types::{TaskState, object::Task, text::error_chain};
-use tokio::{sync::watch, time::Instant};
+use tokio::{
+    sync::watch,
+    time::{self, Instant},
+};
 use tracing::{info, warn};
 
 use super::{Assignment, Worker};
@@ -19,6 +23,7 @@ use crate::images::FetchError;
 use crate::task::{
     blueprint,
     files::{self, FilesError},
+    pull_progress::{FIRST_REPORT, PullProgress, REPORT_INTERVAL_MAX},
 };
 
 impl Worker {
@@ -87,10 +92,14 @@ impl Worker {
             .await
     }
 
-    /// Returns the task's image. If the registry delays the pull, the task's status reports why.
+    /// Returns the task's image. The task's status reports the progress of a pull, and why the registry delays it.
     async fn image(&self, task: &Task) -> Result<Lease, StepError> {
         let (reason, mut reasons) = watch::channel(String::new());
+        let summary = Arc::new(Mutex::new(PullProgress::default()));
+        let recorded = Arc::clone(&summary);
+        let (mut interval, mut report_at) = (FIRST_REPORT, Instant::now() + FIRST_REPORT);
         let progress = ProgressSink::new(move |line| {
+            recorded.lock().record(&line);
             let now = if line.is_delay {
                 line.status
             } else {
@@ -106,6 +115,12 @@ impl Worker {
                 Ok(()) = reasons.changed() => {
                     let reason = reasons.borrow_and_update().clone();
                     self.set_start_error(reason);
+                }
+                () = time::sleep_until(report_at) => {
+                    let message = summary.lock().message();
+                    self.set_progress(message);
+                    interval = (interval * 2).min(REPORT_INTERVAL_MAX);
+                    report_at = Instant::now() + interval;
                 }
             }
         }

@@ -49,6 +49,15 @@ impl Worker {
         }
     }
 
+    /// Reports how far the preparation of the task has got.
+    pub(super) fn set_progress(&self, message: String) {
+        let mut status = self.local().status.clone();
+        if status.state == TaskState::Preparing && status.message != message {
+            status.message = message.into();
+            self.set_status(status);
+        }
+    }
+
     pub(super) fn set_error(&self, error: String) {
         let mut status = self.local().status.clone();
         if !status.state.is_terminal() && status.err != error {

@@ -8,8 +8,8 @@ use std::{
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
 use shoal_api_types::{
-    client::DataKind,
-    wire::{DriverConfig, Secret, SecretSpec},
+    client::{Client, DataKind, Filters},
+    wire::{DriverConfig, FileReference, Secret, SecretSpec, ServiceSpec},
 };
 
 use crate::{
@@ -17,6 +17,7 @@ use crate::{
     inspect,
     opts::{self, ListArgs, list},
     output::{self, Columns, Row, human, table},
+    service::{self, Operation, WaitFlags},
     session::{Session, for_each_name},
 };
 
@@ -54,6 +55,18 @@ pub(crate) enum ObjectCommand {
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
     },
+    /// Replace the content of the object, and update the services that use it
+    Update(UpdateArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct UpdateArgs {
+    #[command(flatten)]
+    wait: WaitFlags,
+    #[arg(value_name = "NAME")]
+    name: String,
+    #[arg(value_name = "file|-")]
+    file: String,
 }
 
 #[derive(Debug, Args)]
@@ -205,6 +218,75 @@ async fn run(session: &Session, command: ObjectCommand, kind: DataKind) -> Resul
             let call = |name: &str| api.data_object(kind, name);
             inspect::print_or_pretty(&names, &flags, call, |object| pretty(object, kind)).await
         }
+        ObjectCommand::Update(args) => update(api, kind, &args).await,
+    }
+}
+
+/// Replaces the content, and updates every service that uses older content. Running it again finishes an interrupted run.
+async fn update(api: &Client, kind: DataKind, args: &UpdateArgs) -> Result {
+    let old = api.data_object(kind, &args.name).await?;
+    let spec = SecretSpec {
+        data: read(&args.file)?,
+        ..old.spec.clone()
+    };
+    let replacement = api.replace_data_object(kind, &old, &spec);
+    replacement.flag("replace", true).await?;
+    let new = api.data_object(kind, &spec.name).await?;
+    output::line(&new.id)?;
+
+    let is_outdated = |file: &FileReference| file.source() == spec.name && file.id() != new.id;
+    let (mut updated, mut errors) = (Vec::new(), Vec::new());
+    for user in api.services(&Filters::default(), false).await? {
+        if !files(&user.spec, kind).iter().any(is_outdated) {
+            continue;
+        }
+        let name = user.spec.name.clone();
+        if user.spec.runs_when_updated() {
+            output::note(format!(
+                "Job {name} keeps the old content, because an update would run it again"
+            ));
+            continue;
+        }
+        output::note(format!("Updating service {name}"));
+        match attach(api, &user.id, kind, &new).await {
+            Ok(()) => updated.push(name),
+            Err(error) => errors.push(error.wrap(format!("{name}: "), "")),
+        }
+    }
+    for name in updated {
+        match service::wait(api, &name, args.wait, Operation::Rollout).await {
+            Ok(()) => {}
+            Err(error) if error.is_silent() => return Err(error),
+            Err(error) => errors.push(error.wrap(format!("{name}: "), "")),
+        }
+    }
+    CliError::all(errors)
+}
+
+/// Makes a service use `new` instead of the older objects of that name.
+async fn attach(api: &Client, service: &str, kind: DataKind, new: &Secret) -> Result {
+    let mut service = api.edit_service(service).await?;
+    let container = service.spec.container_mut();
+    let files = match kind {
+        DataKind::Secret => &mut container.secrets,
+        DataKind::Config => &mut container.configs,
+    };
+    for file in files.iter_mut().filter(|f| f.source() == new.spec.name) {
+        match kind {
+            DataKind::Secret => file.secret_id.clone_from(&new.id),
+            DataKind::Config => file.config_id.clone_from(&new.id),
+        }
+    }
+    output::warnings(api.update_service(&service).await?.warnings);
+    Ok(())
+}
+
+/// Returns the secrets or configs that a service uses.
+pub(crate) fn files(spec: &ServiceSpec, kind: DataKind) -> &[FileReference] {
+    match (&spec.task_template.container_spec, kind) {
+        (Some(container), DataKind::Secret) => &container.secrets,
+        (Some(container), DataKind::Config) => &container.configs,
+        (None, _) => &[],
     }
 }
 

@@ -7,6 +7,7 @@
 mod assign;
 mod nodes;
 mod predecessors;
+mod replaced;
 #[cfg(test)]
 mod tests;
 
@@ -53,6 +54,8 @@ pub struct Brain {
     unallocated: BTreeSet<ServiceId>,
     /// A resource was released or a node changed, so waiting tasks and services should be retried.
     retry: bool,
+    /// A replaced secret or config may have lost its last user.
+    sweep: bool,
     /// The times at which services must be processed again.
     alarms: BTreeSet<(Timestamp, ServiceId)>,
     alarm_of: IdMap<ServiceId, Timestamp>,
@@ -101,6 +104,7 @@ impl Brain {
         self.services.extend(state.tasks().map(|t| t.service));
         self.nodes.extend(state.nodes().map(|n| n.id));
         self.retry = true;
+        self.sweep = true;
     }
 
     /// Restarts the measurement of waiting times after a clock was set forward.
@@ -111,6 +115,7 @@ impl Brain {
     /// Records a committed change. This is idempotent.
     pub fn observe(&mut self, change: &ObjectChange) {
         self.note(change);
+        self.sweep |= replaced::may_release(change);
         match change {
             ObjectChange::Task { before, after } => {
                 if let Some(task) = after.as_ref().or(before.as_ref())
@@ -253,6 +258,11 @@ impl Brain {
             self.plan_service(&mut draft, id, &mut new_tasks, rng);
         }
         self.assign_tasks(&mut draft, new_tasks);
+        if std::mem::take(&mut self.sweep) {
+            for removal in replaced::removals(&draft.state) {
+                self.push(&mut draft, removal);
+            }
+        }
         self.services.append(&mut self.unfinished);
         let more = !self.services.is_empty();
         let wake_at = if more {

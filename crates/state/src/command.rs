@@ -246,6 +246,17 @@ impl Change {
         }
     }
 
+    /// Returns the changes with which `new` takes over the name of `old`, if `old` is still at `version`. Services that
+    /// refer to `old` keep using it.
+    pub fn replace_named(version: Version, mut old: AnyNamed, new: AnyNamed) -> Vec<Self> {
+        old.mark_replaced();
+        let object = old;
+        vec![
+            Self::UpdateNamed { version, object },
+            Self::create_named(new),
+        ]
+    }
+
     /// Returns the change that removes a named object.
     pub fn remove_named(kind: Kind, id: ObjectId) -> Self {
         match kind {

@@ -131,7 +131,10 @@ extensions! {
     pub struct NetworkSpecExtensions {}
 
     /// Extension fields of a [`Named`](crate::object::Named) object.
-    pub struct NamedExtensions {}
+    pub struct NamedExtensions {
+        /// A newer object has taken over the name. This one is not listed, and is removed when nothing uses it.
+        1 => replaced: bool, level DATA;
+    }
 
     /// Extension fields of an [`Assignments`](crate::wire::Assignments) set.
     pub struct AssignmentsExtensions {

@@ -408,25 +408,6 @@ fn a_stack_is_updated_pruned_and_waited_for() {
         "s_a\n"
     );
 
-    // The data of a secret cannot change under its name.
-    let secrets =
-        "services:\n  a: {image: shoal/hello, secrets: [t]}\nsecrets: {t: {file: ./token}}\n";
-    write(secrets);
-    done(&host, "shoal", "stack deploy --detach=true -c small.yml s");
-    fs::write(host.path("files/token"), "another").unwrap();
-    let docker = run(&host, "docker", "stack deploy --detach=true -c small.yml s");
-    let shoal = run(&host, "shoal", "stack deploy --detach=true -c small.yml s");
-    assert_eq!(docker.status.code(), Some(1));
-    assert_eq!(shoal.status, docker.status);
-    let refusal = "only updates to Labels are allowed";
-    assert!(docker.stderr.contains(refusal), "{docker:?}");
-    assert_eq!(
-        shoal.stderr,
-        format!(
-            "small.yml:3: secrets.t: {refusal}: its content cannot change; give it another name\n"
-        )
-    );
-
     for (text, said) in [
         (
             "services: {a: {image: x, networks: [n]}}",

@@ -61,7 +61,7 @@ fn the_plan_refuses_everything_that_the_deployment_refuses() {
         }
     }
 
-    // A port may move between services of the stack; a secret may not change.
+    // A port may move between services of the stack, and the plan names a changed secret.
     let write = |a: u16, b: u16, secret: &str| {
         fs::write(host.path("secret"), secret).unwrap();
         let service = |port| format!("{{image: a, scale: 0, secrets: [k], ports: ['{port}:80']}}");
@@ -74,10 +74,8 @@ fn the_plan_refuses_everything_that_the_deployment_refuses() {
     write(83, 81, "one");
     shoal(&host, &format!("{deploy} --plan"));
     write(81, 82, "two");
-    refused(
-        &try_shoal(&host, &format!("{deploy} --plan")),
-        "content cannot change",
-    );
+    let plan = shoal(&host, &format!("{deploy} --plan"));
+    assert!(plan.starts_with("Replace secret s_k\n"), "{plan}");
 }
 
 const STOPPING: &str = r#"

@@ -82,10 +82,7 @@ impl Client {
     }
 
     /// Returns the objects of a deployment that the cluster would refuse. Docker lacks this endpoint.
-    pub fn check_deployment(
-        &self,
-        check: &wire::DeploymentCheck,
-    ) -> Call<Vec<wire::DeploymentProblem>> {
+    pub fn check_deployment(&self, check: &wire::DeploymentCheck) -> Call<wire::DeploymentVerdict> {
         self.post(&["swarm", "check"]).json(check).decode()
     }
 

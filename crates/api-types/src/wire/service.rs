@@ -397,6 +397,11 @@ impl JobRun {
 }
 
 impl ServiceSpec {
+    /// Whether the service is a job without a schedule, which runs again after each update.
+    pub fn runs_when_updated(&self) -> bool {
+        self.mode.is_job() && !self.labels.contains_key("shoal.schedule")
+    }
+
     /// The image reference, or an empty string if the service does not run containers.
     pub fn image(&self) -> &str {
         self.task_template.image()
@@ -446,6 +451,15 @@ impl PortConfig {
 }
 
 impl FileReference {
+    /// The ID of the secret or config.
+    pub fn id(&self) -> &str {
+        if self.secret_id.is_empty() {
+            &self.config_id
+        } else {
+            &self.secret_id
+        }
+    }
+
     /// The name of the secret or config.
     pub fn source(&self) -> &str {
         if self.secret_name.is_empty() {

@@ -131,6 +131,14 @@ object! {
         spec: super::service::ServiceSpec = "Spec";
     }
 
+    /// The response to [`DeploymentCheck`].
+    DeploymentVerdict {
+        problems: Vec<DeploymentProblem> = "Problems";
+        /// The names of the secrets whose content would change.
+        replaced_secrets: Vec<String> = "ReplacedSecrets" omitempty;
+        replaced_configs: Vec<String> = "ReplacedConfigs" omitempty;
+    }
+
     DeploymentProblem {
         /// The name of the list in [`DeploymentCheck`] that holds the object.
         kind: String = "Kind";

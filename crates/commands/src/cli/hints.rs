@@ -115,8 +115,9 @@ pub(super) fn command(group: &Command, path: &str, word: &str, words: &[OsString
             return "\nContexts are not supported: select the daemon with --host or SHOAL_HOST"
                 .to_owned();
         }
-        "secret update" | "secret edit" | "config update" | "config edit" => {
-            return "\nSecrets and configs cannot be changed: create one with a new name, and update the service to use it".to_owned();
+        "secret edit" | "config edit" => {
+            return "\nTo change the content, use: shoal secret update, or shoal config update"
+                .to_owned();
         }
         "docker" | "shoal" | "podman" => return format!("\nRemove the extra word {word}"),
         "plugin" => return "\nPlugins are not supported".to_owned(),

@@ -69,9 +69,14 @@ fn with_object_kind(command: Command, path: &str) -> Command {
     };
     let about = command.get_about().map(ToString::to_string);
     command
-        .about(about.unwrap_or_default().replace("objects", plural))
+        .about(
+            about
+                .unwrap_or_default()
+                .replace("objects", plural)
+                .replace("object", &value_name.to_lowercase()),
+        )
         .mut_args(|arg| {
-            if arg.is_positional() {
+            if arg.is_positional() && arg.get_id() != "file" {
                 arg.value_name(value_name)
             } else {
                 arg

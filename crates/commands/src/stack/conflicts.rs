@@ -10,12 +10,6 @@ use super::{desired::Desired, plan::Existing};
 /// Returns the reasons why the cluster would refuse parts of the stack. `all` are all services of the cluster.
 pub(super) fn find(desired: &Desired, existing: &Existing, all: &[Service]) -> Vec<String> {
     let mut found = Vec::new();
-    for config in &desired.configs {
-        let mut old = existing.configs.iter().map(|old| &old.spec);
-        if old.any(|old| old.name == config.name && old.data != config.data) {
-            found.push(format!("config {}: {CONTENT}", config.name));
-        }
-    }
     let others = all
         .iter()
         .filter(|other| existing.service(&other.spec.name).is_none());
@@ -43,9 +37,6 @@ pub(super) fn find(desired: &Desired, existing: &Existing, all: &[Service]) -> V
     }
     found
 }
-
-/// The error for a secret or config whose content has changed.
-pub(super) const CONTENT: &str = "its content cannot change; give it another name";
 
 /// Returns a warning for each existing network that differs from its definition.
 pub(super) fn networks(desired: &[NetworkCreate], existing: &[NetworkInspect]) -> Vec<String> {
@@ -126,26 +117,20 @@ mod tests {
         .map(|spec| typed::<Service>(json!({"Spec": spec})));
         let existing = Existing {
             services: all[..1].to_vec(),
-            configs: typed(json!([{"Spec": {"Name": "c", "Data": "b2xk"}}])),
             ..Existing::default()
         };
-        let desired = |mode, port, data: &str| Desired {
+        let desired = |mode, port| Desired {
             services: vec![DesiredService {
                 spec: typed(service("a", mode, port)),
                 secrets: Vec::new(),
                 configs: Vec::new(),
             }],
-            configs: typed(json!([{"Name": "c", "Data": data}])),
             ..Desired::default()
         };
+        assert_eq!(find(&desired("Replicated", 80), &existing, &all), [""; 0]);
         assert_eq!(
-            find(&desired("Replicated", 80, "b2xk"), &existing, &all),
-            [""; 0]
-        );
-        assert_eq!(
-            find(&desired("Global", 81, "bmV3"), &existing, &all),
+            find(&desired("Global", 81), &existing, &all),
             [
-                "config c: its content cannot change; give it another name",
                 "service a: deploy.mode cannot change; remove the service first",
                 "service a: port 81/tcp is already in use by service other",
             ]

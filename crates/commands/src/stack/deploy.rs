@@ -83,14 +83,15 @@ pub(super) async fn run(session: &Session, args: &DeployArgs) -> Result {
         stack,
         desired,
     };
-    let existing = deployment.existing().await?;
+    let mut existing = deployment.existing().await?;
+    let stack = &deployment.stack;
+    let requests = dry_run::requests(&deployment.desired, &existing, stack, args.prune);
+    existing.replaced = dry_run::check(&session.api, &mut loaded, stack, requests).await?;
     if args.plan {
         output::line(plan::show(&deployment.desired, &existing, args.prune))?;
     }
     deployment.check(&existing).await?;
-    let stack = &deployment.stack;
-    let requests = dry_run::requests(&deployment.desired, &existing, stack, args.prune);
-    dry_run::check(&session.api, &mut loaded, stack, requests).await?;
+    loaded.report.check()?;
     if args.plan {
         return Ok(());
     }
@@ -99,7 +100,9 @@ pub(super) async fn run(session: &Session, args: &DeployArgs) -> Result {
     }
     deployment.networks().await?;
     for kind in DataKind::ALL {
-        deployment.data_objects(kind).await?;
+        deployment
+            .data_objects(kind, existing.replaced.of(kind))
+            .await?;
     }
     let services = deployment.services().await?;
     if args.detach.is_none() {
@@ -153,6 +156,7 @@ impl Deployment<'_> {
             secrets: self.api.data_objects(DataKind::Secret, &own).await?,
             configs: self.api.data_objects(DataKind::Config, &own).await?,
             services: self.api.services(&own, false).await?,
+            ..Existing::default()
         })
     }
 
@@ -234,17 +238,23 @@ impl Deployment<'_> {
         Ok(())
     }
 
-    /// Creates secrets or configs. For existing ones, only the labels can change.
-    async fn data_objects(&self, kind: DataKind) -> Result {
+    /// Creates secrets or configs. Existing ones get new labels, and those in `replaced` also new content.
+    async fn data_objects(&self, kind: DataKind, replaced: &[String]) -> Result {
         let (api, noun) = (self.api, kind.singular());
         for spec in self.desired.data(kind) {
             let name = &spec.name;
             match api.data_object(kind, name).await {
                 Ok(found) => {
-                    let updated = api.replace_data_object(kind, &found, spec).await;
+                    let replaces = replaced.contains(name);
+                    if replaces {
+                        output::line(format!("Replacing {noun} {name}"))?;
+                    }
+                    let update = api.replace_data_object(kind, &found, spec);
+                    let updated = update.flag("replace", replaces).await;
                     match updated.map_err(failed("update", noun, name)) {
                         Err(error) if error.code() == Some(ErrorCode::ImmutableContent) => {
-                            return Err(error.wrap("", format!(": {}", conflicts::CONTENT)));
+                            let fix = ": its content cannot change; give it another name";
+                            return Err(error.wrap("", fix));
                         }
                         result => result?,
                     }

@@ -149,7 +149,8 @@ pub(super) fn field_path<'a>(section: &'a str, name: &'a str, field: &'a str) ->
 
 /// Maps the API field that an error names to the key of a service in the Compose file.
 pub(super) fn key_of(field: &str) -> &'static str {
-    const KEYS: [(&str, &str); 14] = [
+    const KEYS: [(&str, &str); 15] = [
+        ("Labels", "deploy.labels"),
         ("TaskTemplate.ContainerSpec.CapabilityAdd", "cap_add"),
         ("TaskTemplate.ContainerSpec.CapabilityDrop", "cap_drop"),
         ("TaskTemplate.ContainerSpec.Dir", "working_dir"),

@@ -9,33 +9,36 @@ use super::{
     compose::{Loaded, Project},
     convert::Stack,
     desired::{Desired, field_path, key_of},
-    plan::Existing,
+    plan::{Existing, Replaced},
 };
 use crate::{error::Result, names::NAMESPACE};
 
-/// Fails with everything that the daemon would refuse, each with its line in the Compose file.
+/// Adds everything that the daemon would refuse to the report, and returns the secrets and configs whose content would change.
 pub(super) async fn check(
     api: &Client,
     loaded: &mut Loaded,
     stack: &Stack<'_>,
     requests: Vec<DeploymentCheck>,
-) -> Result {
+) -> Result<Replaced> {
+    let mut replaced = Replaced::default();
     for request in requests {
-        let problems = match api.check_deployment(&request).await {
+        let verdict = match api.check_deployment(&request).await {
             // Docker and older releases lack the route. The deployment itself then reports what they refuse.
-            Err(error) if matches!(error.status(), Some(404 | 405 | 501)) => return Ok(()),
+            Err(error) if matches!(error.status(), Some(404 | 405 | 501)) => break,
             // The services are too large for one request; the deployment sends them one by one.
             Err(error) if error.status() == Some(413) && !request.services.is_empty() => continue,
-            problems => problems?,
+            verdict => verdict?,
         };
-        for problem in problems {
+        replaced.secrets.extend(verdict.replaced_secrets);
+        replaced.configs.extend(verdict.replaced_configs);
+        for problem in verdict.problems {
             let kind = problem.kind.to_lowercase();
             let key = key(&loaded.project, stack, &kind, &problem.name);
             let path = field_path(&kind, &key, key_of(&problem.field));
             loaded.report.problem(&path, &problem.message);
         }
     }
-    loaded.report.check()
+    Ok(replaced)
 }
 
 /// Describes the deployment. Each secret and config has its own request, because the size of a request is limited.

@@ -10,7 +10,7 @@ use shoal_api_types::{
 };
 
 use super::{convert::IMAGE, desired::Desired, order};
-use crate::{output::printable, template::truth};
+use crate::{object, output::printable, template::truth};
 
 /// The stack's objects in the cluster, and all networks.
 #[derive(Debug, Default)]
@@ -19,6 +19,23 @@ pub(super) struct Existing {
     pub(super) secrets: Vec<Secret>,
     pub(super) configs: Vec<Secret>,
     pub(super) services: Vec<Service>,
+    pub(super) replaced: Replaced,
+}
+
+/// The names of the existing secrets and configs whose content differs from the Compose files.
+#[derive(Debug, Default)]
+pub(super) struct Replaced {
+    pub(super) secrets: Vec<String>,
+    pub(super) configs: Vec<String>,
+}
+
+impl Replaced {
+    pub(super) fn of(&self, kind: DataKind) -> &[String] {
+        match kind {
+            DataKind::Secret => &self.secrets,
+            DataKind::Config => &self.configs,
+        }
+    }
 }
 
 impl Existing {
@@ -26,6 +43,27 @@ impl Existing {
         self.services
             .iter()
             .find(|service| service.spec.name == name)
+    }
+
+    /// Describes the secrets and configs of `spec` that get new content. After a rollback or an interrupted deployment, a
+    /// service still uses content that has already been replaced.
+    fn outdated_files(&self, spec: &ServiceSpec) -> Vec<String> {
+        let mut lines = Vec::new();
+        for (kind, objects) in DataKind::ALL
+            .into_iter()
+            .zip([&self.secrets, &self.configs])
+        {
+            for file in object::files(spec, kind) {
+                let name = file.source();
+                let is_newer = |object: &Secret| object.spec.name == name && object.id != file.id();
+                if self.replaced.of(kind).iter().any(|other| other == name)
+                    || objects.iter().any(is_newer)
+                {
+                    lines.push(format!("{} {name}: new content", kind.singular()));
+                }
+            }
+        }
+        lines
     }
 }
 
@@ -44,6 +82,8 @@ pub(super) fn show(desired: &Desired, existing: &Existing, prunes: bool) -> Stri
         for spec in desired.data(kind) {
             if !objects.iter().any(|old| old.spec.name == spec.name) {
                 lines.push(format!("Create {} {}", kind.singular(), spec.name));
+            } else if existing.replaced.of(kind).contains(&spec.name) {
+                lines.push(format!("Replace {} {}", kind.singular(), spec.name));
             }
         }
     }
@@ -54,16 +94,13 @@ pub(super) fn show(desired: &Desired, existing: &Existing, prunes: bool) -> Stri
             continue;
         };
         let old = with_network_names(old.spec.clone(), &existing.networks);
-        let changes = changes(normalized(old), normalized(service.unresolved()));
+        let outdated = existing.outdated_files(&old);
+        let mut changes = changes(normalized(old), normalized(service.unresolved()));
+        changes.extend(outdated);
         if !changes.is_empty() {
             lines.push(format!("Update service {name}"));
             lines.extend(changes.iter().map(|change| format!("  {change}")));
-        } else if service.spec.mode.is_job()
-            && !service
-                .spec
-                .labels
-                .contains_key(shoal_api_types::convert::options::SCHEDULE)
-        {
+        } else if service.spec.runs_when_updated() {
             lines.push(format!("Run job {name} again"));
         }
     }

@@ -73,5 +73,12 @@ pub trait Control: Send + Sync + 'static {
 
     fn create_named(&self, object: AnyNamed) -> BoxFuture<'_, ControlResult<()>>;
     fn update_named(&self, version: Version, object: AnyNamed) -> BoxFuture<'_, ControlResult<()>>;
+    /// Gives the name of `old` to `new`, if `old` is still at `version`.
+    fn replace_named(
+        &self,
+        version: Version,
+        old: AnyNamed,
+        new: AnyNamed,
+    ) -> BoxFuture<'_, ControlResult<()>>;
     fn remove_named(&self, object: AnyNamed) -> BoxFuture<'_, ControlResult<()>>;
 }

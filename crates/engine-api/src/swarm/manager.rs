@@ -129,6 +129,15 @@ impl Control for Manager {
         done(Self::update_named(self, version, object))
     }
 
+    fn replace_named(
+        &self,
+        version: Version,
+        old: AnyNamed,
+        new: AnyNamed,
+    ) -> BoxFuture<'_, ControlResult<()>> {
+        done(Self::replace_named(self, version, old, new))
+    }
+
     fn remove_named(&self, object: AnyNamed) -> BoxFuture<'_, ControlResult<()>> {
         done(Self::remove_named(self, object))
     }

@@ -495,6 +495,16 @@ impl Control for MemoryCluster {
         async move { self.apply(vec![change]).map(drop) }.boxed()
     }
 
+    fn replace_named(
+        &self,
+        version: Version,
+        old: AnyNamed,
+        new: AnyNamed,
+    ) -> BoxFuture<'_, ControlResult<()>> {
+        let changes = Change::replace_named(version, old, new);
+        async move { self.apply(changes).map(drop) }.boxed()
+    }
+
     fn remove_named(&self, object: AnyNamed) -> BoxFuture<'_, ControlResult<()>> {
         let change = Change::remove_named(object.kind(), object.id());
         async move { self.apply(vec![change]).map(drop) }.boxed()

@@ -2,9 +2,10 @@
 
 use rand::{RngExt, rng};
 use shoal_raft_store::{Change, Command, State};
+use shoal_transport::codec;
 use shoal_types::{
     Id, NetworkId, ServiceId, Version,
-    object::{File, Named, NamedKind},
+    object::{AnyNamed, File, Named, NamedKind},
     spec::{NetworkSpec, ServiceSpec},
 };
 
@@ -69,7 +70,17 @@ impl DryRun {
         Ok(id)
     }
 
+    pub fn replace_named(&mut self, old: AnyNamed, new: AnyNamed) -> Result<(), ControlError> {
+        let changes = Change::replace_named(old.meta().version, old, new);
+        changes
+            .into_iter()
+            .try_for_each(|change| self.apply(change))
+    }
+
     fn apply(&mut self, change: Change) -> Result<(), ControlError> {
+        let level = codec::encode_into(&change, &mut Vec::new());
+        let level = level.map_err(|error| ControlError::invalid("", error.to_string()))?;
+        self.state.admit(level)?;
         let command = Command {
             at: self.state.clock(),
             changes: vec![change],

@@ -22,6 +22,18 @@ impl Control {
         self.propose(Change::update_named(version, object)).await
     }
 
+    /// Gives the name of `old` to `new`. See [`Change::replace_named`].
+    pub async fn replace_named(
+        &self,
+        version: Version,
+        old: AnyNamed,
+        new: AnyNamed,
+    ) -> Result<Applied, ControlError> {
+        validate(&new)?;
+        let sent = self.send(Change::replace_named(version, old, new)).await;
+        sent.map_err(|error| self.explained(error))
+    }
+
     pub async fn remove_named(&self, object: AnyNamed) -> Result<Applied, ControlError> {
         let change = Change::remove_named(object.kind(), object.id());
         self.send(vec![change]).await.map_err(|error| match error {

@@ -27,7 +27,7 @@ impl State {
             ObjectChange::Named { before, after } => {
                 replace(&mut self.named, before, after, |o| (o.kind(), o.id()));
                 reindex(&mut self.named_ids, before, after, |o| {
-                    [((o.kind(), o.kind().name_key(o.name())), o.id())]
+                    (!o.is_replaced()).then(|| ((o.kind(), o.kind().name_key(o.name())), o.id()))
                 });
             }
             ObjectChange::Service { before, after } => {

@@ -14,7 +14,7 @@ use crate::{
     format::{self, FeatureLevel},
 };
 
-/// An object of kind `K`. Its name is unique among the objects of that kind; see [`Kind::name_key`].
+/// An object of kind `K`. Its name is unique among the objects of that kind that are not replaced; see [`Kind::name_key`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub struct Named<K: NamedKind> {
@@ -152,6 +152,15 @@ macro_rules! named_kinds {
 
             pub fn labels_mut(&mut self) -> &mut BTreeMap<String, String> {
                 match self { $(Self::$name(object) => &mut Arc::make_mut(object).labels),+ }
+            }
+
+            /// Returns whether a newer object has taken over the name.
+            pub fn is_replaced(&self) -> bool {
+                match self { $(Self::$name(object) => object.extensions.replaced),+ }
+            }
+
+            pub fn mark_replaced(&mut self) {
+                match self { $(Self::$name(object) => Arc::make_mut(object).extensions.replaced = true),+ }
             }
 
             /// Checks the name and the body by the rules of the object's kind.

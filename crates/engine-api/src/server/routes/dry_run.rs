@@ -6,7 +6,11 @@
 use shoal_manager::DryRun;
 use shoal_types::object::kind;
 
-use super::{named::new_object, secrets::FileKind, services::Resolve};
+use super::{
+    named::{Resource, new_object, validated},
+    secrets::{FileKind, is_same_stack},
+    services::Resolve,
+};
 use crate::{
     convert,
     server::{
@@ -21,25 +25,34 @@ use crate::{
 pub(super) async fn check(
     backend: Backend,
     Json(request): Json<wire::DeploymentCheck>,
-) -> ApiResult<Json<Vec<wire::DeploymentProblem>>> {
+) -> ApiResult<Json<wire::DeploymentVerdict>> {
     let state = backend.manager()?.basis().await?;
     let mut run = DryRun::new(&state);
     for id in &request.remove {
         let id = find::service(run.state(), id)?.id;
         run.remove_service(id)?;
     }
+    let mut verdict = wire::DeploymentVerdict::default();
     // Stops at the first kind with problems: services would only report that the refused objects are missing.
     let mut found = problems("Networks", request.networks, |new| {
         (new.name.clone(), network(&mut run, new))
     });
     if found.is_empty() {
         found = problems("Secrets", request.secrets, |spec| {
-            (spec.name.clone(), file::<kind::Secret>(&run, spec))
+            let replaced = &mut verdict.replaced_secrets;
+            (
+                spec.name.clone(),
+                file::<kind::Secret>(&mut run, spec, replaced),
+            )
         });
     }
     if found.is_empty() {
         found = problems("Configs", request.configs, |spec| {
-            (spec.name.clone(), file::<kind::Config>(&run, spec))
+            let replaced = &mut verdict.replaced_configs;
+            (
+                spec.name.clone(),
+                file::<kind::Config>(&mut run, spec, replaced),
+            )
         });
     }
     if found.is_empty() {
@@ -47,7 +60,8 @@ pub(super) async fn check(
             (new.spec.name.clone(), service(&mut run, new))
         });
     }
-    Ok(Json(found))
+    verdict.problems = found;
+    Ok(Json(verdict))
 }
 
 /// Collects the errors of `check`, which returns the name of an object and its result.
@@ -73,17 +87,33 @@ fn network(run: &mut DryRun, request: wire::NetworkCreate) -> ApiResult<()> {
     Ok(run.create_network(convert::network_spec(request)?)?)
 }
 
-fn file<K: FileKind>(run: &DryRun, spec: wire::SecretSpec) -> ApiResult<()> {
-    let Some(old) = run.state().get_by_name::<K>(&spec.name) else {
+/// Checks a secret or config, and adds its name to `replaced` if its content would change.
+fn file<K: FileKind>(
+    run: &mut DryRun,
+    spec: wire::SecretSpec,
+    replaced: &mut Vec<String>,
+) -> ApiResult<()> {
+    let Some(old) = run.state().get_by_name::<K>(&spec.name).cloned() else {
         return new_object::<K>(spec).map(drop);
     };
-    // An update without data keeps the content.
-    if spec.data.is_empty() || spec.data == old.body.data {
+    let is_own = is_same_stack(&old.labels, &spec.labels);
+    // An empty file keeps the content of a secret, but empties the stack's own config.
+    let keeps_empty = K::IS_SECRET && spec.data.is_empty();
+    if keeps_empty || spec.data == old.body.data {
         return Ok(());
     }
-    Err(ApiError::bad_request(
-        "only updates to Labels are allowed: its content cannot change; give it another name",
-    ))
+    if !is_own {
+        let kind = K::KIND;
+        return Err(ApiError::bad_request(format!(
+            "{kind} {} has other content and does not belong to this stack: give it another name, or run shoal {kind} update",
+            old.name
+        )));
+    }
+    let name = spec.name.clone();
+    let new = validated(<K as Resource>::update(&old, spec, true)?)?;
+    run.replace_named(K::erase(old), new)?;
+    replaced.push(name);
+    Ok(())
 }
 
 fn service(run: &mut DryRun, service: wire::DeployedService) -> ApiResult<()> {

@@ -3,6 +3,7 @@
 use axum::extract::Path;
 use http::StatusCode;
 use serde::{Serialize, de::DeserializeOwned};
+use shoal_manager::ControlError;
 use shoal_types::{
     Id,
     object::{AnyNamed, Named, NamedKind},
@@ -24,7 +25,9 @@ pub(crate) trait Resource: NamedKind {
     const FILTERS: &'static [&'static str];
 
     fn create(id: Id<Self>, spec: Self::Spec) -> ApiResult<Named<Self>>;
-    fn update(object: &mut Named<Self>, spec: Self::Spec) -> ApiResult<()>;
+    /// Returns the updated object. If it has another id, it replaces `old`. `replace` is the request's parameter of that
+    /// name.
+    fn update(old: &Named<Self>, spec: Self::Spec, replace: bool) -> ApiResult<Named<Self>>;
     fn inspect(object: &Named<Self>) -> Self::Inspect;
 }
 
@@ -36,7 +39,8 @@ pub(crate) async fn list<K: Resource>(
     let filters = query.filters(K::FILTERS)?;
     let state = manager.state().await?;
     let objects = state.list::<K>().filter(|object| {
-        filters.exact("names", &object.name)
+        !object.extensions.replaced
+            && filters.exact("names", &object.name)
             && filters.prefix("name", &object.name)
             && filters.prefix("id", object.id.as_str())
             && filters.labels("label", &object.labels)
@@ -65,7 +69,11 @@ pub(crate) async fn create<K: Resource>(
 
 /// Converts and validates the body of a create request.
 pub(super) fn new_object<K: Resource>(spec: K::Spec) -> ApiResult<AnyNamed> {
-    let object = AnyNamed::from(K::create(Id::from_random(rand::random()), spec)?);
+    validated(K::create(Id::from_random(rand::random()), spec)?)
+}
+
+pub(super) fn validated<K: NamedKind>(object: Named<K>) -> ApiResult<AnyNamed> {
+    let object = AnyNamed::from(object);
     let checked = object.validate();
     checked.map_err(|error| SpecError::invalid(error.field, error.message))?;
     Ok(object)
@@ -80,9 +88,18 @@ pub(crate) async fn update<K: Resource>(
     let manager = backend.manager()?;
     let version = query.version(K::KIND.as_str())?;
     let state = manager.basis().await?;
-    let mut object = Named::clone(find::named::<K>(&state, &id)?);
-    K::update(&mut object, spec)?;
-    Ok(manager.update_named(version, object.into()).await?)
+    let old = find::named::<K>(&state, &id)?;
+    if old.extensions.replaced {
+        let (kind, id) = (K::KIND, old.id.to_string());
+        return Err(ControlError::OutOfSequence { kind, id }.into());
+    }
+    let new = K::update(old, spec, query.flag("replace"))?;
+    let write = if new.id == old.id {
+        manager.update_named(version, new.into())
+    } else {
+        manager.replace_named(version, K::erase(old.clone()), validated(new)?)
+    };
+    Ok(write.await?)
 }
 
 pub(crate) async fn remove<K: Resource>(

@@ -50,16 +50,24 @@ impl<K: FileKind> Resource for K {
         Ok(object)
     }
 
-    fn update(object: &mut Named<K>, spec: wire::SecretSpec) -> ApiResult<()> {
-        let keeps_name = spec.name.is_empty() || spec.name == object.name;
-        let keeps_data = spec.data.is_empty() || spec.data == object.body.data;
-        if !(keeps_name && keeps_data) {
+    /// New content replaces the object only with `replace`, or if both versions belong to one stack. Other objects keep
+    /// Docker's refusal, because clients such as Terraform expect an update to keep the id.
+    fn update(old: &Named<K>, mut spec: wire::SecretSpec, replace: bool) -> ApiResult<Named<K>> {
+        let keeps_name = spec.name.is_empty() || spec.name == old.name;
+        // Docker's clients omit the data when they update only the labels.
+        let keeps_data = spec.data == old.body.data || (spec.data.is_empty() && !replace);
+        if keeps_name && keeps_data {
+            let mut updated = old.clone();
+            updated.labels = spec.labels;
+            return Ok(updated);
+        }
+        if !(keeps_name && (replace || is_same_stack(&old.labels, &spec.labels))) {
             let reason = "only updates to Labels are allowed";
             let message = wire::docker_phrases::rpc_error("InvalidArgument", reason);
             return Err(ApiError::bad_request(message).with_code(wire::ErrorCode::ImmutableContent));
         }
-        object.labels = spec.labels;
-        Ok(())
+        spec.name.clone_from(&old.name);
+        Self::create(Id::from_random(rand::random()), spec)
     }
 
     /// Omits the data of a secret.
@@ -88,9 +96,44 @@ impl<K: FileKind> Resource for K {
     }
 }
 
+/// Returns whether both sets of labels name the same stack.
+pub(super) fn is_same_stack(old: &wire::Map, new: &wire::Map) -> bool {
+    const STACK: &str = "com.docker.stack.namespace";
+    old.contains_key(STACK) && old.get(STACK) == new.get(STACK)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn new_content_replaces_an_object_only_within_its_stack_or_on_request() {
+        let spec = |stack: &str, data: &str| wire::SecretSpec {
+            name: "c".to_owned(),
+            labels: (!stack.is_empty())
+                .then(|| ("com.docker.stack.namespace".to_owned(), stack.to_owned()))
+                .into_iter()
+                .collect(),
+            data: data.into(),
+            ..wire::SecretSpec::default()
+        };
+        // `None` is a refusal.
+        for (before, after, data, replace, is_replaced) in [
+            ("a", "a", "new", false, Some(true)),
+            ("a", "a", "old", true, Some(false)),
+            ("a", "a", "", false, Some(false)),
+            ("a", "a", "", true, Some(true)),
+            ("a", "b", "new", false, None),
+            ("", "a", "new", false, None),
+            ("", "", "new", false, None),
+            ("", "", "new", true, Some(true)),
+        ] {
+            let old = kind::Config::create(Id::from_random([1; 17]), spec(before, "old")).unwrap();
+            let new = kind::Config::update(&old, spec(after, data), replace).ok();
+            let case = format!("{before:?} {after:?} {data:?} {replace}");
+            assert_eq!(new.map(|new| new.id != old.id), is_replaced, "{case}");
+        }
+    }
 
     #[test]
     fn a_secret_from_the_docker_cli_is_stored_and_its_data_is_shown_only_for_a_config() {

@@ -43,6 +43,14 @@ pub(crate) struct Inner {
     pub(crate) execs: Execs,
     /// Notified whenever an exec process exits.
     pub(crate) exec_ended: Notify,
+    pub(crate) kept_images: Mutex<KeptImages>,
+}
+
+/// The images that services need on this node, whether or not a container uses them.
+#[derive(Default)]
+pub(crate) struct KeptImages {
+    pub(crate) references: BTreeSet<String>,
+    pub(crate) is_complete: bool,
 }
 
 impl Engine {

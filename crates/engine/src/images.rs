@@ -8,9 +8,30 @@ use std::{
 use shoal_image::{Image, ImageId, ImageUser, LookupError, Removal, RemoveError, Removed};
 use shoal_types::ContainerId;
 
-use crate::{blueprint::MountSource, engine::Engine, owner::Stage, row::Row};
+use crate::{blueprint::MountSource, engine::{Engine, KeptImages}, owner::Stage, row::Row};
 
 impl Engine {
+    /// Replaces the images that pruning must keep. `is_complete` is false while there may be others.
+    pub fn keep_images(&self, references: BTreeSet<String>, is_complete: bool) {
+        *self.inner.kept_images.lock() = KeptImages {
+            references,
+            is_complete,
+        };
+    }
+
+    /// Returns the images that pruning must keep, or `None` if they are not all known yet.
+    pub fn kept_images(&self) -> Option<BTreeSet<ImageId>> {
+        let is_complete = self.inner.kept_images.lock().is_complete;
+        is_complete.then(|| self.known_kept_images())
+    }
+
+    /// Like [`Self::kept_images`], but returns the images that are known so far.
+    pub fn known_kept_images(&self) -> BTreeSet<ImageId> {
+        let references = self.inner.kept_images.lock().references.clone();
+        let images = references.iter().filter_map(|r| self.images().get(r).ok());
+        images.map(|image| image.id.clone()).collect()
+    }
+
     /// Lists the images, each with the number of containers that use it.
     pub fn list_images(&self) -> Vec<(Arc<Image>, usize)> {
         let users = self.image_users();

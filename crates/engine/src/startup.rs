@@ -115,6 +115,7 @@ impl Engine {
             workers: Mutex::default(),
             execs: Execs::default(),
             exec_ended: Notify::new(),
+            kept_images: Mutex::default(),
         });
         // All existing addresses are reserved before any worker allocates one.
         let adopt = |(desired, run)| inner.adopt(desired, run);

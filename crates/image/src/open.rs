@@ -7,7 +7,7 @@ use std::{
 };
 
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 
 use crate::{
     blobs::Blobs,
@@ -151,6 +151,7 @@ impl ImageStore {
             pull_activity: 0.into(),
             unpackers: Arc::new(Semaphore::new(unpackers)),
             catalog: RwLock::new(Arc::new(catalog)),
+            changed: watch::Sender::new(()),
             index: Mutex::new(index),
         });
         layers::repair(&inner).map_err(index_error)?;

@@ -9,7 +9,7 @@ use std::{
 };
 
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 
 use crate::{
     blobs::Blobs,
@@ -56,6 +56,8 @@ pub(crate) struct Inner {
     pub(crate) pull_activity: AtomicU64,
     pub(crate) unpackers: Arc<Semaphore>,
     pub(crate) catalog: RwLock<Arc<Catalog>>,
+    /// Notified after the catalog has changed.
+    pub(crate) changed: watch::Sender<()>,
     /// Held for a whole update, so that changes are always computed from the catalog that they are
     /// applied to.
     pub(crate) index: Mutex<Index>,
@@ -80,6 +82,11 @@ impl ImageStore {
     pub async fn lease(&self, name_or_id: &str, container: &str) -> Result<Lease, LookupError> {
         let find = || self.get(name_or_id);
         self.inner.leases.acquire(container, find).await
+    }
+
+    /// Notifies the receiver whenever images or their names change.
+    pub fn watch(&self) -> watch::Receiver<()> {
+        self.inner.changed.subscribe()
     }
 
     /// All images, newest first.
@@ -135,6 +142,7 @@ impl Inner {
         if !changes.is_empty() {
             let next = index.write(&current, changes)?;
             *self.catalog.write() = Arc::new(next);
+            self.changed.send_replace(());
         }
         Ok(answer)
     }

@@ -1,7 +1,9 @@
 //! The agent's handle and shared state.
 
 mod commands;
+mod copies;
 mod describe;
+mod images;
 mod reconcile;
 mod workers;
 
@@ -79,6 +81,8 @@ struct Inner {
     silent: watch::Sender<BTreeSet<IpAddr>>,
     /// The published ports that other programs on the host use.
     taken: watch::Sender<BTreeMap<HostPort, PortUser>>,
+    /// The references of the cluster images whose last fetch failed.
+    failed_copies: watch::Sender<BTreeSet<String>>,
     /// The errors from the last time that networks were applied.
     network_errors: Mutex<Vec<String>>,
     /// The last session error, while there is no session.
@@ -136,6 +140,7 @@ impl Agent {
             changed: watch::Sender::new(0),
             silent: watch::Sender::default(),
             taken,
+            failed_copies: watch::Sender::default(),
             network_errors: Mutex::default(),
             trouble: Arc::default(),
             save_error: Mutex::default(),
@@ -159,7 +164,11 @@ impl Agent {
                 describing.describe(|node| &mut node.containers, requests);
             }
         });
+        // This must precede the session too, or the managers would not count this node as a holder.
+        inner.report_images();
         *inner.loops.lock() = vec![
+            tokio::spawn(inner.clone().track_images()),
+            tokio::spawn(inner.clone().fetch_copies()),
             tokio::spawn(inner.clone().reconcile()),
             tokio::spawn(inner.clone().probe_nodes()),
         ];

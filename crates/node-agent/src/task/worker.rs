@@ -47,7 +47,7 @@ pub(crate) struct WorkerContext {
 
 impl WorkerContext {
     /// Returns the newest assignments, and whether a manager sent them to this agent.
-    fn newest(&self) -> (Arc<Assignments>, bool) {
+    pub(crate) fn newest(&self) -> (Arc<Assignments>, bool) {
         let newest = self.assignments.borrow().clone().unwrap_or_default();
         let loaded = self.loaded.as_ref();
         let is_loaded = loaded.is_some_and(|loaded| Arc::ptr_eq(loaded, &newest));

@@ -247,18 +247,21 @@ fn note_removed(backend: &Backend, id: &ImageId, removed: &[Removed]) {
     }
 }
 
-/// Removes unused images: the untagged ones, or all with `dangling=false`.
+/// Removes unused images: the untagged ones, or all with `dangling=false`. The images of services' current and previous
+/// specs count as used.
 pub(crate) async fn prune(backend: Backend, query: Query) -> ApiResult<Json<wire::ImagesPruned>> {
     let filters = query.filters(&["dangling", "label", "label!", "until"])?;
     let until = filters.until(now())?;
     let dangling = filters.flag("dangling")?.unwrap_or(true);
     let mut pruned = wire::ImagesPruned::default();
     let mut freed = BTreeMap::new();
+    let kept = backend.engine.known_kept_images();
     for (image, containers) in backend.engine.list_images() {
         let labels = image_labels(Some(&image));
         // This includes images that services pulled by digest, which nothing else removes.
         let is_dangling = image.repo_tags.is_empty();
         if containers != 0
+            || kept.contains(&image.id)
             || is_idle_builtin(&image, containers)
             || dangling && !is_dangling
             || !filters.selects(&labels)

@@ -1,0 +1,47 @@
+//! Protects the images in the node's assignments from pruning, and reports the node's copies of cluster images.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use shoal_types::image::{CopyStatus, ImageRole, digest_of};
+
+use super::Inner;
+
+impl Inner {
+    /// Calls [`Self::report_images`] whenever its result may have changed.
+    pub(super) async fn track_images(self: Arc<Self>) {
+        let mut assignments = self.assignments.subscribe();
+        let mut stored = self.engine.images().watch();
+        let mut failed = self.failed_copies.subscribe();
+        loop {
+            self.report_images();
+            // Cancel-safe. The senders live as long as `self`.
+            tokio::select! {
+                _ = assignments.changed() => {}
+                _ = stored.changed() => {}
+                _ = failed.changed() => {}
+            }
+        }
+    }
+
+    /// Tells the engine which images to keep, and the managers which cluster images this node has.
+    pub(super) fn report_images(&self) {
+        let has_set = self.assignments.borrow().is_some();
+        let (set, from_manager) = self.context.newest();
+        let roles = &set.extensions.images;
+        let references = roles.keys().cloned().collect();
+        self.engine.keep_images(references, has_set && from_manager);
+        let copies = roles.iter().filter_map(|(reference, role)| {
+            let id = digest_of(reference).filter(|_| *role >= ImageRole::Report)?;
+            let status = if self.engine.images().get(id).is_ok() {
+                CopyStatus::Present
+            } else if *role == ImageRole::Copy && self.failed_copies.borrow().contains(reference) {
+                CopyStatus::Failed
+            } else {
+                return None;
+            };
+            Some((id.to_owned(), status))
+        });
+        let copies: BTreeMap<String, CopyStatus> = copies.collect();
+        self.describe(|node| &mut node.extensions.images, copies);
+    }
+}

@@ -83,6 +83,14 @@ pub(crate) enum ImageCommand {
     /// Remove one or more images
     #[command(visible_alias = "remove")]
     Rm(RemoveArgs),
+    /// Copy an image from another node to this manager, so that services can run it on every node
+    Share {
+        /// Node that has the image
+        #[arg(long, value_name = "NODE")]
+        from: String,
+        #[arg(value_name = "NAME[:TAG]")]
+        name: String,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -163,6 +171,11 @@ pub(crate) async fn run(session: &Session, command: ImageCommand) -> Result {
         ImageCommand::Ls(args) => list::ls(session, &args).await,
         ImageCommand::Prune { all, flags } => output::reclaimed(prune(session, all, &flags).await?),
         ImageCommand::Rm(args) => rm(session, &args).await,
+        ImageCommand::Share { from, name } => {
+            let name = parse(&name)?.with_default_tag().familiar();
+            session.api.share_image(&name, &from).await?;
+            output::line(name)
+        }
     }
 }
 

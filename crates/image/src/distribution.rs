@@ -4,6 +4,7 @@ use futures_util::future::BoxFuture;
 
 use crate::{
     catalog::Descriptor,
+    digest::ImageId,
     document::ImageDocument,
     hello,
     platform::Platform,
@@ -20,6 +21,16 @@ use crate::{
 pub struct DistributionInfo {
     pub descriptor: Descriptor,
     pub platforms: Vec<Platform>,
+}
+
+impl DistributionInfo {
+    /// Describes an image without a manifest. The digest is that of its configuration, which is the image's ID.
+    fn of_config(config: &ImageDocument) -> Self {
+        Self {
+            descriptor: Descriptor::of(OCI_CONFIG, config.raw()),
+            platforms: vec![config.platform()],
+        }
+    }
 }
 
 impl ImageStore {
@@ -67,6 +78,32 @@ impl ImageStore {
         })
     }
 
+    /// Resolves a reference that no registry is known to have: `name@ID`, or the tag of an image that was neither pulled
+    /// from that repository nor pushed to it. The built-in image is excluded, because every node has it.
+    pub fn resolve_local(&self, reference: &str) -> Option<DistributionInfo> {
+        let reference = Reference::parse(reference).ok()?.with_default_tag();
+        if hello::serves(&reference) {
+            return None;
+        }
+        let catalog = self.inner.catalog();
+        let image = if let Some(digest) = reference.digest() {
+            catalog.stored(&ImageId(digest.clone()))?
+        } else {
+            let id = catalog.tag(&reference.tag_key()?)?;
+            let repository = reference.name();
+            // An image from another node has its ID as a digest.
+            let is_of_registry = |key: &str| {
+                let parts = key.split_once('@');
+                parts.is_some_and(|(name, digest)| name == repository && digest != id.as_str())
+            };
+            if catalog.digests_of(id).any(is_of_registry) {
+                return None;
+            }
+            catalog.stored(id)?
+        };
+        Some(DistributionInfo::of_config(&image.document))
+    }
+
     /// Resolves `reference` in its registry, without pulling it.
     pub fn resolve_digest<'a>(
         &'a self,
@@ -76,12 +113,8 @@ impl ImageStore {
         Box::pin(async move {
             let reference = Reference::parse(reference)?.with_default_tag();
             if hello::serves(&reference) {
-                // The built-in image has no manifest, so the descriptor is that of its configuration.
                 let image = hello::pull(self, &reference).await?;
-                return Ok(DistributionInfo {
-                    descriptor: Descriptor::of(OCI_CONFIG, image.config.raw()),
-                    platforms: vec![image.config.platform()],
-                });
+                return Ok(DistributionInfo::of_config(&image.config));
             }
             let request = RepositoryRequest::new(&reference, auth);
             let resolved = self

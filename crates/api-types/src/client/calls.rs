@@ -333,6 +333,11 @@ impl Client {
             .query("tag", tag)
     }
 
+    /// Copies an image from another node to the manager.
+    pub fn share_image(&self, image: &str, node: &str) -> Call<()> {
+        self.post(&["images", image, "share"]).query("from", node)
+    }
+
     pub fn remove_image(&self, image: &str, force: bool) -> Call<Vec<wire::DeleteItem>> {
         self.delete(&["images", image])
             .flag("force", force)

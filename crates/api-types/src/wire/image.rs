@@ -133,6 +133,8 @@ object! {
     Distribution {
         descriptor: Descriptor = "Descriptor";
         platforms: Option<Vec<OciPlatform>> = "Platforms";
+        /// Shoal's addition: the image is in the cluster instead of a registry, and the digest is its ID.
+        is_cluster_image: bool = "ClusterImage" omitempty;
     }
 
     Descriptor {

@@ -130,8 +130,8 @@ pub(crate) fn registry_auth(
     session.config.registry_auth(&reference).map(Some)
 }
 
-/// Adds the default tag to the spec's image. With `ask_registry`, also pins its digest and platforms. Returns a warning if the
-/// registry lookup fails.
+/// Adds the default tag to the spec's image. With `ask_registry`, also pins its digest and platforms. Returns a note for the user
+/// if the lookup fails, or if the image does not come from a registry.
 pub(crate) async fn pin_image(
     api: &Client,
     spec: &mut ServiceSpec,
@@ -153,7 +153,7 @@ pub(crate) async fn pin_image(
         Err(error) => {
             // Other errors are normal for an image that is not in any registry.
             let reason = match error.code() {
-                Some(ErrorCode::RateLimited | ErrorCode::ManifestUnknown) => format!("{error}\n"),
+                Some(ErrorCode::RateLimited | ErrorCode::ManifestUnknown | ErrorCode::Conflict) => format!("{error}\n"),
                 _ => String::new(),
             };
             return Some(format!(
@@ -161,6 +161,8 @@ pub(crate) async fn pin_image(
             ));
         }
     };
+    let note = (distribution.is_cluster_image)
+        .then(|| format!("Using image {image} from the cluster, not from a registry"));
     if let (Some(reference), Ok(digest)) = (tagged, distribution.descriptor.digest.parse()) {
         *image = reference.with_digest(digest).familiar();
     }
@@ -182,5 +184,5 @@ pub(crate) async fn pin_image(
             .get_or_insert_default()
             .platforms = platforms;
     }
-    None
+    note
 }

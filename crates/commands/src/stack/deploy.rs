@@ -304,7 +304,9 @@ impl Deployment<'_> {
         output::line(format!("Creating service {}", spec.name))?;
         let auth = service::registry_auth(self.session, spec, self.args.with_registry_auth)?;
         let ask = self.args.resolve_image != "never";
-        service::pin_image(self.api, spec, ask, auth.as_deref()).await;
+        let note = service::pin_image(self.api, spec, ask, auth.as_deref()).await;
+        // A failed lookup is not reported for a new service.
+        note.into_iter().filter(|_| spec.image().contains('@')).for_each(output::note);
         let created = self.api.create_service(spec, auth.as_deref()).await;
         output::warnings(
             created
@@ -322,10 +324,11 @@ impl Deployment<'_> {
             .labels
             .get(IMAGE)
             .is_some_and(|image| image == spec.image());
+        let is_stale = is_same && self.is_pinned_to_older_build(old.image()).await;
         let ask = match self.args.resolve_image.as_str() {
             "always" => true,
-            "changed" => !is_same,
-            _ => false,
+            "changed" => !is_same || is_stale,
+            _ => is_stale,
         };
         if is_same && !ask {
             // Keep the digest from the last deployment, so that the tasks are not replaced.
@@ -335,12 +338,14 @@ impl Deployment<'_> {
         order::keep(old, spec);
         let mut warning = service::pin_image(self.api, spec, ask, auth.as_deref()).await;
         let image = spec.image();
-        if is_same && !image.contains('@') && self.was_rebuilt(&service.id, image).await {
+        let forces = is_same && !image.contains('@') && self.was_rebuilt(&service.id, image).await;
+        if is_stale || forces {
+            let image = image.split('@').next().unwrap_or(image);
             warning = Some(format!(
                 "The image {image} was rebuilt: replacing the tasks of {name}"
             ));
-            spec.task_template.force_update += 1;
         }
+        spec.task_template.force_update += u64::from(forces);
         let updated = self
             .api
             .replace_service(service, spec)
@@ -351,8 +356,21 @@ impl Deployment<'_> {
         Ok(())
     }
 
-    /// Whether a local container of the service uses an older image than `image` now refers to. An image that is in no registry
-    /// has no digest, so this is the only way to detect a change.
+    /// Whether `pinned` is `name@ID`, and `name` now refers to another image that is in no registry.
+    async fn is_pinned_to_older_build(&self, pinned: &str) -> bool {
+        let parts = pinned.split_once('@');
+        let Some((name, id)) = parts.filter(|(name, _)| *name != shoal_image::HELLO_REFERENCE) else {
+            return false;
+        };
+        let Ok(new) = self.api.image(name).await else {
+            return false;
+        };
+        let is_local = new.repo_digests.iter().all(|name| name.ends_with(&new.id));
+        is_local && new.id != id && self.api.image(id).await.is_ok()
+    }
+
+    /// Whether a local container of the service uses an older image than `image` now refers to. This detects a change of an image
+    /// that is not pinned.
     async fn was_rebuilt(&self, service: &str, image: &str) -> bool {
         let filters =
             Filters::default().with("label", format!("com.docker.swarm.service.id={service}"));

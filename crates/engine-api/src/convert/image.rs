@@ -3,10 +3,28 @@
 use std::collections::BTreeMap;
 
 use shoal_api_types::convert::signed;
-use shoal_engine::{clock::from_jiff, image::Image, image_config, image_labels};
+use shoal_engine::{clock::from_jiff, image::{DistributionInfo, Image}, image_config, image_labels};
 use shoal_types::{Timestamp, spec::HealthCheck};
 
 use crate::wire;
+
+pub(crate) fn distribution(found: DistributionInfo) -> wire::Distribution {
+    let platforms = found.platforms.into_iter().map(|p| wire::OciPlatform {
+        architecture: p.architecture,
+        os: p.os,
+        variant: p.variant.unwrap_or_default(),
+        ..wire::OciPlatform::default()
+    });
+    wire::Distribution {
+        descriptor: wire::Descriptor {
+            media_type: found.descriptor.media_type,
+            digest: found.descriptor.digest.to_string(),
+            size: signed(found.descriptor.size),
+        },
+        platforms: Some(platforms.collect()),
+        is_cluster_image: false,
+    }
+}
 
 pub(crate) fn image_created(image: &Image) -> Timestamp {
     image.created.map_or(Timestamp::EPOCH, from_jiff)

@@ -60,6 +60,29 @@ impl ImageStore {
         platform: Option<Platform>,
         progress: ProgressSink,
     ) -> Result<Vec<Loaded>, LoadError> {
+        self.load_archive(reader, platform, true, progress).await
+    }
+
+    /// Loads an archive of one image and returns the image's ID. The names in the archive are ignored, so an untrusted
+    /// archive cannot move a tag.
+    pub async fn load_unnamed(
+        &self,
+        reader: impl AsyncRead + Send + Unpin + 'static,
+    ) -> Result<ImageId, LoadError> {
+        let loading = self.load_archive(reader, None, false, ProgressSink::default());
+        match &loading.await?[..] {
+            [Loaded::Id(id)] => Ok(id.clone()),
+            _ => Err(LoadError::NotAnImage),
+        }
+    }
+
+    async fn load_archive(
+        &self,
+        reader: impl AsyncRead + Send + Unpin + 'static,
+        platform: Option<Platform>,
+        sets_tags: bool,
+        progress: ProgressSink,
+    ) -> Result<Vec<Loaded>, LoadError> {
         let wanted = PlatformFilter {
             is_strict: platform.is_some(),
             platform: platform.unwrap_or_else(Platform::host),
@@ -71,6 +94,7 @@ impl ImageStore {
                 inner,
                 archive,
                 wanted,
+                sets_tags,
                 progress,
             };
             if loader.archive.has("manifest.json") {
@@ -118,6 +142,7 @@ struct Loader<'a> {
     inner: &'a Arc<Inner>,
     archive: Archive,
     wanted: PlatformFilter,
+    sets_tags: bool,
     progress: ProgressSink,
 }
 
@@ -282,7 +307,7 @@ impl Loader<'_> {
         }
         // All names are checked before anything is stored.
         let mut keys = Vec::new();
-        for name in &item.names {
+        for name in item.names.iter().filter(|_| self.sets_tags) {
             let reference = Reference::parse(name)
                 .map_err(|source| LoadError::Reference(name.clone(), source))?
                 .with_default_tag();

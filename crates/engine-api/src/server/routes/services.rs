@@ -12,6 +12,7 @@ use shoal_types::{
     spec::{Availability, ServiceMode, Zone},
 };
 
+use super::images::cluster::set_origin;
 use crate::{
     convert,
     server::{
@@ -142,6 +143,7 @@ pub(crate) async fn create(
     if spec.name.is_empty() {
         spec.name = names::random();
     }
+    set_origin(&state, &headers, None, &mut spec);
     let id = manager.create_service(spec).await?;
     let created = wire::ServiceCreated {
         id: id.to_string(),
@@ -180,6 +182,7 @@ pub(crate) async fn update(
     if spec.name.is_empty() {
         spec.name.clone_from(&service.spec.name);
     }
+    set_origin(&state, &headers, Some(&service.spec), &mut spec);
     if rollback {
         manager.rollback_service(service.id, version).await?;
     } else {

@@ -7,7 +7,7 @@ use super::{
     build,
     containers::{self, exec, files, inspect, lifecycle, stats, streams, websocket},
     dry_run,
-    images::{self, transfer},
+    images::{self, cluster, transfer},
     named, networks, nodes, services, swarm, system, tasks, volumes,
 };
 use crate::server::{
@@ -88,6 +88,7 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         GET    "/images/{*name}/get"              Node,        Admin   => transfer::save_one;
         POST   "/images/{*name}/tag"              Node,        Admin   => images::tag;
         POST   "/images/{*name}/push"             Node,        Admin   => transfer::push;
+        POST   "/images/{*name}/share"            Node,        Admin   => cluster::share;
         GET    "/distribution/{*name}/json"       Node,        Deploy  => transfer::distribution;
 
         POST   "/build"                           Node,        Admin   => build::classic::build;
@@ -132,10 +133,10 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         POST   "/nodes/{id}/update"               Cluster,     Admin   => nodes::update;
 
         GET    "/services"                        Cluster,     Inspect => services::list;
-        POST   "/services/create"                 Cluster,     Deploy  => services::create;
+        POST   "/services/create"       both(cluster::forward_spec), Deploy  => services::create;
         GET    "/services/{id}"                   Cluster,     Inspect => services::inspect;
         DELETE "/services/{id}"                   Cluster,     Deploy  => services::remove;
-        POST   "/services/{id}/update"            Cluster,     Deploy  => services::update;
+        POST   "/services/{id}/update"  both(cluster::forward_spec), Deploy  => services::update;
         POST   "/services/{id}/run"               Cluster,     Deploy  => services::run;
         GET    "/services/{id}/logs"              Leader,      Read    => logs::service;
 

@@ -1,5 +1,6 @@
 //! Lists, inspects, tags and removes this node's images.
 
+pub(super) mod cluster;
 pub(crate) mod names;
 mod search;
 pub(super) mod transfer;

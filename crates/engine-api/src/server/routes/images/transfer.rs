@@ -2,15 +2,15 @@
 
 use axum::{body::Body, extract::Path, response::Response};
 use http::{HeaderMap, StatusCode};
-use shoal_api_types::convert::signed;
 use shoal_engine::image::{self, Extent, Platform, PushError, RegistryAuth, RegistryError};
 use shoal_types::text::error_chain;
 
-use super::names::{
+use super::{cluster, names::{
     check_platform, check_reference, check_target, familiar, platform, repository as name_of,
     with_tag,
-};
+}};
 use crate::{
+    convert,
     server::{
         backend::Backend,
         body::{Json, reader, registry_auth},
@@ -226,26 +226,16 @@ pub(crate) async fn distribution(
     headers: HeaderMap,
 ) -> ApiResult<Json<wire::Distribution>> {
     check_reference(&name)?;
+    if let Some(found) = cluster::resolve(&backend, &name)? {
+        return Ok(Json(found));
+    }
     let found = backend
         .engine
         .images()
         .resolve_digest(&name, credentials(&headers))
         .await;
     let found = found.map_err(|error| resolve_error(&name, error))?;
-    let platforms = found.platforms.into_iter().map(|p| wire::OciPlatform {
-        architecture: p.architecture,
-        os: p.os,
-        variant: p.variant.unwrap_or_default(),
-        ..wire::OciPlatform::default()
-    });
-    Ok(Json(wire::Distribution {
-        descriptor: wire::Descriptor {
-            media_type: found.descriptor.media_type,
-            digest: found.descriptor.digest.to_string(),
-            size: signed(found.descriptor.size),
-        },
-        platforms: Some(platforms.collect()),
-    }))
+    Ok(Json(convert::distribution(found)))
 }
 
 /// Returns the client's credentials. As in Docker, a malformed header is ignored.

@@ -1,0 +1,174 @@
+//! [Cluster images](shoal_types::image): resolves their names, and tells the leader which manager has them.
+
+use std::collections::BTreeMap;
+
+use axum::{
+    Extension,
+    body::Body,
+    extract::Path,
+    response::{IntoResponse, Response},
+};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode};
+use shoal_engine::image::Reference;
+use shoal_manager::{State, images};
+use shoal_types::{
+    format::FeatureLevel,
+    image::digest_of,
+    spec::{ServiceSpec, TaskSpec},
+    text::error_chain,
+};
+
+use super::names::{check_target, familiar, with_tag};
+use crate::{
+    convert,
+    server::{
+        backend::Backend,
+        body::reader,
+        engine_errors::tag_error,
+        error::{ApiError, ApiResult},
+        find,
+        leader_proxy::LeaderRequest,
+        node_proxy,
+        query::Query,
+    },
+    wire::{self, json},
+};
+
+/// Set by the manager that forwards a service's spec to the leader, if that manager has the spec's image.
+const HOLDER: HeaderName = HeaderName::from_static("x-shoal-image-holder");
+
+/// Resolves `name` without a registry, if it is a cluster image or can become one.
+///
+/// The name's tag on this manager decides. If this manager has no such tag, the image that services use under that name
+/// does, so that a deployment gives the same result on every manager.
+pub(super) fn resolve(backend: &Backend, name: &str) -> ApiResult<Option<wire::Distribution>> {
+    let state = backend.membership.control().map(|c| c.local_state());
+    let Some(state) = state.filter(|state| state.supports(FeatureLevel::DATA)) else {
+        return Ok(None);
+    };
+    let store = backend.engine.images();
+    let found = if store.get(name).is_ok() {
+        store.resolve_local(name).map(convert::distribution)
+    } else {
+        used_by_services(&state, name)?
+    };
+    Ok(found.map(|found| wire::Distribution {
+        is_cluster_image: true,
+        ..found
+    }))
+}
+
+/// Returns the cluster image that the services' current specs have under `name`.
+fn used_by_services(state: &State, name: &str) -> ApiResult<Option<wire::Distribution>> {
+    let tag_of = |text: &str| Reference::parse(text).ok()?.with_default_tag().tag_key();
+    let (tag, digest) = (tag_of(name), digest_of(name));
+    let specs = state.services().filter_map(|service| {
+        let spec: &TaskSpec = &service.spec.task;
+        let id = spec.cluster_image()?;
+        let matches = match digest {
+            Some(digest) => digest == id,
+            None => tag_of(&spec.container.image) == tag,
+        };
+        matches.then_some((id, spec))
+    });
+    let mut specs: BTreeMap<&str, &TaskSpec> = specs.collect();
+    if specs.len() > 1 {
+        let message = format!(
+            "services use different images named {name}: add the digest, or build or load the image on this manager"
+        );
+        return Err(ApiError::new(StatusCode::CONFLICT, message));
+    }
+    Ok(specs.pop_first().map(|(id, spec)| {
+        let platforms = spec.placement.platforms.iter().map(|p| wire::OciPlatform {
+            architecture: p.architecture.clone(),
+            os: p.os.clone(),
+            ..wire::OciPlatform::default()
+        });
+        wire::Distribution {
+            descriptor: wire::Descriptor {
+                digest: id.to_owned(),
+                ..wire::Descriptor::default()
+            },
+            platforms: Some(platforms.collect()),
+            ..wire::Distribution::default()
+        }
+    }))
+}
+
+/// Forwards a request that creates or updates a service, with [`HOLDER`] if the spec names a local image by its ID.
+pub(crate) async fn forward_spec(
+    backend: Backend,
+    Extension(mut leader): Extension<LeaderRequest>,
+) -> ApiResult<Response> {
+    // The leader reports an invalid body.
+    let spec = json::from_slice::<wire::ServiceSpec>(leader.body());
+    let has_image = spec.is_ok_and(|spec| {
+        let image = spec.image();
+        digest_of(image).is_some() && backend.engine.images().resolve_local(image).is_some()
+    });
+    leader.headers_mut().remove(HOLDER);
+    if has_image
+        && let Ok(node) = backend.managed_swarm().map(|swarm| swarm.node)
+        && let Ok(node) = HeaderValue::from_str(node.as_str())
+    {
+        leader.headers_mut().insert(HOLDER, node);
+    }
+    leader.send().await
+}
+
+/// Marks the image of `spec` as a cluster image, if it is one. `current` is the spec that it replaces.
+pub(crate) fn set_origin(
+    state: &State,
+    headers: &HeaderMap,
+    current: Option<&ServiceSpec>,
+    spec: &mut ServiceSpec,
+) {
+    let holder = headers.get(HOLDER);
+    let holder = holder.and_then(|node| node.to_str().ok()?.parse().ok());
+    let current = current.map(|current| &*current.task);
+    let origin = images::origin(state, current, &spec.task.container.image, holder);
+    spec.task.extensions.image_origin = origin;
+}
+
+/// Copies the image `name` from the node `from` to this manager, where it is then like an image that was loaded.
+pub(crate) async fn share(
+    backend: Backend,
+    Path(name): Path<String>,
+    query: Query,
+) -> ApiResult<Response> {
+    let (name, from) = (with_tag(&name, ""), query.text("from"));
+    check_target(&name)?;
+    if digest_of(&name).is_some() {
+        let message = format!("invalid image name {name:?}: use a tag instead of a digest");
+        return Err(ApiError::bad_request(message));
+    }
+    if from.is_empty() {
+        let error = ApiError::bad_request("the node that has the image is required");
+        return Err(error.with_field("from"));
+    }
+    let state = backend.manager()?.state().await?;
+    let node = find::node(&state, from)?.id;
+    let request = Request::get(format!("/images/{name}/get")).body(Body::empty());
+    let request = request.map_err(|error| ApiError::bad_request(error.to_string()))?;
+    let response = node_proxy::forward(&backend, node, request).await?;
+    match response.status() {
+        StatusCode::OK => {}
+        StatusCode::NOT_FOUND => {
+            let message = format!("node {from} has no image {name}");
+            return Err(ApiError::new(StatusCode::NOT_FOUND, message));
+        }
+        _ => return Ok(response),
+    }
+    let store = backend.engine.images();
+    let loaded = store.load_unnamed(reader(response.into_body())).await;
+    let id = loaded.map_err(|error| {
+        let error = error_chain(&error);
+        let message = format!("failed to copy image {name} from node {from}: {error}");
+        ApiError::new(StatusCode::BAD_GATEWAY, message)
+    })?;
+    let tagged = store.tag(id.as_str(), &name).await;
+    tagged.map_err(|error| tag_error(&name, error))?;
+    let journal = &backend.journal;
+    journal.note_image("tag", id.as_str(), familiar(&name));
+    Ok(StatusCode::CREATED.into_response())
+}

@@ -8,7 +8,12 @@ use std::{
 use shoal_image::{Image, ImageId, ImageUser, LookupError, Removal, RemoveError, Removed};
 use shoal_types::ContainerId;
 
-use crate::{blueprint::MountSource, engine::{Engine, KeptImages}, owner::Stage, row::Row};
+use crate::{
+    blueprint::MountSource,
+    engine::{Engine, KeptImages},
+    owner::Stage,
+    row::Row,
+};
 
 impl Engine {
     /// Replaces the images that pruning must keep. `is_complete` is false while there may be others.

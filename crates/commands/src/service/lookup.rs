@@ -130,6 +130,19 @@ pub(crate) fn registry_auth(
     session.config.registry_auth(&reference).map(Some)
 }
 
+/// Returns the name of `pinned` without its digest, if the digest is an image ID and the name now refers to another image that is
+/// in no registry.
+pub(crate) async fn rebuilt_name(api: &Client, pinned: &str) -> Option<String> {
+    let (name, id) = pinned.split_once('@')?;
+    if name == shoal_image::HELLO_REFERENCE {
+        return None;
+    }
+    let new = api.image(name).await.ok()?;
+    let is_local = new.repo_digests.iter().all(|name| name.ends_with(&new.id));
+    let is_rebuilt = is_local && new.id != id && api.image(id).await.is_ok();
+    is_rebuilt.then(|| name.to_owned())
+}
+
 /// Adds the default tag to the spec's image. With `ask_registry`, also pins its digest and platforms. Returns a note for the user
 /// if the lookup fails, or if the image does not come from a registry.
 pub(crate) async fn pin_image(
@@ -153,7 +166,9 @@ pub(crate) async fn pin_image(
         Err(error) => {
             // Other errors are normal for an image that is not in any registry.
             let reason = match error.code() {
-                Some(ErrorCode::RateLimited | ErrorCode::ManifestUnknown | ErrorCode::Conflict) => format!("{error}\n"),
+                Some(ErrorCode::RateLimited | ErrorCode::ManifestUnknown | ErrorCode::Conflict) => {
+                    format!("{error}\n")
+                }
                 _ => String::new(),
             };
             return Some(format!(

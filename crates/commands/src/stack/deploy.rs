@@ -306,7 +306,9 @@ impl Deployment<'_> {
         let ask = self.args.resolve_image != "never";
         let note = service::pin_image(self.api, spec, ask, auth.as_deref()).await;
         // A failed lookup is not reported for a new service.
-        note.into_iter().filter(|_| spec.image().contains('@')).for_each(output::note);
+        note.into_iter()
+            .filter(|_| spec.image().contains('@'))
+            .for_each(output::note);
         let created = self.api.create_service(spec, auth.as_deref()).await;
         output::warnings(
             created
@@ -324,7 +326,9 @@ impl Deployment<'_> {
             .labels
             .get(IMAGE)
             .is_some_and(|image| image == spec.image());
-        let is_stale = is_same && self.is_pinned_to_older_build(old.image()).await;
+        let is_stale = is_same
+            && !spec.image().contains('@')
+            && service::rebuilt_name(self.api, old.image()).await.is_some();
         let ask = match self.args.resolve_image.as_str() {
             "always" => true,
             "changed" => !is_same || is_stale,
@@ -354,19 +358,6 @@ impl Deployment<'_> {
         output::warnings(updated.map_err(failed("update", "service", name))?.warnings);
         warning.into_iter().for_each(output::note);
         Ok(())
-    }
-
-    /// Whether `pinned` is `name@ID`, and `name` now refers to another image that is in no registry.
-    async fn is_pinned_to_older_build(&self, pinned: &str) -> bool {
-        let parts = pinned.split_once('@');
-        let Some((name, id)) = parts.filter(|(name, _)| *name != shoal_image::HELLO_REFERENCE) else {
-            return false;
-        };
-        let Ok(new) = self.api.image(name).await else {
-            return false;
-        };
-        let is_local = new.repo_digests.iter().all(|name| name.ends_with(&new.id));
-        is_local && new.id != id && self.api.image(id).await.is_ok()
     }
 
     /// Whether a local container of the service uses an older image than `image` now refers to. This detects a change of an image

@@ -3,7 +3,11 @@
 use std::collections::BTreeMap;
 
 use shoal_api_types::convert::signed;
-use shoal_engine::{clock::from_jiff, image::{DistributionInfo, Image}, image_config, image_labels};
+use shoal_engine::{
+    clock::from_jiff,
+    image::{DistributionInfo, Image},
+    image_config, image_labels,
+};
 use shoal_types::{Timestamp, spec::HealthCheck};
 
 use crate::wire;

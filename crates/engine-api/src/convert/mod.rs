@@ -15,7 +15,10 @@ pub(crate) use shoal_api_types::convert::*;
 pub(crate) use self::{
     build::check_build_limits,
     defaults::fill_defaults,
-    image::{distribution, image_created, image_health_check, image_history, image_inspect, image_summary, set},
+    image::{
+        distribution, image_created, image_health_check, image_history, image_inspect,
+        image_summary, set,
+    },
     network::{
         assigned_network, bridge_network, builtin_networks, is_predefined, network_inspect,
         network_spec, network_warnings, new_network,

@@ -5,10 +5,13 @@ use http::{HeaderMap, StatusCode};
 use shoal_engine::image::{self, Extent, Platform, PushError, RegistryAuth, RegistryError};
 use shoal_types::text::error_chain;
 
-use super::{cluster, names::{
-    check_platform, check_reference, check_target, familiar, platform, repository as name_of,
-    with_tag,
-}};
+use super::{
+    cluster,
+    names::{
+        check_platform, check_reference, check_target, familiar, platform, repository as name_of,
+        with_tag,
+    },
+};
 use crate::{
     convert,
     server::{

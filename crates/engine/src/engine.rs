@@ -8,6 +8,7 @@ use shoal_network::Datapath;
 use shoal_runtime::Runtime;
 use shoal_types::ContainerId;
 use tokio::{sync::Notify, task::JoinSet};
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     defaults::Defaults,
@@ -43,6 +44,10 @@ pub(crate) struct Inner {
     pub(crate) execs: Execs,
     /// Notified whenever an exec process exits.
     pub(crate) exec_ended: Notify,
+    /// Cancels the leader's newest request about a volume.
+    pub(crate) volume_request: Mutex<Option<CancellationToken>>,
+    /// Held by the thread that serves such a request.
+    pub(crate) volume_transfer: Mutex<()>,
     pub(crate) kept_images: Mutex<KeptImages>,
 }
 

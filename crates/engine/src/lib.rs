@@ -45,6 +45,7 @@ mod tools;
 mod top;
 mod usage;
 mod volume_commands;
+mod volume_moves;
 pub mod volumes;
 
 pub use self::{

@@ -116,6 +116,8 @@ impl Engine {
             execs: Execs::default(),
             exec_ended: Notify::new(),
             kept_images: Mutex::default(),
+            volume_request: Mutex::default(),
+            volume_transfer: Mutex::default(),
         });
         // All existing addresses are reserved before any worker allocates one.
         let adopt = |(desired, run)| inner.adopt(desired, run);

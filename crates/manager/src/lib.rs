@@ -29,6 +29,7 @@ mod reconcile;
 mod schedule;
 #[cfg(test)]
 mod testing;
+mod transfer;
 mod volumes;
 
 pub use cluster::{ImageGrant, ImageRead, Missing, NoQuorum};

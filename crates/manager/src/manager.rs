@@ -29,7 +29,7 @@ use crate::{
     hub::Hub,
     init::{self, InitError, InitOptions},
     liveness::LivenessConfig,
-    propose, reconcile,
+    propose, reconcile, transfer,
 };
 
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -116,6 +116,11 @@ impl Manager {
                 stop.clone(),
             ));
             tasks.spawn(reports::run(
+                port.store.clone(),
+                port.hub.clone(),
+                stop.clone(),
+            ));
+            tasks.spawn(transfer::run(
                 port.store.clone(),
                 port.hub.clone(),
                 stop.clone(),

@@ -46,6 +46,7 @@ use crate::{
         container_id,
         worker::{Assignment, LocalStatus, WorkerContext},
     },
+    volumes,
 };
 
 pub struct AgentConfig {
@@ -166,7 +167,12 @@ impl Agent {
         });
         // This must precede the session too, or the managers would not count this node as a holder.
         inner.report_images();
+        let describing = inner.clone();
+        let report = move |copies| describing.describe(|node| &mut node.extensions.volumes, copies);
+        // The first description must be complete, because managers act on the volumes that it omits.
+        report(volumes::list(inner.engine.volumes()).unwrap_or_default());
         *inner.loops.lock() = vec![
+            tokio::spawn(volumes::watch(inner.engine.clone(), report)),
             tokio::spawn(inner.clone().track_images()),
             tokio::spawn(inner.clone().fetch_copies()),
             tokio::spawn(inner.clone().reconcile()),

@@ -18,6 +18,7 @@ mod restart;
 mod saved;
 mod session;
 mod task;
+mod volumes;
 
 /// The types of the desired networks.
 pub use shoal_engine::datapath;

@@ -1,4 +1,4 @@
-//! Answers a manager's request for a task's logs, the container API or an image, on a new connection.
+//! Answers a manager's request for a task's logs, the container API, an image or a volume, on a new connection.
 
 use std::{sync::Arc, time::Duration};
 
@@ -64,6 +64,13 @@ pub(crate) async fn answer(
                 debug!(image, error, "failed to send an image to the manager");
             }
         }
+        Open::Volume(request) => match dial_back(&dialer, ticket).await {
+            Ok(stream) => engine.serve_volume(request, stream).await,
+            Err(error) => {
+                let error = error_chain(&error);
+                debug!(error, "failed to connect to the manager for a volume move");
+            }
+        },
         Open::Containers => match dial_back(&dialer, ticket).await {
             Ok(stream) => serve(stream),
             Err(error) => {

@@ -20,6 +20,7 @@ use crate::{
 mod assignments;
 mod changes;
 mod images;
+mod volume;
 
 pub use self::{
     assignments::{
@@ -28,6 +29,7 @@ pub use self::{
     },
     changes::{AssignmentChanges, ChangesError, NetworkChange},
     images::{ImageAnswer, ImageRequest, ImageSource},
+    volume::{VolumeAction, VolumeFrame, VolumeRequest},
 };
 
 /// The first frame of a connection on the cluster port, which selects its protocol.
@@ -163,6 +165,8 @@ pub enum Open {
     Containers,
     /// One request to the node's image store, for this image only. Needs the feature level `DATA`.
     Image { image: String },
+    /// One side of a volume move: [`VolumeFrame`]s. Needs feature level `DATA`.
+    Volume(VolumeRequest),
 }
 
 /// Selects the records of a task's output.

@@ -9,6 +9,7 @@ mod pack;
 mod root;
 mod stat;
 mod stream;
+pub(crate) mod transfer;
 mod tree;
 mod unpack;
 

@@ -4,7 +4,9 @@
 //! so it is never partly there. A crash leaves its remains in `.making` or `.removing`, which are emptied at the next start. A
 //! volume with options has its own file system mounted on `_data` while containers use it; see `mounted`.
 
+mod epochs;
 mod fill;
+pub(crate) mod incoming;
 pub(crate) mod mounted;
 
 use std::{
@@ -22,11 +24,12 @@ use shoal_types::{
     spec::{VolumeMount, VolumeOptionError},
     text::error_chain,
 };
+use tokio::sync::watch;
 
 use crate::{
     blueprint::{MountPoint, MountSource},
     clock,
-    json_file::{RecordError, failed, sync_parent},
+    json_file::{self, RecordError, failed, sync_parent},
     names,
 };
 
@@ -38,6 +41,12 @@ const NAME_LIMIT: usize = 255;
 
 const MAKING: &str = ".making";
 const REMOVING: &str = ".removing";
+const INCOMING: &str = ".incoming";
+/// Holds the epoch of each claimed volume that a user has removed, which distinguishes a removal from a lost disk.
+const REMOVED: &str = ".removed";
+/// An empty file next to `volume.json`, present if no container has used the volume since it was sent or received. Only such a copy
+/// is known to hold no data of its own.
+const UNTOUCHED: &str = "untouched";
 
 #[derive(Debug, thiserror::Error)]
 pub enum VolumeError {
@@ -67,6 +76,28 @@ pub enum VolumeError {
         #[source]
         source: serde_json::Error,
     },
+    #[error(
+        "volume {name} is missing on this node; restore it and run \"shoal volume home {name} NODE\", or start without its data with \"shoal volume release {name}\""
+    )]
+    Lost { name: String },
+    #[error(
+        "volume {name} on this node is not the current copy (epoch {found}, expected {expected}); select the copy to use with \"shoal volume home {name} NODE\""
+    )]
+    Stale {
+        name: String,
+        found: u64,
+        expected: u64,
+    },
+    #[error("another volume named {name} exists on this node; export or remove it first")]
+    Occupied { name: String },
+    #[error("volume {name} is in use on this node; stop the containers that mount it")]
+    Busy { name: String },
+    #[error(
+        "a container has used this copy of volume {name} since it was moved; remove it with \"shoal volume rm {name}\""
+    )]
+    Touched { name: String },
+    #[error("volume {name} has mount options, so it cannot be moved")]
+    NotLocal { name: String },
     #[error(transparent)]
     Io(#[from] RecordError),
 }
@@ -93,6 +124,8 @@ pub struct Volume {
     pub mountpoint: PathBuf,
     /// The container that the volume was created for, and is removed with.
     pub owner: Option<ContainerId>,
+    /// The epoch of this copy of a cluster's volume, or 0 if no task has claimed it.
+    pub epoch: u64,
     /// [`Volumes::ensure`] has just created the volume.
     pub is_new: bool,
 }
@@ -112,6 +145,21 @@ struct Record {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     options: BTreeMap<String, String>,
     owner: Option<ContainerId>,
+    #[serde(default)]
+    epoch: u64,
+}
+
+impl Record {
+    fn new(labels: BTreeMap<String, String>) -> Self {
+        Self {
+            version: RECORD_VERSION,
+            created: clock::now(),
+            labels,
+            options: BTreeMap::new(),
+            owner: None,
+            epoch: 0,
+        }
+    }
 }
 
 const RECORD_VERSION: u32 = 1;
@@ -122,12 +170,13 @@ pub struct Volumes {
     dir: PathBuf,
     /// Held while a volume is created or removed, including the checks before that.
     changing: Mutex<u64>,
+    named_changed: watch::Sender<()>,
 }
 
 impl Volumes {
     /// Creates `dir` if needed, and cleans up after a crash.
     pub fn open(dir: PathBuf) -> Result<Self, VolumeError> {
-        for name in [MAKING, REMOVING] {
+        for name in [MAKING, REMOVING, INCOMING] {
             let path = dir.join(name);
             remove_tree(&path)?;
             make_dir(&path, 0o700).map_err(failed("create", &path))?;
@@ -135,6 +184,7 @@ impl Volumes {
         Ok(Self {
             dir,
             changing: Mutex::new(0),
+            named_changed: watch::Sender::new(()),
         })
     }
 
@@ -193,7 +243,7 @@ impl Volumes {
         Ok(volumes)
     }
 
-    pub fn get(&self, name: &str) -> Result<Volume, VolumeError> {
+    fn record(&self, name: &str) -> Result<Record, VolumeError> {
         let not_found = || VolumeError::NotFound {
             name: name.to_owned(),
         };
@@ -205,12 +255,15 @@ impl Volumes {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(not_found()),
             Err(error) => return Err(failed("read", &path)(error).into()),
         };
-        let record: Record =
-            serde_json::from_slice(&bytes).map_err(|source| VolumeError::Damaged {
-                name: name.to_owned(),
-                path,
-                source,
-            })?;
+        serde_json::from_slice(&bytes).map_err(|source| VolumeError::Damaged {
+            name: name.to_owned(),
+            path,
+            source,
+        })
+    }
+
+    pub fn get(&self, name: &str) -> Result<Volume, VolumeError> {
+        let record = self.record(name)?;
         Ok(Volume {
             name: name.to_owned(),
             created: record.created,
@@ -218,6 +271,7 @@ impl Volumes {
             options: record.options,
             mountpoint: self.mountpoint(name),
             owner: record.owner,
+            epoch: record.epoch,
             is_new: false,
         })
     }
@@ -244,7 +298,7 @@ impl Volumes {
         Ok(bytes)
     }
 
-    /// Returns the volume `name`, creating it if needed. An existing volume is not modified.
+    /// Returns the volume `name`, creating it if needed. An existing volume keeps its labels and options.
     pub fn ensure(
         &self,
         name: &str,
@@ -257,14 +311,18 @@ impl Volumes {
         let _changing = self.changing.lock();
         match self.get(name) {
             Err(VolumeError::NotFound { .. }) => {}
+            Ok(volume) if volume.epoch != 0 && self.is_untouched(name) => {
+                let marker = self.dir.join(name).join(UNTOUCHED);
+                json_file::remove(&marker)?;
+                sync_parent(&marker)?;
+                return Ok(volume);
+            }
             other => return other,
         }
         let mut record = Record {
-            version: RECORD_VERSION,
-            created: clock::now(),
-            labels: labels.clone(),
             options: options.clone(),
             owner,
+            ..Record::new(labels.clone())
         };
         if owner.is_some() {
             record
@@ -282,22 +340,40 @@ impl Volumes {
     /// Lets a volume outlive its owner. Succeeds if the volume does not exist.
     pub fn disown(&self, name: &str) -> Result<(), VolumeError> {
         let _changing = self.changing.lock();
-        let volume = match self.get(name) {
-            Ok(volume) if volume.owner.is_some() => volume,
+        let mut record = match self.record(name) {
+            Ok(record) if record.owner.is_some() => record,
             Ok(_) | Err(VolumeError::NotFound { .. }) => return Ok(()),
             Err(error) => return Err(error),
         };
-        let record = Record {
-            version: RECORD_VERSION,
-            created: volume.created,
-            labels: volume.labels,
-            options: volume.options,
-            owner: None,
-        };
+        record.owner = None;
+        self.replace_record(name, &record)
+    }
+
+    fn replace_record(&self, name: &str, record: &Record) -> Result<(), VolumeError> {
         let path = self.dir.join(name).join("volume.json");
         let next = path.with_extension("new");
-        write_record(&next, &record).map_err(failed("write", &next))?;
-        Ok(fs::rename(&next, &path).map_err(failed("write", &path))?)
+        write_record(&next, record).map_err(failed("write", &next))?;
+        fs::rename(&next, &path).map_err(failed("write", &path))?;
+        self.notify(name);
+        if record.epoch != 0 {
+            sync_parent(&path)?;
+        }
+        Ok(())
+    }
+
+    /// Reports a change of the volume `name` to [`Self::watch_named`].
+    fn notify(&self, name: &str) {
+        if !is_anonymous_name(name) {
+            self.named_changed.send_replace(());
+        }
+    }
+
+    pub(crate) fn is_untouched(&self, name: &str) -> bool {
+        self.dir.join(name).join(UNTOUCHED).exists()
+    }
+
+    fn tombstone(&self, name: &str) -> PathBuf {
+        self.dir.join(REMOVED).join(name)
     }
 
     fn make(&self, name: &str, record: &Record) -> Result<(), VolumeError> {
@@ -311,6 +387,7 @@ impl Volumes {
         let path = creating.join("volume.json");
         write_record(&path, record).map_err(failed("write", &path))?;
         fs::rename(&creating, &directory).map_err(failed("create", &directory))?;
+        self.notify(name);
         Ok(sync_parent(&directory)?)
     }
 
@@ -321,9 +398,26 @@ impl Volumes {
         name: &str,
         users: impl FnOnce() -> Vec<String>,
     ) -> Result<(), VolumeError> {
+        self.remove_copy(name, None, users)
+    }
+
+    /// Like [`Self::remove`]. With `redundant`, removes the volume only if it has that epoch, and does not record a user's removal.
+    pub(crate) fn remove_copy(
+        &self,
+        name: &str,
+        redundant: Option<u64>,
+        users: impl FnOnce() -> Vec<String>,
+    ) -> Result<(), VolumeError> {
         let aside = {
             let mut number = self.changing.lock();
             let volume = self.get(name)?;
+            if redundant.is_some_and(|epoch| epoch != volume.epoch) {
+                return Ok(());
+            }
+            if redundant.is_some() && !self.is_untouched(name) {
+                let name = name.to_owned();
+                return Err(VolumeError::Touched { name });
+            }
             let users = users();
             if !users.is_empty() {
                 let name = name.to_owned();
@@ -332,11 +426,21 @@ impl Volumes {
             if !volume.options.is_empty() {
                 remove_mountpoint(&volume.mountpoint)?;
             }
+            if volume.epoch != 0 && redundant.is_none() {
+                let path = self.tombstone(name);
+                let created = fs::create_dir_all(self.dir.join(REMOVED));
+                let written = created.and_then(|()| fs::write(&path, volume.epoch.to_string()));
+                // A full disk must not prevent the removal that would free it.
+                if let Err(error) = written {
+                    tracing::warn!(volume.name = name, %error, "failed to record the volume's removal");
+                }
+            }
             *number += 1;
             // A number is used because the name may already have the maximum length.
             let aside = self.dir.join(REMOVING).join(number.to_string());
             let directory = self.dir.join(name);
             fs::rename(&directory, &aside).map_err(failed("remove", &directory))?;
+            self.notify(name);
             aside
         };
         Ok(remove_tree(&aside)?)

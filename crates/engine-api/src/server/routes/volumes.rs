@@ -133,7 +133,9 @@ pub(crate) async fn prune(
         ..wire::VolumesPruned::default()
     };
     for volume in backend.engine.list_volumes().await? {
-        if !(all || volume.is_anonymous()) || !filters.selects(&volume.labels) {
+        // A volume that a service has claimed is removed only by name.
+        let is_claimed = volume.epoch != 0;
+        if is_claimed || !(all || volume.is_anonymous()) || !filters.selects(&volume.labels) {
             continue;
         }
         let size = size(&backend, &volume).await.unwrap_or(0);

@@ -8,6 +8,7 @@ use shoal_engine::{
         StepError,
         make::{Joins, RunContext},
     },
+    events::EventKind,
     image::{Image, Lease, ProgressSink},
     runtime::{ContainerFile, Phase},
 };
@@ -80,6 +81,11 @@ impl Worker {
             Arc::new(blueprint::subject(task, Some(image), &set, &node));
         let blueprint =
             blueprint::blueprint(task, Some(image), &node).map_err(StepError::permanent)?;
+        for volume in crate::volumes::claim(&self.context.engine, task, &blueprint).await? {
+            self.container
+                .events
+                .emit(EventKind::VolumeCreated { volume });
+        }
         let context = RunContext {
             addresses: task.attachments.iter().map(|a| a.addr.into()).collect(),
             gateway: self.host_address(task).await,

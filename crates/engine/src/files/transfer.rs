@@ -1,0 +1,19 @@
+//! Makes a directory on another node an exact copy of a local one, sending only the blocks that differ.
+//!
+//! A pass has two halves, so it needs one round trip however many files there are. The receiver first lists the SHA-256 digest of
+//! every block that it has. The sender then walks its tree depth first, and sends every entry and the blocks whose digests differ.
+//! Modification times are copied, but never used to skip a file.
+//!
+//! A live pass tolerates concurrent writes, so its result may be inconsistent. The final pass fails if a file changes while it is
+//! read, and verifies every block.
+
+mod channel;
+mod error;
+mod message;
+mod receive;
+mod send;
+#[cfg(test)]
+mod tests;
+mod tree;
+
+pub(crate) use self::{channel::Channel, error::TransferError, receive::receive, send::send};

@@ -1,0 +1,81 @@
+//! The messages of a transfer, encoded as JSON. Names and paths are bytes, because they need not be UTF-8.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use shoal_image::Digest;
+
+/// The unit in which files are compared and sent.
+pub(super) const BLOCK_SIZE: u64 = 1 << 20;
+/// The maximum nesting of directories.
+pub(super) const DEPTH_LIMIT: usize = 256;
+
+/// From the receiver: the blocks that it already has.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Inventory {
+    /// Selects the file of the following blocks, by its path from the root.
+    File(Vec<u8>),
+    Block {
+        offset: u64,
+        digest: Digest,
+    },
+    End,
+}
+
+/// From the sender: its tree, depth first.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Update {
+    /// Enters a subdirectory of the current directory.
+    Enter {
+        name: Vec<u8>,
+    },
+    /// Completes the current directory. Leaving the root ends the pass.
+    Leave(Attributes),
+    /// Opens a regular file. Its blocks follow, up to `Close`.
+    File {
+        name: Vec<u8>,
+        size: u64,
+        is_sparse: bool,
+    },
+    /// The next frame holds the block's bytes. A live pass omits the digest, because the final pass compares the block again.
+    Block {
+        offset: u64,
+        digest: Option<Digest>,
+    },
+    /// The receiver already has a block. This shows the leader that the pass is making progress.
+    Unchanged,
+    Close(Attributes),
+    /// Another name for the entry at `original`, a path from the root.
+    HardLink {
+        name: Vec<u8>,
+        original: Vec<u8>,
+    },
+    Symlink {
+        name: Vec<u8>,
+        target: Vec<u8>,
+        attributes: Attributes,
+    },
+    /// A FIFO, socket or device.
+    Special {
+        name: Vec<u8>,
+        device: u64,
+        attributes: Attributes,
+    },
+}
+
+/// The metadata of an inode.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Attributes {
+    /// The file type and the permissions, as in `st_mode`.
+    pub(super) mode: u32,
+    pub(super) uid: u32,
+    pub(super) gid: u32,
+    /// Seconds and nanoseconds.
+    pub(super) accessed: (i64, i64),
+    pub(super) modified: (i64, i64),
+    /// The names and values of the extended attributes, which include ACLs.
+    pub(super) extended: Vec<(Vec<u8>, Vec<u8>)>,
+}
+
+/// The digests of a file's blocks, by offset.
+pub(super) type Digests = BTreeMap<u64, Digest>;

@@ -1,0 +1,168 @@
+//! Serves the leader's requests to send, receive or discard a volume.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use shoal_types::{
+    text::error_chain,
+    wire::{VolumeAction, VolumeRequest},
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    time::timeout,
+};
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use crate::{
+    engine::Engine,
+    files::transfer::{self, Channel, TransferError},
+    spawn::blocking,
+    volumes::{Volume, VolumeError, incoming::Incoming},
+};
+
+/// Staged copies are deleted after this time without a request, because their move was then cancelled.
+const STAGING_TIMEOUT: Duration = Duration::from_mins(30);
+
+impl Engine {
+    /// Serves `request` on `stream`, and reports the result there. Returns at the next request, or after `STAGING_TIMEOUT`.
+    ///
+    /// The leader sends a node one request at a time. A new request therefore cancels the previous one, whose leader is gone.
+    pub async fn serve_volume(
+        &self,
+        request: VolumeRequest,
+        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    ) {
+        let cancelled = CancellationToken::new();
+        let _cancel_on_drop = cancelled.clone().drop_guard();
+        let previous = self.inner.volume_request.lock().replace(cancelled.clone());
+        if let Some(previous) = previous {
+            previous.cancel();
+        }
+        let (engine, mut channel) = (self.clone(), Channel::new(stream, cancelled.clone()));
+        blocking(move || {
+            let _exclusive = engine.inner.volume_transfer.lock();
+            let result = engine.execute_volume_request(&request, &mut channel);
+            if let Err(error) = &result {
+                let (action, error) = (request.action, error_chain(error));
+                warn!(
+                    volume.name = request.name,
+                    ?action,
+                    error,
+                    "failed to serve a volume request"
+                );
+            }
+            channel.finish(&result);
+            // After a lost connection, the next leader continues from the staged copy.
+            let is_resumable = matches!(result, Err(TransferError::Connection(_)));
+            if let VolumeAction::Receive { is_final, .. } = request.action
+                && (is_final || result.is_err())
+                && !is_resumable
+                && let Err(error) = engine.volumes().unstage(&request.name)
+            {
+                let error = error_chain(&error);
+                warn!(
+                    volume.name = request.name,
+                    error, "failed to remove a staged volume"
+                );
+            }
+        })
+        .await;
+        // The timeout is the only error.
+        if timeout(STAGING_TIMEOUT, cancelled.cancelled())
+            .await
+            .is_err()
+        {
+            let engine = self.clone();
+            blocking(move || {
+                let _exclusive = engine.inner.volume_transfer.lock();
+                if let Err(error) = engine.volumes().unstage_all() {
+                    warn!(
+                        error = error_chain(&error),
+                        "failed to remove staged volumes"
+                    );
+                }
+            })
+            .await;
+        }
+    }
+
+    fn execute_volume_request(
+        &self,
+        request: &VolumeRequest,
+        channel: &mut Channel,
+    ) -> Result<(), TransferError> {
+        let (name, epoch) = (request.name.as_str(), request.epoch);
+        match request.action {
+            VolumeAction::Send {
+                is_final,
+                may_create,
+            } => {
+                let volume = self
+                    .volumes()
+                    .claim(name, epoch, may_create, &BTreeMap::new())?;
+                self.send_volume(channel, &volume, is_final)
+            }
+            VolumeAction::Receive {
+                is_final,
+                first_epoch,
+            } => {
+                let copy = Incoming {
+                    name,
+                    epoch,
+                    first_epoch,
+                };
+                let data = self.volumes().stage(copy)?;
+                let labels = channel.receive()?;
+                transfer::receive(channel, &data, is_final)?;
+                if is_final {
+                    self.volumes()
+                        .publish(copy, labels, || self.runs_with_volume(name))?;
+                }
+                Ok(())
+            }
+            VolumeAction::Discard => Ok(self.discard_volume(name, epoch)?),
+        }
+    }
+
+    fn send_volume(
+        &self,
+        channel: &mut Channel,
+        volume: &Volume,
+        is_final: bool,
+    ) -> Result<(), TransferError> {
+        let (volumes, name) = (self.volumes(), volume.name.as_str());
+        if !volume.options.is_empty() {
+            let name = name.to_owned();
+            return Err(VolumeError::NotLocal { name }.into());
+        }
+        let busy = || VolumeError::Busy {
+            name: name.to_owned(),
+        };
+        if is_final {
+            if self.runs_with_volume(name) {
+                return Err(busy().into());
+            }
+            volumes.mark_untouched(name)?;
+        }
+        // The marker is gone if a container has started during the pass, or if the volume was removed.
+        let confirm = || {
+            if is_final && (self.runs_with_volume(name) || !volumes.is_untouched(name)) {
+                return Err(TransferError::from(busy()));
+            }
+            Ok(())
+        };
+        channel.send(&volume.labels)?;
+        transfer::send(channel, &volume.mountpoint, is_final, confirm)
+    }
+
+    /// Deletes the copy of `epoch` and any staged copy. A copy that a container refers to is kept.
+    fn discard_volume(&self, name: &str, epoch: u64) -> Result<(), VolumeError> {
+        let volumes = self.volumes();
+        volumes.unstage(name)?;
+        let users = || self.inner.users_of_volume(name, None);
+        match volumes.remove_copy(name, Some(epoch), users) {
+            Err(VolumeError::NotFound { .. }) => Ok(()),
+            result => result,
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! Epochs, which distinguish the current copy of a cluster's volume from stale or empty volumes of the same name.
+//!
+//! The managers raise a volume's epoch whenever its home changes. A task names the epoch that it expects, and `volume.json` holds
+//! the epoch of this node's copy.
+
+use std::{collections::BTreeMap, fs};
+
+use tokio::sync::watch;
+
+use super::{Record, UNTOUCHED, Volume, VolumeError, Volumes, check_name, is_anonymous_name};
+use crate::json_file;
+
+impl Volumes {
+    /// Returns the volume `name` if it has `epoch`, and fails otherwise.
+    ///
+    /// With `may_create`, or if a user has removed the copy of that epoch, it instead gives the epoch to the existing volume or
+    /// to a new one with `labels`. A volume with options is returned unchanged, because its data is not on this node.
+    pub fn claim(
+        &self,
+        name: &str,
+        epoch: u64,
+        may_create: bool,
+        labels: &BTreeMap<String, String>,
+    ) -> Result<Volume, VolumeError> {
+        check_name(name)?;
+        let _changing = self.changing.lock();
+        let tombstone = self.tombstone(name);
+        let was_removed =
+            fs::read_to_string(&tombstone).is_ok_and(|text| text.parse() == Ok(epoch));
+        let is_new = match self.record(name) {
+            Ok(record) if !record.options.is_empty() => return self.get(name),
+            Ok(record) if record.epoch == epoch => false,
+            Ok(record) if may_create || (was_removed && record.epoch == 0) => {
+                let record = Record { epoch, ..record };
+                self.replace_record(name, &record)?;
+                false
+            }
+            Ok(record) => {
+                return Err(VolumeError::Stale {
+                    name: name.to_owned(),
+                    found: record.epoch,
+                    expected: epoch,
+                });
+            }
+            Err(VolumeError::NotFound { .. }) if may_create || was_removed => {
+                let record = Record {
+                    epoch,
+                    ..Record::new(labels.clone())
+                };
+                self.make(name, &record)?;
+                true
+            }
+            Err(VolumeError::NotFound { .. }) => {
+                return Err(VolumeError::Lost {
+                    name: name.to_owned(),
+                });
+            }
+            Err(error) => return Err(error),
+        };
+        json_file::remove(&tombstone)?;
+        Ok(Volume {
+            is_new,
+            ..self.get(name)?
+        })
+    }
+
+    /// Starts to track whether a container uses the volume; see [`Self::is_untouched`].
+    pub(crate) fn mark_untouched(&self, name: &str) -> Result<(), VolumeError> {
+        let _changing = self.changing.lock();
+        let marker = self.dir.join(name).join(UNTOUCHED);
+        fs::write(&marker, "").map_err(json_file::failed("create", &marker))?;
+        Ok(json_file::sync_parent(&marker)?)
+    }
+
+    /// Returns the volumes that are not anonymous, sorted by name.
+    pub fn named(&self) -> Result<Vec<Volume>, VolumeError> {
+        self.list_named(|name| !is_anonymous_name(name))
+    }
+
+    /// Notifies the receiver whenever the result of [`Self::named`] may have changed.
+    pub fn watch_named(&self) -> watch::Receiver<()> {
+        self.named_changed.subscribe()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn claim(volumes: &Volumes, epoch: u64, may_create: bool) -> Result<Volume, VolumeError> {
+        volumes.claim("data", epoch, may_create, &BTreeMap::new())
+    }
+
+    #[test]
+    fn a_lost_stale_or_recreated_volume_is_refused() {
+        let directory = tempfile::tempdir().unwrap();
+        let volumes = Volumes::open(directory.path().to_owned()).unwrap();
+        assert!(claim(&volumes, 1, true).unwrap().is_new);
+        assert!(!claim(&volumes, 1, false).unwrap().is_new);
+        let stale = claim(&volumes, 2, false);
+        assert!(matches!(stale, Err(VolumeError::Stale { found: 1, .. })));
+
+        fs::remove_dir_all(directory.path().join("data")).unwrap();
+        let lost = claim(&volumes, 1, false);
+        assert!(matches!(lost, Err(VolumeError::Lost { .. })));
+        assert!(volumes.list().unwrap().is_empty());
+
+        let none = BTreeMap::new();
+        volumes.ensure("data", &none, &none, None).unwrap();
+        let empty = claim(&volumes, 1, false);
+        assert!(matches!(empty, Err(VolumeError::Stale { found: 0, .. })));
+        assert_eq!(claim(&volumes, 2, true).unwrap().epoch, 2);
+    }
+
+    #[test]
+    fn a_volume_that_a_user_removed_is_created_again_once() {
+        let directory = tempfile::tempdir().unwrap();
+        let volumes = Volumes::open(directory.path().to_owned()).unwrap();
+        claim(&volumes, 3, true).unwrap();
+        volumes.remove("data", Vec::new).unwrap();
+        assert!(claim(&volumes, 4, false).is_err());
+        assert!(claim(&volumes, 3, false).unwrap().is_new);
+        fs::remove_dir_all(directory.path().join("data")).unwrap();
+        assert!(claim(&volumes, 3, false).is_err());
+    }
+}

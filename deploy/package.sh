@@ -86,6 +86,7 @@ Section: admin
 Priority: optional
 Installed-Size: $(du -sk "$root/usr" | cut -f 1)
 Depends: libc6 (>= $GLIBC), ca-certificates
+Recommends: tzdata
 Description: container orchestrator with the commands of Docker Swarm
  Runs services across machines with a single self-contained binary:
  replicated state, containers, networks and the Docker Engine API.

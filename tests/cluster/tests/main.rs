@@ -63,6 +63,7 @@ mod released;
 mod renumbering;
 mod rollouts;
 mod run_options;
+mod schedules;
 mod services;
 mod sessions;
 mod slow_disk;

@@ -162,6 +162,7 @@ fn every_command_of_the_manual_does_what_its_page_says() {
     cluster.host(0).shoal(&["swarm", "init"]);
     cluster.wait_ready(0, 1);
     compose(cluster.host_mut(0));
+    schedules(cluster.host_mut(0));
     services(cluster.host_mut(0));
     monitoring(cluster.host_mut(0));
     containers(cluster.host_mut(0));
@@ -236,6 +237,13 @@ fn compose(host: &mut Host) {
             "Removing service site_page\n",
         ],
     )];
+    page.follow(host, &[], steps);
+    page.close();
+}
+
+fn schedules(host: &mut Host) {
+    let mut page = Reading::open("docs/schedules.md");
+    let steps: &[Step] = &[("on a manager: create a job", &["Next run:", "\trunning"])];
     page.follow(host, &[], steps);
     page.close();
 }
@@ -421,6 +429,7 @@ fn what_the_manual_mentions_exists() {
         "docs/offline.md",
         // By `upgrade`, which has the cluster for it.
         "docs/operations.md",
+        "docs/schedules.md",
         "docs/services.md",
         "docs/troubleshooting.md",
         "docs/tutorial.md",

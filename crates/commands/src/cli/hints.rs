@@ -53,7 +53,6 @@ const COMMANDS: &[(&str, &str)] = &[
     ("service restart", "service update --force SERVICE"),
     ("service start", "service scale SERVICE=1"),
     ("service stop", "service scale SERVICE=0"),
-    ("service run", "service create"),
     ("service exec", "exec SERVICE"),
     ("stack logs", "service logs STACK_SERVICE"),
     ("stack create", "stack deploy"),

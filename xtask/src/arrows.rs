@@ -70,6 +70,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
         "shoal-daemon",
         &[
             "shoal-api-types",
+            "shoal-build",
             "shoal-engine",
             "shoal-engine-api",
             "shoal-manager",

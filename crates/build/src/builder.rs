@@ -42,9 +42,6 @@ const EPOCH: &str = "SOURCE_DATE_EPOCH";
 /// Each fetched part of the context keeps a file open. After this many, the whole context is fetched.
 const PARTIAL_FETCHES_MAX: usize = 32;
 
-/// The size limit of the build cache, in bytes.
-const CACHE_MAX: u64 = 20 << 30;
-
 /// Checks the Dockerfile of a request, using the images on this node.
 pub async fn check_for(engine: &Engine, request: Arc<Request>) -> Result<Checked, BuildError> {
     let engine = engine.clone();
@@ -119,7 +116,7 @@ pub async fn build(
         store, cache_grew, ..
     } = build;
     if cache_grew.into_inner() {
-        trim(engine, CACHE_MAX).await;
+        trim(engine).await;
     }
     Ok(Built {
         id: ImageId(Digest::of(&configuration)),

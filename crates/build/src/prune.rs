@@ -149,7 +149,7 @@ impl CacheFilter {
 /// Removes cached steps, and cache mounts that are not in use.
 pub async fn prune(engine: &Engine, filter: CacheFilter) -> Result<Pruned, BuildError> {
     let images = engine.images();
-    let free = free(&images.caches_dir());
+    let free = images.disk_space().map(|disk| disk.free);
     let free = free.map_err(|error| {
         BuildError::Failed(format!("failed to read the free disk space: {error}"))
     })?;
@@ -178,10 +178,17 @@ pub async fn prune(engine: &Engine, filter: CacheFilter) -> Result<Pruned, Build
     })
 }
 
-/// Removes the least recently used steps until the rest take at most `most` bytes, not counting the layers of images. Runs after
-/// each build, so a failure is retried after the next.
-pub(crate) async fn trim(engine: &Engine, most: u64) {
+/// Returns the size limit of the cached steps on a disk of `total` bytes. Some file systems report a size of 0.
+fn cache_limit(total: u64) -> u64 {
+    const MAX: u64 = 100 << 30;
+    if total == 0 { MAX } else { (total / 5).min(MAX) }
+}
+
+/// Removes the least recently used steps until the rest fit the limit, not counting the layers of images. Runs after each
+/// build, so a failure is retried after the next.
+pub(crate) async fn trim(engine: &Engine) {
     let images = engine.images().clone();
+    let most = cache_limit(images.disk_space().map_or(0, |disk| disk.total));
     let all = images.clone();
     let gone = blocking(move || surplus(&all, most)).await;
     if !gone.is_empty()
@@ -209,16 +216,6 @@ fn count_new_layers(step: &Image, counted: &mut BTreeSet<Digest>) -> u64 {
     let layers = step.diff_ids().iter().zip(&step.layer_sizes);
     let new = layers.filter(|(layer, _)| counted.insert((*layer).clone()));
     new.map(|(_, size)| size).sum()
-}
-
-/// Returns the free bytes on the filesystem of `directory`, which may not exist yet.
-fn free(directory: &Path) -> io::Result<u64> {
-    let mut there = directory;
-    while let (false, Some(parent)) = (there.exists(), there.parent()) {
-        there = parent;
-    }
-    let disk = rustix::fs::statvfs(there)?;
-    Ok(disk.f_bavail * disk.f_frsize)
 }
 
 fn empty(caches: &Path, ids: &BTreeSet<String>, scratch: impl Fn() -> Scratch) -> io::Result<u64> {
@@ -265,6 +262,12 @@ fn size(directory: &Path) -> io::Result<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_cache_limit_follows_the_size_of_the_disk() {
+        let limits = [10, 100, 4000, 0].map(|gib| cache_limit(gib << 30) >> 30);
+        assert_eq!(limits, [2, 20, 100, 100]);
+    }
 
     #[test]
     fn what_stays_is_what_there_is_room_for_and_what_is_reserved() {

@@ -31,6 +31,8 @@ pub struct Config {
     pub networks: NetworkDefaults,
     /// `None` selects a pool automatically.
     pub uplink_pool: Option<Ipv4Net>,
+    /// Below this share of free disk space, the daemon removes build cache and unused task images. 0 disables that.
+    pub min_free_percent: u8,
     pub logging: LogConfig,
     /// The commit that the program was built from, for `version`.
     pub commit: &'static str,

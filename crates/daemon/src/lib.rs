@@ -12,6 +12,7 @@ mod address;
 mod advertise;
 mod config;
 mod directories;
+mod disk_pressure;
 mod host_config;
 mod idle_memory;
 mod listen;
@@ -166,6 +167,9 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
     let containers = node.agent().engine().clone();
     tokio::spawn(async move { containers.renew_socket().await });
 
+    let cleaned = node.agent().engine().clone();
+    let cleanup = tokio::spawn(disk_pressure::run(cleaned, config.min_free_percent));
+
     let reloader = Reloader {
         load,
         logging,
@@ -186,6 +190,7 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
         never = idle_memory::run() => match never {},
     }
     stop.cancel();
+    cleanup.abort();
     let endings = node.agent().endings();
     let end = async {
         while serving.join_next().await.is_some() {}

@@ -79,7 +79,7 @@ impl Engine {
     }
 
     /// Maps each image ID to the containers that were created from the image or mount it.
-    fn image_users(&self) -> BTreeMap<String, BTreeSet<ContainerId>> {
+    pub(crate) fn image_users(&self) -> BTreeMap<String, BTreeSet<ContainerId>> {
         let mut users = BTreeMap::<_, BTreeSet<_>>::new();
         let rows = self.inner.containers().all();
         for (id, row) in rows {

@@ -9,6 +9,7 @@
 
 pub mod blueprint;
 mod build_container;
+pub mod cleanup;
 pub mod clock;
 mod connect;
 pub mod container;

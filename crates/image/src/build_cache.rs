@@ -97,7 +97,7 @@ impl ImageStore {
         root.unwrap_or(&self.inner.layers_dir).join(CACHES)
     }
 
-    /// Returns when a build last created or used a step. This is the modification time of its configuration, which
+    /// Returns when a step or an evictable image was last used. This is the modification time of its configuration, which
     /// avoids a write to the index.
     pub fn last_used(&self, step: &Image) -> jiff::Timestamp {
         let modified =
@@ -157,9 +157,7 @@ impl BuildStore {
     pub fn step(&self, key: &str) -> Option<Arc<Image>> {
         let catalog = self.images.inner.catalog();
         let id = catalog.tag(&format!("{STEP_PREFIX}{key}"))?;
-        // If this fails, the step is only pruned sooner.
-        let file = self.images.inner.blobs.open_blob(&id.0);
-        let _ = file.and_then(|file| file.set_modified(jiff::Timestamp::now().into()));
+        self.images.inner.note_use(id);
         self.hold(id)
     }
 

@@ -90,6 +90,9 @@ pub(crate) struct ImageRecord {
     /// It was removed by force, and is kept for its stopped containers.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) removed: bool,
+    /// It was stored only for tasks (see `evict`).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) evictable: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -344,6 +347,20 @@ impl Catalog {
         named.filter_map(|tag| self.tag(tag).cloned()).collect()
     }
 
+    pub(crate) fn is_evictable(&self, id: &ImageId) -> bool {
+        self.stored(id).is_some_and(|stored| stored.record.evictable)
+    }
+
+    /// Returns the change that keeps an image from being evicted, if it needs one.
+    pub(crate) fn keep_changes(&self, id: &ImageId) -> Vec<Change> {
+        let Some(stored) = self.stored(id).filter(|stored| stored.record.evictable) else {
+            return Vec::new();
+        };
+        let mut record = stored.record.clone();
+        record.evictable = false;
+        vec![Change::PutImage(record, stored.document.clone())]
+    }
+
     /// Whether an image is a cached step.
     pub(crate) fn is_step(&self, id: &ImageId) -> bool {
         self.tags_of(id).any(|tag| tag.starts_with(STEP_PREFIX))
@@ -352,13 +369,14 @@ impl Catalog {
     /// Returns the changes that tag `id` as `key` and record the time.
     pub(crate) fn tag_changes(&self, id: &ImageId, key: String) -> Vec<Change> {
         if self.tag(&key) == Some(id) {
-            return Vec::new();
+            return self.keep_changes(id);
         }
         let mut changes = vec![Change::SetTag(key, id.clone())];
         if let Some(stored) = self.stored(id) {
             let mut record = stored.record.clone();
             record.tagged_at = now_nanos();
             record.removed = false;
+            record.evictable = false;
             changes.push(Change::PutImage(record, stored.document.clone()));
         }
         changes

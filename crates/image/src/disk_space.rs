@@ -1,11 +1,30 @@
-//! Keeps a reserve of free disk space.
+//! Measures the disk, and keeps a reserve of free space.
 
-use std::{fs::File, io};
+use std::{fs::File, io, path::Path};
 
 use rustix::fs as rfs;
 
 /// The number of bytes between two checks of the free space.
 const CHECK_BYTES: u64 = 64 << 20;
+
+/// The size of a file system in bytes, without the blocks that are reserved for root.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DiskSpace {
+    pub total: u64,
+    pub free: u64,
+}
+
+impl DiskSpace {
+    pub(crate) fn of(path: &Path) -> io::Result<Self> {
+        let stat = rfs::statvfs(path)?;
+        let used = stat.f_blocks.saturating_sub(stat.f_bfree);
+        let total = used.saturating_add(stat.f_bavail);
+        Ok(Self {
+            total: total.saturating_mul(stat.f_frsize),
+            free: stat.f_bavail.saturating_mul(stat.f_frsize),
+        })
+    }
+}
 
 /// Stops a long write before the filesystem is full.
 pub(crate) struct SpaceGuard {

@@ -109,6 +109,36 @@ impl ImageStore {
         auth: Option<RegistryAuth>,
         progress: ProgressSink,
     ) -> BoxFuture<'a, Result<Arc<Image>, PullError>> {
+        let options = PullOptions {
+            platform,
+            sets_tag,
+            for_task: false,
+        };
+        self.pull_with(reference, options, auth, progress)
+    }
+
+    /// Like [`ImageStore::pull`], but a new image is [evictable](ImageStore::evictable).
+    pub fn pull_for_task<'a>(
+        &'a self,
+        reference: &'a str,
+        auth: Option<RegistryAuth>,
+        progress: ProgressSink,
+    ) -> BoxFuture<'a, Result<Arc<Image>, PullError>> {
+        let options = PullOptions {
+            platform: Platform::host(),
+            sets_tag: true,
+            for_task: true,
+        };
+        self.pull_with(reference, options, auth, progress)
+    }
+
+    fn pull_with<'a>(
+        &'a self,
+        reference: &'a str,
+        options: PullOptions,
+        auth: Option<RegistryAuth>,
+        progress: ProgressSink,
+    ) -> BoxFuture<'a, Result<Arc<Image>, PullError>> {
         Box::pin(async move {
             let reference = Reference::parse(reference)?.with_default_tag();
             let pull = Pull {
@@ -116,8 +146,7 @@ impl ImageStore {
                 shown: reference.familiar(),
                 operation: Arc::new(Operation::new(&self.inner)),
                 reference,
-                platform,
-                sets_tag,
+                options,
                 progress,
             };
             pull.run(auth).await.map_err(|problem| match problem {
@@ -131,11 +160,16 @@ impl ImageStore {
     }
 }
 
+struct PullOptions {
+    platform: Platform,
+    sets_tag: bool,
+    for_task: bool,
+}
+
 struct Pull {
     store: ImageStore,
     reference: Reference,
-    platform: Platform,
-    sets_tag: bool,
+    options: PullOptions,
     shown: String,
     operation: Arc<Operation>,
     progress: ProgressSink,
@@ -223,7 +257,7 @@ impl Pull {
     fn stored(&self, digest: &Digest) -> Option<Arc<Image>> {
         let catalog = self.store.inner.catalog();
         let image = catalog.image(catalog.digest(&self.reference.digest_key(digest))?)?;
-        Some(image).filter(|image| image.config.platform().fits(&self.platform))
+        Some(image).filter(|image| image.config.platform().fits(&self.options.platform))
     }
 
     /// Returns the image if its manifest is already known and all its content is present.
@@ -235,7 +269,7 @@ impl Pull {
         let mut status = "Image is up to date";
         // A reference with a digest sets no tag, as in Docker.
         if let (None, Some(key)) = (self.reference.digest(), self.reference.tag_key())
-            && self.sets_tag
+            && self.options.sets_tag
             && catalog.tag(&key) != Some(&id)
         {
             status = "Downloaded newer image";
@@ -244,6 +278,10 @@ impl Pull {
                 move |inner: &Arc<Inner>| inner.apply(|catalog| catalog.tag_changes(&tagged, key));
             self.store.blocking(tag).await.map_err(PullProblem::Tag)?;
             image = self.store.inner.catalog().image(&id).unwrap_or(image);
+        }
+        if !self.options.for_task && catalog.is_evictable(&id) {
+            let keep = move |inner: &Arc<Inner>| inner.apply(|catalog| catalog.keep_changes(&id));
+            self.store.blocking(keep).await.map_err(PullProblem::Tag)?;
         }
         self.operation.skip_sweep();
         self.report_done(digest, status);
@@ -266,7 +304,7 @@ impl Pull {
                     });
                 }
                 Manifest::Index(entries) => {
-                    let entry = choose(&entries, &self.platform)?;
+                    let entry = choose(&entries, &self.options.platform)?;
                     let (_, next, raw) =
                         session.manifest_by_digest(&entry.descriptor.digest).await?;
                     manifests.push(raw);
@@ -365,9 +403,10 @@ impl Pull {
         let operation = Arc::clone(&self.operation);
         let tag = match self.reference.digest() {
             Some(_) => None,
-            None => self.reference.tag_key().filter(|_| self.sets_tag),
+            None => self.reference.tag_key().filter(|_| self.options.sets_tag),
         };
         let digest = Some(self.reference.digest_key(&found.digest));
+        let for_task = self.options.for_task;
         let id = self
             .store
             .blocking(move |inner| {
@@ -381,6 +420,7 @@ impl Pull {
                     digest,
                     manifests,
                     parent: None,
+                    for_task,
                 };
                 record_image(inner, &raw, &operation.pins, names)
             })

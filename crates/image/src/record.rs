@@ -33,6 +33,8 @@ pub(crate) struct Names {
     pub(crate) digest: Option<String>,
     pub(crate) manifests: Vec<Digest>,
     pub(crate) parent: Option<ImageId>,
+    /// The image is stored for a task, not at a user's request.
+    pub(crate) for_task: bool,
 }
 
 impl Names {
@@ -78,11 +80,13 @@ fn image_changes(
             tagged_at: now_nanos(),
             cover: None,
             removed: false,
+            evictable: true,
         },
         |stored| stored.record.clone(),
     );
     record.cover = cover;
     record.removed = false;
+    record.evictable &= names.for_task;
     for manifest in names.manifests {
         if !record.manifests.contains(&manifest) {
             record.manifests.push(manifest);
@@ -90,7 +94,7 @@ fn image_changes(
     }
     let mut changes = Vec::new();
     if let Some(tag) = names.tag
-        && !catalog.tag_changes(id, tag.clone()).is_empty()
+        && catalog.tag(&tag) != Some(id)
     {
         record.tagged_at = now_nanos();
         changes.push(Change::SetTag(tag, id.clone()));

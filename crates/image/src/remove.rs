@@ -312,6 +312,7 @@ mod tests {
             tagged_at: 0,
             cover: None,
             removed: false,
+            evictable: false,
         };
         catalog.apply(vec![Change::PutImage(record, document)]);
         id

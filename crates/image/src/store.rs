@@ -14,6 +14,8 @@ use tokio::sync::{Semaphore, watch};
 use crate::{
     blobs::Blobs,
     catalog::{Catalog, Change, LookupError},
+    digest::ImageId,
+    disk_space::DiskSpace,
     image::Image,
     index::{Index, IndexError},
     lease::{Lease, Leases},
@@ -69,6 +71,11 @@ impl ImageStore {
         &self.inner.layers_dir
     }
 
+    /// Measures the file system of the store.
+    pub fn disk_space(&self) -> std::io::Result<DiskSpace> {
+        DiskSpace::of(&self.inner.layers_dir)
+    }
+
     /// Finds an image by reference, `name@digest`, full id or unique prefix of an id.
     pub fn get(&self, name_or_id: &str) -> Result<Arc<Image>, LookupError> {
         let catalog = self.inner.catalog();
@@ -81,7 +88,11 @@ impl ImageStore {
     /// Finds an image as [`Self::get`] does, and leases it to a container that is being created.
     pub async fn lease(&self, name_or_id: &str, container: &str) -> Result<Lease, LookupError> {
         let find = || self.get(name_or_id);
-        self.inner.leases.acquire(container, find).await
+        let lease = self.inner.leases.acquire(container, find).await?;
+        if self.inner.catalog().is_evictable(&lease.id) {
+            self.inner.note_use(&lease.id);
+        }
+        Ok(lease)
     }
 
     /// Notifies the receiver whenever images or their names change.
@@ -128,6 +139,12 @@ impl Inner {
     /// Returns the current catalog.
     pub(crate) fn catalog(&self) -> Arc<Catalog> {
         Arc::clone(&self.catalog.read())
+    }
+
+    /// Records that an image or a cached step is used now. If this fails, it is only removed sooner.
+    pub(crate) fn note_use(&self, id: &ImageId) {
+        let file = self.blobs.open_blob(&id.0);
+        let _ = file.and_then(|file| file.set_modified(jiff::Timestamp::now().into()));
     }
 
     /// Computes changes from the current catalog, writes them, then publishes them. Blocks on disk

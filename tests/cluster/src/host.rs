@@ -178,6 +178,10 @@ impl Host {
         let own = ["daemon", "--data-root", &data, "--exec-root", &run];
         let mut args: Vec<String> = own.map(str::to_owned).into();
         args.extend(["--pidfile", &pid, "--host", &socket].map(str::to_owned));
+        // The free space of the test machine must not affect a test. Earlier releases lack the flag.
+        if self.binary == binary() && !self.args.iter().any(|arg| arg == "--min-free-disk") {
+            args.extend(["--min-free-disk", "0"].map(str::to_owned));
+        }
         args.extend_from_slice(&self.args);
         args
     }

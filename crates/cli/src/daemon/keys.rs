@@ -52,6 +52,7 @@ pub(super) const SUPPORTED: &[(&str, &str, Form)] = &[
     ("log-format", "log-format", Form::Text),
     ("log-level", "log-level", Form::Text),
     ("log-opts", "log-opt", Form::Map),
+    ("min-free-disk", "min-free-disk", Form::Number),
     ("mtu", "mtu", Form::Number),
     ("no-new-privileges", "no-new-privileges", Form::Bool),
     (

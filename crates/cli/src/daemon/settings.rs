@@ -41,6 +41,7 @@ pub(super) fn resolve(merged: &Merged) -> Result<Config> {
         containers: containers(args)?,
         seccomp_profile: args.seccomp_profile.clone(),
         networks: networks(args, &mut warnings)?,
+        min_free_percent: args.min_free_disk,
         uplink_pool: args.uplink_pool,
         logging: LogConfig {
             level: args.log_level.clone(),

@@ -121,7 +121,7 @@ impl Container {
         let auth = auth.map(RegistryAuth::from_header).transpose();
         let auth = auth.map_err(StepError::permanent)?.flatten();
         let began = Instant::now();
-        let pulled = images.pull(name, auth, progress);
+        let pulled = images.pull_for_task(name, auth, progress);
         let pulled = pulled.await.map_err(|error| {
             let error = shoal_types::text::without_error_numbers(&error_chain(&error));
             StepError::Permanent(format!("No such image: {name}: {error}"))

@@ -344,6 +344,7 @@ impl Fetch<'_> {
         let recorded = self.store.blocking(move |inner| {
             let mut names = Names {
                 digest: Some(key),
+                for_task: true,
                 ..Names::default()
             };
             for manifest in &verified.manifests {

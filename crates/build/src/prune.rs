@@ -181,7 +181,11 @@ pub async fn prune(engine: &Engine, filter: CacheFilter) -> Result<Pruned, Build
 /// Returns the size limit of the cached steps on a disk of `total` bytes. Some file systems report a size of 0.
 fn cache_limit(total: u64) -> u64 {
     const MAX: u64 = 100 << 30;
-    if total == 0 { MAX } else { (total / 5).min(MAX) }
+    if total == 0 {
+        MAX
+    } else {
+        (total / 5).min(MAX)
+    }
 }
 
 /// Removes the least recently used steps until the rest fit the limit, not counting the layers of images. Runs after each

@@ -19,7 +19,11 @@ pub(crate) async fn run(engine: Engine, min_free_percent: u8) -> Infallible {
     }
     let mut is_short = false;
     loop {
-        let interval = if is_short { RETRY_INTERVAL } else { CHECK_INTERVAL };
+        let interval = if is_short {
+            RETRY_INTERVAL
+        } else {
+            CHECK_INTERVAL
+        };
         tokio::time::sleep(interval).await;
         let cleaned = clean(&engine, min_free_percent).await;
         // A lasting shortage is logged once.

@@ -348,7 +348,8 @@ impl Catalog {
     }
 
     pub(crate) fn is_evictable(&self, id: &ImageId) -> bool {
-        self.stored(id).is_some_and(|stored| stored.record.evictable)
+        self.stored(id)
+            .is_some_and(|stored| stored.record.evictable)
     }
 
     /// Returns the change that keeps an image from being evicted, if it needs one.

@@ -60,7 +60,9 @@ fn eviction(catalog: &Catalog, id: &ImageId) -> Vec<Change> {
         return Vec::new();
     }
     let tags = catalog.tags_of(id).map(|key| Change::DropTag(key.into()));
-    let digests = catalog.digests_of(id).map(|key| Change::DropDigest(key.into()));
+    let digests = catalog
+        .digests_of(id)
+        .map(|key| Change::DropDigest(key.into()));
     let image = Change::DropImage(id.clone());
     tags.chain(digests).chain([image]).collect()
 }

@@ -6,9 +6,10 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::{Host, docker_archive, network::inside, wait_for};
+use crate::{Host, docker_archive, network::inside, process::send, wait_for};
 
 /// Where it listens.
 pub const REGISTRY: &str = "127.0.0.1:5000";
@@ -65,6 +66,15 @@ impl Registry {
             |answers| *answers,
         );
         registry
+    }
+
+    /// Stops answering until [`Self::resume`]. Connections stay open.
+    pub fn freeze(&self) {
+        send(self.child.id(), Signal::SIGSTOP);
+    }
+
+    pub fn resume(&self) {
+        send(self.child.id(), Signal::SIGCONT);
     }
 
     fn path(&self, name: &str) -> String {

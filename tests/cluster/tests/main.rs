@@ -63,6 +63,7 @@ mod released;
 mod renumbering;
 mod rollouts;
 mod run_options;
+mod safe_updates;
 mod schedules;
 mod services;
 mod sessions;

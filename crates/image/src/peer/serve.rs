@@ -125,7 +125,9 @@ impl PeerServer {
             return Ok(());
         }
         let auth = RegistryAuth::from_header(&auth).map_err(refused)?;
-        let pull = self.store.pull_for_task(reference, auth, ProgressSink::none());
+        let pull = self
+            .store
+            .pull_for_task(reference, auth, ProgressSink::none());
         pull.await.map_err(refused)?;
         let mut accepted = self.shared.accepted.lock();
         if accepted.len() == CHECKS_MAX {

@@ -286,10 +286,7 @@ fn a_service_is_scaled_updated_rolled_back_and_removed() {
          --rollback-parallelism 0",
         "echo version $VERSION; while :; do sleep 0.1; done",
     );
-    contains_all(
-        &created.stderr,
-        &["image busybox:1 could not be accessed on a registry to record\nits digest."],
-    );
+    assert!(!created.stderr.contains("registry"), "{created:?}");
     let env = |host: &Host| {
         docker(
             host,

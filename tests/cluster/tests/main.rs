@@ -15,6 +15,7 @@ mod build_crashes;
 mod build_lent;
 mod build_steps;
 mod certificates;
+mod cluster_images;
 mod confinement;
 mod container_files;
 mod container_networks;

@@ -93,7 +93,10 @@ fn an_unpinned_image_of_the_previous_spec_survives_pruning() {
     let create = format!("service create {QUICK} --no-resolve-image --name web app:1 sleep 1000");
     shoal(&host, &create);
     assert_eq!(image_of_web(&host), "app:1");
-    shoal(&host, "service update -d --no-resolve-image --image app:2 web");
+    shoal(
+        &host,
+        "service update -d --no-resolve-image --image app:2 web",
+    );
     wait_version(&host, 1, 2);
     shoal(&host, "image prune --all --force");
     assert!(has(&host, &first));

@@ -328,7 +328,7 @@ fn offline(host: &mut Host) {
     let mut page = Reading::open("docs/offline.md");
     let steps: &[Step] = &[
         (
-            "on each node",
+            "on a manager: load the image",
             &[
                 "Loaded image: localhost:5000/team/app:1\n",
                 "localhost:5000/team/app ",
@@ -336,7 +336,7 @@ fn offline(host: &mut Host) {
         ),
         ("on a manager", &[]),
         (
-            "on each node: create an image from a tar archive",
+            "on a manager: create an image from a tar archive",
             &["sha256:"],
         ),
     ];

@@ -34,7 +34,6 @@ pub fn digest_of(reference: &str) -> Option<&str> {
 impl TaskSpec {
     /// Returns the ID of the spec's image, if it is a cluster image.
     pub fn cluster_image(&self) -> Option<&str> {
-        let origin = self.extensions.image_origin;
-        origin.and(digest_of(&self.container.image))
+        digest_of(&self.container.image).filter(|_| self.extensions.image_origin.is_some())
     }
 }

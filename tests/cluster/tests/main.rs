@@ -80,4 +80,5 @@ mod tools;
 mod tutorial;
 mod under_load;
 mod upgrade;
+mod volume_moves;
 mod worker_access;

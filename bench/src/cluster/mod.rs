@@ -15,6 +15,7 @@ mod machines;
 mod node;
 mod tasks;
 mod traffic;
+mod volume;
 mod writes;
 
 use std::{path::PathBuf, time::Duration};
@@ -51,6 +52,8 @@ pub(crate) enum Case {
     Traffic,
     /// A built image is deployed to five nodes.
     Images,
+    /// A 1 GiB volume moves to another node, compared with tar.
+    Volume,
     /// Hundreds of agents on three managers.
     Agents,
 }
@@ -153,6 +156,7 @@ pub(crate) async fn measure(plan: &Plan, report: &mut Report) {
     let ours_written: Vec<Series> = ours.series.iter().filter(written).cloned().collect();
     report.compare("etcd", &ours_written, &etcd);
     report.compare("direct", &ours.vip, &ours.direct);
+    report.compare("tar", &ours.moved, &ours.tar);
     report.compare("", &many, &[]);
     report.peers.extend(theirs.version.take());
     for what in theirs.failed.drain(..).chain(ours.failed.drain(..)) {
@@ -167,6 +171,9 @@ struct Taken {
     /// The results through the VIP, and the results for the container's own address.
     vip: Vec<Series>,
     direct: Vec<Series>,
+    /// The results of the volume move, and of tar.
+    moved: Vec<Series>,
+    tar: Vec<Series>,
     failed: Vec<String>,
     version: Option<String>,
 }
@@ -221,6 +228,7 @@ async fn one_swarm(
             Case::Loss,
             Case::Heal,
             Case::Traffic,
+            Case::Volume,
         ],
         // dockerd has no `doctor`, and no VIPs on a kernel without IPVS.
         _ => &[Case::Images, Case::Hiccup, Case::Loss],
@@ -259,6 +267,11 @@ async fn one_swarm(
                 let trials = plan.trials(side, 20, 0);
                 let limit = Deadline::after(Duration::from_mins(6));
                 heal::measure(&mut machines, trials, limit).await
+            }
+            Case::Volume => {
+                let measured = volume::measure(&mut machines, plan.trials(side, 6, 0)).await;
+                let stored = measured.map(|[moved, tar]| (taken.moved, taken.tar) = (moved, tar));
+                (stored, Vec::new())
             }
             // These cases create their own swarms.
             Case::Agents | Case::Creates => continue,

@@ -20,7 +20,12 @@ fn create_service(cluster: &Cluster) -> TaskLine {
     };
     pause("pause");
     let create = ["service", "create", "--detach", "--name", "db"];
-    let options = ["--restart-delay", "200ms", "--mount", "source=data,target=/data"];
+    let options = [
+        "--restart-delay",
+        "200ms",
+        "--mount",
+        "source=data,target=/data",
+    ];
     manager.shoal(&[&create[..], &options, &["busybox", "sh", "-c", script]].concat());
     let task = wait_started(cluster, 1, 1);
     pause("active");
@@ -40,7 +45,8 @@ fn log(cluster: &Cluster, i: usize) -> String {
 fn wait_started(cluster: &Cluster, i: usize, starts: usize) -> TaskLine {
     let has_started = |log: &String| log.matches("started").count() == starts;
     wait_for("the task's start", || log(cluster, i), has_started);
-    let is_there = |tasks: &Vec<TaskLine>| tasks.len() == 1 && tasks[0].node == Cluster::hostname(i);
+    let is_there =
+        |tasks: &Vec<TaskLine>| tasks.len() == 1 && tasks[0].node == Cluster::hostname(i);
     wait_for("the task", || cluster.running(0, "db"), is_there).remove(0)
 }
 
@@ -63,7 +69,9 @@ fn a_volume_moves_with_its_last_write_and_back() {
     assert_eq!(stat.trim(), "70:71 640 2");
 
     // The source's copy survives a prune, and the move back replaces it.
-    cluster.host(1).shoal(&["volume", "prune", "--all", "--force"]);
+    cluster
+        .host(1)
+        .shoal(&["volume", "prune", "--all", "--force"]);
     assert_eq!(log(&cluster, 1), retained);
     cluster.host(0).shoal(&["volume", "move", "data", "node2"]);
     wait_started(&cluster, 1, 3);
@@ -72,17 +80,31 @@ fn a_volume_moves_with_its_last_write_and_back() {
 
 #[test]
 fn a_full_disk_or_other_data_on_the_target_fails_the_move() {
-    let cluster = Cluster::with_hosts(2, |i, host| if i == 0 { host.with_disk(48) } else { Ok(host) });
+    let cluster = Cluster::with_hosts(
+        2,
+        |i, host| if i == 0 { host.with_disk(48) } else { Ok(host) },
+    );
     cluster.form(1);
     let task = create_service(&cluster);
     let manager = cluster.host(0);
-    let refusal = || manager.try_shoal(&["volume", "move", "data", "node1"]).refusal("volume move");
+    let refusal = || {
+        manager
+            .try_shoal(&["volume", "move", "data", "node1"])
+            .refusal("volume move")
+    };
 
     fs::write(data(&cluster, 1).join("table"), vec![1; 48 * MIB]).unwrap();
     let error = refusal();
-    assert!(error.contains("node node1: not enough free disk space"), "{error}");
+    assert!(
+        error.contains("node node1: not enough free disk space"),
+        "{error}"
+    );
     let staged = PathBuf::from(manager.data_root()).join("volumes/.incoming/data");
-    wait_for("the staged copy's removal", || staged.exists(), |exists| !exists);
+    wait_for(
+        "the staged copy's removal",
+        || staged.exists(),
+        |exists| !exists,
+    );
 
     fs::remove_file(data(&cluster, 1).join("table")).unwrap();
     manager.shoal(&["volume", "create", "data"]);
@@ -101,7 +123,11 @@ fn a_lost_volume_rejects_its_task_but_a_removed_one_starts_empty() {
     let scale = |replicas| manager.shoal(&["service", "scale", "--detach", replicas]);
     let stop = || {
         scale("db=0");
-        wait_for("no container", || worker.shoal(&["ps", "--all", "--quiet"]), |ids| ids.trim().is_empty());
+        wait_for(
+            "no container",
+            || worker.shoal(&["ps", "--all", "--quiet"]),
+            |ids| ids.trim().is_empty(),
+        );
     };
     stop();
     worker.shoal(&["volume", "prune", "--all", "--force"]);
@@ -112,7 +138,9 @@ fn a_lost_volume_rejects_its_task_but_a_removed_one_starts_empty() {
     fs::rename(&volume, &aside).unwrap();
     scale("db=1");
     let tasks = || manager.shoal(&["service", "ps", "--no-trunc", "db"]);
-    wait_for("the rejection", tasks, |tasks| tasks.contains("volume data is missing"));
+    wait_for("the rejection", tasks, |tasks| {
+        tasks.contains("volume data is missing")
+    });
     assert!(!volume.exists());
     fs::rename(&aside, &volume).unwrap();
     wait_started(&cluster, 1, 2);

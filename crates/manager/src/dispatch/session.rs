@@ -85,12 +85,12 @@ where
 {
     let (mut to_agent, mut from_agent) = session::open(stream);
     match welcome(store, hub, caller, &mut to_agent, &mut from_agent).await {
-        Ok((session, period)) => {
+        Ok((session, period, supports_images)) => {
             // The first half to finish ends the session. The other is dropped with its stream, so no partial message is
             // ever processed.
             let end = tokio::select! {
                 end = receive_messages(hub, &session, from_agent) => end,
-                end = send_messages(store, hub, &session, period, to_agent) => end,
+                end = send_messages(store, hub, &session, period, supports_images, to_agent) => end,
                 () = session.ended.cancelled() => SessionEnd::Superseded,
             };
             hub.sessions.close(&session);
@@ -113,13 +113,14 @@ where
     }
 }
 
+/// Admits the agent. Returns its session, the heartbeat period, and whether the agent supports cluster images.
 async fn welcome<S: AsyncRead + AsyncWrite>(
     store: &Store,
     hub: &Hub,
     caller: Caller,
     to_agent: &mut ToAgent<S>,
     from_agent: &mut FromAgent<S>,
-) -> Result<(Arc<Session>, Duration), SessionEnd> {
+) -> Result<(Arc<Session>, Duration, bool), SessionEnd> {
     let hello = timeout(HELLO_TIMEOUT, from_agent.receive())
         .await
         .map_err(|_elapsed| SessionEnd::NoHello)??;
@@ -162,7 +163,7 @@ async fn welcome<S: AsyncRead + AsyncWrite>(
     if supports_images {
         to_agent.send(&ManagerMessage::ServesImages).await?;
     }
-    Ok((session, period))
+    Ok((session, period, supports_images))
 }
 
 /// Returns a request for heartbeats. The period has jitter, so that agents do not all send at once.
@@ -284,6 +285,7 @@ async fn send_messages<S: AsyncWrite>(
     hub: &Hub,
     session: &Arc<Session>,
     mut period: Duration,
+    supports_images: bool,
     mut to_agent: ToAgent<S>,
 ) -> SessionEnd {
     let mut states = store.watch();
@@ -317,6 +319,10 @@ async fn send_messages<S: AsyncWrite>(
                 messages.push(welcome_for(period));
             }
             let mut next = hub.assignments(&state, session.node);
+            if !supports_images {
+                // Right after a downgrade, the state still has the node's earlier description.
+                next.extensions.images.clear();
+            }
             let generation = next.generation;
             caught_up.mark_unchanged();
             if sent.is_some() || !session.was_down {

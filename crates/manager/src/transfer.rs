@@ -156,7 +156,7 @@ async fn discard_expired(store: &Store, hub: &Hub) {
             };
             match relay::execute(hub, node, &request).await {
                 Ok(()) => {
-                    info!(volume.name = request.name, node.id = %node, "deleted the expired copy of a moved volume")
+                    info!(volume.name = request.name, node.id = %node, "deleted the expired copy of a moved volume");
                 }
                 Err(error) => {
                     let error = error_chain(&error.problem);

@@ -57,9 +57,17 @@ fn advance(
     run: &Run,
     plan: &mut ServicePlan,
 ) -> Option<RunOutcome> {
-    let (tasks, earlier): (Vec<_>, Vec<_>) = sort_by_slot(&view.tasks)
+    let (mut tasks, earlier): (Vec<_>, Vec<_>) = sort_by_slot(&view.tasks)
         .into_iter()
         .partition(|task| task.extensions.run == run.number);
+    // Recreate tasks that still wait for a node, because the new spec may be the fix for that.
+    tasks.retain(|task| {
+        let is_outdated = task.node.is_none() && task.spec_version != view.service.spec_version;
+        if is_outdated {
+            plan.retire(task, Desired::Remove);
+        }
+        !is_outdated
+    });
     // A run begins only after the tasks of earlier runs have stopped.
     let has_begun = !tasks.is_empty() || earlier.iter().all(|task| view.has_stopped(task));
     if has_begun && let Some(outcome) = job::advance(view, &tasks, plan) {

@@ -65,6 +65,19 @@ fn deploying_neither_starts_nor_stops_a_run() {
 }
 
 #[test]
+fn an_update_replaces_a_task_that_no_node_accepts() {
+    let mut scene = job(ONE, |_| {});
+    scene.now = at(100);
+    scene.step(1);
+    scene.task_with(1, 0, 0, TaskState::Pending, |task| task.extensions.run = 1);
+    assert_eq!(scene.decide().actions, []);
+    scene.edit(|spec| spec.task.force_update += 1);
+    let task = testing::task_id(1);
+    let expected = [Action::Forget { task }, create(0, Desired::Complete)];
+    assert_eq!(scene.decide().actions, expected);
+}
+
+#[test]
 fn the_state_rejects_a_second_run_for_the_same_time() {
     let mut scene = job(ONE, |schedule| schedule.overlap = Overlap::Replace);
     settle(&mut scene, 100);

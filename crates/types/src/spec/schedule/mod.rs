@@ -113,9 +113,10 @@ impl Schedule {
         // A binary search, because the range may contain millions of times.
         while let Some(next) = first_between(last, until) {
             let middle = next.after(until.since(next) / 2);
-            match first_between(middle, until) {
-                Some(later) => last = later,
-                None => (last, until) = (next, middle),
+            if let Some(later) = first_between(middle, until) {
+                last = later;
+            } else {
+                (last, until) = (next, middle);
             }
         }
         Some(last)

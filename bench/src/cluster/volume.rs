@@ -98,9 +98,9 @@ async fn move_volume(machines: &Machines, leader: usize, to: usize) -> Result<Du
     let mut copied = None;
     while !limit.passed() {
         let volume = engine.get(&path).await?;
-        if !matches!(text(&volume["Moving"]["Phase"]), "queued" | "copying") {
+        if !matches!(text(&volume["Move"]["Phase"]), "queued" | "copying") {
             let copied = *copied.get_or_insert_with(|| began.elapsed());
-            if volume["Moving"].is_null() {
+            if volume["Move"].is_null() {
                 ensure!(
                     text(&volume["Home"]["ID"]) == target,
                     "the move failed: {volume}"

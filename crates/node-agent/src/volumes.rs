@@ -1,6 +1,6 @@
 //! Reports the node's volumes to the managers, and checks a task's claims against them.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use shoal_engine::{
     Engine,
@@ -58,16 +58,26 @@ pub(crate) async fn watch(engine: Engine, report: impl Fn(BTreeMap<String, Volum
 
 /// Checks that the node has the current copy of each volume that `task` claims, and creates the volumes that are used for the first
 /// time. Returns the names of the created volumes.
+///
+/// `is_confirmed` means that a manager has sent the task since the agent started. After a power failure, the saved assignments may
+/// predate a move, so they alone cannot start a task on a copy that was sent to another node.
 pub(crate) async fn claim(
-    engine: &Engine,
+    volumes: &Arc<Volumes>,
     task: &Task,
     blueprint: &Blueprint,
+    is_confirmed: bool,
 ) -> Result<Vec<String>, StepError> {
     let mut created = Vec::new();
     for claim in task.extensions.volumes.clone() {
+        if !is_confirmed && volumes.is_untouched(&claim.name) {
+            return Err(StepError::Transient(format!(
+                "waiting for a manager to confirm that volume {} has not moved to another node",
+                claim.name
+            )));
+        }
         let mount = blueprint.volumes().find(|mount| mount.name == claim.name);
         let labels = mount.map(|mount| mount.labels.clone()).unwrap_or_default();
-        let volumes = engine.volumes().clone();
+        let volumes = volumes.clone();
         let check = move || volumes.claim(&claim.name, claim.epoch, claim.may_create, &labels);
         match spawn_blocking(check).await.map_err(StepError::transient)? {
             Ok(volume) => created.extend(volume.is_new.then_some(volume.name)),
@@ -76,4 +86,34 @@ pub(crate) async fn claim(
         }
     }
     Ok(created)
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_types::object::VolumeClaim;
+
+    use super::*;
+    use crate::task::{
+        blueprint::blueprint,
+        tests::{node, task},
+    };
+
+    #[tokio::test]
+    async fn saved_assignments_do_not_start_a_task_on_a_sent_copy() {
+        let directory = tempfile::tempdir().unwrap();
+        let volumes = Arc::new(Volumes::open(directory.path().to_owned()).unwrap());
+        let mut task = task();
+        task.extensions.volumes.push(VolumeClaim {
+            name: "data".to_owned(),
+            epoch: 5,
+            may_create: true,
+        });
+        let blueprint = blueprint(&task, None, &node()).unwrap();
+        let start = |is_confirmed| claim(&volumes, &task, &blueprint, is_confirmed);
+        assert_eq!(start(false).await.unwrap(), ["data"]);
+        assert_eq!(list(&volumes).unwrap()["data"].epoch, 5);
+        volumes.mark_untouched("data").unwrap();
+        assert!(matches!(start(false).await, Err(StepError::Transient(_))));
+        assert!(start(true).await.unwrap().is_empty());
+    }
 }

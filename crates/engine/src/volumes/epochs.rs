@@ -65,7 +65,7 @@ impl Volumes {
     }
 
     /// Starts to track whether a container uses the volume; see [`Self::is_untouched`].
-    pub(crate) fn mark_untouched(&self, name: &str) -> Result<(), VolumeError> {
+    pub fn mark_untouched(&self, name: &str) -> Result<(), VolumeError> {
         let _changing = self.changing.lock();
         let marker = self.dir.join(name).join(UNTOUCHED);
         fs::write(&marker, "").map_err(json_file::failed("create", &marker))?;

@@ -368,7 +368,8 @@ impl Volumes {
         }
     }
 
-    pub(crate) fn is_untouched(&self, name: &str) -> bool {
+    /// Whether the volume was sent to or received from another node, and no container has used it since.
+    pub fn is_untouched(&self, name: &str) -> bool {
         self.dir.join(name).join(UNTOUCHED).exists()
     }
 

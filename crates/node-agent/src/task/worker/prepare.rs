@@ -76,12 +76,15 @@ impl Worker {
         files: Vec<ContainerFile>,
     ) -> Result<(), StepError> {
         let node = self.context.description.borrow().clone();
-        let (set, _) = self.context.newest();
+        let (set, from_manager) = self.context.newest();
         self.container.events.subject =
             Arc::new(blueprint::subject(task, Some(image), &set, &node));
         let blueprint =
             blueprint::blueprint(task, Some(image), &node).map_err(StepError::permanent)?;
-        for volume in crate::volumes::claim(&self.context.engine, task, &blueprint).await? {
+        let wants = |other: &Arc<Task>| other.id == task.id && other.desired.wants_run();
+        let is_confirmed = from_manager && set.tasks.iter().any(wants);
+        let volumes = self.context.engine.volumes();
+        for volume in crate::volumes::claim(volumes, task, &blueprint, is_confirmed).await? {
             self.container
                 .events
                 .emit(EventKind::VolumeCreated { volume });

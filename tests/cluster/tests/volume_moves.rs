@@ -19,7 +19,15 @@ fn create_service(cluster: &Cluster) -> TaskLine {
         }
     };
     pause("pause");
-    let create = ["service", "create", "--detach", "--name", "db"];
+    let create = [
+        "service",
+        "create",
+        "--detach",
+        "--name",
+        "db",
+        "--label",
+        "shoal.volumes=follow",
+    ];
     let options = [
         "--restart-delay",
         "200ms",

@@ -24,6 +24,7 @@ mod containers;
 mod crashes;
 mod daemon_settings;
 mod deciding;
+mod deploying;
 mod differential;
 mod directories;
 mod docker_cli;

@@ -336,6 +336,11 @@ fn job(service: &Service, tasks: &[Task]) -> Progress {
     for (key, task) in &current {
         let same = |other: &&Task| key_of(other) == *key;
         view.count(task, tasks.iter().filter(same));
+        let has_result = matches!(state(task), COMPLETE | FAILED | REJECTED);
+        if by_slot && desired_state(task) > COMPLETE && !has_result {
+            view.given_up
+                .push("its node was drained or lost".to_owned());
+        }
     }
     if by_slot {
         view.desired = replicated.total_completions.unwrap_or(0);

@@ -25,6 +25,8 @@ pub(crate) enum Operation {
     Rollout,
     /// A completed rollback counts as success.
     Rollback,
+    /// Running tasks are not enough: all must exit with status 0.
+    Completion,
     /// The run of a scheduled job with this number.
     Run(u64),
 }
@@ -102,6 +104,16 @@ impl Rollout {
             self.progress_at = now;
         }
         self.failures.extend(view.failures.iter().cloned());
+        let must_complete = self.operation == Operation::Completion && view.desired > 0;
+        // A task that exits during an update pauses the update, even with status 0.
+        let has_completed =
+            view.finished == view.desired && !update_state(service).starts_with("rollback");
+        if must_complete
+            && has_completed
+            && let Some(done) = self.check_ended(service, view, now)
+        {
+            return done;
+        }
         let outcome = self
             .check_update(service, view)
             .or_else(|| self.check_ended(service, view, now))
@@ -109,6 +121,7 @@ impl Rollout {
         // The old tasks can be running again before the rollback completes. That is not success.
         let rolls_back = update_state(service) == "rollback_started";
         match outcome {
+            Status::Done(_) | Status::Verifying(_) if must_complete => Status::InProgress,
             Status::Done(_) if rolls_back && self.operation == Operation::Rollout => {
                 Status::InProgress
             }
@@ -129,7 +142,7 @@ impl Rollout {
                 message.clone_into(&mut self.rollback);
                 None
             }
-            "rollback_completed" if self.operation == Operation::Rollout => {
+            "rollback_completed" if self.operation != Operation::Rollback => {
                 let why = if self.rollback.is_empty() {
                     message
                 } else {
@@ -139,6 +152,7 @@ impl Rollout {
                     "the service was rolled back: {why}"
                 )))
             }
+            "completed" if self.operation == Operation::Completion => None,
             "completed" if view.failed() == 0 && !self.has_converged() => {
                 Some(Status::Done(String::new()))
             }
@@ -169,7 +183,8 @@ impl Rollout {
         }
         // A job's rejected task looks given up until its restart delay has passed.
         let policy = service.spec.task_template.restart_policy.as_ref();
-        let delay = if view.is_job {
+        let is_final = policy.is_some_and(|policy| policy.condition == "none");
+        let delay = if view.is_job && !is_final {
             duration(policy.and_then(|policy| policy.delay)) + MONITOR
         } else {
             Duration::ZERO
@@ -275,6 +290,24 @@ mod tests {
             Status::Failed(why) | Status::Aborted(why) => why,
             other => panic!("{other:?}"),
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_completion_needs_finished_tasks_whatever_the_update_status() {
+        let mut rollout = Rollout::new(Operation::Completion, Instant::now());
+        let service = |state: &str| json!({"UpdateStatus": {"State": state}});
+        for seconds in [0, 600] {
+            let status = after(&mut rollout, &service("completed"), &view(1, 1), seconds);
+            assert_eq!(status, Status::InProgress);
+        }
+        let finished = Progress {
+            finished: 1,
+            ..view(0, 1)
+        };
+        let status = after(&mut rollout, &service("paused"), &finished, 601);
+        assert_eq!(status, Status::Done("all tasks are complete".into()));
+        let status = after(&mut rollout, &service("rollback_completed"), &finished, 602);
+        assert!(matches!(status, Status::Aborted(_)), "{status:?}");
     }
 
     #[tokio::test(start_paused = true)]

@@ -78,7 +78,9 @@ pub(crate) async fn wait(
         let now = Instant::now();
         let outcome = match operation {
             Operation::Run(number) => schedule::run_status(&inspected, number),
-            Operation::Rollout | Operation::Rollback => rollout.observe(&inspected, &view, now),
+            Operation::Rollout | Operation::Rollback | Operation::Completion => {
+                rollout.observe(&inspected, &view, now)
+            }
         };
         let tasks = tasks
             .into_iter()

@@ -3,22 +3,23 @@
 use clap::Args;
 use shoal_api_types::{
     client::{Client, DataKind, Filters},
-    wire::{ErrorCode, Service, ServiceSpec},
+    wire::ErrorCode,
 };
 
 use super::{
     compose, conflicts,
-    convert::{self, IMAGE, Stack},
-    desired::{Desired, DesiredService},
+    convert::{self, Stack},
+    desired::Desired,
     dry_run,
-    objects::{self, Kind},
-    order,
+    objects::{self, Kind, failed},
     plan::{self, Existing},
+    rollout::Rollout,
+    submit::Submitter,
 };
 use crate::{
     error::{CliError, Result},
     output,
-    service::{self, Operation, WaitFlags},
+    service::WaitFlags,
     session::Session,
 };
 
@@ -49,6 +50,15 @@ pub(crate) struct DeployArgs {
     stack: Option<String>,
 }
 
+impl DeployArgs {
+    fn wait_flags(&self) -> WaitFlags {
+        WaitFlags {
+            detach: self.detach.unwrap_or(true),
+            quiet: self.quiet,
+        }
+    }
+}
+
 pub(super) async fn run(session: &Session, args: &DeployArgs) -> Result {
     let given = args.stack.as_deref();
     if let Some(name) = given {
@@ -77,7 +87,6 @@ pub(super) async fn run(session: &Session, args: &DeployArgs) -> Result {
         ));
     }
     let deployment = Deployment {
-        session,
         api: &session.api,
         args,
         stack,
@@ -104,29 +113,21 @@ pub(super) async fn run(session: &Session, args: &DeployArgs) -> Result {
             .data_objects(kind, existing.replaced.of(kind))
             .await?;
     }
-    let services = deployment.services().await?;
+    let submitter = Submitter {
+        session,
+        api: &session.api,
+        resolve_image: &args.resolve_image,
+        with_registry_auth: args.with_registry_auth,
+    };
+    let own = session.api.services(&stack.filters(), false).await?;
+    let mut rollout = Rollout::new(submitter, &deployment.desired, own, args.wait_flags());
+    rollout.deploy().await?;
     if args.detach.is_none() {
         output::note(
             "Tasks start in the background. With --detach=false, this command waits for them.",
         );
     }
-    let flags = WaitFlags {
-        detach: args.detach.unwrap_or(true),
-        quiet: args.quiet,
-    };
-    let mut result = Ok(());
-    for name in services {
-        match service::wait(&session.api, &name, flags, Operation::Rollout).await {
-            Ok(()) => {}
-            Err(error) if error.is_silent() => return Err(error),
-            // Report it now, because the next service may take minutes.
-            Err(error) => {
-                output::note(format!("{name}: {error}"));
-                result = Err(CliError::SAID);
-            }
-        }
-    }
-    result
+    rollout.finish().await
 }
 
 /// The stack's name is a prefix of service and network names, so it must follow their rules.
@@ -141,7 +142,6 @@ fn check_new_name(stack: &str) -> Result {
 }
 
 struct Deployment<'a> {
-    session: &'a Session,
     api: &'a Client,
     args: &'a DeployArgs,
     stack: Stack<'a>,
@@ -170,7 +170,13 @@ impl Deployment<'_> {
             .iter()
             .for_each(output::note);
         let all = self.api.services(&Filters::default(), false).await?;
-        let found = conflicts::find(&self.desired, existing, &all);
+        let mut found = conflicts::find(&self.desired, existing, &all);
+        if self
+            .desired
+            .awaits_conditions(self.args.wait_flags().detach)
+        {
+            found.extend(conflicts::endless_dependencies(&self.desired));
+        }
         CliError::all(found.into_iter().map(CliError::message).collect())
     }
 
@@ -269,124 +275,6 @@ impl Deployment<'_> {
             }
         }
         Ok(())
-    }
-
-    /// Creates or updates the services, and returns their names.
-    async fn services(&self) -> Result<Vec<String>> {
-        let mut specs = Vec::new();
-        for service in &self.desired.services {
-            let (name, spec) = (&service.spec.name, self.spec(service).await);
-            specs.push(spec.map_err(|error| error.wrap(format!("service {name}: "), ""))?);
-        }
-        let existing = self.api.services(&self.stack.filters(), false).await?;
-        let mut names = Vec::new();
-        for mut spec in specs {
-            match existing
-                .iter()
-                .find(|service| service.spec.name == spec.name)
-            {
-                Some(service) => self.update(service, &mut spec).await?,
-                None => self.create(&mut spec).await?,
-            }
-            names.push(spec.name);
-        }
-        Ok(names)
-    }
-
-    /// Returns the spec with its secrets and configs resolved to IDs.
-    async fn spec(&self, service: &DesiredService) -> Result<ServiceSpec> {
-        let secrets = service::references(self.api, DataKind::Secret, &service.secrets).await?;
-        let configs = service::references(self.api, DataKind::Config, &service.configs).await?;
-        Ok(service.with_files(secrets, configs))
-    }
-
-    async fn create(&self, spec: &mut ServiceSpec) -> Result {
-        output::line(format!("Creating service {}", spec.name))?;
-        let auth = service::registry_auth(self.session, spec, self.args.with_registry_auth)?;
-        let ask = self.args.resolve_image != "never";
-        let note = service::pin_image(self.api, spec, ask, auth.as_deref()).await;
-        // A failed lookup is not reported for a new service.
-        note.into_iter()
-            .filter(|_| spec.image().contains('@'))
-            .for_each(output::note);
-        let created = self.api.create_service(spec, auth.as_deref()).await;
-        output::warnings(
-            created
-                .map_err(failed("create", "service", &spec.name))?
-                .warnings,
-        );
-        Ok(())
-    }
-
-    async fn update(&self, service: &Service, spec: &mut ServiceSpec) -> Result {
-        let (old, name) = (&service.spec, &service.spec.name);
-        output::line(format!("Updating service {name} (id: {})", service.id))?;
-        let auth = service::registry_auth(self.session, spec, self.args.with_registry_auth)?;
-        let is_same = old
-            .labels
-            .get(IMAGE)
-            .is_some_and(|image| image == spec.image());
-        let is_stale = is_same
-            && !spec.image().contains('@')
-            && service::rebuilt_name(self.api, old.image()).await.is_some();
-        let ask = match self.args.resolve_image.as_str() {
-            "always" => true,
-            "changed" => !is_same || is_stale,
-            _ => is_stale,
-        };
-        if is_same && !ask {
-            // Keep the digest from the last deployment, so that the tasks are not replaced.
-            old.image().clone_into(&mut spec.container_mut().image);
-        }
-        spec.task_template.force_update = old.task_template.force_update;
-        order::keep(old, spec);
-        let mut warning = service::pin_image(self.api, spec, ask, auth.as_deref()).await;
-        let image = spec.image();
-        let forces = is_same && !image.contains('@') && self.was_rebuilt(&service.id, image).await;
-        if is_stale || forces {
-            let image = image.split('@').next().unwrap_or(image);
-            warning = Some(format!(
-                "The image {image} was rebuilt: replacing the tasks of {name}"
-            ));
-        }
-        spec.task_template.force_update += u64::from(forces);
-        let updated = self
-            .api
-            .replace_service(service, spec)
-            .registry_auth(auth.as_deref())
-            .await;
-        output::warnings(updated.map_err(failed("update", "service", name))?.warnings);
-        warning.into_iter().for_each(output::note);
-        Ok(())
-    }
-
-    /// Whether a local container of the service uses an older image than `image` now refers to. This detects a change of an image
-    /// that is not pinned.
-    async fn was_rebuilt(&self, service: &str, image: &str) -> bool {
-        let filters =
-            Filters::default().with("label", format!("com.docker.swarm.service.id={service}"));
-        let (Ok(image), Ok(running)) = (
-            self.api.image(image).await,
-            self.api.containers(false).filters(&filters).await,
-        ) else {
-            return false;
-        };
-        running
-            .iter()
-            .any(|container| container.image_id != image.id)
-    }
-}
-
-/// Prefixes an error with the operation and the object.
-fn failed<'a, E: Into<CliError>>(
-    verb: &'a str,
-    noun: &'a str,
-    name: &'a str,
-) -> impl FnOnce(E) -> CliError + 'a {
-    move |error| {
-        error
-            .into()
-            .wrap(format!("failed to {verb} {noun} {name}: "), "")
     }
 }
 

@@ -1,17 +1,19 @@
 //! The desired objects of a stack, computed from its Compose files without contacting the daemon.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_api_types::{
     client::DataKind,
     convert::kept_spec,
     wire::{self, NetworkCreate, SecretSpec, ServiceSpec},
 };
-use shoal_types::spec::Constraint;
+use shoal_types::spec::{Constraint, check_name};
 
 use super::{
-    compose::{FileObject, Ignored, Loaded, Service},
+    compose::{Condition, FileObject, Ignored, Loaded, Project, Service},
     convert::{ServiceErrors, Stack},
+    dependencies::{self, Cycle},
+    pre_start::{self, MAX_STEPS, Step},
 };
 use crate::{
     error::{CliError, Result},
@@ -26,18 +28,35 @@ pub(super) struct Desired {
     pub(super) external: Vec<String>,
     pub(super) secrets: Vec<SecretSpec>,
     pub(super) configs: Vec<SecretSpec>,
+    /// In the order of deployment.
     pub(super) services: Vec<DesiredService>,
 }
 
 /// A service whose secrets and configs have not been resolved to IDs yet.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct DesiredService {
     pub(super) spec: ServiceSpec,
     pub(super) secrets: Vec<FileReference>,
     pub(super) configs: Vec<FileReference>,
+    pub(super) depends_on: Vec<Dependency>,
+    pub(super) pre_start: Vec<Step>,
+}
+
+#[derive(Debug)]
+pub(super) struct Dependency {
+    /// The name in the cluster.
+    pub(super) service: String,
+    pub(super) condition: Condition,
+    /// Whether its failure keeps the dependant from being deployed.
+    pub(super) is_required: bool,
 }
 
 impl DesiredService {
+    /// The names of the jobs that run the `pre_start` steps.
+    pub(super) fn step_names(&self) -> impl Iterator<Item = String> {
+        (0..self.pre_start.len()).map(|index| pre_start::job_name(&self.spec.name, index))
+    }
+
     /// Returns the spec with its secrets and configs. They are sorted, so that reordering them does not replace tasks.
     pub(super) fn with_files(
         &self,
@@ -73,8 +92,9 @@ impl Desired {
         desired.secrets = objects(loaded, stack, DataKind::Secret);
         desired.configs = objects(loaded, stack, DataKind::Config);
         let project = loaded.project.clone();
-        for (name, service) in &project.services.0 {
+        for (name, service) in in_order(loaded, &project) {
             let mut errors = ServiceErrors::default();
+            errors.take("pre_start", check_steps(name, service, stack, &project));
             errors.take("image", check_image(service));
             for text in &service.deploy.placement.constraints {
                 let checked = Constraint::check(text).map_err(|error| error.to_string().into());
@@ -101,6 +121,8 @@ impl Desired {
                         spec,
                         secrets,
                         configs,
+                        depends_on: depends_on(service, stack, &project),
+                        pre_start: service.pre_start.iter().map(Step::from).collect(),
                     });
                 }
                 Err(more) => errors.0.extend(more.0),
@@ -115,10 +137,22 @@ impl Desired {
         Ok(desired)
     }
 
+    /// Whether the stack has a service or a `pre_start` job of this name.
     pub(super) fn has_service(&self, name: &str) -> bool {
-        self.services
-            .iter()
-            .any(|service| service.spec.name == name)
+        let mut services = self.services.iter();
+        services.any(|service| service.spec.name == name || service.step_names().any(|n| n == name))
+    }
+
+    /// Whether the deployment waits for the conditions of `depends_on`. `pre_start` steps rely on them, so a stack with
+    /// steps always does.
+    pub(super) fn awaits_conditions(&self, detach: bool) -> bool {
+        !detach || self.services.iter().any(|s| !s.pre_start.is_empty())
+    }
+
+    /// Whether another service waits for the service `name` to complete.
+    pub(super) fn must_complete(&self, name: &str) -> bool {
+        let mut all = self.services.iter().flat_map(|service| &service.depends_on);
+        all.any(|other| other.service == name && other.condition == Condition::Completed)
     }
 
     /// The secrets or configs that the stack creates.
@@ -168,6 +202,82 @@ pub(super) fn key_of(field: &str) -> &'static str {
     ];
     let found = KEYS.iter().find(|(start, _)| field.starts_with(start));
     found.map_or("", |(_, key)| key)
+}
+
+/// Returns the services in the order of deployment, and reports the problems of `depends_on`.
+fn in_order<'a>(loaded: &mut Loaded, project: &'a Project) -> Vec<(&'a str, &'a Service)> {
+    let services = &project.services.0;
+    let mut graph = BTreeMap::new();
+    for (name, service) in services {
+        let mut known = BTreeSet::new();
+        for (other, dependency) in &service.depends_on.0 {
+            if services.contains_key(other) {
+                known.insert(other.as_str());
+            } else if dependency.required != Some(false) {
+                // Not an error, because another deployment to the same stack may provide it.
+                let path = ["services", name.as_str(), "depends_on", other.as_str()];
+                let message = "has no effect: this deployment has no such service";
+                loaded.report.warning_at(&path, message);
+            }
+        }
+        graph.insert(name.as_str(), known);
+    }
+    let names = match dependencies::waves(graph) {
+        Ok(waves) => waves.concat(),
+        Err(Cycle(path)) => {
+            let first = path.first().copied().unwrap_or_default();
+            let message = format!(
+                "forms a cycle: {}; remove one dependency",
+                path.join(" -> ")
+            );
+            loaded
+                .report
+                .problem(&["services", first, "depends_on"], message);
+            services.keys().map(String::as_str).collect()
+        }
+    };
+    let with_service = |name: &'a str| Some((name, services.get(name)?));
+    names.into_iter().filter_map(with_service).collect()
+}
+
+fn depends_on(service: &Service, stack: &Stack<'_>, project: &Project) -> Vec<Dependency> {
+    let all = service.depends_on.0.iter();
+    all.filter(|(name, _)| project.services.0.contains_key(*name))
+        .map(|(name, dependency)| Dependency {
+            service: stack.scope(name),
+            condition: dependency.condition.unwrap_or_default(),
+            is_required: dependency.required != Some(false),
+        })
+        .collect()
+}
+
+fn check_steps(
+    name: &str,
+    service: &Service,
+    stack: &Stack<'_>,
+    project: &Project,
+) -> Result<(), BadValue> {
+    if service.pre_start.len() > MAX_STEPS {
+        return Err(format!("has more than {MAX_STEPS} steps; combine some in a script").into());
+    }
+    let writers = service.deploy.labels.get("shoal.writers");
+    if !service.pre_start.is_empty() && writers.is_some_and(|writers| writers == "one") {
+        return Err(BadValue::new(
+            "cannot be used with shoal.writers=one, because a step runs beside the old task; move the step into the entrypoint",
+        ));
+    }
+    for (index, step) in service.pre_start.iter().enumerate() {
+        let job = pre_start::job_name(name, index);
+        if project.services.0.contains_key(&job) {
+            return Err(format!("needs the name {job} for a job; rename that service").into());
+        }
+        let job = stack.scope(&job);
+        check_name(&job).map_err(|error| format!("needs a job named {job}: {error}"))?;
+        if !step.image.is_empty() {
+            reference::parse_or(&step.image, "invalid reference format")?;
+        }
+    }
+    Ok(())
 }
 
 fn check_image(service: &Service) -> Result<(), BadValue> {

@@ -61,11 +61,15 @@ pub(super) fn requests(
         .services
         .iter()
         .filter(|old| prunes && !desired.has_service(&old.spec.name));
-    let services = desired.services.iter().map(|service| DeployedService {
-        id: existing
-            .service(&service.spec.name)
-            .map(|old| old.id.clone()),
-        spec: service.unresolved(),
+    let specs = desired.services.iter().flat_map(|service| {
+        let spec = service.unresolved();
+        let steps = service.pre_start.iter().enumerate();
+        let jobs: Vec<_> = steps.map(|(index, step)| step.job(&spec, index)).collect();
+        jobs.into_iter().chain([spec])
+    });
+    let services = specs.map(|spec| DeployedService {
+        id: existing.service(&spec.name).map(|old| old.id.clone()),
+        spec,
     });
     let secrets = desired.secrets.iter().map(|spec| DeploymentCheck {
         secrets: vec![spec.clone()],

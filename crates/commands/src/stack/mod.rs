@@ -8,10 +8,14 @@ mod deploy;
 mod dry_run;
 
 mod conflicts;
+mod dependencies;
 mod desired;
 mod objects;
 mod order;
 mod plan;
+mod pre_start;
+mod rollout;
+mod submit;
 
 use std::collections::{BTreeMap, BTreeSet};
 

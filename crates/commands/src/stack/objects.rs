@@ -4,7 +4,11 @@ use std::time::Duration;
 
 use shoal_api_types::client::{Client, DataKind, Filters};
 
-use crate::{error::Result, output, session::refusal};
+use crate::{
+    error::{CliError, Result},
+    output,
+    session::refusal,
+};
 
 /// After this time, the removal of a network explains why it is waiting.
 const SLOW: Duration = Duration::from_secs(2);
@@ -70,4 +74,17 @@ pub(super) async fn remove(api: &Client, kind: Kind, mut objects: Vec<Object>) -
         }
     }
     Ok(all)
+}
+
+/// Prefixes an error with the operation and the object.
+pub(super) fn failed<'a, E: Into<CliError>>(
+    verb: &'a str,
+    noun: &'a str,
+    name: &'a str,
+) -> impl FnOnce(E) -> CliError + 'a {
+    move |error| {
+        error
+            .into()
+            .wrap(format!("failed to {verb} {noun} {name}: "), "")
+    }
 }

@@ -9,7 +9,7 @@ use shoal_api_types::{
     wire::{NetworkInspect, PortConfig, Secret, Service, ServiceSpec, json},
 };
 
-use super::{convert::IMAGE, desired::Desired, order};
+use super::{convert::IMAGE, desired::Desired, order, pre_start};
 use crate::{object, output::printable, template::truth};
 
 /// The stack's objects in the cluster, and all networks.
@@ -89,13 +89,24 @@ pub(super) fn show(desired: &Desired, existing: &Existing, prunes: bool) -> Stri
     }
     for service in &desired.services {
         let name = &service.spec.name;
+        let steps = &service.pre_start;
+        let run_steps = (!steps.is_empty()).then(|| format!("Run pre_start of {name}"));
         let Some(old) = existing.service(name) else {
+            lines.extend(run_steps);
             lines.push(format!("Create service {name}"));
             continue;
         };
         let old = with_network_names(old.spec.clone(), &existing.networks);
         let outdated = existing.outdated_files(&old);
+        let revision = old.labels.get(pre_start::LABEL);
+        let has_same_steps = revision.is_some_and(|r| r.starts_with(&pre_start::definition(steps)));
         let mut changes = changes(normalized(old), normalized(service.unresolved()));
+        let is_of_tasks = |change: &String| {
+            change.starts_with("TaskTemplate") && !change.starts_with("TaskTemplate.Placement")
+        };
+        if !has_same_steps || !outdated.is_empty() || changes.iter().any(is_of_tasks) {
+            lines.extend(run_steps);
+        }
         changes.extend(outdated);
         if !changes.is_empty() {
             lines.push(format!("Update service {name}"));
@@ -143,6 +154,7 @@ fn changes(old: ServiceSpec, mut new: ServiceSpec) -> Vec<String> {
     }
     let [old, new] = [old, new].map(|mut spec| {
         spec.labels.remove(IMAGE);
+        spec.labels.remove(pre_start::LABEL);
         let task = &mut spec.task_template;
         task.force_update = 0;
         task.runtime.clear();
@@ -311,8 +323,7 @@ mod tests {
         spec.mode = typed(json!({"GlobalJob": {}}));
         let job = DesiredService {
             spec,
-            secrets: Vec::new(),
-            configs: Vec::new(),
+            ..DesiredService::default()
         };
         let existing = Existing {
             services: vec![typed(json!({"Spec": normalized(job.unresolved())}))],
@@ -338,8 +349,7 @@ mod tests {
             networks: typed(json!([{"Name": "s_default"}])),
             services: vec![DesiredService {
                 spec: service(env, replicas),
-                secrets: Vec::new(),
-                configs: Vec::new(),
+                ..DesiredService::default()
             }],
             ..Desired::default()
         };

@@ -192,7 +192,9 @@ impl File<'_> {
             }));
         }
         variables.extend(own);
-        for (name, value) in &mut variables {
+        let hooks = service.pre_start.iter_mut();
+        let of_hooks = hooks.flat_map(|hook| &mut hook.environment.0);
+        for (name, value) in variables.iter_mut().chain(of_hooks) {
             if value.is_none() {
                 *value = self.environment.get(name);
             }

@@ -15,8 +15,13 @@ use crate::stack::{convert::Stack, desired::Desired};
 
 const FILES: &str = include_str!("../testdata/every_key.yml");
 
-/// Keys that never change the result: all versions are read alike, and cluster volumes have no options.
-const SAYS_NOTHING: [&str; 2] = ["version", "services.*.volumes.cluster"];
+/// Keys that never change the result: all versions are read alike, cluster volumes have no options, and `per_replica`
+/// can only be false.
+const SAYS_NOTHING: [&str; 3] = [
+    "version",
+    "services.*.pre_start.per_replica",
+    "services.*.volumes.cluster",
+];
 
 /// Writes the test files. Each one starts with a `### NAME` line.
 fn write_files(directory: &Path) {

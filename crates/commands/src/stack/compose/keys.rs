@@ -17,7 +17,7 @@ const FINISHED_IMAGES: &str = "has no effect: build the image with shoal build, 
 const LIMITS: &str = "has no effect: use deploy.resources.limits.cpus";
 const NO_DEVICES: &str = "has no effect: tasks cannot use host devices";
 const ANY_ADDRESS: &str = "has no effect: the cluster assigns addresses; use DNS names";
-const HOOKS: &str = "has no effect: lifecycle hooks are not supported";
+const HOOKS: &str = "has no effect: pre_start is the only supported lifecycle hook";
 const PULLED: &str = "has no effect: a node pulls an image only if it is missing";
 
 /// Keys by path. `*` matches any name, and list indices are not part of a path. Any name is allowed below a key that has no
@@ -121,11 +121,12 @@ pub(crate) const KEYS: &[(&str, Role)] = &[
         "services.*.credential_spec",
         Refused("applies only to Windows"),
     ),
+    ("services.*.depends_on", Works),
+    ("services.*.depends_on.*.condition", Works),
+    ("services.*.depends_on.*.required", Works),
     (
-        "services.*.depends_on",
-        Ignored(
-            "has no effect: services start in parallel; make programs retry until their dependencies are ready",
-        ),
+        "services.*.depends_on.*.restart",
+        Ignored("has no effect: updating a dependency does not restart this service"),
     ),
     ("services.*.deploy", Works),
     ("services.*.deploy.endpoint_mode", Works),
@@ -287,6 +288,17 @@ pub(crate) const KEYS: &[(&str, Role)] = &[
     ("services.*.ports.published", Works),
     ("services.*.ports.target", Works),
     ("services.*.post_start", Ignored(HOOKS)),
+    ("services.*.pre_start", Works),
+    ("services.*.pre_start.command", Works),
+    ("services.*.pre_start.environment", Works),
+    ("services.*.pre_start.image", Works),
+    ("services.*.pre_start.per_replica", Works),
+    (
+        "services.*.pre_start.privileged",
+        Ignored("has no effect: use the service's cap_add"),
+    ),
+    ("services.*.pre_start.user", Works),
+    ("services.*.pre_start.working_dir", Works),
     ("services.*.pre_stop", Ignored(HOOKS)),
     (
         "services.*.privileged",

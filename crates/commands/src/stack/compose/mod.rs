@@ -19,6 +19,7 @@ mod node;
 mod report;
 mod resets;
 mod service_parts;
+mod startup;
 #[cfg(test)]
 mod tests;
 mod unsupported;
@@ -41,6 +42,7 @@ pub(crate) use model::{
     Deploy, FileObject, HealthCheck, Network, Project, RestartPolicy, Service, UpdateConfig, Volume,
 };
 pub(crate) use service_parts::{FileUse, Mount, Port};
+pub(crate) use startup::{Condition, Hook};
 pub(crate) use unsupported::SecurityOption;
 
 use crate::{

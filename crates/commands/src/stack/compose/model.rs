@@ -7,8 +7,9 @@ use shoal_api_types::wire::Map;
 use super::{
     fault::Faults,
     field::{Count, Field, Ignored, list_of, sections},
-    node::{Data, Node},
+    node::Node,
     service_parts::{Attachments, FileUse, Keyed, Mount, Port, Ulimit},
+    startup::{Dependencies, Hook},
     values::{
         External, ListFile, Variables, Words, driver_options, health_test, hosts, list_files,
         pairs, size, string_or_list, string_or_number, strings_or_numbers,
@@ -38,7 +39,7 @@ sections! {
         configs: Keyed<FileUse> = "configs";
         container_name: Ignored<String> = "container_name";
         cpus: String = "cpus" with string_or_number;
-        depends_on: Ignored<Vec<String>> = "depends_on" with depends_on;
+        depends_on: Dependencies = "depends_on";
         deploy: Deploy = "deploy";
         devices: Ignored<Vec<String>> = "devices";
         dns: Vec<String> = "dns" with string_or_list;
@@ -73,6 +74,7 @@ sections! {
         pid: Ignored<Option<String>> = "pid";
         pids_limit: i64 = "pids_limit";
         ports: Keyed<Port> = "ports";
+        pre_start: Vec<Hook> = "pre_start";
         privileged: Ignored<bool> = "privileged";
         profiles: Vec<String> = "profiles";
         read_only: bool = "read_only";
@@ -277,14 +279,6 @@ fn extends(node: &Node) -> Result<Option<Base>, Faults> {
         return Err(node.fault("service is required"));
     }
     Ok(Some(base))
-}
-
-/// Parses service names: a list, or the keys of a mapping.
-fn depends_on(node: &Node) -> Result<Ignored<Vec<String>>, Faults> {
-    match &node.data {
-        Data::Map(entries) => Ok(Ignored(entries.iter().map(|e| e.key.clone()).collect())),
-        _ => Ignored::read(node),
-    }
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "all field parsers have this type")]

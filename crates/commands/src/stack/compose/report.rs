@@ -91,7 +91,7 @@ impl Report {
     }
 
     /// Adds a warning about the value at `path`.
-    pub(super) fn warning_at(&mut self, path: &[&str], message: &str) {
+    pub(crate) fn warning_at(&mut self, path: &[&str], message: &str) {
         let (name, line) = self.locate(path).unwrap_or_default();
         self.warning(&name, &path.join("."), message, line);
     }

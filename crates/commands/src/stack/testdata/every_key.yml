@@ -27,7 +27,7 @@ services:
     cpu_rt_runtime: 500
     cpu_shares: 10
     cpuset: "0"
-    depends_on: {b: {condition: service_healthy}}
+    depends_on: {c: {condition: service_healthy, required: false, restart: true}}
     deploy:
       endpoint_mode: dnsrr
       labels: {a: b}
@@ -93,6 +93,7 @@ services:
     platform: linux/amd64
     ports: [{target: 80, published: "8080", protocol: udp, mode: host, host_ip: 127.0.0.1, name: web, app_protocol: http}]
     post_start: [{command: x}]
+    pre_start: [{command: x, environment: {A: b}, image: y, per_replica: false, privileged: true, user: "1", working_dir: /x}]
     pre_stop: [{command: x}]
     privileged: true
     pull_policy: always
@@ -121,6 +122,7 @@ services:
       - {type: image, source: "x:1", target: /i, image: {subpath: x}}
     working_dir: /w
   b: {image: y, profiles: [never], networks: {back: null}}
+  c: {image: z, networks: [back]}
 networks:
   back:
     attachable: true

@@ -1,0 +1,238 @@
+//! Deploys the services of a stack in `depends_on` order, and runs their `pre_start` steps.
+//!
+//! The cluster knows nothing of this order. All progress is read from the services, so a second run finishes an interrupted one.
+
+use std::collections::BTreeMap;
+
+use shoal_api_types::{
+    client::{Client, DataKind},
+    wire::{Service, ServiceSpec},
+};
+
+use super::{
+    compose::Condition,
+    desired::{Desired, DesiredService},
+    objects::{self, Kind},
+    pre_start,
+    submit::Submitter,
+};
+use crate::{
+    error::{CliError, Result},
+    output,
+    service::{self, Operation, WaitFlags},
+};
+
+pub(super) struct Rollout<'a> {
+    submitter: Submitter<'a>,
+    desired: &'a Desired,
+    /// The stack's services before the deployment.
+    existing: Vec<Service>,
+    flags: WaitFlags,
+    /// Whether a service succeeded, for those that were waited for or skipped.
+    outcomes: BTreeMap<&'a str, bool>,
+}
+
+impl<'a> Rollout<'a> {
+    pub(super) fn new(
+        submitter: Submitter<'a>,
+        desired: &'a Desired,
+        existing: Vec<Service>,
+        flags: WaitFlags,
+    ) -> Self {
+        Self {
+            submitter,
+            desired,
+            existing,
+            flags,
+            outcomes: BTreeMap::new(),
+        }
+    }
+
+    /// Creates or updates each service, unless a dependency or a `pre_start` step fails.
+    pub(super) async fn deploy(&mut self) -> Result {
+        let desired = self.desired;
+        let mut specs = Vec::new();
+        for service in &desired.services {
+            let (name, spec) = (
+                &service.spec.name,
+                resolve(self.submitter.api, service).await,
+            );
+            specs.push(spec.map_err(|error| error.wrap(format!("service {name}: "), ""))?);
+        }
+        let awaits = desired.awaits_conditions(self.flags.detach);
+        for (service, spec) in desired.services.iter().zip(specs) {
+            let name = service.spec.name.as_str();
+            if awaits && let Some(dependency) = self.failed_dependency(service).await? {
+                output::note(format!(
+                    "{name}: not deployed, because its dependency {dependency} failed"
+                ));
+                self.outcomes.insert(name, false);
+            } else if !self.deploy_service(service, spec, awaits).await? {
+                self.outcomes.insert(name, false);
+            }
+        }
+        let mut conditions = desired.services.iter().flat_map(|s| &s.depends_on);
+        if !awaits && conditions.any(|other| other.condition != Condition::Started) {
+            output::note("The conditions of depends_on are waited for only with --detach=false.");
+        }
+        Ok(())
+    }
+
+    /// Waits for the remaining services unless the deployment is detached. Fails if any service has failed.
+    pub(super) async fn finish(mut self) -> Result {
+        let desired = self.desired;
+        if !self.flags.detach {
+            for service in &desired.services {
+                self.outcome(&service.spec.name).await?;
+            }
+        }
+        if self.outcomes.values().all(|succeeded| *succeeded) {
+            Ok(())
+        } else {
+            Err(CliError::SAID)
+        }
+    }
+
+    /// Waits for the conditions of the service's dependencies. Returns the first required dependency that failed.
+    async fn failed_dependency(&mut self, service: &'a DesiredService) -> Result<Option<&'a str>> {
+        for dependency in &service.depends_on {
+            let name = dependency.service.as_str();
+            // A step is not restarted, so it needs its dependencies to be running.
+            let waits = dependency.condition != Condition::Started || !service.pre_start.is_empty();
+            let succeeded = if waits {
+                self.outcome(name).await?
+            } else {
+                self.outcomes.get(name) != Some(&false)
+            };
+            if !succeeded && dependency.is_required {
+                return Ok(Some(name));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Waits for a service once, and returns whether it succeeded.
+    async fn outcome(&mut self, name: &'a str) -> Result<bool> {
+        if let Some(succeeded) = self.outcomes.get(name) {
+            return Ok(*succeeded);
+        }
+        let operation = if self.desired.must_complete(name) {
+            Operation::Completion
+        } else {
+            Operation::Rollout
+        };
+        let succeeded = match self.wait(name, operation).await {
+            Ok(()) => true,
+            Err(error) if error.is_silent() => return Err(error),
+            // Report it now, because the next service may take minutes.
+            Err(error) => {
+                output::note(format!("{name}: {error}"));
+                false
+            }
+        };
+        self.outcomes.insert(name, succeeded);
+        Ok(succeeded)
+    }
+
+    /// Returns `false` if a `pre_start` step failed. The service is then unchanged.
+    async fn deploy_service(
+        &self,
+        service: &DesiredService,
+        mut spec: ServiceSpec,
+        awaits: bool,
+    ) -> Result<bool> {
+        let old = self.existing.iter().find(|old| old.spec.name == spec.name);
+        let note = self.submitter.pin(old, &mut spec).await?;
+        if awaits && old.is_some() && self.desired.must_complete(&spec.name) {
+            // Like a job, it runs again with each deployment. Otherwise a failure would be permanent.
+            spec.task_template.force_update += 1;
+        }
+        let steps = &service.pre_start;
+        if !steps.is_empty() {
+            let revision = pre_start::revision(steps, &spec);
+            let has_run =
+                old.and_then(|old| old.spec.labels.get(pre_start::LABEL)) == Some(&revision);
+            spec.labels.insert(pre_start::LABEL.to_owned(), revision);
+            if !has_run && !self.run_steps(steps, &spec).await? {
+                return Ok(false);
+            }
+        }
+        self.submitter.submit(old, &spec).await?;
+        note.into_iter().for_each(output::note);
+        let mut jobs = Vec::new();
+        for name in service.step_names() {
+            jobs.extend(self.job(&name).await?.map(|job| (job.spec.name, job.id)));
+        }
+        objects::remove(self.submitter.api, Kind::Service, jobs).await?;
+        Ok(true)
+    }
+
+    /// Runs the steps in order, and returns whether all succeeded.
+    async fn run_steps(&self, steps: &[pre_start::Step], service: &ServiceSpec) -> Result<bool> {
+        // The job of an interrupted deployment may still run. Neither stop it halfway nor start another step beside it.
+        let mut earlier = Vec::new();
+        for index in 0..steps.len() {
+            let name = pre_start::job_name(&service.name, index);
+            let job = self.job(&name).await?;
+            let mut has_succeeded = false;
+            if let Some(job) = &job {
+                output::line(format!("Waiting for the earlier run of {name}"))?;
+                let label = pre_start::LABEL;
+                has_succeeded = self.job_failure(&name).await?.is_none()
+                    && job.spec.labels.get(label) == service.labels.get(label);
+            }
+            earlier.push((job, has_succeeded));
+        }
+        let pending = steps.iter().zip(earlier).enumerate();
+        for (index, (step, (old, _))) in pending.skip_while(|(_, (_, (_, done)))| *done) {
+            let mut job = step.job(service, index);
+            if !step.image.is_empty() {
+                let note = self.submitter.pin(None, &mut job).await?;
+                note.into_iter().for_each(output::note);
+            }
+            self.submitter.submit(old.as_ref(), &job).await?;
+            if let Some(why) = self.job_failure(&job.name).await? {
+                output::note(format!(
+                    "{}: not deployed, because pre_start step {} failed: {why}\nSee its output with: shoal service logs {}",
+                    service.name,
+                    index + 1,
+                    job.name
+                ));
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    async fn job(&self, name: &str) -> Result<Option<Service>> {
+        match self.submitter.api.service(name, false).await {
+            Ok(job) => Ok(Some(job)),
+            Err(error) if error.is_not_found() => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Waits for a job, and returns the reason if it failed. An error means that the job's result is unknown.
+    async fn job_failure(&self, name: &str) -> Result<Option<String>> {
+        match self.wait(name, Operation::Completion).await {
+            Ok(()) => Ok(None),
+            Err(CliError::Message(why)) => Ok(Some(why)),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn wait(&self, name: &str, operation: Operation) -> Result {
+        let flags = WaitFlags {
+            detach: false,
+            ..self.flags
+        };
+        service::wait(self.submitter.api, name, flags, operation).await
+    }
+}
+
+/// Returns the spec with its secrets and configs resolved to IDs.
+async fn resolve(api: &Client, service: &DesiredService) -> Result<ServiceSpec> {
+    let secrets = service::references(api, DataKind::Secret, &service.secrets).await?;
+    let configs = service::references(api, DataKind::Config, &service.configs).await?;
+    Ok(service.with_files(secrets, configs))
+}

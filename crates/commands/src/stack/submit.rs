@@ -1,0 +1,98 @@
+//! Pins the image of one service of a stack, and creates or updates the service.
+
+use shoal_api_types::{
+    client::{Client, Filters},
+    wire::{Service, ServiceSpec},
+};
+
+use super::{convert::IMAGE, objects::failed, order};
+use crate::{error::Result, output, service, session::Session};
+
+pub(super) struct Submitter<'a> {
+    pub(super) session: &'a Session,
+    pub(super) api: &'a Client,
+    /// The value of `--resolve-image`.
+    pub(super) resolve_image: &'a str,
+    pub(super) with_registry_auth: bool,
+}
+
+impl Submitter<'_> {
+    /// Pins the image of `spec`, which is about to replace the spec of `old`. Returns a note for the user.
+    pub(super) async fn pin(
+        &self,
+        old: Option<&Service>,
+        spec: &mut ServiceSpec,
+    ) -> Result<Option<String>> {
+        let auth = service::registry_auth(self.session, spec, self.with_registry_auth)?;
+        let Some(service) = old else {
+            let ask = self.resolve_image != "never";
+            let note = service::pin_image(self.api, spec, ask, auth.as_deref()).await;
+            // A failed lookup is not reported for a new service.
+            return Ok(note.filter(|_| spec.image().contains('@')));
+        };
+        let (old, name) = (&service.spec, &service.spec.name);
+        let is_same = old
+            .labels
+            .get(IMAGE)
+            .is_some_and(|image| image == spec.image());
+        let is_stale = is_same
+            && !spec.image().contains('@')
+            && service::rebuilt_name(self.api, old.image()).await.is_some();
+        let ask = match self.resolve_image {
+            "always" => true,
+            "changed" => !is_same || is_stale,
+            _ => is_stale,
+        };
+        if is_same && !ask {
+            // Keep the digest from the last deployment, so that the tasks are not replaced.
+            old.image().clone_into(&mut spec.container_mut().image);
+        }
+        spec.task_template.force_update = old.task_template.force_update;
+        order::keep(old, spec);
+        let mut warning = service::pin_image(self.api, spec, ask, auth.as_deref()).await;
+        let image = spec.image();
+        let forces = is_same && !image.contains('@') && self.was_rebuilt(&service.id, image).await;
+        if is_stale || forces {
+            let image = image.split('@').next().unwrap_or(image);
+            warning = Some(format!(
+                "The image {image} was rebuilt: replacing the tasks of {name}"
+            ));
+        }
+        spec.task_template.force_update += u64::from(forces);
+        Ok(warning)
+    }
+
+    /// Updates `old`, or creates the service.
+    pub(super) async fn submit(&self, old: Option<&Service>, spec: &ServiceSpec) -> Result {
+        let name = &spec.name;
+        let auth = service::registry_auth(self.session, spec, self.with_registry_auth)?;
+        let warnings = if let Some(old) = old {
+            output::line(format!("Updating service {name} (id: {})", old.id))?;
+            let update = self.api.replace_service(old, spec);
+            let updated = update.registry_auth(auth.as_deref()).await;
+            updated.map_err(failed("update", "service", name))?.warnings
+        } else {
+            output::line(format!("Creating service {name}"))?;
+            let created = self.api.create_service(spec, auth.as_deref()).await;
+            created.map_err(failed("create", "service", name))?.warnings
+        };
+        output::warnings(warnings);
+        Ok(())
+    }
+
+    /// Whether a local container of the service uses an older image than `image` now refers to. This detects a change of an image
+    /// that is not pinned.
+    async fn was_rebuilt(&self, service: &str, image: &str) -> bool {
+        let filters =
+            Filters::default().with("label", format!("com.docker.swarm.service.id={service}"));
+        let (Ok(image), Ok(running)) = (
+            self.api.image(image).await,
+            self.api.containers(false).filters(&filters).await,
+        ) else {
+            return false;
+        };
+        running
+            .iter()
+            .any(|container| container.image_id != image.id)
+    }
+}

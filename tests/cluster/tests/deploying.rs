@@ -1,0 +1,184 @@
+//! Secrets and configs that change, `depends_on` and `pre_start`.
+
+use std::{fs, process::Stdio};
+
+use cluster_tests::{
+    Host, Output, binary,
+    line::{contains_all, docker, load_busybox, refused, shoal, try_docker, try_shoal},
+    wait_for,
+};
+
+/// Settings for every service. Tasks append to the file `log` in the host's directory.
+const COMMON: &str = r#"
+x-common: &common
+  image: busybox:1
+  volumes: [".:/out"]
+  stop_grace_period: 0s
+  deploy: {update_config: {monitor: 100ms}, rollback_config: {monitor: 100ms}}
+"#;
+
+fn host() -> Host {
+    let host = Host::local();
+    load_busybox(&host);
+    host
+}
+
+/// Writes the Compose file, and returns the command line that deploys it.
+fn write(host: &Host, text: &str) -> String {
+    let file = host.path("s.yml");
+    fs::write(&file, format!("{COMMON}{text}")).unwrap();
+    format!("stack deploy --quiet --resolve-image never -c {file} s")
+}
+
+fn log(host: &Host) -> String {
+    let text = fs::read_to_string(host.path("log")).unwrap_or_default();
+    text.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+#[track_caller]
+fn wait_log(host: &Host, expected: &str) {
+    wait_for(expected, || log(host), |log| log == expected);
+}
+
+const FILES: &str = r#"
+services:
+  a:
+    <<: *common
+    command: sh -c 'echo $$(cat /c)$$(cat /run/secrets/k) >>/out/log; exec sleep 1000'
+    configs: [c]
+    secrets: [k]
+configs: {c: {file: c}}
+secrets: {k: {file: k}}
+"#;
+
+#[test]
+fn changed_files_cause_one_rollout_and_a_rollback_restores_them() {
+    let host = host();
+    let deploy = write(&host, FILES);
+    let set = |name: &str, text: &str| fs::write(host.path(name), text).unwrap();
+    set("c", "a");
+    set("k", "1");
+    shoal(&host, &deploy);
+    wait_log(&host, "a1");
+    let first = shoal(&host, "secret ls -q");
+
+    set("c", "b");
+    set("k", "2");
+    let plan = shoal(&host, &format!("{deploy} --plan"));
+    contains_all(&plan, &["Replace secret s_k", "config s_c: new content"]);
+    shoal(&host, &deploy);
+    wait_log(&host, "a1 b2");
+    assert_eq!(shoal(&host, "secret ls --format {{.Name}}"), "s_k\n");
+    shoal(&host, "service rollback --quiet s_a");
+    wait_log(&host, "a1 b2 a1");
+
+    set("c", "c");
+    docker(&host, &deploy.replace("--quiet", "--detach=true"));
+    wait_log(&host, "a1 b2 a1 c2");
+
+    set("k", "3");
+    shoal(&host, &format!("secret update -q s_k {}", host.path("k")));
+    wait_log(&host, "a1 b2 a1 c2 c3");
+    let plan = shoal(&host, &format!("{deploy} --plan"));
+    assert_eq!(plan, "Nothing would change.\n");
+    let inspect = || try_shoal(&host, &format!("secret inspect {first}"));
+    wait_for("the removal of the first secret", inspect, |output| {
+        !output.status.success()
+    });
+
+    // A stack does not replace a config that it did not create.
+    shoal(&host, &format!("config create other {}", host.path("k")));
+    let deploy = write(&host, &FILES.replace("{file: c}", "{file: c, name: other}"));
+    refused(&try_shoal(&host, &deploy), "does not belong to this stack");
+    let by_docker = try_docker(&host, &deploy.replace("--quiet", "--detach=true"));
+    refused(&by_docker, "only updates to Labels are allowed");
+}
+
+const ORDER: &str = r#"
+services:
+  app:
+    <<: *common
+    command: sh -c 'echo appVERSION >>/out/log; exec sleep 1000'
+    depends_on: {migrate: {condition: service_completed_successfully}}
+  migrate:
+    <<: *common
+    command: sh -c 'sleep 0.3; test ! -e /out/fail && echo migrate >>/out/log'
+    restart: "no"
+    depends_on: {store: {condition: service_healthy}}
+  store:
+    <<: *common
+    command: sh -c 'sleep 0.5; echo store >>/out/log; touch /ready; exec sleep 1000'
+    healthcheck: {test: test -e /ready, interval: 100ms, retries: 600}
+"#;
+
+#[test]
+fn services_wait_for_their_dependencies_and_keep_their_version_if_one_fails() {
+    let host = host();
+    let deploy = |text: &str| -> Output {
+        try_shoal(&host, &format!("{} --detach=false", write(&host, text)))
+    };
+    let version = |n: &str| ORDER.replace("VERSION", n);
+    let cycle = format!("{ORDER}    depends_on: [app]\n");
+    refused(&deploy(&cycle), "app -> migrate -> store -> app");
+    let endless = ORDER.replace("\"no\"", "always");
+    refused(&deploy(&endless), "s_migrate cannot meet the condition");
+    let bad_label = "services: {a: {image: a, deploy: {labels: {shoal.restart.max-delay: x}}}}";
+    refused(&deploy(bad_label), "services.a.deploy.labels: ");
+    assert_eq!(shoal(&host, "service ls -q"), "");
+
+    deploy(&version("1")).success("deploy");
+    wait_log(&host, "store migrate app1");
+
+    fs::write(host.path("fail"), "").unwrap();
+    refused(&deploy(&version("2")), "s_app: not deployed");
+    assert!(!shoal(&host, "service inspect s_app").contains("app2"));
+
+    fs::remove_file(host.path("fail")).unwrap();
+    deploy(&version("2")).success("deploy");
+    wait_log(&host, "store migrate app1 migrate app2");
+}
+
+const STEPS: &str = r#"
+services:
+  web:
+    <<: *common
+    command: sh -c 'echo web$$V >>/out/log; exec sleep 1000'
+    environment: {V: VERSION}
+    pre_start:
+      - command: sh -c 'echo $$STEP$$V >>/out/log; while test -e /out/hold; do sleep 0.1; done'
+        environment: {STEP: one}
+      - command: sh -c 'test ! -e /out/fail && echo two$$V >>/out/log || { echo broken; exit 3; }'
+"#;
+
+#[test]
+fn pre_start_runs_once_per_version_and_resumes_after_an_interruption_or_a_failure() {
+    let host = host();
+    let deploy = write(&host, &STEPS.replace("VERSION", "1"));
+    shoal(&host, &deploy);
+    wait_log(&host, "one1 two1 web1");
+    assert!(!shoal(&host, &deploy).contains("pre-start"));
+
+    let deploy = write(&host, &STEPS.replace("VERSION", "2")) + " --prune";
+    let plan = shoal(&host, &format!("{deploy} --plan"));
+    assert!(plan.starts_with("Run pre_start of s_web\n"), "{plan}");
+    for file in ["hold", "fail"] {
+        fs::write(host.path(file), "").unwrap();
+    }
+    let mut command = host.in_network(binary());
+    command.args(["--host", &host.socket()]);
+    command.args(deploy.split(' ')).stdout(Stdio::null());
+    let mut interrupted = command.spawn().unwrap();
+    wait_log(&host, "one1 two1 web1 one2");
+    interrupted.kill().unwrap();
+    interrupted.wait().unwrap();
+    fs::remove_file(host.path("hold")).unwrap();
+
+    refused(&try_shoal(&host, &deploy), "pre_start step 2 failed");
+    assert!(shoal(&host, "service logs s_web-pre-start-2").contains("broken"));
+    assert!(!shoal(&host, "service inspect s_web").contains("V=2"));
+
+    fs::remove_file(host.path("fail")).unwrap();
+    shoal(&host, &deploy);
+    wait_log(&host, "one1 two1 web1 one2 two2 web2");
+    assert_eq!(shoal(&host, "service ls --format {{.Name}}"), "s_web\n");
+}

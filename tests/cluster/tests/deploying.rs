@@ -40,7 +40,7 @@ fn wait_log(host: &Host, expected: &str) {
     wait_for(expected, || log(host), |log| log == expected);
 }
 
-const FILES: &str = r#"
+const FILES: &str = r"
 services:
   a:
     <<: *common
@@ -49,7 +49,7 @@ services:
     secrets: [k]
 configs: {c: {file: c}}
 secrets: {k: {file: k}}
-"#;
+";
 
 #[test]
 fn changed_files_cause_one_rollout_and_a_rollback_restores_them() {
@@ -138,7 +138,7 @@ fn services_wait_for_their_dependencies_and_keep_their_version_if_one_fails() {
     wait_log(&host, "store migrate app1 migrate app2");
 }
 
-const STEPS: &str = r#"
+const STEPS: &str = r"
 services:
   web:
     <<: *common
@@ -148,7 +148,7 @@ services:
       - command: sh -c 'echo $$STEP$$V >>/out/log; while test -e /out/hold; do sleep 0.1; done'
         environment: {STEP: one}
       - command: sh -c 'test ! -e /out/fail && echo two$$V >>/out/log || { echo broken; exit 3; }'
-"#;
+";
 
 #[test]
 fn pre_start_runs_once_per_version_and_resumes_after_an_interruption_or_a_failure() {

@@ -58,6 +58,8 @@ pub trait Control: Send + Sync + 'static {
     ) -> BoxFuture<'_, ControlResult<()>>;
     fn rollback_service(&self, id: ServiceId, version: Version)
     -> BoxFuture<'_, ControlResult<()>>;
+    /// Starts a run of a scheduled job, and returns its number.
+    fn run_service(&self, id: ServiceId) -> BoxFuture<'_, ControlResult<u64>>;
     fn remove_service(&self, id: ServiceId) -> BoxFuture<'_, ControlResult<()>>;
 
     fn update_node(

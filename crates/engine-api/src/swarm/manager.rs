@@ -96,6 +96,10 @@ impl Control for Manager {
         done(Self::rollback_service(self, id, version))
     }
 
+    fn run_service(&self, id: ServiceId) -> BoxFuture<'_, ControlResult<u64>> {
+        Box::pin(Self::run_service(self, id))
+    }
+
     fn remove_service(&self, id: ServiceId) -> BoxFuture<'_, ControlResult<()>> {
         done(Self::remove_service(self, id))
     }

@@ -440,6 +440,18 @@ impl Control for MemoryCluster {
         .boxed()
     }
 
+    fn run_service(&self, id: ServiceId) -> BoxFuture<'_, ControlResult<u64>> {
+        async move {
+            let step = shoal_types::object::RunStep::Start {
+                number: 1,
+                due: None,
+            };
+            self.apply(vec![Change::StepRuns { id, step }])?;
+            Ok(1)
+        }
+        .boxed()
+    }
+
     fn remove_service(&self, id: ServiceId) -> BoxFuture<'_, ControlResult<()>> {
         async move {
             self.apply(vec![Change::RemoveService { id }])?;

@@ -10,6 +10,7 @@ mod predecessors;
 mod replaced;
 #[cfg(test)]
 mod tests;
+mod volumes;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,17 +21,17 @@ use std::{
 use rand::Rng;
 use shoal_raft_store::{Change, Command, ObjectChange, Rejection, State};
 use shoal_types::{
-    Desired, NodeId, ServiceId, TaskId, TaskState, TaskStatus, Timestamp,
+    Desired, NodeId, ServiceId, TaskId, TaskState, TaskStatus, Timestamp, Version,
     object::{EndpointAtBirth, Service, Task, UpdateState, UpdateStatus},
 };
 
-use self::predecessors::Predecessors;
+use self::{predecessors::Predecessors, volumes::VolumeQueue};
 use crate::{
     IdMap,
     allocate::Allocator,
     draft::Draft,
     orchestrate::{self, Action, ServiceView},
-    schedule::NodeIndex,
+    schedule::{NodeIndex, Placer},
 };
 
 /// The batch size. Larger commands would stall the log, and smaller ones would need more log entries.
@@ -39,11 +40,15 @@ const CHANGES_PER_COMMAND: usize = 1000;
 /// A pass with this many changes proposes them before it processes more services.
 const CHANGES_PER_PASS: usize = 8 * CHANGES_PER_COMMAND;
 
+/// The placers of one pass, by service and spec.
+type Placers = IdMap<(ServiceId, Version), Placer>;
+
 #[derive(Debug, Default)]
 pub struct Brain {
     index: NodeIndex,
     allocator: Allocator,
     predecessors: Predecessors,
+    volumes: VolumeQueue,
     /// Services to process in the next pass.
     services: BTreeSet<ServiceId>,
     /// Nodes with a change that may affect their tasks.
@@ -105,6 +110,7 @@ impl Brain {
         self.nodes.extend(state.nodes().map(|n| n.id));
         self.retry = true;
         self.sweep = true;
+        self.volumes.rescan = true;
     }
 
     /// Restarts the measurement of waiting times after a clock was set forward.
@@ -142,6 +148,7 @@ impl Brain {
 
     /// Updates the indexes for a committed or drafted change.
     fn note(&mut self, change: &ObjectChange) {
+        self.note_for_volumes(change);
         match change {
             ObjectChange::Task { before, after } => self.note_task(before.as_ref(), after.as_ref()),
             ObjectChange::Node { before, after } => match (before, after) {
@@ -219,6 +226,7 @@ impl Brain {
             self.down.remove(id);
         }
         self.nodes.extend(nodes);
+        self.volumes.rescan = true;
         self.retry = true;
     }
 
@@ -246,6 +254,7 @@ impl Brain {
             }
         }
         self.plan_nodes(&mut draft);
+        self.plan_volumes(&mut draft);
         self.take_due_alarms(now);
         if self.retry {
             self.services.append(&mut self.unallocated);
@@ -257,7 +266,7 @@ impl Brain {
             self.processed.0.insert(id);
             self.plan_service(&mut draft, id, &mut new_tasks, rng);
         }
-        self.assign_tasks(&mut draft, new_tasks);
+        self.assign_tasks(&mut draft, new_tasks, rng);
         if std::mem::take(&mut self.sweep) {
             for removal in replaced::removals(&draft.state) {
                 self.push(&mut draft, removal);
@@ -270,7 +279,7 @@ impl Brain {
         } else {
             let orphans = self.down.values().map(|since| self.orphans_at(*since));
             let alarms = self.alarms.first().map(|(at, _)| *at);
-            orphans.chain(alarms).min()
+            orphans.chain(alarms).chain(self.volumes.wake_at).min()
         };
         Plan {
             commands: into_commands(draft, now),

@@ -11,7 +11,10 @@ pub use crate::{
     dispatch::{assignment_message, assignments},
     liveness::Liveness,
     reconcile::{GATHER, Pace, RESYNC, RETRY, observe},
-    volumes::{Discard, Transfer, TransferredVolume, discards, transfers},
+    volumes::{
+        Discard, Transfer, TransferredVolume, VolumeError, discards, move_volume, release_volume,
+        set_volume_home, transfers,
+    },
 };
 
 /// Validates the new spec of service `id`, as `Control::update_service` does.

@@ -45,6 +45,7 @@ pub use manager::{
 pub use shoal_raft_store::{
     Applied, Commit, Commits, DataKey, KeyError, ObjectChange, RaftTuning, RecvError, State,
 };
+pub use volumes::claimable_volumes;
 
 use shoal_types::text::error_chain;
 

@@ -4,6 +4,8 @@
 //! to these, and `index` for labels. This module supports those, plus Go's comments and whitespace
 //! trim markers. Anything else is an error that names the expression.
 
+use std::cell::Cell;
+
 use crate::object::{NodeDescription, Task, TaskSlot};
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -87,6 +89,35 @@ pub fn fill<E>(
 pub fn check(text: &str) -> Result<(), TemplateError> {
     let lookup = |expression: &str| Placeholder::parse(expression).map(|_| String::new());
     expand_with(text, lookup).map(drop)
+}
+
+/// The tasks for which a template has the same value, from the widest to the narrowest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Scope {
+    Service,
+    Slot,
+    /// The value depends on the task or its node, or the template is invalid.
+    Task,
+}
+
+/// Returns the narrowest scope of the placeholders in `text`.
+pub fn scope(text: &str) -> Scope {
+    if !text.contains("{{") {
+        return Scope::Service;
+    }
+    let narrowest = Cell::new(Scope::Service);
+    let expanded = expand_with(text, |expression| {
+        let scope = match Placeholder::parse(expression)? {
+            Placeholder::ServiceId | Placeholder::ServiceName | Placeholder::ServiceLabel(_) => {
+                Scope::Service
+            }
+            Placeholder::TaskSlot => Scope::Slot,
+            _other => Scope::Task,
+        };
+        narrowest.set(narrowest.get().max(scope));
+        Some(String::new())
+    });
+    expanded.map_or(Scope::Task, |_| narrowest.get())
 }
 
 /// Returns the value of `expression`; `None` if it is not a supported placeholder.

@@ -58,6 +58,10 @@ fn of_object(object: &ObjectChange, at: Timestamp) -> Option<Event> {
         }
         ObjectChange::Named { before, after } => {
             let object = after.as_ref().or(before.as_ref())?;
+            // Volume events describe the volumes of one node. A claim creates and removes none.
+            if object.kind() == shoal_types::object::Kind::Volume {
+                return None;
+            }
             let action = action(before.is_some(), after.is_some());
             let (kind, id) = (object.kind().as_str(), object.id().to_string());
             swarm(kind, action, id, named(object.name()))

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use rand::Rng;
 use shoal_raft_store::Change;
 use shoal_types::{
-    ServiceId, TaskId, TaskState, Timestamp, Version,
+    TaskId, TaskState, Timestamp,
     object::{Task, TaskSlot},
 };
 
-use super::{Brain, is_waiting, predecessors::Predecessors};
+use super::{Brain, Placers, is_waiting, predecessors::Predecessors};
 use crate::{
     IdMap,
     draft::Draft,
@@ -18,7 +19,12 @@ use crate::{
 impl Brain {
     /// Assigns addresses and nodes to new tasks, and to waiting tasks if a retry is due.
     #[expect(clippy::vec_box, reason = "commands hold boxed tasks")]
-    pub(super) fn assign_tasks(&mut self, draft: &mut Draft, new_tasks: Vec<Box<Task>>) {
+    pub(super) fn assign_tasks(
+        &mut self,
+        draft: &mut Draft,
+        new_tasks: Vec<Box<Task>>,
+        rng: &mut impl Rng,
+    ) {
         let mut placers = IdMap::default();
         let mut waiting: Vec<TaskId> = Vec::new();
         if std::mem::take(&mut self.retry) {
@@ -30,12 +36,12 @@ impl Brain {
             .chain(new_tasks.iter().map(Box::as_ref));
         self.predecessors = Predecessors::discount(&draft.state, &mut self.index, unplaced);
         for id in waiting {
-            self.advance(draft, id, &mut placers);
+            self.advance(draft, id, &mut placers, rng);
         }
         for mut task in new_tasks {
             self.try_to_allocate(draft, &mut task);
             if task.status.state == TaskState::Pending {
-                self.try_to_assign(draft.now, &mut task, &mut placers);
+                self.try_to_assign(draft, &mut task, &mut placers, rng);
             }
             self.create(draft, task);
         }
@@ -65,7 +71,8 @@ impl Brain {
         &mut self,
         draft: &mut Draft,
         id: TaskId,
-        placers: &mut IdMap<(ServiceId, Version), Placer>,
+        placers: &mut Placers,
+        rng: &mut impl Rng,
     ) {
         let Some(task) = draft
             .state
@@ -87,10 +94,20 @@ impl Brain {
             }
         }
         if next.status.state == TaskState::Pending {
-            self.try_to_assign(draft.now, &mut next, placers);
+            self.try_to_assign(draft, &mut next, placers, rng);
             if let Some(node) = next.node {
-                let generic = next.generic;
-                if !self.push(draft, Change::AssignTask { id, node, generic }) {
+                let (generic, volumes) = (next.generic, next.extensions.volumes);
+                let change = if volumes.is_empty() {
+                    Change::AssignTask { id, node, generic }
+                } else {
+                    Change::AssignTaskWithVolumes {
+                        id,
+                        node,
+                        generic,
+                        volumes,
+                    }
+                };
+                if !self.push(draft, change) {
                     self.index.remove_task(id);
                 }
                 return;
@@ -123,23 +140,19 @@ impl Brain {
     }
 
     /// Moves the task from `Pending` to `Assigned`, or records why it cannot.
-    pub(super) fn try_to_assign(
+    fn try_to_assign(
         &mut self,
-        now: Timestamp,
+        draft: &mut Draft,
         task: &mut Task,
-        placers: &mut IdMap<(ServiceId, Version), Placer>,
+        placers: &mut Placers,
+        rng: &mut impl Rng,
     ) {
-        let placed = match task.slot {
-            TaskSlot::Node(node) => Placer::place_on(&mut self.index, task, node),
-            TaskSlot::Slot(_) => placers
-                .entry((task.service, task.spec_version))
-                .or_insert_with(|| Placer::new(&self.index, Request::of(task), now))
-                .place(&mut self.index, task),
+        let now = draft.now;
+        let placed = if task.spec.container.mounts.is_empty() {
+            self.place(now, task, placers)
+        } else {
+            self.place_with_mounts(draft, task, placers, rng)
         };
-        let placed = placed.or_else(|reason| {
-            let took_over = self.predecessors.take_over(&mut self.index, task);
-            took_over.then_some(()).ok_or(reason)
-        });
         match placed {
             Ok(()) => {
                 task.status.state = TaskState::Assigned;
@@ -149,5 +162,25 @@ impl Brain {
             }
             Err(err) => task.status.err = err,
         }
+    }
+
+    /// Chooses a node for a task that no volume binds to one. Returns why the task must wait, if so.
+    pub(super) fn place(
+        &mut self,
+        now: Timestamp,
+        task: &mut Task,
+        placers: &mut Placers,
+    ) -> Result<(), String> {
+        let placed = match task.slot {
+            TaskSlot::Node(node) => Placer::place_on(&mut self.index, task, node),
+            TaskSlot::Slot(_) => placers
+                .entry((task.service, task.spec_version))
+                .or_insert_with(|| Placer::new(&self.index, Request::of(task), now))
+                .place(&mut self.index, task),
+        };
+        placed.or_else(|reason| {
+            let took_over = self.predecessors.take_over(&mut self.index, task);
+            took_over.then_some(()).ok_or(reason)
+        })
     }
 }

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use shoal_raft_store::Change;
 use shoal_types::{
-    NodeId, TaskId, TaskState, TaskStatus, Timestamp,
+    Desired, NodeId, TaskId, TaskState, TaskStatus, Timestamp,
     object::{AttachmentRequest, ContainerAttachment, Node, NodeState},
     spec::ServiceMode,
 };
 
 use super::Brain;
-use crate::{draft::Draft, orchestrate};
+use crate::{draft::Draft, orchestrate, volumes};
 
 /// The tasks of a node that has been down this long are orphaned: it is not expected to report on them again.
 const ORPHAN_AFTER: Duration = Duration::from_hours(24);
@@ -86,6 +86,13 @@ impl Brain {
 
     pub(super) fn reject_tasks(&mut self, draft: &mut Draft, node: &Node) {
         for id in orchestrate::enforce(&draft.state, node) {
+            let task = draft.state.task(&id);
+            if task.is_some_and(|task| volumes::is_fenced(&draft.state, task)) {
+                // A rejected task counts as ended while its container still runs.
+                let desired = Desired::Shutdown;
+                self.push(draft, Change::SetTaskDesired { id, desired });
+                continue;
+            }
             let status = TaskStatus {
                 state: TaskState::Rejected,
                 at: draft.now,
@@ -102,6 +109,7 @@ impl Brain {
             .state
             .tasks_on(node)
             .filter(|task| !task.status.state.is_terminal())
+            .filter(|task| !volumes::is_fenced(&draft.state, task))
             .map(|task| task.id)
             .collect();
         for id in running {

@@ -9,7 +9,7 @@ use std::{
 
 use shoal_raft_store::State;
 use shoal_types::{
-    Desired, ServiceId, TaskState,
+    Desired, NodeId, ServiceId, TaskState,
     object::{Task, TaskSlot},
     spec::UpdateOrder,
 };
@@ -37,7 +37,9 @@ impl Predecessors {
         }
         let mut found = BTreeMap::new();
         for (id, new_slots) in slots {
-            let order = state.service(&id).map(|service| update_order(service));
+            let order = state
+                .service(&id)
+                .map(|service| update_order(state, service));
             if order != Some(UpdateOrder::StopFirst) {
                 continue;
             }
@@ -54,6 +56,11 @@ impl Predecessors {
             }
         }
         Self(found)
+    }
+
+    /// Returns the node of the predecessor of `task`.
+    pub(super) fn node_of(&self, task: &Task) -> Option<NodeId> {
+        self.0.get(&(task.service, task.slot.clone()))?.node
     }
 
     /// Places `task` on its predecessor's node, if it fits there once the predecessor has stopped.

@@ -13,6 +13,7 @@ pub(crate) mod network;
 mod node;
 pub(crate) mod service;
 pub(crate) mod validate;
+mod volume;
 
 pub(crate) use self::claims::Claims;
 pub use self::{

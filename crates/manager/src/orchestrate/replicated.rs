@@ -11,6 +11,7 @@ use super::{
     slot::{SlotSelection, SlotTasks},
     view::ServiceView,
 };
+use crate::volumes;
 
 /// Keeps `replicas` filled slots, and fills the lowest free numbers when there are fewer.
 pub(super) fn choose<'a>(
@@ -24,7 +25,10 @@ pub(super) fn choose<'a>(
         .partition(|slot| slot.wanted().next().is_some() || slot.finished(view).is_some());
     let wanted = usize::try_from(replicas).unwrap_or(usize::MAX);
     let removed = if filled.len() > wanted {
-        sort_for_removal(view, &mut filled);
+        // Slots are sorted. A service with claimed volumes loses its highest, as replicated databases expect.
+        if !volumes::claims_volumes(view.state, &view.service.spec) {
+            sort_for_removal(view, &mut filled);
+        }
         filled.split_off(wanted)
     } else {
         Vec::new()

@@ -12,7 +12,7 @@ use super::{
     dirty::is_dirty,
     plan::{Action, ServicePlan},
     slot::{SlotTasks, should_restart},
-    view::{ServiceView, ran, update_order},
+    view::{ServiceView, keeps_tasks, ran, starts_first, update_order},
 };
 
 /// How long a successor waits for its predecessor to stop, in addition to the predecessor's grace
@@ -81,7 +81,10 @@ fn replacement(
     let superseded = live.iter().any(|task| !is_dirty(view, task));
     // A task that is leaving its node already has a successor. If that is outdated, the updater replaces it.
     let outdated = !live.is_empty() && (is_dirty(view, newest) || is_leaving(view, newest));
-    if superseded || outdated || !should_restart(view, newest, slot) {
+    // A task that is stopped only to move its volume has not failed, so the restart policy does not apply.
+    let is_moved =
+        view.is_evicted(newest) && view.node_of(newest).is_some_and(|node| keeps_tasks(node));
+    if superseded || outdated || !(is_moved || should_restart(view, newest, slot)) {
         return None;
     }
     let alone = over.len() == 1 && slot.stopping(view).next().is_none();
@@ -136,7 +139,7 @@ fn restart_delay(view: &ServiceView<'_>, task: &Task) -> Duration {
 pub(super) fn is_leaving(view: &ServiceView<'_>, task: &Task) -> bool {
     let spec = &view.service.spec;
     matches!(spec.mode, ServiceMode::Replicated { .. })
-        && spec.update.order == UpdateOrder::StartFirst
+        && starts_first(view.state, view.service, spec.update.order)
         && task.desired == Desired::Running
         && task.status.state == TaskState::Running
         && view.node_of(task).is_some_and(|node| {
@@ -162,7 +165,7 @@ fn hand_over(view: &ServiceView<'_>, live: &[&Arc<Task>], plan: &mut ServicePlan
 /// Returns whether the predecessors of `successor` should stop now.
 fn takes_over(view: &ServiceView<'_>, successor: &Task) -> bool {
     let waits_for_stop = successor.desired == Desired::Ready
-        && update_order(view.service) == UpdateOrder::StopFirst
+        && update_order(view.state, view.service) == UpdateOrder::StopFirst
         && view.now >= successor.not_before;
     match successor.status.state {
         TaskState::Running => true,
@@ -190,7 +193,11 @@ pub(super) fn promote(
         return;
     }
     let has_predecessor = slot.live(view).any(|t| t.desired == Desired::Running);
-    if has_predecessor && update_order(view.service) == UpdateOrder::StopFirst {
+    if has_predecessor && update_order(view.state, view.service) == UpdateOrder::StopFirst {
+        return;
+    }
+    let mut others = slot.tasks.iter();
+    if others.any(|other| view.is_fenced_by(task, other)) {
         return;
     }
     let asked = task.not_before.max(task.meta.created_at);

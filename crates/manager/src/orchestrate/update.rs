@@ -10,14 +10,14 @@ use shoal_types::{
     Desired, TaskState, Timestamp,
     format::FeatureLevel,
     object::{Task, TaskSlot, UpdateState, UpdateStatus},
-    spec::{Availability, FailureAction, UpdateConfig, UpdateOrder},
+    spec::{Availability, FailureAction, UpdateConfig},
 };
 
 use super::{
     plan::{Action, ServicePlan},
     restart::is_leaving,
     slot::{SlotSelection, SlotTasks, should_restart},
-    view::{ServiceView, ran},
+    view::{ServiceView, ran, starts_first},
 };
 
 /// Decides the next step of the service's update. `restarted` slots are being restarted, which makes
@@ -175,7 +175,7 @@ fn step(
         0 => u64::MAX,
         limit => limit.saturating_sub(in_flight),
     };
-    let start_first = config.order == UpdateOrder::StartFirst;
+    let start_first = starts_first(view.state, view.service, config.order);
     // An older leader would start a prepared successor beside its running predecessor.
     let prepare_first = !start_first && view.state.supports(FeatureLevel::DATA);
     dirty.retain(|slot| !restarted.contains(slot.at));

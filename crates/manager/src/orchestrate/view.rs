@@ -9,6 +9,8 @@ use shoal_types::{
     spec::{Availability, UpdateOrder},
 };
 
+use crate::volumes;
+
 /// A service and all of its tasks, at one moment.
 pub(crate) struct ServiceView<'a> {
     pub(crate) state: &'a State,
@@ -34,15 +36,42 @@ impl ServiceView<'_> {
     }
 
     pub(super) fn has_lost_its_node(&self, task: &Task) -> bool {
-        task.node.is_some() && self.node_of(task).is_none_or(|node| !keeps_tasks(node))
+        let Some(node) = self.node_of(task) else {
+            return task.node.is_some();
+        };
+        let is_kept = keeps_tasks(node)
+            || (node.status.state != NodeState::Down && volumes::is_moving_out(self.state, task));
+        !is_kept || self.is_evicted(task)
     }
 
-    /// Returns whether the task has stopped, as far as the manager can tell.
+    /// Returns whether the task must stop for the sake of one of its volumes.
+    pub(super) fn is_evicted(&self, task: &Task) -> bool {
+        !task.spec.container.mounts.is_empty()
+            && !task.status.state.is_terminal()
+            && volumes::is_evicted(self.state, task)
+    }
+
+    /// Returns whether `successor` must wait, without a timeout, until the node of `other` reports its end.
+    pub(super) fn is_fenced_by(&self, successor: &Task, other: &Task) -> bool {
+        if other.node.is_none() || other.status.state.is_terminal() {
+            return false;
+        }
+        if self.service.spec.extensions.single_writer {
+            return other.desired != Desired::Ready;
+        }
+        !other.extensions.volumes.is_empty()
+            && other.node == successor.node
+            && !other.desired.wants_run()
+    }
+
+    /// Returns whether the task has stopped, as far as the manager can tell. A single writer may still run on a node
+    /// that is down.
     pub(super) fn has_stopped(&self, task: &Task) -> bool {
+        let trusts_silence = !self.service.spec.extensions.single_writer;
         task.status.state.is_terminal()
             || self
                 .node_of(task)
-                .is_none_or(|node| node.status.state == NodeState::Down)
+                .is_none_or(|node| trusts_silence && node.status.state == NodeState::Down)
     }
 
     pub(super) fn update_state(&self) -> Option<UpdateState> {
@@ -69,12 +98,24 @@ impl ServiceView<'_> {
 }
 
 /// Returns the order of the service's current or last update or rollback.
-pub(crate) fn update_order(service: &Service) -> UpdateOrder {
+pub(crate) fn update_order(state: &State, service: &Service) -> UpdateOrder {
     use UpdateState::{RollbackCompleted, RollbackPaused, RollbackStarted};
-    match service.update.as_ref().map(|update| update.state) {
+    let order = match service.update.as_ref().map(|update| update.state) {
         Some(RollbackStarted | RollbackPaused | RollbackCompleted) => service.spec.rollback.order,
         _update => service.spec.update.order,
+    };
+    if starts_first(state, service, order) {
+        UpdateOrder::StartFirst
+    } else {
+        UpdateOrder::StopFirst
     }
+}
+
+/// Returns whether `order` lets two tasks of a slot run together. It never does if they would write to the same data.
+pub(super) fn starts_first(state: &State, service: &Service, order: UpdateOrder) -> bool {
+    order == UpdateOrder::StartFirst
+        && !service.spec.extensions.single_writer
+        && !volumes::claims_volumes(state, &service.spec)
 }
 
 /// Returns whether tasks may stay on the node. A paused, silent or reconnecting node keeps its tasks.

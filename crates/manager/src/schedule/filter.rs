@@ -2,7 +2,7 @@
 
 use shoal_types::{
     NetworkId, ServiceId, Version,
-    object::{NodeResources, Task},
+    object::{Node, NodeResources, Task},
     spec::{GenericResource, Platform, Protocol, Resources},
 };
 
@@ -75,6 +75,21 @@ impl Request {
             .find(|filter| !self.passes(*filter, index, info))
     }
 
+    /// Returns whether `node` meets the constraints and platforms, which do not depend on its load.
+    pub(crate) fn suits(&self, node: &Node) -> bool {
+        self.meets_constraints(node) && self.has_platform(node)
+    }
+
+    fn meets_constraints(&self, node: &Node) -> bool {
+        let constraints = self.constraints.as_ref();
+        constraints.is_some_and(|all| all.iter().all(|c| c.matches(node)))
+    }
+
+    fn has_platform(&self, node: &Node) -> bool {
+        let has = &node.description.platform;
+        self.platforms.is_empty() || self.platforms.iter().any(|p| platform_matches(p, has))
+    }
+
     fn passes(&self, filter: Filter, index: &NodeIndex, info: &NodeInfo) -> bool {
         let node = &info.node;
         match filter {
@@ -84,14 +99,8 @@ impl Request {
                     && self.reservations.memory_bytes <= info.free_memory()
                     && info.claim_generic(&self.reservations.generic).is_some()
             }
-            Filter::Constraints => self
-                .constraints
-                .as_ref()
-                .is_some_and(|all| all.iter().all(|c| c.matches(node))),
-            Filter::Platform => {
-                let has = &node.description.platform;
-                self.platforms.is_empty() || self.platforms.iter().any(|p| platform_matches(p, has))
-            }
+            Filter::Constraints => self.meets_constraints(node),
+            Filter::Platform => self.has_platform(node),
             Filter::HostPorts => !self.ports.iter().any(|port| info.uses_port(*port)),
             Filter::MaxReplicas => {
                 self.max_replicas == 0 || index.count_of(self.service, node.id) < self.max_replicas

@@ -1,5 +1,23 @@
 //! Pure decisions about local volumes: which node a task must run on, and when its volumes move.
+//!
+//! Only tasks with mounts reach this code, and only claimed volumes are planned.
 
+mod fence;
+mod group;
+mod mounts;
+mod moves;
+mod placement;
+mod requests;
 mod transfers;
 
-pub use transfers::{Discard, Transfer, TransferredVolume, discards, transfers};
+pub(crate) use self::{
+    fence::{is_evicted, is_fenced, is_moving_out, unconfirmed_writer},
+    mounts::{claims_volumes, has_named_volumes},
+    moves::{Step, advance_moves, settle},
+    placement::{Placement, Site},
+};
+pub use self::{
+    mounts::claimable_volumes,
+    requests::{VolumeError, move_volume, release_volume, set_volume_home},
+    transfers::{Discard, Transfer, TransferredVolume, discards, transfers},
+};

@@ -1,0 +1,176 @@
+//! Plans the moves of volumes, and places the tasks that mount them.
+
+use std::collections::BTreeSet;
+
+use rand::Rng;
+use shoal_raft_store::{Change, ObjectChange, VolumeChange};
+use shoal_types::{
+    NodeId, Timestamp,
+    object::{NamedKind, Task, Volume, kind},
+};
+
+use super::{Brain, Placers};
+use crate::{
+    draft::Draft,
+    schedule::Placer,
+    volumes::{self, Placement, Site, Step},
+};
+
+/// The volumes that need planning.
+#[derive(Debug, Default)]
+pub(super) struct VolumeQueue {
+    /// A change may affect any volume.
+    pub(super) rescan: bool,
+    /// Volumes that have changed, are moving, or should move.
+    unsettled: BTreeSet<String>,
+    /// The names of the services whose tasks a change of a volume may affect.
+    users: BTreeSet<String>,
+    /// The earliest retry of a failed move.
+    pub(super) wake_at: Option<Timestamp>,
+}
+
+impl Brain {
+    /// Queues the volumes and services that a committed or drafted change affects.
+    pub(super) fn note_for_volumes(&mut self, change: &ObjectChange) {
+        match change {
+            ObjectChange::Node { .. } | ObjectChange::Cluster { .. } => self.volumes.rescan = true,
+            ObjectChange::Service { before, after } => {
+                let [old, new] = [before, after].map(|s| s.as_ref().map(|s| s.spec_version));
+                let mut services = before.iter().chain(after);
+                if old != new && services.any(|s| volumes::has_named_volumes(&s.spec.task)) {
+                    self.volumes.rescan = true;
+                    self.retry = true;
+                }
+            }
+            ObjectChange::Named { before, after } => {
+                let [old, new] =
+                    [before, after].map(|o| o.as_ref().and_then(kind::Volume::downcast));
+                let key = |volume: &Volume| (volume.body.epoch, volume.body.moving);
+                if old.map(|volume| key(volume)) == new.map(|volume| key(volume)) {
+                    return;
+                }
+                for volume in old.into_iter().chain(new) {
+                    self.volumes.unsettled.insert(volume.name.clone());
+                    self.volumes.users.extend(volume.body.users.keys().cloned());
+                }
+                self.retry = true;
+            }
+            ObjectChange::Task { .. } | ObjectChange::Network { .. } => {}
+        }
+    }
+
+    /// Starts and advances moves. This precedes the services, whose tasks stay on a drained node only during a move.
+    pub(super) fn plan_volumes(&mut self, draft: &mut Draft) {
+        self.retry |= self.volumes.wake_at.is_some_and(|at| at <= draft.now);
+        if !self.retry {
+            return;
+        }
+        self.volumes.wake_at = None;
+        if std::mem::take(&mut self.volumes.rescan) {
+            let names = draft.state.volumes().map(|volume| volume.name.clone());
+            self.volumes.unsettled.extend(names);
+        }
+        if self.volumes.unsettled.is_empty() {
+            return;
+        }
+        self.advance_moves(draft);
+        for name in std::mem::take(&mut self.volumes.unsettled) {
+            if !self.settle_volume(draft, &name) {
+                self.volumes.unsettled.insert(name);
+            }
+        }
+        self.advance_moves(draft);
+        let users = std::mem::take(&mut self.volumes.users);
+        let services = users.iter().filter_map(|n| draft.state.service_named(n));
+        self.services.extend(services.map(|service| service.id));
+    }
+
+    fn advance_moves(&mut self, draft: &mut Draft) {
+        for change in volumes::advance_moves(&draft.state) {
+            self.push(draft, Change::Volume(change));
+        }
+    }
+
+    /// Takes the next step for one volume. Returns whether it needs no further planning.
+    fn settle_volume(&mut self, draft: &mut Draft, name: &str) -> bool {
+        let Some(volume) = draft.state.volume(name).cloned() else {
+            return true;
+        };
+        let retry_at = match volumes::settle(&draft.state, &self.index, &volume, draft.now) {
+            Step::Nothing => return volume.body.moving.is_none(),
+            Step::Propose(change) => {
+                self.push(draft, Change::Volume(change));
+                None
+            }
+            Step::RetryAt(at) => Some(at),
+            Step::Blocked { retry_at, .. } => retry_at,
+        };
+        self.volumes.wake_at = self.volumes.wake_at.into_iter().chain(retry_at).min();
+        false
+    }
+
+    /// Chooses a node for a task that has mounts, and claims its volumes there. Returns why the task must wait, if so.
+    pub(super) fn place_with_mounts(
+        &mut self,
+        draft: &mut Draft,
+        task: &mut Task,
+        placers: &mut Placers,
+        rng: &mut impl Rng,
+    ) -> Result<(), String> {
+        let now = draft.now;
+        let Some(service) = draft.state.service(&task.service).cloned() else {
+            return self.place(now, task, placers);
+        };
+        if let Some(reason) = volumes::unconfirmed_writer(&draft.state, &service, task) {
+            return Err(reason);
+        }
+        let mut placement = Placement::of(&draft.state, &self.index, &service, task, now);
+        let found = placement
+            .as_ref()
+            .map(|p| p.discoveries(&draft.state, task, now, rng));
+        if let Some(found) = found.filter(|found| !found.is_empty()) {
+            self.push_claims(draft, found);
+            placement = Placement::of(&draft.state, &self.index, &service, task, now);
+        }
+        let Some(placement) = placement else {
+            return self.place(now, task, placers);
+        };
+        match placement.site(&draft.state, &self.index, task) {
+            Site::Wait(reason) => return Err(reason),
+            Site::Home(node, location) => self
+                .place_on(task, node)
+                .map_err(|reason| format!("{location}, which cannot run the task ({reason})"))?,
+            Site::Preferred(node) if self.place_on(task, node).is_ok() => {}
+            Site::Preferred(_) | Site::Anywhere => self.place(now, task, placers)?,
+        }
+        if let Some(node) = task.node.and_then(|id| draft.state.node(&id)).cloned() {
+            let claims = placement.new_claims(&draft.state, task, node.id, now, rng);
+            self.push_claims(draft, claims);
+            task.extensions.volumes = placement.claims_on(&draft.state, &node);
+        }
+        Ok(())
+    }
+
+    fn place_on(&mut self, task: &mut Task, node: NodeId) -> Result<(), String> {
+        Placer::place_on(&mut self.index, task, node).or_else(|reason| {
+            let took_over = self.predecessors.node_of(task) == Some(node)
+                && self.predecessors.take_over(&mut self.index, task);
+            took_over.then_some(()).ok_or(reason)
+        })
+    }
+
+    fn push_claims(&mut self, draft: &mut Draft, claims: Vec<VolumeChange>) {
+        for change in claims {
+            if let VolumeChange::Claim { name, home, .. } = &change
+                && let Some(volume) = draft.state.volume(name).filter(|v| v.body.has_data)
+                && let Some(former) = volume.body.home.filter(|former| former != home)
+            {
+                tracing::warn!(
+                    volume = %name, %home, %former,
+                    "claiming a volume on another node without its data; the former home keeps its copy"
+                );
+            }
+            self.push(draft, Change::Volume(change));
+        }
+    }
+}

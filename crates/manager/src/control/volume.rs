@@ -1,0 +1,54 @@
+//! Requests that change the home of a volume.
+
+use shoal_raft_store::{Applied, Change, State};
+use shoal_transport::clock;
+use shoal_types::{Id, NodeId, object::Kind};
+
+use super::{error::ControlError, handle::Control};
+use crate::volumes::{self, VolumeError};
+
+impl From<VolumeError> for ControlError {
+    fn from(error: VolumeError) -> Self {
+        match error {
+            VolumeError::NotFound { name } => Self::not_found(Kind::Volume, name),
+            VolumeError::NoSuchNode { id } => Self::not_found(Kind::Node, id),
+            refusal => Self::precondition(refusal),
+        }
+    }
+}
+
+impl Control {
+    /// Starts moving a volume, with the other volumes of its tasks. The volume's record shows the progress.
+    pub async fn move_volume(&self, name: &str, to: NodeId) -> Result<Applied, ControlError> {
+        let (state, id) = (self.basis().await?, Id::from_random(rand::random()));
+        let changes = volumes::move_volume(&state, name, to, id, clock::now())?;
+        self.change_volume(&state, changes).await
+    }
+
+    /// Declares the copy on `home` to be the current data.
+    pub async fn set_volume_home(&self, name: &str, home: NodeId) -> Result<Applied, ControlError> {
+        let (state, id) = (self.basis().await?, Id::from_random(rand::random()));
+        let changes = volumes::set_volume_home(&state, name, home, id, clock::now())?;
+        self.change_volume(&state, changes).await
+    }
+
+    /// Lets the next task start without the volume's data.
+    pub async fn release_volume(&self, name: &str) -> Result<Applied, ControlError> {
+        let state = self.basis().await?;
+        let changes = volumes::release_volume(&state, name)?;
+        self.change_volume(&state, changes).await
+    }
+
+    async fn change_volume(
+        &self,
+        basis: &State,
+        changes: Vec<Change>,
+    ) -> Result<Applied, ControlError> {
+        if changes.is_empty() {
+            let version = basis.version();
+            return Ok(Applied { version });
+        }
+        let sent = self.send(changes).await;
+        sent.map_err(|error| self.explained(error))
+    }
+}

@@ -1,0 +1,99 @@
+//! Keeps tasks from writing to a volume at the wrong time: beside their predecessor, during a move, or to a former home.
+
+use std::sync::Arc;
+
+use shoal_raft_store::State;
+use shoal_types::{
+    Desired, NodeId,
+    object::{NodeState, Service, Task, Volume},
+};
+
+use super::{group::node_name, mounts};
+
+/// Returns the task's volumes whose home is the task's node.
+fn volumes_at_home<'a>(state: &'a State, task: &'a Task) -> impl Iterator<Item = &'a Arc<Volume>> {
+    let volumes = mounts::names(task).filter_map(move |name| state.volume(&name));
+    volumes.filter(move |volume| task.node.is_some() && volume.body.home == task.node)
+}
+
+/// Returns whether the task must stop, because its volume has another home now or is about to get one.
+pub(crate) fn is_evicted(state: &State, task: &Task) -> bool {
+    let Some(node) = task.node else { return false };
+    if task.extensions.volumes.is_empty() {
+        // The task may have started before its volume was claimed.
+        return volumes_at_home(state, task).any(|volume| {
+            volume.body.is_frozen()
+                && volume.body.users.contains_key(&task.service_name)
+                && state
+                    .service(&task.service)
+                    .is_some_and(|service| mounts::follows_homes(state, &service.spec))
+        });
+    }
+    task.extensions.volumes.iter().any(|claim| {
+        let volume = state.volume(&claim.name);
+        volume.is_some_and(|volume| !volume.body.admits(node, claim))
+    })
+}
+
+/// Returns whether a volume of the task is moving. Such a task may stay on a drained node until it is evicted.
+pub(crate) fn is_moving_out(state: &State, task: &Task) -> bool {
+    let claims = task.extensions.volumes.iter();
+    let mut volumes = claims.filter_map(|claim| state.volume(&claim.name));
+    volumes.any(|volume| volume.body.moving.is_some())
+}
+
+/// Returns whether only the task's node may declare that the task has ended, because a successor relies on that.
+pub(crate) fn is_fenced(state: &State, task: &Task) -> bool {
+    let service = state.service(&task.service);
+    service.is_some_and(|service| service.spec.extensions.single_writer)
+        || (!task.extensions.volumes.is_empty() && volumes_at_home(state, task).next().is_some())
+}
+
+/// Returns the tasks on `node` that mount the volume and have not ended.
+pub(super) fn tasks_using<'a>(
+    state: &'a State,
+    node: NodeId,
+    name: &'a str,
+) -> impl Iterator<Item = &'a Arc<Task>> {
+    state.tasks_on(node).filter(move |task| {
+        !task.status.state.is_terminal() && mounts::names(task).any(|mounted| mounted == name)
+    })
+}
+
+/// Returns a stopping task of the same slot that still uses the volume on `home`. It may belong to a removed service of
+/// the same name. A task that is only prepared does not wait for its own service, because the orchestrator starts it.
+pub(super) fn stopping_predecessor<'a>(
+    state: &'a State,
+    task: &Task,
+    home: NodeId,
+    name: &'a str,
+) -> Option<&'a Arc<Task>> {
+    tasks_using(state, home, name).find(|other| {
+        !other.desired.wants_run()
+            && other.slot == task.slot
+            && other.service_name == task.service_name
+            && (task.desired != Desired::Ready || other.service != task.service)
+    })
+}
+
+/// Returns why a task of a service with a single writer cannot be assigned yet.
+pub(crate) fn unconfirmed_writer(state: &State, service: &Service, task: &Task) -> Option<String> {
+    if !service.spec.extensions.single_writer {
+        return None;
+    }
+    let mut stopping = state.tasks_of(service.id).filter(|other| {
+        other.slot == task.slot && !other.desired.wants_run() && !other.status.state.is_terminal()
+    });
+    stopping.find_map(|other| {
+        let node = state.node(&other.node?)?;
+        let name = node_name(state, node.id);
+        if node.status.state == NodeState::Down {
+            return Some(format!(
+                "its predecessor may still be running on {name}, which is down. \
+                 If that machine is off: shoal node rm --force {name}"
+            ));
+        }
+        (task.desired != Desired::Ready)
+            .then(|| format!("its predecessor is still stopping on {name}"))
+    })
+}

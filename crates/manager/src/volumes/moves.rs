@@ -1,0 +1,228 @@
+//! The state machine of moves: when one starts, advances or is aborted.
+//!
+//! ```text
+//! Queued ──► Copying ──► Stopping ──► Syncing ──► the target is the home
+//!        here       transfer      here       transfer
+//! ```
+//! Any failure before the last step leaves the source as the home.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use shoal_raft_store::{State, VolumeChange};
+use shoal_types::{
+    NodeId, Timestamp,
+    object::{Move, MoveFailure, MovePhase, Node, NodeState, Volume},
+    spec::VolumePolicy,
+};
+
+use super::{
+    fence::{is_evicted, tasks_using},
+    group::{Group, User, copy_on, exists_on, is_drained, node_name},
+    transfers::moves,
+};
+use crate::schedule::NodeIndex;
+
+/// After this many failed moves, a task with the policy `prefer` starts without its data.
+const ATTEMPTS: u32 = 3;
+/// The delay after the first failed move. It doubles with each further failure.
+const RETRY_DELAY: Duration = Duration::from_secs(4);
+const MAX_RETRY_DELAY: Duration = Duration::from_mins(5);
+/// How long the target of a move may take to report the volume.
+const REPORT_TIMEOUT: Duration = Duration::from_mins(1);
+
+/// The next step for a volume that is not moving.
+#[derive(Debug)]
+pub(crate) enum Step {
+    Nothing,
+    Propose(VolumeChange),
+    /// A failed move is retried at this time.
+    RetryAt(Timestamp),
+    /// The volume should move and cannot. The reason continues the sentence "it cannot move: ".
+    Blocked {
+        reason: String,
+        retry_at: Option<Timestamp>,
+    },
+}
+
+/// Decides whether a volume must leave its home, or its record is obsolete.
+pub(crate) fn settle(state: &State, index: &NodeIndex, volume: &Volume, now: Timestamp) -> Step {
+    let mut group = Group::of(state, volume);
+    if group.volumes.iter().any(|v| v.body.moving.is_some()) {
+        return Step::Nothing;
+    }
+    if group.users.is_empty() {
+        return retire(state, volume, now).map_or(Step::Nothing, Step::Propose);
+    }
+    let Some(home) = volume.body.home.and_then(|home| state.node(&home)) else {
+        return Step::Nothing;
+    };
+    if home.status.state == NodeState::Down || !group.must_leave(home) || !exists_on(home, volume) {
+        return Step::Nothing;
+    }
+    let blocked = |reason: &str| Step::Blocked {
+        reason: reason.to_owned(),
+        retry_at: None,
+    };
+    if group.policy() == VolumePolicy::Stay {
+        return blocked("its policy is stay");
+    }
+    group.volumes.retain(|volume| exists_on(home, volume));
+    let failures = group.volumes.iter().filter_map(|v| v.body.failure.as_ref());
+    let failure = failures.max_by_key(|failure| failure.at);
+    if let Some(failure) = failure
+        && now < retry_at(failure)
+    {
+        if failure.attempts < ATTEMPTS {
+            return Step::RetryAt(retry_at(failure));
+        }
+        return Step::Blocked {
+            reason: failure.message.clone(),
+            retry_at: Some(retry_at(failure)),
+        };
+    }
+    let failed = failure.map(|failure| failure.to);
+    match target(state, index, &group, home, failed) {
+        Some(to) => Step::Propose(VolumeChange::StartMove {
+            names: group.names(),
+            moving: group.new_move(home.id, to, false),
+        }),
+        None => blocked("no node both suits its tasks and has no other volume of that name"),
+    }
+}
+
+fn retry_at(failure: &MoveFailure) -> Timestamp {
+    let factor = 2u32.saturating_pow(failure.attempts.saturating_sub(1));
+    let delay = RETRY_DELAY.saturating_mul(factor).min(MAX_RETRY_DELAY);
+    failure.at.after(delay)
+}
+
+/// Chooses the node to move to. The target of the last failed move ranks last.
+fn target(
+    state: &State,
+    index: &NodeIndex,
+    group: &Group<'_>,
+    home: &Node,
+    failed: Option<NodeId>,
+) -> Option<NodeId> {
+    // The index does not count the tasks that will follow other moves.
+    let mut arriving: BTreeMap<NodeId, usize> = BTreeMap::new();
+    for moving in moves(state).keys() {
+        *arriving.entry(moving.to).or_default() += 1;
+    }
+    let best = |users: Vec<&User<'_>>| {
+        let service = users.first()?.service.id;
+        let suitable = index.nodes().filter(|info| {
+            let mut users = users.iter();
+            info.node.id != home.id
+                && group.conflict_on(&info.node).is_none()
+                && users.all(|user| user.request.rejected_by(index, info).is_none())
+        });
+        suitable.map(|info| info.node.id).min_by_key(|node| {
+            let arriving = arriving.get(node).copied().unwrap_or(0);
+            (
+                Some(*node) == failed,
+                arriving,
+                index.rank(service, *node, 0),
+            )
+        })
+    };
+    best(group.users.iter().collect()).or_else(|| {
+        // A job that is bound to the drained node, such as a backup, must not hold back the other users.
+        let users = group.users.iter();
+        let services = users.filter(|user| is_drained(home) && !user.service.spec.mode.is_job());
+        best(services.collect())
+    })
+}
+
+/// Ends the claim of a volume that no service uses, once a user has removed it from its home.
+fn retire(state: &State, volume: &Volume, now: Timestamp) -> Option<VolumeChange> {
+    let (body, name) = (&volume.body, volume.name.clone());
+    if let Some(home) = body.home {
+        let home = state.node(&home)?;
+        let has_just_moved =
+            body.epoch != body.first_epoch && now.since(body.since) < REPORT_TIMEOUT;
+        if home.status.state != NodeState::Ready
+            || has_just_moved
+            || copy_on(home, &name).is_some()
+            || tasks_using(state, home.id, &name).next().is_some()
+        {
+            return None;
+        }
+    }
+    let epoch = body.epoch;
+    if state.volume_copies(&name).next().is_none() {
+        return Some(VolumeChange::Forget { name, epoch });
+    }
+    // The record stays, so that the next task does not adopt an outdated copy.
+    body.home.map(|_| VolumeChange::Release { name, epoch })
+}
+
+/// Returns the steps of the moves in progress that need no transfer.
+pub(crate) fn advance_moves(state: &State) -> Vec<VolumeChange> {
+    let moves = moves(state);
+    let active = moves.keys().filter(|m| m.phase != MovePhase::Queued);
+    let mut busy: BTreeSet<NodeId> = active.flat_map(|m| [m.from, m.to]).collect();
+    let mut changes = Vec::new();
+    for (moving, volumes) in moves {
+        let names: Vec<String> = volumes.iter().map(|volume| volume.name.clone()).collect();
+        let error = obstacle(state, moving);
+        if error.is_some() || is_obsolete(state, moving, &volumes) {
+            changes.push(VolumeChange::AbortMove {
+                names,
+                moving,
+                error,
+            });
+            continue;
+        }
+        let phase = match moving.phase {
+            MovePhase::Queued if !busy.contains(&moving.from) && !busy.contains(&moving.to) => {
+                busy.extend([moving.from, moving.to]);
+                MovePhase::Copying
+            }
+            MovePhase::Stopping if have_stopped(state, moving.from, &names) => MovePhase::Syncing,
+            _waiting => continue,
+        };
+        changes.push(VolumeChange::AdvanceMove {
+            names,
+            moving,
+            phase,
+        });
+    }
+    changes
+}
+
+/// Returns why the move cannot go on.
+fn obstacle(state: &State, moving: Move) -> Option<String> {
+    [moving.from, moving.to].into_iter().find_map(|id| {
+        let problem = match state.node(&id) {
+            None => "was removed",
+            Some(node) if node.status.state == NodeState::Down => "is down",
+            Some(node) if id == moving.to && is_drained(node) => "is drained",
+            Some(_) => return None,
+        };
+        Some(format!("node {} {problem}", node_name(state, id)))
+    })
+}
+
+/// Returns whether the cause of an automatic move is gone, and no task has been stopped for it yet.
+fn is_obsolete(state: &State, moving: Move, volumes: &[&Volume]) -> bool {
+    let is_needed = |home: &Node| {
+        let mut groups = volumes.iter().map(|volume| Group::of(state, volume));
+        groups.any(|group| group.must_leave(home))
+    };
+    !moving.is_requested
+        && moving.phase <= MovePhase::Copying
+        && !state.node(&moving.from).is_some_and(|home| is_needed(home))
+}
+
+/// Returns whether the source has reported the end of every task that the move stops. The source itself refuses the final
+/// pass while any other container uses the volume.
+fn have_stopped(state: &State, source: NodeId, names: &[String]) -> bool {
+    let mut tasks = names
+        .iter()
+        .flat_map(|name| tasks_using(state, source, name));
+    tasks.all(|task| task.desired.wants_run() && !is_evicted(state, task))
+}

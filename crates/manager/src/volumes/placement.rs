@@ -1,0 +1,392 @@
+//! Decides where a task with named volumes may run, and which of them it claims there.
+
+use std::collections::BTreeMap;
+
+use rand::{Rng, RngExt};
+use shoal_raft_store::{State, VolumeChange};
+use shoal_types::{
+    Id, NodeId, TaskState, Timestamp,
+    object::{Node, NodeState, Service, Task, TaskSlot, Volume, VolumeClaim},
+    spec::VolumePolicy,
+};
+
+use super::{
+    fence::{stopping_predecessor, tasks_using},
+    group::{claim_epoch, copy_on, exists_on, is_drained, node_name, users},
+    mounts,
+    moves::{Step, settle},
+};
+use crate::schedule::{NodeIndex, Request};
+
+/// Where a task may run.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Site {
+    Anywhere,
+    /// On this node. The text describes the volume that requires it.
+    Home(NodeId, String),
+    /// On this node if the task fits there, and otherwise anywhere.
+    Preferred(NodeId),
+    /// Nowhere yet, for this reason.
+    Wait(String),
+}
+
+/// The role of one volume in the placement of a task.
+#[derive(Debug, PartialEq, Eq)]
+enum Need {
+    /// The task uses the volume of whichever node it runs on, as in Swarm.
+    Untracked,
+    /// The task claims the volume on whichever node it runs on.
+    Claim,
+    /// The volume on this node must be claimed before the task is placed.
+    Found(NodeId),
+    Home(NodeId),
+    Wait(String),
+}
+
+/// The needs of all volumes of one task.
+#[derive(Debug)]
+pub(crate) struct Placement {
+    /// By volume name, with whether the task may claim the volume.
+    needs: BTreeMap<String, (Need, bool)>,
+    policy: VolumePolicy,
+    is_single: bool,
+}
+
+impl Placement {
+    /// Returns `None` if volumes do not affect the placement of `task`.
+    pub(crate) fn of(
+        state: &State,
+        index: &NodeIndex,
+        service: &Service,
+        task: &Task,
+        now: Timestamp,
+    ) -> Option<Self> {
+        let volumes = mounts::claimable_by_name(task, service.spec.mode);
+        if volumes.is_empty() || !mounts::follows_homes(state, &service.spec) {
+            return None;
+        }
+        let policy = state.volume_policy(&service.spec);
+        let request = Request::of(task);
+        let needs = volumes.into_iter().map(|(name, may_claim)| {
+            let mounted = Mounted {
+                state,
+                index,
+                task,
+                request: &request,
+                policy,
+                name: &name,
+                may_claim,
+                now,
+            };
+            let need = mounted.need();
+            (name, (need, may_claim))
+        });
+        Some(Self {
+            needs: needs.collect(),
+            policy,
+            is_single: mounts::is_single(service.spec.mode),
+        })
+    }
+
+    /// Returns the claims of volumes that were found on a node. Apply them, and then compute the placement again.
+    pub(crate) fn discoveries(
+        &self,
+        state: &State,
+        task: &Task,
+        now: Timestamp,
+        rng: &mut impl Rng,
+    ) -> Vec<VolumeChange> {
+        let found = self
+            .needs
+            .iter()
+            .filter_map(|(name, (need, _))| match need {
+                Need::Found(node) => Some(claim(state, task, name, *node, now, rng)),
+                _other => None,
+            });
+        found.collect()
+    }
+
+    pub(crate) fn site(&self, state: &State, index: &NodeIndex, task: &Task) -> Site {
+        let mut homes = Vec::new();
+        for (name, (need, may_claim)) in &self.needs {
+            match need {
+                Need::Wait(reason) => return Site::Wait(reason.clone()),
+                Need::Found(node) => return Site::Wait(location(state, name, *node)),
+                Need::Home(node) => homes.push((*may_claim, name, *node)),
+                Need::Untracked | Need::Claim => {}
+            }
+        }
+        // A volume that the task may claim counts more than one that it shares.
+        homes.sort_by_key(|(may_claim, ..)| !*may_claim);
+        let Some(&(may_claim, name, home)) = homes.first() else {
+            let node = self.node_without_copies(state, index, task);
+            return node.map_or(Site::Anywhere, Site::Preferred);
+        };
+        let is_strict = self.policy > VolumePolicy::Prefer;
+        if is_strict && let Some((_, other, node)) = homes.iter().find(|(.., node)| *node != home) {
+            return Site::Wait(format!(
+                "{}, but {}. To move it: shoal volume move {other} {}",
+                location(state, name, home),
+                location(state, other, *node),
+                node_name(state, home)
+            ));
+        }
+        if is_strict || may_claim || self.is_single {
+            Site::Home(home, location(state, name, home))
+        } else {
+            Site::Preferred(home)
+        }
+    }
+
+    /// Returns a node on which a task that gives up its data starts empty rather than on an outdated copy.
+    fn node_without_copies(&self, state: &State, index: &NodeIndex, task: &Task) -> Option<NodeId> {
+        let claimed = self
+            .needs
+            .iter()
+            .filter(|(_, (need, _))| *need == Need::Claim);
+        let names: Vec<&String> = claimed
+            .map(|(name, _)| name)
+            .filter(|name| state.volume(name).is_some())
+            .collect();
+        if names.is_empty() {
+            return None;
+        }
+        let request = Request::of(task);
+        let suitable = index.nodes().filter(|info| {
+            names.iter().all(|name| copy_on(&info.node, name).is_none())
+                && request.rejected_by(index, info).is_none()
+        });
+        let ranks = suitable.map(|info| index.rank(task.service, info.node.id, 0));
+        ranks.min().map(|rank| rank.node)
+    }
+
+    /// Returns the changes that claim the task's remaining volumes on `node`.
+    pub(crate) fn new_claims(
+        &self,
+        state: &State,
+        task: &Task,
+        node: NodeId,
+        now: Timestamp,
+        rng: &mut impl Rng,
+    ) -> Vec<VolumeChange> {
+        let claimed = self
+            .needs
+            .iter()
+            .filter(|(_, (need, _))| *need == Need::Claim);
+        claimed
+            .map(|(name, _)| claim(state, task, name, node, now, rng))
+            .collect()
+    }
+
+    /// Returns the task's claims on `node`. `state` must include [`Self::new_claims`].
+    pub(crate) fn claims_on(&self, state: &State, node: &Node) -> Vec<VolumeClaim> {
+        let volumes = self.needs.keys().filter_map(|name| state.volume(name));
+        volumes
+            .filter(|volume| volume.body.home == Some(node.id))
+            .map(|volume| {
+                let stored = copy_on(node, &volume.name).map_or(0, |copy| copy.epoch);
+                let is_new = !volume.body.has_data && stored != volume.body.epoch;
+                // With `prefer`, a volume that a user has removed is created again, as in Swarm.
+                let was_removed = stored == 0 && !is_strict(state, volume, self.policy);
+                VolumeClaim {
+                    name: volume.name.clone(),
+                    epoch: volume.body.epoch,
+                    may_create: is_new || was_removed,
+                }
+            })
+            .collect()
+    }
+}
+
+fn claim(
+    state: &State,
+    task: &Task,
+    name: &str,
+    home: NodeId,
+    now: Timestamp,
+    rng: &mut impl Rng,
+) -> VolumeChange {
+    VolumeChange::Claim {
+        id: Id::from_random(rng.random()),
+        name: name.to_owned(),
+        previous: state.volume(name).map(|volume| volume.body.epoch),
+        epoch: claim_epoch(state, name, now),
+        home,
+        user: match task.slot {
+            TaskSlot::Slot(slot) => Some((task.service_name.clone(), slot)),
+            TaskSlot::Node(_) => None,
+        },
+    }
+}
+
+/// Returns whether a task with `policy`, or any other user of the volume, forbids starting without the data.
+fn is_strict(state: &State, volume: &Volume, policy: VolumePolicy) -> bool {
+    let others = users(state, volume).into_iter().map(|user| user.policy);
+    others.fold(policy, Ord::max) > VolumePolicy::Prefer
+}
+
+fn location(state: &State, name: &str, node: NodeId) -> String {
+    format!("its volume {name} is on {}", node_name(state, node))
+}
+
+/// One volume of the task that is being placed.
+struct Mounted<'a> {
+    state: &'a State,
+    index: &'a NodeIndex,
+    task: &'a Task,
+    request: &'a Request,
+    policy: VolumePolicy,
+    name: &'a str,
+    may_claim: bool,
+    now: Timestamp,
+}
+
+impl Mounted<'_> {
+    fn need(&self) -> Need {
+        let Some(volume) = self.state.volume(self.name) else {
+            return self.discover();
+        };
+        let Some(id) = volume.body.home else {
+            return self.unbound();
+        };
+        let Some(home) = self.state.node(&id) else {
+            // A machine that left and joined again has a new id.
+            let mut copies = self.state.volume_copies(self.name);
+            return match copies.find(|(_, copy)| copy.epoch == volume.body.epoch) {
+                Some((node, _)) if self.may_claim => Need::Found(node.id),
+                _none => self.lost(volume, id, "was removed"),
+            };
+        };
+        if home.status.state == NodeState::Down {
+            return self.lost(volume, id, "is down");
+        }
+        let is_usable = !is_drained(home) && self.request.suits(home);
+        if let Some(moving) = volume.body.moving
+            && (volume.body.is_frozen() || !is_usable)
+        {
+            let (name, to) = (self.name, node_name(self.state, moving.to));
+            return Need::Wait(format!("its volume {name} is moving to {to}"));
+        }
+        if !is_usable {
+            return self.displaced(volume, home);
+        }
+        match stopping_predecessor(self.state, self.task, id, self.name) {
+            Some(other) => Need::Wait(format!(
+                "its volume {} is in use by task {}, which is stopping",
+                self.name, other.id
+            )),
+            None => Need::Home(id),
+        }
+    }
+
+    /// The volume does not bind the task to a node.
+    fn unbound(&self) -> Need {
+        if self.may_claim {
+            Need::Claim
+        } else {
+            Need::Untracked
+        }
+    }
+
+    /// Looks for an unclaimed volume on the nodes.
+    fn discover(&self) -> Need {
+        if !self.may_claim || mounts::has_options(self.state, self.name) {
+            return Need::Untracked;
+        }
+        let copies = self.state.volume_copies(self.name);
+        let holders: Vec<&Node> = copies.map(|(node, _)| &**node).collect();
+        if holders.is_empty() {
+            return Need::Claim;
+        }
+        if let Some(last) = self.last_node()
+            && holders.iter().any(|node| node.id == last)
+        {
+            return Need::Found(last);
+        }
+        if self.policy == VolumePolicy::Prefer {
+            let suitable = holders.iter().filter(|node| self.request.suits(node));
+            let best = suitable.min_by_key(|node| {
+                let info = self.index.get(node.id);
+                let fits = info.is_some_and(|i| self.request.rejected_by(self.index, i).is_none());
+                (!fits, self.index.rank(self.task.service, node.id, 0))
+            });
+            return best.map_or(Need::Claim, |node| Need::Found(node.id));
+        }
+        if let [only] = holders.as_slice() {
+            return Need::Found(only.id);
+        }
+        let (name, count) = (self.name, holders.len());
+        Need::Wait(format!(
+            "its volume {name} exists on {count} nodes. To choose one: shoal volume home {name} NODE"
+        ))
+    }
+
+    /// Returns the node on which a task of the slot last used the volume.
+    fn last_node(&self) -> Option<NodeId> {
+        let earlier = self.state.tasks_of(self.task.service).filter(|other| {
+            other.slot == self.task.slot
+                && other.node.is_some()
+                && other.status.state >= TaskState::Starting
+                && other.status.state != TaskState::Rejected
+                && mounts::names(other).any(|name| name == self.name)
+        });
+        earlier.max_by_key(|other| other.meta.created_at)?.node
+    }
+
+    /// The home is up, but it is drained or does not meet the task's constraints.
+    fn displaced(&self, volume: &Volume, home: &Node) -> Need {
+        let (state, name) = (self.state, self.name);
+        let users = users(state, volume);
+        let is_shared = users.iter().any(|u| u.service.id != self.task.service);
+        let is_for_others = is_shared && !self.request.suits(home);
+        let wait =
+            |detail: &str| Need::Wait(format!("{} {detail}", location(state, name, home.id)));
+        if !exists_on(home, volume) && !is_for_others {
+            let is_unused = tasks_using(state, home.id, name).next().is_none();
+            if is_unused && home.status.state == NodeState::Ready {
+                return self.unbound();
+            }
+            return wait("and may be in use");
+        }
+        // A new service takes over the volume of a removed one, and the volume then moves for it.
+        let is_new_user =
+            users.is_empty() && !volume.body.users.contains_key(&self.task.service_name);
+        let is_current = copy_on(home, name).is_some_and(|copy| copy.epoch == volume.body.epoch);
+        if is_new_user && is_current && self.may_claim {
+            return Need::Found(home.id);
+        }
+        let problem = if is_drained(home) {
+            "is drained"
+        } else {
+            "does not meet the task's constraints"
+        };
+        let problem = match settle(state, self.index, volume, self.now) {
+            Step::Propose(_) | Step::RetryAt(_) => return wait("and is about to move"),
+            Step::Blocked { reason, .. } => format!("{problem}, and it cannot move: {reason}"),
+            // The task has an outdated spec, or another volume of its group is moving.
+            Step::Nothing
+                if self.may_claim && !is_for_others && (is_current || !users.is_empty()) =>
+            {
+                return wait(&format!("and that node {problem}"));
+            }
+            Step::Nothing => problem.to_owned(),
+        };
+        // Services that are bound to different nodes may use one name for different data.
+        if is_for_others && self.policy == VolumePolicy::Prefer {
+            return Need::Untracked;
+        }
+        self.lost(volume, home.id, &problem)
+    }
+
+    /// The task cannot reach the data. `problem` describes the home.
+    fn lost(&self, volume: &Volume, home: NodeId, problem: &str) -> Need {
+        if !is_strict(self.state, volume, self.policy) {
+            return self.unbound();
+        }
+        let name = self.name;
+        Need::Wait(format!(
+            "{}, which {problem}. To start without the data: shoal volume release {name}",
+            location(self.state, name, home)
+        ))
+    }
+}

@@ -12,6 +12,7 @@ mod stream;
 pub(crate) mod transfer;
 mod tree;
 mod unpack;
+mod volume;
 
 use std::{io::Write, path::PathBuf, sync::Arc};
 
@@ -179,6 +180,7 @@ impl Files {
             let rules = Rules {
                 owner,
                 keep_kinds: rules.keep_kinds,
+                is_restore: false,
             };
             unpack(root, into, archive, rules)?;
             flush(root, layer).map_err(|error| {

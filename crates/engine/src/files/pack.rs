@@ -40,6 +40,8 @@ pub(super) const PAX_XATTR: &str = "SCHILY.xattr.";
 pub(super) enum Form {
     /// Files as a container sees them.
     Tree,
+    /// The data directory of a volume.
+    Volume,
     /// The writable layer of an overlay, for an image. Modification times are clamped to `latest`.
     Layer { latest: Option<i64> },
 }
@@ -160,11 +162,11 @@ impl Packer<'_> {
             &attributes,
             io::empty(),
         )?;
-        if self.form != Form::Tree && is_opaque(found) {
+        if matches!(self.form, Form::Layer { .. }) && is_opaque(found) {
             self.mark(&[name, b"/", OPAQUE].concat())?;
         }
         let type_of_system = u64::try_from(fs::fstatfs(&opened)?.f_type).unwrap_or(0);
-        let has_devices = path == b"dev" && type_of_system == TMPFS;
+        let has_devices = self.form != Form::Volume && path == b"dev" && type_of_system == TMPFS;
         if KERNEL_FILE_SYSTEMS.contains(&type_of_system) || has_devices {
             return Ok(Vec::new());
         }

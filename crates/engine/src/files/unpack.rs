@@ -25,13 +25,15 @@ const COPY_BUFFER: usize = 128 << 10;
 /// The mode of parent directories that the archive omits, as in Docker.
 const IMPLIED_MODE: Mode = Mode::from_raw_mode(0o755);
 
-/// The options of `docker cp`.
+/// The options of `docker cp` and `volume import`.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Rules {
     /// Overrides the owner of all entries.
     pub(super) owner: Option<(u32, u32)>,
     /// Refuses to replace a directory with a non-directory, or the reverse.
     pub(super) keep_kinds: bool,
+    /// Restores a backup: the entry `.` applies to the destination, and the archive must have an end marker.
+    pub(super) is_restore: bool,
 }
 
 /// Entries that were extracted before the error are kept.
@@ -39,6 +41,8 @@ pub(super) struct Rules {
 pub(super) enum UnpackError {
     #[error("Error processing tar file")]
     Archive(#[from] TarError),
+    #[error("the archive is incomplete: it has no end-of-archive marker")]
+    Incomplete,
     #[error("Error processing tar file: {entry:?}")]
     Entry {
         entry: String,
@@ -66,7 +70,7 @@ impl UnpackError {
     /// Whether the archive caused the error, rather than the node.
     pub(super) fn is_of_archive(&self) -> bool {
         match self {
-            Self::Archive(_) => true,
+            Self::Archive(_) | Self::Incomplete => true,
             Self::Entry { problem, .. } => match problem {
                 Problem::Outside | Problem::IsDirectory | Problem::IsNoDirectory => true,
                 Problem::Kernel(_, errno) => {
@@ -114,6 +118,9 @@ pub(super) fn unpack(
             problem,
         })?;
     }
+    if rules.is_restore && !tar.has_end_marker() {
+        return Err(UnpackError::Incomplete);
+    }
     unpacker.set_times_of_directories();
     Ok(tar.drain()?)
 }
@@ -132,7 +139,12 @@ impl Unpacker<'_> {
     fn member(&mut self, member: &Member, tar: &mut TarReader<impl Read>) -> Result<(), Problem> {
         let names = names(&member.path)?;
         let Some((name, parents)) = names.split_last() else {
-            // The destination directory is left unchanged.
+            // Only a restore changes the destination directory itself.
+            if self.rules.is_restore && member.kind == Kind::Directory {
+                let found = self.root.find(&self.into);
+                self.finish(&found.map_err(failed("open directory"))?, member)?;
+                self.directories.push((self.into.clone(), times(member)));
+            }
             return Ok(());
         };
         let (real, parent) = self.directory(parents)?;

@@ -7,6 +7,7 @@
 mod epochs;
 mod fill;
 pub(crate) mod incoming;
+mod import;
 pub(crate) mod mounted;
 
 use std::{

@@ -27,6 +27,7 @@ pub struct TarReader<R> {
     /// Bytes between that data and the next header.
     padding: u64,
     global: PaxRecords,
+    has_end_marker: bool,
 }
 
 impl<R: Read> TarReader<R> {
@@ -36,6 +37,7 @@ impl<R: Read> TarReader<R> {
             remaining: 0,
             padding: 0,
             global: PaxRecords::new(),
+            has_end_marker: false,
         }
     }
 
@@ -112,6 +114,11 @@ impl<R: Read> TarReader<R> {
                 }
             }
         }
+    }
+
+    /// Whether [`Self::next`] has read an end-of-archive marker. A stream that was cut between two members has none.
+    pub fn has_end_marker(&self) -> bool {
+        self.has_end_marker
     }
 
     /// Reads to the end of the stream, so that the producer sees all of it consumed.
@@ -207,6 +214,7 @@ impl<R: Read> TarReader<R> {
             }
         }
         if block.iter().all(|&b| b == 0) {
+            self.has_end_marker = true;
             return Ok(None);
         }
         Header::new(&block).map(Some)

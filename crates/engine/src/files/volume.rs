@@ -1,0 +1,248 @@
+//! Exports a volume as a tar archive, and imports one.
+
+use std::{
+    io::{self, Read, Write},
+    path::Path,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use shoal_types::{ContainerId, text::error_chain};
+use tokio::{io::AsyncRead, sync::mpsc, time::timeout};
+
+use super::{
+    access::Watchdog,
+    pack::{Form, pack},
+    root::{Root, open},
+    stream::{Archive, Blocking, packed},
+    unpack::{Rules, unpack},
+};
+use crate::{
+    blueprint::MountPoint,
+    containers::Selection,
+    engine::Engine,
+    error::EngineError,
+    owner::Command,
+    snapshot::Snapshot,
+    spawn::blocking,
+    standalone::Status,
+    volumes::Volume,
+};
+
+/// How long a client may stop reading while containers are paused for its export.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+type Sender = mpsc::Sender<io::Result<Bytes>>;
+
+impl Engine {
+    /// Returns a volume's files as a tar archive.
+    ///
+    /// With `pause`, the containers that can write to the volume are paused until the archive ends, so it holds the files of one
+    /// moment. If that cannot be guaranteed, the archive ends with an error.
+    pub async fn export_volume(&self, name: &str, pause: bool) -> Result<Archive, EngineError> {
+        let volume = self.inspect_volume(name).await?;
+        if !volume.options.is_empty() {
+            return Err(EngineError::Invalid(format!(
+                "cannot export volume {name}: it has driver options; back up the storage that it mounts"
+            )));
+        }
+        if !pause {
+            return Ok(archive_of(&volume));
+        }
+        let writers = self.writers(name).await?;
+        let held = self.inner.records.held();
+        if let Some(writer) = writers.iter().find(|writer| held.contains(&writer.id())) {
+            return Err(EngineError::Conflict(format!(
+                "cannot export volume {name}: container {} is paused for another export or a commit; retry when it has finished",
+                writer.name()
+            )));
+        }
+        let (sender, mut receiver) = mpsc::channel(1);
+        let engine = self.clone();
+        // A separate task resumes the containers even if the client disconnects.
+        tokio::spawn(async move {
+            let mut paused = Vec::new();
+            let mut result = engine.send_paused(&volume, &writers, &mut paused, &sender).await;
+            for id in paused {
+                result = result.and(engine.resume_writer(id).await);
+            }
+            if let Err(error) = result {
+                let error = error_chain(&error);
+                tracing::warn!(volume.name = %volume.name, error, "failed to export a volume");
+                // The client may have disconnected.
+                let _ = sender.send(Err(io::Error::other(error))).await;
+            }
+        });
+        Ok(stream::poll_fn(move |context| receiver.poll_recv(context)).boxed())
+    }
+
+    /// Fills an empty or missing volume from a tar archive. The volume gets all of the files or none.
+    pub async fn import_volume(
+        &self,
+        name: &str,
+        archive: impl AsyncRead + Unpin + Send + 'static,
+    ) -> Result<Volume, EngineError> {
+        let (engine, name) = (self.clone(), name.to_owned());
+        let archive = Blocking::new(archive, Watchdog::default());
+        blocking(move || {
+            let is_used = || engine.runs_with_volume(&name);
+            let write = |directory: &Path| unpack_volume(directory, archive);
+            engine.volumes().import(&name, is_used, write)
+        })
+        .await
+    }
+
+    /// Returns the running and paused containers that mount a volume writable.
+    async fn writers(&self, name: &str) -> Result<Vec<Snapshot>, EngineError> {
+        let writes = |mount: &MountPoint| mount.volume_name() == Some(name) && !mount.read_only;
+        let mut containers = self.containers(Selection::Active).await?;
+        containers.retain(|container| {
+            matches!(container.status(), Status::Running | Status::Paused)
+                && container.desired.blueprint.mounts.iter().any(writes)
+        });
+        Ok(containers)
+    }
+
+    /// Pauses the writers and sends the archive. The caller must resume the containers in `paused`, also after an error.
+    async fn send_paused(
+        &self,
+        volume: &Volume,
+        writers: &[Snapshot],
+        paused: &mut Vec<ContainerId>,
+        sender: &Sender,
+    ) -> Result<(), EngineError> {
+        for writer in writers.iter().filter(|c| c.status() == Status::Running) {
+            let (id, records) = (writer.id(), &self.inner.records);
+            records.hold(&id).map_err(EngineError::failed)?;
+            let pausing = self.execute(id, Command::Pause).await;
+            pausing.inspect_err(|_| records.release(&id))?;
+            paused.push(id);
+        }
+        let mut archive = archive_of(volume);
+        while let Some(chunk) = archive.next().await {
+            let chunk = chunk.map_err(EngineError::failed)?;
+            let sent = timeout(STALL_TIMEOUT, sender.send(Ok(chunk))).await;
+            if !matches!(sent, Ok(Ok(()))) {
+                return Err(EngineError::Failed("the client stopped reading".to_owned()));
+            }
+        }
+        let after = self.writers(&volume.name).await?;
+        let same_ids = after.iter().map(Snapshot::id).eq(writers.iter().map(Snapshot::id));
+        if !same_ids || after.iter().any(|writer| writer.status() != Status::Paused) {
+            let text = "a container that writes to the volume was started, resumed or stopped during the export";
+            return Err(EngineError::Conflict(text.to_owned()));
+        }
+        Ok(())
+    }
+
+    async fn resume_writer(&self, id: ContainerId) -> Result<(), EngineError> {
+        // The command updates the container's status and emits its event, but fails if the container is no longer paused.
+        if self.execute(id, Command::Unpause).await.is_err() {
+            return self.inner.resume(id).await;
+        }
+        self.inner.records.release(&id);
+        Ok(())
+    }
+}
+
+fn archive_of(volume: &Volume) -> Archive {
+    let directory = volume.mountpoint.clone();
+    packed(Watchdog::default(), move |out| pack_volume(&directory, out))
+}
+
+/// The entry `./` holds the owner and mode of the directory itself, which databases check.
+fn pack_volume(directory: &Path, out: &mut dyn Write) -> io::Result<()> {
+    let root = Root::new(open(directory)?);
+    pack(&root, b"", Some(b"."), Form::Volume, out)
+}
+
+fn unpack_volume(directory: &Path, archive: impl Read) -> Result<(), EngineError> {
+    let root = Root::new(open(directory).map_err(EngineError::failed)?);
+    let rules = Rules {
+        is_restore: true,
+        ..Rules::default()
+    };
+    Ok(unpack(&root, Vec::new(), archive, rules)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        collections::BTreeMap,
+        fs,
+        os::unix::fs::{MetadataExt, PermissionsExt, symlink},
+        path::PathBuf,
+    };
+
+    use super::*;
+    use crate::volumes::Volumes;
+
+    struct Fixture {
+        directory: tempfile::TempDir,
+        volumes: Volumes,
+        archive: Vec<u8>,
+    }
+
+    impl Fixture {
+        fn new() -> Self {
+            let directory = tempfile::tempdir().unwrap();
+            let source = directory.path().join("source");
+            fs::create_dir_all(source.join("dev")).unwrap();
+            fs::write(source.join("dev/rows"), "order").unwrap();
+            fs::write(source.join("zeros"), [0; 2048]).unwrap();
+            fs::hard_link(source.join("dev/rows"), source.join("hard")).unwrap();
+            symlink("/etc/passwd", source.join("soft")).unwrap();
+            fs::set_permissions(&source, fs::Permissions::from_mode(0o700)).unwrap();
+            let mut archive = Vec::new();
+            pack_volume(&source, &mut archive).unwrap();
+            Self {
+                volumes: Volumes::open(directory.path().join("volumes")).unwrap(),
+                directory,
+                archive,
+            }
+        }
+
+        fn import(&self, length: usize, is_used: bool) -> Result<PathBuf, EngineError> {
+            let write = |directory: &Path| unpack_volume(directory, &self.archive[..length]);
+            Ok(self.volumes.import("data", || is_used, write)?.mountpoint)
+        }
+    }
+
+    #[test]
+    fn an_import_restores_files_links_and_the_mode_of_the_volume() {
+        let fixture = Fixture::new();
+        let data = fixture.import(fixture.archive.len(), false).unwrap();
+        assert_eq!(fs::metadata(&data).unwrap().mode() & 0o777, 0o700);
+        assert_eq!(fs::read(data.join("dev/rows")).unwrap(), b"order");
+        assert_eq!(fs::metadata(data.join("hard")).unwrap().nlink(), 2);
+        let target = fs::read_link(data.join("soft")).unwrap();
+        assert_eq!(target, Path::new("/etc/passwd"));
+    }
+
+    #[test]
+    fn a_truncated_archive_leaves_nothing_behind() {
+        let fixture = Fixture::new();
+        for length in (0..=fixture.archive.len() - 1024).step_by(256) {
+            let result = fixture.import(length, false);
+            assert!(matches!(result, Err(EngineError::Invalid(_))), "{length}: {result:?}");
+        }
+        assert!(fixture.volumes.list().unwrap().is_empty());
+        let staging = fixture.directory.path().join("volumes/.making");
+        assert_eq!(fs::read_dir(staging).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn a_volume_with_files_or_users_is_not_replaced() {
+        let fixture = Fixture::new();
+        let (length, none) = (fixture.archive.len(), BTreeMap::new());
+        let volume = fixture.volumes.ensure("data", &none, &none, None).unwrap();
+        assert!(matches!(fixture.import(length, true), Err(EngineError::Conflict(_))));
+        let file = volume.mountpoint.join("only-copy");
+        fs::write(&file, "kept").unwrap();
+        assert!(matches!(fixture.import(length, false), Err(EngineError::Conflict(_))));
+        assert_eq!(fs::read(&file).unwrap(), b"kept");
+        fs::remove_file(file).unwrap();
+        fixture.import(length, false).unwrap();
+    }
+}

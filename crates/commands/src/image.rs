@@ -160,7 +160,7 @@ pub(crate) struct SaveArgs {
 }
 
 /// Standard input, opened as a file.
-const STDIN: &str = "/dev/stdin";
+pub(crate) const STDIN: &str = "/dev/stdin";
 
 pub(crate) async fn run(session: &Session, command: ImageCommand) -> Result {
     match command {
@@ -221,7 +221,7 @@ pub(crate) async fn pull_to(
         .map(drop)
 }
 
-async fn open(path: &Path) -> Result<tokio::fs::File> {
+pub(crate) async fn open(path: &Path) -> Result<tokio::fs::File> {
     let file = tokio::fs::File::open(path).await;
     file.map_err(CliError::file(format!("open {}", path.display())))
 }

@@ -6,8 +6,10 @@ mod lock;
 use clap::{Args, Subcommand};
 use shoal_api_types::{
     client::{Client, Editable},
+    convert::options,
     wire::{InitRequest, JoinRequest, NO_JOIN_TOKEN, Swarm, SwarmSpec},
 };
+use shoal_types::spec::VolumePolicy;
 
 use self::{
     ca::{CaArgs, CaSettings, apply_ca, ca},
@@ -44,7 +46,13 @@ pub(crate) enum SwarmCommand {
     UnlockKey(UnlockKeyArgs),
     /// Update the swarm
     #[command(arg_required_else_help = true)]
-    Update(Settings),
+    Update {
+        #[command(flatten)]
+        settings: Settings,
+        /// Volume policy of services that set none: "prefer" (default), "follow", "stay" or "any"
+        #[arg(long, value_name = "string")]
+        volume_policy: Option<VolumePolicy>,
+    },
 }
 
 /// Settings of the cluster.
@@ -187,7 +195,7 @@ pub(crate) async fn run(session: &Session, command: SwarmCommand) -> Result {
         }
         SwarmCommand::Unlock => unlock(session).await,
         SwarmCommand::UnlockKey(args) => unlock_key(session, &args).await,
-        SwarmCommand::Update(settings) => update(session, &settings).await,
+        SwarmCommand::Update { settings, volume_policy } => update(session, &settings, volume_policy).await,
     }
 }
 
@@ -333,9 +341,13 @@ async fn join_token(session: &Session, args: &JoinTokenArgs) -> Result {
     print_join_command(session, &node, role).await
 }
 
-async fn update(session: &Session, settings: &Settings) -> Result {
+async fn update(session: &Session, settings: &Settings, volume_policy: Option<VolumePolicy>) -> Result {
     let before = change(&session.api, None, |swarm| {
         apply(&mut swarm.spec, settings, Some(&swarm.tls_info.trust_root));
+        if let Some(policy) = volume_policy {
+            let labels = swarm.spec.labels.get_or_insert_default();
+            labels.insert(options::VOLUMES.to_owned(), policy.to_string());
+        }
     })
     .await?;
     output::line("Swarm updated.")?;

@@ -1,5 +1,8 @@
 //! `shoal volume …`.
 
+mod archive;
+mod cluster;
+
 use clap::{Args, Subcommand};
 use shoal_api_types::wire::{Volume, VolumeCreate};
 
@@ -9,6 +12,7 @@ use crate::{
     opts::{self, ListArgs, ObjectFormat, list},
     output::{self, Columns, Row, human, table},
     prune::PruneFlags,
+    service::node_id,
     session::{Session, for_each_name},
 };
 
@@ -16,6 +20,17 @@ use crate::{
 pub(crate) enum VolumeCommand {
     /// Create a volume
     Create(CreateArgs),
+    /// Write a volume's files to a tar archive
+    Export(archive::ExportArgs),
+    /// Declare the copy on a node to be the volume's current data
+    Home {
+        #[arg(value_name = "VOLUME")]
+        volume: String,
+        #[arg(value_name = "NODE")]
+        node: String,
+    },
+    /// Fill a new or empty volume from a tar archive
+    Import(archive::ImportArgs),
     /// Display detailed information on one or more volumes
     Inspect {
         #[command(flatten)]
@@ -25,7 +40,15 @@ pub(crate) enum VolumeCommand {
     },
     /// List volumes
     #[command(visible_alias = "list", mut_arg("quiet", |arg| arg.help("Only display volume names")))]
-    Ls(ListArgs),
+    Ls {
+        /// List the named volumes of all nodes, with their homes
+        #[arg(long)]
+        cluster: bool,
+        #[command(flatten)]
+        args: ListArgs,
+    },
+    /// Move a volume, and the tasks that use it, to another node
+    Move(cluster::MoveArgs),
     /// Remove unused local volumes
     Prune {
         /// Remove all unused volumes, not just anonymous ones
@@ -33,6 +56,11 @@ pub(crate) enum VolumeCommand {
         all: bool,
         #[command(flatten)]
         flags: PruneFlags,
+    },
+    /// Let the tasks of a volume start without its data; no data is deleted
+    Release {
+        #[arg(required = true, value_name = "VOLUME")]
+        volumes: Vec<String>,
     },
     /// Remove one or more volumes
     #[command(visible_alias = "remove")]
@@ -81,10 +109,22 @@ pub(crate) async fn run(session: &Session, command: VolumeCommand) -> Result {
             };
             output::line(api.create_volume(&request).await?.name)
         }
+        VolumeCommand::Export(args) => archive::export(session, &args).await,
+        VolumeCommand::Import(args) => archive::import(session, &args).await,
         VolumeCommand::Inspect { format, volumes } => {
             inspect::print(&volumes, &format, |volume| api.volume(volume)).await
         }
-        VolumeCommand::Ls(args) => ls(session, &args).await,
+        VolumeCommand::Ls { cluster: true, args } => cluster::ls(session, &args).await,
+        VolumeCommand::Ls { args, .. } => ls(session, &args).await,
+        VolumeCommand::Move(args) => cluster::start_move(session, &args).await,
+        VolumeCommand::Home { volume, node } => {
+            let node = node_id(api, &node).await?;
+            api.set_volume_home(&volume, &node).await?;
+            output::line(volume)
+        }
+        VolumeCommand::Release { volumes } => {
+            for_each_name(&volumes, false, |volume| api.release_volume(volume)).await
+        }
         VolumeCommand::Prune { all, flags } => {
             output::reclaimed(prune(session, all, &flags).await?)
         }

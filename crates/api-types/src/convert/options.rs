@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, fmt::Display, time::Duration};
 
-use shoal_types::spec::ServiceSpec;
+use shoal_types::spec::{ServiceSpec, VolumePolicy};
 
 use super::error::{Result, SpecError};
 
@@ -20,6 +20,11 @@ pub const SCHEDULE_OVERLAP: &str = "shoal.schedule.overlap";
 pub const SCHEDULE_TIMEOUT: &str = "shoal.schedule.timeout";
 pub const SCHEDULE_ZONE: &str = "shoal.schedule.zone";
 
+/// The volume policy of a service. As a label of the swarm, the policy of services that set none.
+pub const VOLUMES: &str = "shoal.volumes";
+/// With `one`, a task starts only after its predecessor is known to have ended.
+pub const WRITERS: &str = "shoal.writers";
+
 /// The labels that are options.
 const KNOWN: &[&str] = &[
     SCHEDULE,
@@ -28,6 +33,8 @@ const KNOWN: &[&str] = &[
     SCHEDULE_TIMEOUT,
     SCHEDULE_ZONE,
     RESTART_MAX_DELAY,
+    VOLUMES,
+    WRITERS,
 ];
 
 pub(super) type Labels = BTreeMap<String, String>;
@@ -36,7 +43,24 @@ pub(super) type Labels = BTreeMap<String, String>;
 pub(super) fn apply(spec: &mut ServiceSpec) -> Result<()> {
     spec.labels.remove(ServiceSpec::RESERVED_LABEL);
     spec.extensions.restart_max_delay = duration(&spec.labels, RESTART_MAX_DELAY)?;
+    spec.extensions.volume_policy = volume_policy(&spec.labels)?;
+    let single_writer = choice(&spec.labels, WRITERS, &[("one", true), ("many", false)])?;
+    spec.extensions.single_writer = single_writer.unwrap_or(false);
     Ok(())
+}
+
+/// Returns whether any of the labels is an option.
+pub fn has_any(labels: &Labels) -> bool {
+    KNOWN.iter().any(|label| labels.contains_key(*label))
+}
+
+/// Parses the volume policy in the labels of a service or of the swarm.
+pub fn volume_policy(labels: &Labels) -> Result<Option<VolumePolicy>> {
+    let parse = |text: &String| {
+        let policy = text.parse::<VolumePolicy>();
+        policy.map_err(|error| invalid(VOLUMES, format!("{error}, not {text:?}")))
+    };
+    labels.get(VOLUMES).map(parse).transpose()
 }
 
 /// Warns about `shoal.*` labels that are not options. They are not errors, because earlier releases accepted any label.

@@ -47,4 +47,9 @@ object! {
     Version {
         index: u64 = "Index";
     }
+
+    /// The labels of any spec.
+    Labelled {
+        labels: Map = "Labels";
+    }
 }

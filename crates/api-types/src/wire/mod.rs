@@ -30,7 +30,7 @@ mod volume;
 mod whole;
 
 pub use self::{
-    common::{Map, Version},
+    common::{Labelled, Map, Version},
     container::*,
     error::*,
     event::*,

@@ -36,6 +36,38 @@ object! {
         warnings: Option<Vec<String>> = "Warnings";
     }
 
+    /// A named volume as the managers know it. Docker lacks this object.
+    SwarmVolume {
+        name: String = "Name";
+        /// `ready`, `moving`, `unavailable`, `missing`, `released` or `unclaimed`.
+        status: String = "Status";
+        /// The node that has the current data.
+        home: Option<VolumeNode> = "Home" omitempty;
+        copies: Vec<VolumeCopy> = "Copies";
+        services: Vec<String> = "Services";
+        moving: Option<VolumeMove> = "Move" omitempty;
+        /// The error of the last move, if it failed.
+        move_error: String = "MoveError" omitempty;
+    }
+
+    VolumeNode {
+        id: String = "ID";
+        hostname: String = "Hostname";
+    }
+
+    /// A volume that a node has last reported.
+    VolumeCopy {
+        node: VolumeNode = "Node";
+        /// `current`, `outdated` (left by a move) or `separate` (other data). Empty if the volume is unclaimed.
+        kind: String = "Kind" omitempty;
+    }
+
+    VolumeMove {
+        to: VolumeNode = "To";
+        /// `queued`, `copying`, `stopping` or `syncing`.
+        phase: String = "Phase";
+    }
+
     VolumesPruned {
         deleted: Option<Vec<String>> = "VolumesDeleted";
         reclaimed: u64 = "SpaceReclaimed";

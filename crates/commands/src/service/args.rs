@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use shoal_api_types::wire::{PlacementPreference, Spread};
+use shoal_types::spec::VolumePolicy;
 
 use super::{schedule::ScheduleFlags, wait::WaitFlags};
 use crate::opts::{
@@ -165,6 +166,12 @@ pub(crate) struct Common {
     /// Working directory inside the container
     #[arg(short, long, value_name = "string")]
     pub(crate) workdir: Option<String>,
+    /// Placement when the node with the volumes is drained or lost: "prefer", "follow", "stay" or "any" (default: the swarm's)
+    #[arg(long, value_name = "string")]
+    pub(crate) volume_policy: Option<VolumePolicy>,
+    /// With "one", a task starts only after its predecessor is known to have ended: "one" or "many" (default)
+    #[arg(long, value_name = "string", value_parser = ["one", "many"], hide_possible_values = true)]
+    pub(crate) writers: Option<String>,
 }
 
 /// The `--update-*` flags.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use shoal_api_types::{
     client::{Client, DataKind},
+    convert::options,
     wire::{
         ContainerSpec, DnsConfig, DriverConfig, EndpointSpec, Global, HealthConfig, Placement,
         Replicated, ReplicatedJob, RestartPolicy, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig,
@@ -168,10 +169,20 @@ fn mode(args: &CreateArgs) -> Result<ServiceMode> {
     }
 }
 
+fn apply_volume_options(labels: &mut BTreeMap<String, String>, common: &Common) {
+    if let Some(policy) = common.volume_policy {
+        labels.insert(options::VOLUMES.to_owned(), policy.to_string());
+    }
+    if let Some(writers) = &common.writers {
+        labels.insert(options::WRITERS.to_owned(), writers.clone());
+    }
+}
+
 /// Applies the flags that mean the same in `create` and `update`. An omitted flag changes nothing.
 pub(super) fn apply_common(spec: &mut ServiceSpec, common: &Common) {
     apply_restart_max_delay(spec, common);
     common.schedule.apply(&mut spec.labels);
+    apply_volume_options(&mut spec.labels, common);
     let container = spec.container_mut();
     assign(
         &mut container.command,
@@ -236,7 +247,7 @@ fn apply_resources(task: &mut TaskSpec, common: &Common) {
 }
 
 fn apply_restart_max_delay(spec: &mut ServiceSpec, common: &Common) {
-    let label = shoal_api_types::convert::options::RESTART_MAX_DELAY;
+    let label = options::RESTART_MAX_DELAY;
     match common.restart_max_delay {
         Some(delay) if delay.0 == 0 => spec.labels.remove(label),
         Some(delay) => spec.labels.insert(label.to_owned(), delay.to_string()),

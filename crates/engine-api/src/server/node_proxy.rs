@@ -1,4 +1,4 @@
-//! Forwards requests about a task's container to the node that runs it.
+//! Forwards requests about a task's container or a volume to the node that has it.
 //!
 //! Every manager knows where a task runs, but only the leader is connected to the agents. A request therefore goes from the
 //! receiving manager to the leader, with the target node in [`ON_NODE`], and from the leader to that node.
@@ -8,12 +8,14 @@ use http::{HeaderMap, StatusCode};
 use shoal_manager::State;
 use shoal_types::{
     ContainerId, NodeId, TaskState,
+    format::FeatureLevel,
     object::{Task, TaskSlot},
 };
 
 use super::{
     backend::Backend,
     error::{ApiError, ApiResult},
+    find,
     proxy::{self, ON_NODE},
 };
 use crate::swarm::{BoxDuplex, Forward, SwarmState};
@@ -47,6 +49,44 @@ pub(super) async fn locate(backend: &Backend, reference: &str) -> Option<Locatio
 /// Like [`locate`], for the container of an exec process.
 pub(super) async fn locate_exec(backend: &Backend, id: &str) -> Option<Location> {
     locate(backend, id.get(..EXEC_ID_PREFIX)?).await
+}
+
+/// Returns the other node that serves a request for the volume `name`: `requested`, or else the volume's home, or else the
+/// node that has it. Returns `None` if this node should serve the request.
+pub(super) async fn locate_volume(backend: &Backend, name: &str, requested: &str) -> ApiResult<Option<NodeId>> {
+    if requested.is_empty() && backend.membership.control().is_none() {
+        return Ok(None);
+    }
+    let state = backend.manager()?.local_state();
+    let node = if !requested.is_empty() {
+        find::node(&state, requested)?
+    } else if let Some(home) = state.volume(name).and_then(|volume| volume.body.home) {
+        state.node(&home).ok_or_else(|| {
+            let message = format!("the home of volume {name} has left the cluster: select a node with --node");
+            ApiError::new(StatusCode::CONFLICT, message)
+        })?
+    } else if state.volume(name).is_none() && backend.engine.inspect_volume(name).await.is_ok() {
+        return Ok(None);
+    } else {
+        let holders: Vec<_> = state.volume_copies(name).map(|(node, _)| node).collect();
+        match holders[..] {
+            [] => return Ok(None),
+            [only] => only,
+            _ => {
+                let message = format!("volume {name} is on several nodes and has no home: select a node with --node");
+                return Err(ApiError::new(StatusCode::CONFLICT, message));
+            }
+        }
+    };
+    if node.id == backend.managed_swarm()?.node {
+        return Ok(None);
+    }
+    if node.description.extensions.feature_level < FeatureLevel::DATA {
+        let hostname = &node.description.hostname;
+        let message = format!("node {hostname} runs a release that cannot export or import volumes: upgrade that node first");
+        return Err(ApiError::new(StatusCode::NOT_IMPLEMENTED, message));
+    }
+    Ok(Some(node.id))
 }
 
 /// Finds a task's container by name, `SERVICE.SLOT`, ID or ID prefix. Prefers the running task of a slot, then the newest.

@@ -16,6 +16,8 @@ pub(super) enum Scope {
     Container,
     /// The node that runs the exec process named by `{id}`.
     ExecProcess,
+    /// The node that has the volume named by `{name}`, or the node in the query parameter `node`.
+    Volume,
     /// The leader. Without a quorum, any manager serves reads from its own copy of the state.
     Cluster,
     /// The leader, even for reads: only the leader is connected to the agents.

@@ -19,7 +19,8 @@ use super::{
     backend::Backend,
     error::{ApiError, ApiResult},
     leader_proxy::{self, LeaderRequest},
-    node_proxy, proxy, query,
+    node_proxy, proxy,
+    query::{self, Query},
     route::{Route, Scope},
 };
 
@@ -109,6 +110,14 @@ async fn serve_client(
                 return node_proxy::forward(backend, node, request).await;
             }
         }
+        Scope::Volume => {
+            let name = segment(route, &request, "{name}");
+            let query = Query::parse(request.uri().query().unwrap_or_default());
+            let node = node_proxy::locate_volume(backend, &name, query.text("node")).await?;
+            if let Some(node) = node {
+                return node_proxy::forward(backend, node, request).await;
+            }
+        }
         Scope::Cluster | Scope::Leader => {
             return LeaderRequest::read(backend, route, request)
                 .await?
@@ -131,7 +140,7 @@ async fn serve_manager(backend: &Backend, route: &Route, request: Request) -> Ap
         return node_proxy::send_to_node(backend, node, request).await;
     }
     Ok(match route.scope {
-        Scope::Node | Scope::Container | Scope::ExecProcess => {
+        Scope::Node | Scope::Container | Scope::ExecProcess | Scope::Volume => {
             route.handler.call(backend, request).await
         }
         Scope::Cluster | Scope::Leader | Scope::NodeAndCluster(_) => {
@@ -154,6 +163,13 @@ async fn locate(backend: &Backend, route: &Route, request: &mut Request) -> Opti
     *id = location.container.as_str();
     *request.uri_mut() = proxy::with_path(request.uri(), &segments.join("/"));
     Some(location.node)
+}
+
+/// Returns the decoded segment of the request's path that matches `parameter`.
+fn segment(route: &Route, request: &Request, parameter: &str) -> String {
+    let mut pairs = route.path.split('/').zip(request.uri().path().split('/'));
+    let found = pairs.find(|(part, _)| *part == parameter);
+    found.map_or_else(String::new, |(_, value)| query::of_path(value))
 }
 
 /// If the request matches a route with `{*name}`, returns its path with the slashes in the name escaped. axum supports

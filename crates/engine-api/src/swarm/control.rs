@@ -70,6 +70,13 @@ pub trait Control: Send + Sync + 'static {
     ) -> BoxFuture<'_, ControlResult<()>>;
     fn remove_node(&self, id: NodeId, force: bool) -> BoxFuture<'_, ControlResult<()>>;
 
+    /// Starts moving a volume, and the volumes that are used together with it, to the node `to`.
+    fn move_volume(&self, name: String, to: NodeId) -> BoxFuture<'_, ControlResult<()>>;
+    /// Declares the copy on the node `home` to be the current data.
+    fn set_volume_home(&self, name: String, home: NodeId) -> BoxFuture<'_, ControlResult<()>>;
+    /// Lets tasks start without the volume's data.
+    fn release_volume(&self, name: String) -> BoxFuture<'_, ControlResult<()>>;
+
     fn create_network(&self, spec: NetworkSpec) -> BoxFuture<'_, ControlResult<NetworkId>>;
     fn remove_network(&self, id: NetworkId) -> BoxFuture<'_, ControlResult<()>>;
 

@@ -117,6 +117,18 @@ impl Control for Manager {
         done(Self::remove_node(self, id, force))
     }
 
+    fn move_volume(&self, name: String, to: NodeId) -> BoxFuture<'_, ControlResult<()>> {
+        done(async move { Self::move_volume(self, &name, to).await })
+    }
+
+    fn set_volume_home(&self, name: String, home: NodeId) -> BoxFuture<'_, ControlResult<()>> {
+        done(async move { Self::set_volume_home(self, &name, home).await })
+    }
+
+    fn release_volume(&self, name: String) -> BoxFuture<'_, ControlResult<()>> {
+        done(async move { Self::release_volume(self, &name).await })
+    }
+
     fn create_network(&self, spec: NetworkSpec) -> BoxFuture<'_, ControlResult<NetworkId>> {
         Box::pin(Self::create_network(self, spec))
     }

@@ -375,6 +375,7 @@ impl Control for MemoryCluster {
             cluster.trust.certificate_life = settings.certificate_life;
             cluster.heartbeat_period = settings.heartbeat_period;
             cluster.snapshots = settings.snapshots;
+            cluster.extensions.volume_policy = settings.volume_policy;
             let known = cluster.unlock_key.unwrap_or_else(|| UnlockKey(random()));
             cluster.unlock_key = settings.autolock.then_some(known);
             self.apply(vec![Change::UpdateCluster {
@@ -484,6 +485,20 @@ impl Control for MemoryCluster {
             self.apply(vec![Change::RemoveNode { id }]).map(drop)
         }
         .boxed()
+    }
+
+    fn move_volume(&self, name: String, _: NodeId) -> BoxFuture<'_, ControlResult<()>> {
+        self.release_volume(name)
+    }
+
+    fn set_volume_home(&self, name: String, _: NodeId) -> BoxFuture<'_, ControlResult<()>> {
+        self.release_volume(name)
+    }
+
+    /// No task of this cluster claims a volume.
+    fn release_volume(&self, reference: String) -> BoxFuture<'_, ControlResult<()>> {
+        let kind = shoal_types::object::Kind::Volume;
+        async move { Err(ControlError::NotFound { kind, reference }) }.boxed()
     }
 
     fn create_network(&self, spec: NetworkSpec) -> BoxFuture<'_, ControlResult<NetworkId>> {

@@ -7,6 +7,7 @@ use shoal_raft_store::{Applied, Change};
 use shoal_types::{
     Version,
     object::{Cluster, SnapshotSettings, Trust, UnlockKey},
+    spec::VolumePolicy,
 };
 
 use super::{error::ControlError, handle::Control};
@@ -29,6 +30,8 @@ pub struct ClusterSettings {
     pub snapshots: SnapshotSettings,
     /// Managers ask for a key after a restart.
     pub autolock: bool,
+    /// The volume policy of services that set none.
+    pub volume_policy: Option<VolumePolicy>,
 }
 
 /// Selects the secrets to rotate.
@@ -50,7 +53,7 @@ impl Control {
     ) -> Result<Applied, ControlError> {
         let state = self.basis().await?;
         let cluster = state.cluster().ok_or(ControlError::NoCluster)?;
-        let cluster = Cluster {
+        let mut cluster = Cluster {
             labels: settings.labels,
             task_history_limit: settings.task_history_limit,
             heartbeat_period: settings.heartbeat_period,
@@ -64,6 +67,7 @@ impl Control {
             },
             ..(**cluster).clone()
         };
+        cluster.extensions.volume_policy = settings.volume_policy;
         let cluster = Box::new(cluster);
         self.propose(Change::UpdateCluster { version, cluster })
             .await

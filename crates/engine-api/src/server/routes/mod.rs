@@ -3,6 +3,7 @@
 mod build;
 mod containers;
 mod dry_run;
+mod feature_gate;
 pub(super) mod images;
 mod named;
 mod networks;
@@ -11,6 +12,7 @@ mod secrets;
 mod services;
 mod swarm;
 mod swarm_input;
+mod swarm_volumes;
 mod system;
 pub(super) mod table;
 mod tasks;

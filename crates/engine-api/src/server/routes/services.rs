@@ -5,11 +5,12 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use http::{HeaderMap, StatusCode};
-use shoal_manager::State as Cluster;
+use shoal_manager::{State as Cluster, claimable_volumes};
 use shoal_types::{
     NetworkId, TaskState,
+    format::FeatureLevel,
     object::{NodeState, Service},
-    spec::{Availability, ServiceMode, Zone},
+    spec::{Availability, ServiceMode, ServiceSpec, Zone},
 };
 
 use super::images::cluster::set_origin;
@@ -138,18 +139,36 @@ pub(crate) async fn create(
 ) -> ApiResult<Response> {
     let manager = backend.manager()?;
     let state = manager.basis().await?;
-    let warnings = convert::service_warnings(&spec);
+    let mut warnings = convert::service_warnings(&spec);
     let mut spec = convert::service_spec(spec, registry_auth(&headers), &Resolve(&state))?;
     if spec.name.is_empty() {
         spec.name = names::random();
     }
     set_origin(&state, &headers, None, &mut spec);
+    if let Some(warning) = volume_warning(&state, &spec) {
+        warnings.get_or_insert_default().push(warning);
+    }
     let id = manager.create_service(spec).await?;
     let created = wire::ServiceCreated {
         id: id.to_string(),
         warnings,
     };
     Ok((StatusCode::CREATED, Json(created)).into_response())
+}
+
+/// Warns that a service can start without its data, unless the user has chosen a volume policy.
+fn volume_warning(state: &Cluster, spec: &ServiceSpec) -> Option<String> {
+    let default = state.cluster()?.extensions.volume_policy;
+    let is_chosen = spec.extensions.volume_policy.or(default).is_some();
+    if is_chosen || state.nodes().nth(1).is_none() || !state.supports(FeatureLevel::DATA) {
+        return None;
+    }
+    let volume = claimable_volumes(spec).into_iter().next()?;
+    Some(format!(
+        "if the node that has the volume {volume} is lost, service {} starts on another node with an empty volume. To wait \
+         for the data instead, set the service label shoal.volumes=follow",
+        spec.name
+    ))
 }
 
 pub(crate) async fn update(

@@ -37,6 +37,10 @@ fn invalid_field(field: &str, why: impl std::fmt::Display) -> ApiError {
 
 pub(super) fn init_request(request: wire::InitRequest) -> ApiResult<InitRequest> {
     let settings = settings(&request.spec)?;
+    if settings.volume_policy.is_some() {
+        let why = "the label shoal.volumes cannot be set when a swarm is created: set it with a swarm update";
+        return Err(invalid_field("Spec.Labels", why));
+    }
     let data_path_port = match request.data_path_port {
         0 => DATA_PATH_PORT,
         port @ 1024..=49151 => port,
@@ -238,8 +242,10 @@ pub(super) fn settings(spec: &wire::SwarmSpec) -> ApiResult<ClusterSettings> {
             return Err(ApiError::not_yet(&format!("changing {field}")));
         }
     }
+    let labels = spec.labels.clone().unwrap_or_default();
     Ok(ClusterSettings {
-        labels: spec.labels.clone().unwrap_or_default(),
+        volume_policy: convert::options::volume_policy(&labels)?,
+        labels,
         task_history_limit: spec
             .orchestration
             .task_history_retention_limit

@@ -6,9 +6,9 @@ use shoal_types::object::kind;
 use super::{
     build,
     containers::{self, exec, files, inspect, lifecycle, stats, streams, websocket},
-    dry_run,
+    dry_run, feature_gate,
     images::{self, cluster, transfer},
-    named, networks, nodes, services, swarm, system, tasks, volumes,
+    named, networks, nodes, services, swarm, swarm_volumes, system, tasks, volumes,
 };
 use crate::server::{
     auth::Permission::{Admin, Deploy, Exec, Inspect, Read},
@@ -17,7 +17,7 @@ use crate::server::{
     events, logs,
     route::{
         Handler, Route,
-        Scope::{self, Cluster, Container, ExecProcess, Leader, Node, NodeAndCluster},
+        Scope::{self, Cluster, Container, ExecProcess, Leader, Node, NodeAndCluster, Volume},
     },
 };
 
@@ -103,6 +103,8 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         GET    "/volumes/{name}"                  Node,        Inspect => volumes::inspect;
         DELETE "/volumes/{name}"                  Node,        Admin   => volumes::remove;
         PUT    "/volumes/{name}"                  Node,        Admin   => unsupported("updating volumes");
+        GET    "/volumes/{name}/export"           Volume,      Admin   => volumes::export;
+        POST   "/volumes/{name}/import"           Volume,      Admin   => volumes::import;
 
         GET    "/networks"                both(networks::node::list),    Inspect => networks::swarm::list;
         GET    "/networks/"               both(networks::node::list),    Inspect => networks::swarm::list;
@@ -124,8 +126,14 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         POST   "/swarm/unlock"                    Node,        Admin   => swarm::unlock;
         GET    "/swarm"                           Cluster,     Admin   => swarm::inspect;
         GET    "/swarm/unlockkey"                 Cluster,     Admin   => swarm::unlock_key;
-        POST   "/swarm/update"                    Cluster,     Admin   => swarm::update;
+        POST   "/swarm/update"             both(feature_gate::options), Admin   => swarm::update;
         POST   "/swarm/check"                     Cluster,     Deploy  => dry_run::check;
+
+        GET    "/swarm/volumes"                both(feature_gate::data), Inspect => swarm_volumes::list;
+        GET    "/swarm/volumes/{name}"         Leader,                   Inspect => swarm_volumes::inspect;
+        POST   "/swarm/volumes/{name}/move"    both(feature_gate::data), Admin   => swarm_volumes::start_move;
+        POST   "/swarm/volumes/{name}/home"    both(feature_gate::data), Admin   => swarm_volumes::set_home;
+        POST   "/swarm/volumes/{name}/release" both(feature_gate::data), Admin   => swarm_volumes::release;
 
         GET    "/nodes"                           Cluster,     Inspect => nodes::list;
         GET    "/nodes/{id}"                      Cluster,     Inspect => nodes::inspect;
@@ -137,7 +145,7 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         GET    "/services/{id}"                   Cluster,     Inspect => services::inspect;
         DELETE "/services/{id}"                   Cluster,     Deploy  => services::remove;
         POST   "/services/{id}/update"  both(cluster::forward_spec), Deploy  => services::update;
-        POST   "/services/{id}/run"               Cluster,     Deploy  => services::run;
+        POST   "/services/{id}/run"     both(feature_gate::data),    Deploy  => services::run;
         GET    "/services/{id}/logs"              Leader,      Read    => logs::service;
 
         GET    "/tasks"                           Cluster,     Inspect => tasks::list;

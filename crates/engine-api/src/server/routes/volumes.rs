@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use axum::{
+    body::Body,
     extract::Path,
     response::{IntoResponse, Response},
 };
-use http::StatusCode;
+use http::{StatusCode, header};
 use shoal_api_types::convert::signed;
 use shoal_engine::{
     EngineError, Selection,
@@ -17,7 +18,7 @@ use shoal_types::ContainerId;
 use crate::{
     server::{
         backend::Backend,
-        body::Json,
+        body::{Json, reader},
         error::{ApiError, ApiResult},
         filters::matches,
         query::Query,
@@ -110,6 +111,29 @@ pub(crate) async fn remove(
         }
     }
     Ok(StatusCode::NO_CONTENT)
+}
+
+/// An error aborts the connection, so that the client can tell that the archive is truncated.
+pub(crate) async fn export(
+    backend: Backend,
+    Path(name): Path<String>,
+    query: Query,
+) -> ApiResult<Response> {
+    let archive = backend.engine.export_volume(&name, query.flag("pause")).await;
+    let body = Body::from_stream(archive.map_err(|error| about(&name, error))?);
+    Ok(([(header::CONTENT_TYPE, "application/x-tar")], body).into_response())
+}
+
+pub(crate) async fn import(
+    backend: Backend,
+    Path(name): Path<String>,
+    body: Body,
+) -> ApiResult<Json<wire::Volume>> {
+    let volume = backend.engine.import_volume(&name, reader(body)).await?;
+    if volume.is_new {
+        note(&backend, "create", &name);
+    }
+    Ok(Json(shown(volume)))
 }
 
 fn note(backend: &Backend, action: &str, name: &str) {

@@ -30,6 +30,7 @@ use crate::{
         leader_proxy::LeaderRequest,
         node_proxy,
         query::Query,
+        routes::feature_gate,
     },
     wire::{self, json},
 };
@@ -100,6 +101,7 @@ pub(crate) async fn forward_spec(
     backend: Backend,
     Extension(mut leader): Extension<LeaderRequest>,
 ) -> ApiResult<Response> {
+    feature_gate::check_options(&backend, leader.body())?;
     // The leader reports an invalid body.
     let spec = json::from_slice::<wire::ServiceSpec>(leader.body());
     let has_image = spec.is_ok_and(|spec| {

@@ -1,0 +1,84 @@
+//! `shoal volume export` and `shoal volume import`.
+
+use std::{
+    io::IsTerminal,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use clap::Args;
+use shoal_api_types::{client::{Client, Filters}, wire::SwarmVolume};
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    error::{CliError, Result},
+    image,
+    output::{self, progress::POLL},
+    session::Session,
+};
+
+/// How long an import waits for the node to report the volume to the managers.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Args)]
+pub(crate) struct ExportArgs {
+    /// Export the copy on this node (default: the volume's home, or else the node that has it)
+    #[arg(long, value_name = "string")]
+    node: Option<String>,
+    /// Write to a file, instead of STDOUT
+    #[arg(short, long, value_name = "string")]
+    output: Option<PathBuf>,
+    /// Pause the containers that write to the volume during the export
+    #[arg(long)]
+    pause: bool,
+    #[arg(value_name = "VOLUME")]
+    volume: String,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ImportArgs {
+    /// Read from a file, instead of STDIN
+    #[arg(short, long, value_name = "string")]
+    input: Option<PathBuf>,
+    /// Import on this node (default: the node that has the volume, or else this node)
+    #[arg(long, value_name = "string")]
+    node: Option<String>,
+    #[arg(value_name = "VOLUME")]
+    volume: String,
+}
+
+pub(super) async fn export(session: &Session, args: &ExportArgs) -> Result {
+    image::check_archive(args.output.as_deref())?;
+    let call = session.api.export_volume(&args.volume, args.pause);
+    let archive = call.query("node", args.node.as_deref().unwrap_or_default()).await?;
+    image::write_archive(archive, args.output.as_deref()).await
+}
+
+pub(super) async fn import(session: &Session, args: &ImportArgs) -> Result {
+    if args.input.is_none() && std::io::stdin().is_terminal() {
+        return Err(CliError::message(
+            "no archive to import: use --input, or redirect standard input",
+        ));
+    }
+    let path = args.input.as_deref().unwrap_or(Path::new(image::STDIN));
+    let archive = image::open(path).await?;
+    let call = session.api.import_volume(&args.volume).tar(archive);
+    call.query("node", args.node.as_deref().unwrap_or_default()).await?;
+    if timeout(REPORT_TIMEOUT, wait_until_reported(&session.api, &args.volume)).await.is_err() {
+        output::note("WARNING: the managers do not list the volume yet; check \"shoal volume ls --cluster\" before a service uses it");
+    }
+    output::line(&args.volume)
+}
+
+/// Waits until the managers know the volume. Before that, they could place its first task on another node.
+///
+/// Returns at once if the daemon cannot list the cluster's volumes, as on a worker.
+async fn wait_until_reported(api: &Client, name: &str) {
+    let filters = Filters::default().with("name", name);
+    let is_reported = |volume: &SwarmVolume| volume.name == name && !volume.copies.is_empty();
+    while let Ok(volumes) = api.swarm_volumes(&filters).await
+        && !volumes.iter().any(is_reported)
+    {
+        sleep(POLL).await;
+    }
+}

@@ -1,0 +1,123 @@
+//! The volumes of the whole cluster, and their homes. Docker lacks these endpoints.
+
+use std::collections::BTreeSet;
+
+use axum::extract::Path;
+use shoal_manager::State;
+use shoal_types::{
+    NodeId,
+    object::{NodeState, VolumeState},
+};
+
+use crate::{
+    server::{
+        backend::Backend,
+        body::Json,
+        error::{ApiError, ApiResult},
+        filters::matches,
+        find,
+        query::Query,
+    },
+    wire,
+};
+
+/// Lists the claimed volumes, and the named volumes that nodes report.
+pub(crate) async fn list(backend: Backend, query: Query) -> ApiResult<Json<Vec<wire::SwarmVolume>>> {
+    let manager = backend.manager()?;
+    let filters = query.filters(&["name"])?;
+    let state = manager.state().await?;
+    let reported = state.nodes().flat_map(|node| node.description.extensions.volumes.keys());
+    let claimed = state.volumes().map(|volume| &volume.name);
+    let names: BTreeSet<&String> = claimed.chain(reported).collect();
+    let wanted = names.into_iter().filter(|name| filters.any("name", |pattern| matches(pattern, name)));
+    Ok(Json(wanted.map(|name| show(&state, name)).collect()))
+}
+
+pub(crate) async fn inspect(backend: Backend, Path(name): Path<String>) -> ApiResult<Json<wire::SwarmVolume>> {
+    let state = backend.manager()?.state().await?;
+    if state.volume(&name).is_none() && state.volume_copies(&name).next().is_none() {
+        return Err(ApiError::not_found("volume", &name));
+    }
+    Ok(Json(show(&state, &name)))
+}
+
+/// Starts a move, and returns without waiting for it.
+pub(crate) async fn start_move(backend: Backend, Path(name): Path<String>, query: Query) -> ApiResult<()> {
+    let manager = backend.manager()?;
+    let state = manager.basis().await?;
+    Ok(manager.move_volume(name, target(&state, &query)?).await?)
+}
+
+pub(crate) async fn set_home(backend: Backend, Path(name): Path<String>, query: Query) -> ApiResult<()> {
+    let manager = backend.manager()?;
+    let state = manager.basis().await?;
+    Ok(manager.set_volume_home(name, target(&state, &query)?).await?)
+}
+
+pub(crate) async fn release(backend: Backend, Path(name): Path<String>) -> ApiResult<()> {
+    let manager = backend.manager()?;
+    Ok(manager.release_volume(name).await?)
+}
+
+fn target(state: &State, query: &Query) -> ApiResult<NodeId> {
+    match query.text("node") {
+        "" => Err(ApiError::bad_request("the parameter node is required").with_field("node")),
+        reference => Ok(find::node(state, reference)?.id),
+    }
+}
+
+fn show(state: &State, name: &str) -> wire::SwarmVolume {
+    let claim = state.volume(name).map(|volume| &volume.body);
+    let node = |id: NodeId| wire::VolumeNode {
+        id: id.to_string(),
+        hostname: state.node(&id).map_or_else(|| id.to_string(), |node| node.description.hostname.clone()),
+    };
+    let copies = state.volume_copies(name).map(|(holder, copy)| wire::VolumeCopy {
+        node: node(holder.id),
+        kind: claim.map_or("", |claim| copy_kind(claim, holder.id, copy.epoch)).to_owned(),
+    });
+    let mut shown = wire::SwarmVolume {
+        name: name.to_owned(),
+        status: claim.map_or("unclaimed", |claim| status(state, name, claim)).to_owned(),
+        copies: copies.collect(),
+        ..wire::SwarmVolume::default()
+    };
+    if let Some(claim) = claim {
+        let users = claim.users.keys().filter(|user| state.service_named(user).is_some());
+        shown.services = users.cloned().collect();
+        shown.home = claim.home.map(node);
+        shown.moving = claim.moving.map(|moving| wire::VolumeMove {
+            to: node(moving.to),
+            phase: moving.phase.as_str().to_owned(),
+        });
+        shown.move_error = claim.failure.as_ref().map(|failure| failure.message.clone()).unwrap_or_default();
+    }
+    shown
+}
+
+fn copy_kind(claim: &VolumeState, node: NodeId, epoch: u64) -> &'static str {
+    let is_home = claim.home == Some(node) && (epoch == claim.epoch || !claim.has_data);
+    if is_home || claim.moving.is_some_and(|moving| moving.epoch == epoch) {
+        "current"
+    } else if claim.supersedes(epoch) {
+        "outdated"
+    } else {
+        "separate"
+    }
+}
+
+fn status(state: &State, name: &str, claim: &VolumeState) -> &'static str {
+    let Some(home) = claim.home else {
+        return "released";
+    };
+    let Some(home) = state.node(&home).filter(|node| node.status.state != NodeState::Down) else {
+        return "unavailable";
+    };
+    if claim.moving.is_some() {
+        "moving"
+    } else if claim.has_data && !home.description.extensions.volumes.contains_key(name) {
+        "missing"
+    } else {
+        "ready"
+    }
+}

@@ -120,7 +120,7 @@ impl Load {
     }
 }
 
-fn netns(of: &impl AsRef<Network>) -> File {
+pub(crate) fn netns(of: &impl AsRef<Network>) -> File {
     let name = of.as_ref().name();
     File::open(format!("/run/netns/{name}")).expect("a network")
 }

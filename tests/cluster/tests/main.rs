@@ -72,6 +72,8 @@ mod sessions;
 mod slow_disk;
 mod stack;
 mod stack_checks;
+mod state;
+mod state_slow;
 mod surroundings;
 mod survival;
 mod swarm_options;

@@ -431,6 +431,8 @@ fn what_the_manual_mentions_exists() {
         "docs/operations.md",
         "docs/schedules.md",
         "docs/services.md",
+        // By `state`.
+        "docs/state.md",
         "docs/troubleshooting.md",
         "docs/tutorial.md",
         // By `upgrade`, too.

@@ -9,7 +9,7 @@ use std::{
 
 use cluster_tests::{
     Cluster, Host, Load, NodeLine, binary,
-    line::{load_busybox, shoal},
+    line::{contains_all, load_busybox, shoal, try_shoal},
     start_time, wait_for,
 };
 
@@ -183,4 +183,43 @@ fn a_container_of_the_last_release_runs_through_an_upgrade() {
     host.set_binary(&binary());
     host.start();
     container.is_managed_by_the_new_build(&host);
+}
+
+#[test]
+#[ignore = "needs SHOAL_RELEASES"]
+fn volume_features_are_refused_with_the_name_of_a_node_of_an_older_release() {
+    let programs = tempfile::tempdir().unwrap();
+    let released = last_release(programs.path());
+    // The old node leads, so it would accept the labels and ignore them.
+    let mut cluster = Cluster::with_hosts(2, |i, mut host| {
+        if i == 0 {
+            host.set_binary(&released);
+        }
+        Ok(host)
+    });
+    cluster.form(2);
+    let host = cluster.host(1);
+    shoal(host, "service create --detach --name app --mount source=data,target=/data shoal/hello");
+    cluster.wait_running(1, "app", 1);
+    for line in [
+        "service create --detach --volume-policy follow shoal/hello",
+        "service update --detach --writers one app",
+        "swarm update --volume-policy follow",
+        "volume ls --cluster",
+        "volume move data node2",
+        "volume home data node2",
+        "volume release data",
+        "volume export --node node1 data",
+    ] {
+        let error = try_shoal(host, line).refusal(line);
+        contains_all(&error, &["node node1", "upgrade that node first"]);
+    }
+
+    cluster.is_upgraded();
+    let old = cluster.host_mut(0);
+    old.stop_daemon();
+    old.set_binary(&binary());
+    old.start();
+    let update = || try_shoal(cluster.host(1), "swarm update --volume-policy follow");
+    wait_for("the policy to be accepted", update, |output| output.status.success());
 }

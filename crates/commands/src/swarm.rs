@@ -195,7 +195,10 @@ pub(crate) async fn run(session: &Session, command: SwarmCommand) -> Result {
         }
         SwarmCommand::Unlock => unlock(session).await,
         SwarmCommand::UnlockKey(args) => unlock_key(session, &args).await,
-        SwarmCommand::Update { settings, volume_policy } => update(session, &settings, volume_policy).await,
+        SwarmCommand::Update {
+            settings,
+            volume_policy,
+        } => update(session, &settings, volume_policy).await,
     }
 }
 
@@ -341,7 +344,11 @@ async fn join_token(session: &Session, args: &JoinTokenArgs) -> Result {
     print_join_command(session, &node, role).await
 }
 
-async fn update(session: &Session, settings: &Settings, volume_policy: Option<VolumePolicy>) -> Result {
+async fn update(
+    session: &Session,
+    settings: &Settings,
+    volume_policy: Option<VolumePolicy>,
+) -> Result {
     let before = change(&session.api, None, |swarm| {
         apply(&mut swarm.spec, settings, Some(&swarm.tls_info.trust_root));
         if let Some(policy) = volume_policy {

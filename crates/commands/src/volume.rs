@@ -114,7 +114,10 @@ pub(crate) async fn run(session: &Session, command: VolumeCommand) -> Result {
         VolumeCommand::Inspect { format, volumes } => {
             inspect::print(&volumes, &format, |volume| api.volume(volume)).await
         }
-        VolumeCommand::Ls { cluster: true, args } => cluster::ls(session, &args).await,
+        VolumeCommand::Ls {
+            cluster: true,
+            args,
+        } => cluster::ls(session, &args).await,
         VolumeCommand::Ls { args, .. } => ls(session, &args).await,
         VolumeCommand::Move(args) => cluster::start_move(session, &args).await,
         VolumeCommand::Home { volume, node } => {

@@ -60,7 +60,9 @@ impl Inserts {
         let wanted = self.committed() + 20;
         let look = || (self.committed(), self.0.loss.get());
         let what = format!("{wanted} committed rows after {after}");
-        let (_, loss) = wait_for(&what, look, |(rows, loss)| *rows >= wanted || loss.is_some());
+        let (_, loss) = wait_for(&what, look, |(rows, loss)| {
+            *rows >= wanted || loss.is_some()
+        });
         assert_eq!(loss, None, "after {after}");
     }
 }
@@ -74,7 +76,8 @@ impl Progress {
         };
         // An earlier attempt may have been committed without an acknowledgement.
         let id = committed + 1;
-        let sql = format!("insert into orders values ({id}, repeat('x', 500)) on conflict do nothing");
+        let sql =
+            format!("insert into orders values ({id}, repeat('x', 500)) on conflict do nothing");
         query(&mut stream, &sql)?;
         self.committed.store(id, Ordering::SeqCst);
         Ok(stream)
@@ -83,12 +86,20 @@ impl Progress {
     fn connect(&self, server: SocketAddr, committed: u64) -> io::Result<TcpStream> {
         let mut stream = TcpStream::connect_timeout(&server, TIMEOUT)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
-        exchange(&mut stream, b"", &[&PROTOCOL_3[..], b"user\0postgres\0\0"].concat())?;
-        query(&mut stream, "create table if not exists orders (id bigint primary key, note text)")?;
+        exchange(
+            &mut stream,
+            b"",
+            &[&PROTOCOL_3[..], b"user\0postgres\0\0"].concat(),
+        )?;
+        query(
+            &mut stream,
+            "create table if not exists orders (id bigint primary key, note text)",
+        )?;
         let sql = format!("select count(*) from orders where id <= {committed}");
         let found = query(&mut stream, &sql)?;
         if found != committed.to_string() {
-            self.loss.get_or_init(|| format!("{committed} rows were committed, but {found} exist"));
+            self.loss
+                .get_or_init(|| format!("{committed} rows were committed, but {found} exist"));
         }
         Ok(stream)
     }
@@ -111,7 +122,11 @@ fn exchange(stream: &mut TcpStream, kind: &[u8], body: &[u8]) -> io::Result<Stri
         stream.read_exact(&mut body)?;
         match kind {
             b'Z' => return Ok(value),
-            b'E' => return Err(io::Error::other(String::from_utf8_lossy(&body).into_owned())),
+            b'E' => {
+                return Err(io::Error::other(
+                    String::from_utf8_lossy(&body).into_owned(),
+                ));
+            }
             // The value follows the number of columns and its own length.
             b'D' => value = String::from_utf8_lossy(&body[6..]).into_owned(),
             _ => {}

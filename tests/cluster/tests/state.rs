@@ -68,8 +68,17 @@ impl Database {
         shoal(host, &update);
         let servers = (0..3).map(|i| SocketAddr::from((cluster.addr(i), 5432)));
         let inserts = Inserts::start(cluster.client(), servers.collect());
-        let database = Self { inserts, cluster, ledger, page };
-        wait_for("the update", || database.starts(), |starts| !starts.is_empty());
+        let database = Self {
+            inserts,
+            cluster,
+            ledger,
+            page,
+        };
+        wait_for(
+            "the update",
+            || database.starts(),
+            |starts| !starts.is_empty(),
+        );
         database.check("the first update");
         database
     }
@@ -86,13 +95,20 @@ impl Database {
         self.inserts.wait_for_progress(after);
         let starts = self.starts();
         let is_current = starts[0] > 0 && starts.is_sorted_by(|a, b| a < b);
-        assert!(is_current, "a start on an empty or outdated volume after {after}: {starts:?}");
+        assert!(
+            is_current,
+            "a start on an empty or outdated volume after {after}: {starts:?}"
+        );
     }
 
     /// Returns a column of `volume ls --cluster`; empty while the host has no leader.
     pub(crate) fn column(&self, via: usize, volume: &str, column: &str) -> String {
-        let list = format!("volume ls --cluster --filter name=^{volume}$ --format {{{{.{column}}}}}");
-        try_shoal(self.cluster.host(via), &list).stdout.trim().to_owned()
+        let list =
+            format!("volume ls --cluster --filter name=^{volume}$ --format {{{{.{column}}}}}");
+        try_shoal(self.cluster.host(via), &list)
+            .stdout
+            .trim()
+            .to_owned()
     }
 
     #[track_caller]
@@ -113,19 +129,28 @@ impl Database {
     pub(crate) fn restarted_by(&self, what: &str, action: impl FnOnce()) {
         let before = self.starts().len();
         action();
-        wait_for(&format!("a start after {what}"), || self.starts(), |starts| starts.len() > before);
+        wait_for(
+            &format!("a start after {what}"),
+            || self.starts(),
+            |starts| starts.len() > before,
+        );
         self.check(what);
     }
 
     pub(crate) fn update(&self, round: usize) {
         let home = self.home();
-        let update = format!("service update --detach --update-order start-first --env-add ROUND={round} db");
+        let update = format!(
+            "service update --detach --update-order start-first --env-add ROUND={round} db"
+        );
         self.restarted_by("an update", || drop(shoal(self.cluster.host(0), &update)));
         assert_eq!(self.home(), home);
     }
 
     pub(crate) fn set_availability(&self, node: usize, availability: &str) {
-        let update = format!("node update --availability {availability} {}", Cluster::hostname(node));
+        let update = format!(
+            "node update --availability {availability} {}",
+            Cluster::hostname(node)
+        );
         shoal(self.cluster.host(0), &update);
     }
 
@@ -144,7 +169,9 @@ impl Database {
     /// Counts the orders up to `last`.
     fn count_orders(&self, database: &str, last: u64) -> u64 {
         let sql = format!("select count(*) from orders where id <= {last}");
-        let psql = ["exec", "db.1", "psql", "-U", "postgres", "-d", database, "-Atc", &sql];
+        let psql = [
+            "exec", "db.1", "psql", "-U", "postgres", "-d", database, "-Atc", &sql,
+        ];
         let look = || self.cluster.host(0).try_shoal(&psql);
         let output = wait_for("a query", look, |output| output.status.success());
         output.stdout.trim().parse().unwrap()
@@ -155,7 +182,15 @@ fn import_postgres(cluster: &Cluster) {
     let tar = postgres_tar(cluster.host(0).dir());
     let command = format!("CMD {}", json!(["sh", "-c", POSTGRES]));
     let env = "ENV PGDATA=/var/lib/postgresql/data PATH=/usr/lib/postgresql/15/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-    let import = ["import", "--change", env, "--change", &command, tar.to_str().unwrap(), "postgres:15"];
+    let import = [
+        "import",
+        "--change",
+        env,
+        "--change",
+        &command,
+        tar.to_str().unwrap(),
+        "postgres:15",
+    ];
     thread::scope(|scope| {
         for host in cluster.hosts() {
             scope.spawn(|| host.shoal(&import));
@@ -167,11 +202,22 @@ fn import_postgres(cluster: &Cluster) {
 /// Copies the image `programs` without its largest parts that PostgreSQL does not need.
 fn postgres_tar(directory: &Path) -> PathBuf {
     let path = directory.join("postgres.tar");
-    let unneeded = ["./usr/lib/jvm", "./usr/share/perl", "./usr/share/i18n", "./usr/lib/*/gconv"];
+    let unneeded = [
+        "./usr/lib/jvm",
+        "./usr/share/perl",
+        "./usr/share/i18n",
+        "./usr/lib/*/gconv",
+    ];
     let mut tar = Command::new("tar");
-    tar.args(["--delete", "--wildcards", "-f", "-"]).args(unneeded);
+    tar.args(["--delete", "--wildcards", "-f", "-"])
+        .args(unneeded);
     tar.stdin(File::open(debian_tar("programs").unwrap()).unwrap());
-    assert!(tar.stdout(File::create(&path).unwrap()).status().unwrap().success());
+    assert!(
+        tar.stdout(File::create(&path).unwrap())
+            .status()
+            .unwrap()
+            .success()
+    );
     path
 }
 
@@ -189,7 +235,11 @@ fn postgresql_keeps_its_rows_through_an_update_a_drain_and_a_restore() {
     // The restored database lacks the later rows, so the load's own checks end here.
     let starts = database.starts().len();
     database.run_recipe(via, "Back up and restore", "on a manager: restore");
-    wait_for("the restored database", || database.starts(), |all| all.len() > starts);
+    wait_for(
+        "the restored database",
+        || database.starts(),
+        |all| all.len() > starts,
+    );
     assert_eq!(database.count_orders("postgres", saved), saved);
     assert_eq!(database.home_of("db-restored"), via);
 }
@@ -207,22 +257,55 @@ fn an_export_is_imported_whole_or_not_at_all() {
     let host = Host::local();
     load_busybox(&host);
     let fill = "echo order >/d/rows; head -c 3000000 /dev/urandom >/d/big; chown -R 33:33 /d; chmod 700 /d";
-    host.shoal(&["run", "--rm", "-v", "data:/d", "busybox:1", "sh", "-c", fill]);
-    shoal(&host, "run --detach --name writer -v data:/d busybox:1 sleep 600");
+    host.shoal(&[
+        "run",
+        "--rm",
+        "-v",
+        "data:/d",
+        "busybox:1",
+        "sh",
+        "-c",
+        fill,
+    ]);
+    shoal(
+        &host,
+        "run --detach --name writer -v data:/d busybox:1 sleep 600",
+    );
     let (whole, cut) = (host.path("whole.tar"), host.path("cut.tar"));
-    shoal(&host, &format!("volume export --pause --output {whole} data"));
-    assert_eq!(shoal(&host, "inspect --format {{.State.Status}} writer"), "running\n");
+    shoal(
+        &host,
+        &format!("volume export --pause --output {whole} data"),
+    );
+    assert_eq!(
+        shoal(&host, "inspect --format {{.State.Status}} writer"),
+        "running\n"
+    );
 
     let bytes = fs::read(&whole).unwrap();
     fs::write(&cut, &bytes[..bytes.len() - 1024]).unwrap();
-    let import = |file: &str, name: &str| try_shoal(&host, &format!("volume import --input {file} {name}"));
+    let import =
+        |file: &str, name: &str| try_shoal(&host, &format!("volume import --input {file} {name}"));
     refused(&import(&cut, "copy"), "the archive is incomplete");
     refused(&import(&whole, "data"), "it is not empty");
-    refused(&try_shoal(&host, &format!("volume export --output {cut} copy")), "no such volume");
+    refused(
+        &try_shoal(&host, &format!("volume export --output {cut} copy")),
+        "no such volume",
+    );
 
     assert_eq!(import(&whole, "copy").success("import"), "copy\n");
     let compare = "cmp /a/big /b/big && cat /b/rows && stat -c '%u %a' /b";
-    let run = ["run", "--rm", "-v", "data:/a", "-v", "copy:/b", "busybox:1", "sh", "-c", compare];
+    let run = [
+        "run",
+        "--rm",
+        "-v",
+        "data:/a",
+        "-v",
+        "copy:/b",
+        "busybox:1",
+        "sh",
+        "-c",
+        compare,
+    ];
     assert_eq!(host.shoal(&run), "order\n33 700\n");
     shoal(&host, "rm --force writer");
 }
@@ -232,30 +315,51 @@ fn volumes_are_listed_moved_released_and_rehomed_from_a_manager() {
     let cluster = Cluster::formed(1, 1);
     let host = cluster.host(0);
     let create = |options: &str| {
-        try_shoal(host, &format!("service create --detach --stop-grace-period 0s {options} shoal/hello"))
+        try_shoal(
+            host,
+            &format!("service create --detach --stop-grace-period 0s {options} shoal/hello"),
+        )
     };
     let listed = |expected: &str| {
         let list = "volume ls --cluster --filter name=data --format {{.Home}}|{{.Status}}|{{.Services}}|{{.Copies}}";
-        wait_for("the volume list", || shoal(host, list), |list| list.trim() == expected);
+        wait_for(
+            "the volume list",
+            || shoal(host, list),
+            |list| list.trim() == expected,
+        );
     };
-    refused(&create("--label shoal.volumes=folow"), "expected prefer, follow, stay or any");
+    refused(
+        &create("--label shoal.volumes=folow"),
+        "expected prefer, follow, stay or any",
+    );
     refused(&create("--label shoal.writers=1"), "expected one or many");
 
-    let created = create("--name app --constraint node.role==worker --mount source=data,target=/data");
+    let created =
+        create("--name app --constraint node.role==worker --mount source=data,target=/data");
     contains_all(&created.stderr, &["volume data", "shoal.volumes=follow"]);
     listed("node2|ready|app|node2");
     let before = cluster.wait_running(0, "app", 1);
-    shoal(host, "service update --detach --volume-policy stay --writers one app");
+    shoal(
+        host,
+        "service update --detach --volume-policy stay --writers one app",
+    );
     assert_eq!(cluster.wait_running(0, "app", 1), before);
 
-    shoal(host, "service update --detach --constraint-rm node.role==worker app");
+    shoal(
+        host,
+        "service update --detach --constraint-rm node.role==worker app",
+    );
     refused(&try_shoal(host, "volume move nothing node1"), "not found");
     contains_all(&shoal(host, "volume move data node1"), &["moved to node1"]);
     listed("node1|ready|app|node1, node2 (outdated)");
     assert_eq!(cluster.wait_running(0, "app", 1)[0].node, "node1");
 
     shoal(host, "service scale --detach app=0");
-    wait_for("the release", || try_shoal(host, "volume release data"), |output| output.status.success());
+    wait_for(
+        "the release",
+        || try_shoal(host, "volume release data"),
+        |output| output.status.success(),
+    );
     listed("|released|app|node1 (separate), node2 (separate)");
     shoal(host, "volume home data node2");
     shoal(host, "service scale --detach app=1");
@@ -263,5 +367,8 @@ fn volumes_are_listed_moved_released_and_rehomed_from_a_manager() {
 
     shoal(host, "swarm update --volume-policy follow");
     let created = create("--name other --mount source=more,target=/data");
-    assert!(created.status.success() && !created.stderr.contains("shoal.volumes"), "{created:?}");
+    assert!(
+        created.status.success() && !created.stderr.contains("shoal.volumes"),
+        "{created:?}"
+    );
 }

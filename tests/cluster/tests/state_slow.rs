@@ -24,9 +24,18 @@ fn cut_off_the_home(database: &Database) {
     let (via, starts) = ((home + 1) % 3, database.starts());
     cluster.isolate(&[home]);
     cluster.wait_status(via, home, "Down");
-    let list = ["service", "ps", "--no-trunc", "--format", "{{.Error}}", "db"];
+    let list = [
+        "service",
+        "ps",
+        "--no-trunc",
+        "--format",
+        "{{.Error}}",
+        "db",
+    ];
     let errors = || cluster.host(via).try_shoal(&list).stdout;
-    wait_for("a task that waits for the volume", errors, |errors| errors.contains("db-data"));
+    wait_for("a task that waits for the volume", errors, |errors| {
+        errors.contains("db-data")
+    });
     assert_eq!(database.starts(), starts);
     database.restarted_by("a cut of the home", || cluster.heal());
     wait_until_settled(database);
@@ -88,7 +97,9 @@ fn kill_during_move(database: &mut Database, phase: &str, victim: Victim) -> boo
     }
     start_move(database, "db-data", target);
     let status = || database.column(leader, "db-data", "Status");
-    let status = wait_for(phase, status, |status| status.contains(phase) || status == "ready");
+    let status = wait_for(phase, status, |status| {
+        status.contains(phase) || status == "ready"
+    });
     let is_in_phase = status.contains(phase);
     if is_in_phase {
         let killed = match victim {
@@ -108,7 +119,10 @@ fn kill_during_move(database: &mut Database, phase: &str, victim: Victim) -> boo
 }
 
 fn start_move(database: &Database, volume: &str, target: usize) {
-    let line = format!("volume move --detach {volume} {}", Cluster::hostname(target));
+    let line = format!(
+        "volume move --detach {volume} {}",
+        Cluster::hostname(target)
+    );
     shoal(database.cluster.host(0), &line);
 }
 
@@ -119,7 +133,9 @@ fn wait_until_settled(database: &Database) {
     let list = ["volume", "ls", "--cluster", "--format", "{{.Status}}"];
     let statuses = || cluster.host(0).try_shoal(&list);
     wait_for("the moves to end", statuses, |output| {
-        output.status.success() && output.stderr.is_empty() && output.stdout.lines().all(|status| status == "ready")
+        output.status.success()
+            && output.stderr.is_empty()
+            && output.stdout.lines().all(|status| status == "ready")
     });
     let tasks = cluster.wait_running(0, "db", 1);
     assert_eq!(tasks[0].node, Cluster::hostname(database.home()));

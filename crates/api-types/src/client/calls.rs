@@ -266,7 +266,9 @@ impl Client {
 
     /// With `pause`, the containers that write to the volume are paused until the archive ends. Docker lacks this endpoint.
     pub fn export_volume(&self, volume: &str, pause: bool) -> Call<ByteStream> {
-        self.get(&["volumes", volume, "export"]).flag("pause", pause).bytes()
+        self.get(&["volumes", volume, "export"])
+            .flag("pause", pause)
+            .bytes()
     }
 
     /// Attach the archive with [`Call::tar`]. Docker lacks this endpoint.
@@ -285,11 +287,13 @@ impl Client {
 
     /// Starts a move. [`Self::swarm_volume`] shows its progress.
     pub fn move_volume(&self, volume: &str, node: &str) -> Call<()> {
-        self.post(&["swarm", "volumes", volume, "move"]).query("node", node)
+        self.post(&["swarm", "volumes", volume, "move"])
+            .query("node", node)
     }
 
     pub fn set_volume_home(&self, volume: &str, node: &str) -> Call<()> {
-        self.post(&["swarm", "volumes", volume, "home"]).query("node", node)
+        self.post(&["swarm", "volumes", volume, "home"])
+            .query("node", node)
     }
 
     pub fn release_volume(&self, volume: &str) -> Call<()> {

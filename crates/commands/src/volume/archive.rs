@@ -7,7 +7,10 @@ use std::{
 };
 
 use clap::Args;
-use shoal_api_types::{client::{Client, Filters}, wire::SwarmVolume};
+use shoal_api_types::{
+    client::{Client, Filters},
+    wire::SwarmVolume,
+};
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -50,7 +53,9 @@ pub(crate) struct ImportArgs {
 pub(super) async fn export(session: &Session, args: &ExportArgs) -> Result {
     image::check_archive(args.output.as_deref())?;
     let call = session.api.export_volume(&args.volume, args.pause);
-    let archive = call.query("node", args.node.as_deref().unwrap_or_default()).await?;
+    let archive = call
+        .query("node", args.node.as_deref().unwrap_or_default())
+        .await?;
     image::write_archive(archive, args.output.as_deref()).await
 }
 
@@ -63,9 +68,18 @@ pub(super) async fn import(session: &Session, args: &ImportArgs) -> Result {
     let path = args.input.as_deref().unwrap_or(Path::new(image::STDIN));
     let archive = image::open(path).await?;
     let call = session.api.import_volume(&args.volume).tar(archive);
-    call.query("node", args.node.as_deref().unwrap_or_default()).await?;
-    if timeout(REPORT_TIMEOUT, wait_until_reported(&session.api, &args.volume)).await.is_err() {
-        output::note("WARNING: the managers do not list the volume yet; check \"shoal volume ls --cluster\" before a service uses it");
+    call.query("node", args.node.as_deref().unwrap_or_default())
+        .await?;
+    if timeout(
+        REPORT_TIMEOUT,
+        wait_until_reported(&session.api, &args.volume),
+    )
+    .await
+    .is_err()
+    {
+        output::note(
+            "WARNING: the managers do not list the volume yet; check \"shoal volume ls --cluster\" before a service uses it",
+        );
     }
     output::line(&args.volume)
 }

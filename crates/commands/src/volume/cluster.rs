@@ -43,10 +43,17 @@ const COLUMNS: Columns = Columns {
 };
 
 pub(super) async fn ls(session: &Session, args: &ListArgs) -> Result {
-    let mut volumes = session.api.swarm_volumes(&opts::filters(&args.filter)).await?;
+    let mut volumes = session
+        .api
+        .swarm_volumes(&opts::filters(&args.filter))
+        .await?;
     volumes.sort_by(|a, b| human::natural(&a.name, &b.name));
     let rows: Vec<Row> = volumes.iter().map(row).collect();
-    let format: &str = if args.quiet && args.format.is_empty() { "{{.Name}}" } else { &args.format };
+    let format: &str = if args.quiet && args.format.is_empty() {
+        "{{.Name}}"
+    } else {
+        &args.format
+    };
     table::print(format, args.quiet, &COLUMNS, &rows)
 }
 
@@ -59,7 +66,13 @@ fn row(volume: &SwarmVolume) -> Row {
     nodes.sort_by(|a, b| human::natural(a, b));
     Row::default()
         .with("Name", &volume.name)
-        .with("Home", volume.home.as_ref().map_or("", |home| home.hostname.as_str()))
+        .with(
+            "Home",
+            volume
+                .home
+                .as_ref()
+                .map_or("", |home| home.hostname.as_str()),
+        )
         .with("Status", status(volume))
         .with("Services", volume.services.join(","))
         .with("Copies", nodes.join(", "))
@@ -84,7 +97,11 @@ pub(super) async fn start_move(session: &Session, args: &MoveArgs) -> Result {
     let mut board = Board::new(args.quiet);
     let volume = loop {
         let volume = api.swarm_volume(name).await?;
-        if volume.moving.as_ref().is_none_or(|moving| moving.to.id != target) {
+        if volume
+            .moving
+            .as_ref()
+            .is_none_or(|moving| moving.to.id != target)
+        {
             break volume;
         }
         board.show(name, &status(&volume), None)?;
@@ -97,5 +114,8 @@ pub(super) async fn start_move(session: &Session, args: &MoveArgs) -> Result {
         "" => "the move was cancelled",
         error => error,
     };
-    Err(CliError::message(format!("failed to move volume {name} to {}: {reason}", args.node)))
+    Err(CliError::message(format!(
+        "failed to move volume {name} to {}: {reason}",
+        args.node
+    )))
 }

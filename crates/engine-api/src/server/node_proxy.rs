@@ -53,7 +53,11 @@ pub(super) async fn locate_exec(backend: &Backend, id: &str) -> Option<Location>
 
 /// Returns the other node that serves a request for the volume `name`: `requested`, or else the volume's home, or else the
 /// node that has it. Returns `None` if this node should serve the request.
-pub(super) async fn locate_volume(backend: &Backend, name: &str, requested: &str) -> ApiResult<Option<NodeId>> {
+pub(super) async fn locate_volume(
+    backend: &Backend,
+    name: &str,
+    requested: &str,
+) -> ApiResult<Option<NodeId>> {
     if requested.is_empty() && backend.membership.control().is_none() {
         return Ok(None);
     }
@@ -62,7 +66,9 @@ pub(super) async fn locate_volume(backend: &Backend, name: &str, requested: &str
         find::node(&state, requested)?
     } else if let Some(home) = state.volume(name).and_then(|volume| volume.body.home) {
         state.node(&home).ok_or_else(|| {
-            let message = format!("the home of volume {name} has left the cluster: select a node with --node");
+            let message = format!(
+                "the home of volume {name} has left the cluster: select a node with --node"
+            );
             ApiError::new(StatusCode::CONFLICT, message)
         })?
     } else if state.volume(name).is_none() && backend.engine.inspect_volume(name).await.is_ok() {
@@ -73,7 +79,9 @@ pub(super) async fn locate_volume(backend: &Backend, name: &str, requested: &str
             [] => return Ok(None),
             [only] => only,
             _ => {
-                let message = format!("volume {name} is on several nodes and has no home: select a node with --node");
+                let message = format!(
+                    "volume {name} is on several nodes and has no home: select a node with --node"
+                );
                 return Err(ApiError::new(StatusCode::CONFLICT, message));
             }
         }
@@ -83,7 +91,9 @@ pub(super) async fn locate_volume(backend: &Backend, name: &str, requested: &str
     }
     if node.description.extensions.feature_level < FeatureLevel::DATA {
         let hostname = &node.description.hostname;
-        let message = format!("node {hostname} runs a release that cannot export or import volumes: upgrade that node first");
+        let message = format!(
+            "node {hostname} runs a release that cannot export or import volumes: upgrade that node first"
+        );
         return Err(ApiError::new(StatusCode::NOT_IMPLEMENTED, message));
     }
     Ok(Some(node.id))

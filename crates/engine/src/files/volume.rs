@@ -19,15 +19,8 @@ use super::{
     unpack::{Rules, unpack},
 };
 use crate::{
-    blueprint::MountPoint,
-    containers::Selection,
-    engine::Engine,
-    error::EngineError,
-    owner::Command,
-    snapshot::Snapshot,
-    spawn::blocking,
-    standalone::Status,
-    volumes::Volume,
+    blueprint::MountPoint, containers::Selection, engine::Engine, error::EngineError,
+    owner::Command, snapshot::Snapshot, spawn::blocking, standalone::Status, volumes::Volume,
 };
 
 /// How long a client may stop reading while containers are paused for its export.
@@ -63,7 +56,9 @@ impl Engine {
         // A separate task resumes the containers even if the client disconnects.
         tokio::spawn(async move {
             let mut paused = Vec::new();
-            let mut result = engine.send_paused(&volume, &writers, &mut paused, &sender).await;
+            let mut result = engine
+                .send_paused(&volume, &writers, &mut paused, &sender)
+                .await;
             for id in paused {
                 result = result.and(engine.resume_writer(id).await);
             }
@@ -128,7 +123,10 @@ impl Engine {
             }
         }
         let after = self.writers(&volume.name).await?;
-        let same_ids = after.iter().map(Snapshot::id).eq(writers.iter().map(Snapshot::id));
+        let same_ids = after
+            .iter()
+            .map(Snapshot::id)
+            .eq(writers.iter().map(Snapshot::id));
         if !same_ids || after.iter().any(|writer| writer.status() != Status::Paused) {
             let text = "a container that writes to the volume was started, resumed or stopped during the export";
             return Err(EngineError::Conflict(text.to_owned()));
@@ -225,7 +223,10 @@ mod tests {
         let fixture = Fixture::new();
         for length in (0..=fixture.archive.len() - 1024).step_by(256) {
             let result = fixture.import(length, false);
-            assert!(matches!(result, Err(EngineError::Invalid(_))), "{length}: {result:?}");
+            assert!(
+                matches!(result, Err(EngineError::Invalid(_))),
+                "{length}: {result:?}"
+            );
         }
         assert!(fixture.volumes.list().unwrap().is_empty());
         let staging = fixture.directory.path().join("volumes/.making");
@@ -237,10 +238,16 @@ mod tests {
         let fixture = Fixture::new();
         let (length, none) = (fixture.archive.len(), BTreeMap::new());
         let volume = fixture.volumes.ensure("data", &none, &none, None).unwrap();
-        assert!(matches!(fixture.import(length, true), Err(EngineError::Conflict(_))));
+        assert!(matches!(
+            fixture.import(length, true),
+            Err(EngineError::Conflict(_))
+        ));
         let file = volume.mountpoint.join("only-copy");
         fs::write(&file, "kept").unwrap();
-        assert!(matches!(fixture.import(length, false), Err(EngineError::Conflict(_))));
+        assert!(matches!(
+            fixture.import(length, false),
+            Err(EngineError::Conflict(_))
+        ));
         assert_eq!(fs::read(&file).unwrap(), b"kept");
         fs::remove_file(file).unwrap();
         fixture.import(length, false).unwrap();

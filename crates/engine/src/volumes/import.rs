@@ -59,7 +59,9 @@ impl Volumes {
         };
         let is_empty = || match fs::read_dir(&volume.mountpoint) {
             Ok(mut entries) => Ok(entries.next().is_none()),
-            Err(error) => Err(EngineError::failed(failed("read", &volume.mountpoint)(error))),
+            Err(error) => Err(EngineError::failed(failed("read", &volume.mountpoint)(
+                error,
+            ))),
         };
         let problem = if !volume.options.is_empty() {
             "it has driver options"

@@ -6,8 +6,8 @@
 
 mod epochs;
 mod fill;
-pub(crate) mod incoming;
 mod import;
+pub(crate) mod incoming;
 pub(crate) mod mounted;
 
 use std::{

@@ -199,7 +199,10 @@ fn volume_features_are_refused_with_the_name_of_a_node_of_an_older_release() {
     });
     cluster.form(2);
     let host = cluster.host(1);
-    shoal(host, "service create --detach --name app --mount source=data,target=/data shoal/hello");
+    shoal(
+        host,
+        "service create --detach --name app --mount source=data,target=/data shoal/hello",
+    );
     cluster.wait_running(1, "app", 1);
     for line in [
         "service create --detach --volume-policy follow shoal/hello",
@@ -221,5 +224,7 @@ fn volume_features_are_refused_with_the_name_of_a_node_of_an_older_release() {
     old.set_binary(&binary());
     old.start();
     let update = || try_shoal(cluster.host(1), "swarm update --volume-policy follow");
-    wait_for("the policy to be accepted", update, |output| output.status.success());
+    wait_for("the policy to be accepted", update, |output| {
+        output.status.success()
+    });
 }

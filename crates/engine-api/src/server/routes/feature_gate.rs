@@ -14,20 +14,28 @@ use crate::{
 };
 
 /// Forwards a request that always needs [`FeatureLevel::DATA`].
-pub(crate) async fn data(backend: Backend, Extension(leader): Extension<LeaderRequest>) -> ApiResult<Response> {
+pub(crate) async fn data(
+    backend: Backend,
+    Extension(leader): Extension<LeaderRequest>,
+) -> ApiResult<Response> {
     require_data(&backend)?;
     leader.send().await
 }
 
 /// Forwards the spec of the swarm.
-pub(crate) async fn options(backend: Backend, Extension(leader): Extension<LeaderRequest>) -> ApiResult<Response> {
+pub(crate) async fn options(
+    backend: Backend,
+    Extension(leader): Extension<LeaderRequest>,
+) -> ApiResult<Response> {
     check_options(&backend, leader.body())?;
     leader.send().await
 }
 
 /// Requires [`FeatureLevel::DATA`] if the JSON of a service's or the swarm's spec has a label that is an option.
 pub(super) fn check_options(backend: &Backend, spec: &[u8]) -> ApiResult<()> {
-    let has_options = || json::from_slice::<wire::Labelled>(spec).is_ok_and(|spec| options::has_any(&spec.labels));
+    let has_options = || {
+        json::from_slice::<wire::Labelled>(spec).is_ok_and(|spec| options::has_any(&spec.labels))
+    };
     match require_data(backend) {
         Err(error) if has_options() => Err(error),
         _ => Ok(()),

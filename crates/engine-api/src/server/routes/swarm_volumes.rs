@@ -22,18 +22,28 @@ use crate::{
 };
 
 /// Lists the claimed volumes, and the named volumes that nodes report.
-pub(crate) async fn list(backend: Backend, query: Query) -> ApiResult<Json<Vec<wire::SwarmVolume>>> {
+pub(crate) async fn list(
+    backend: Backend,
+    query: Query,
+) -> ApiResult<Json<Vec<wire::SwarmVolume>>> {
     let manager = backend.manager()?;
     let filters = query.filters(&["name"])?;
     let state = manager.state().await?;
-    let reported = state.nodes().flat_map(|node| node.description.extensions.volumes.keys());
+    let reported = state
+        .nodes()
+        .flat_map(|node| node.description.extensions.volumes.keys());
     let claimed = state.volumes().map(|volume| &volume.name);
     let names: BTreeSet<&String> = claimed.chain(reported).collect();
-    let wanted = names.into_iter().filter(|name| filters.any("name", |pattern| matches(pattern, name)));
+    let wanted = names
+        .into_iter()
+        .filter(|name| filters.any("name", |pattern| matches(pattern, name)));
     Ok(Json(wanted.map(|name| show(&state, name)).collect()))
 }
 
-pub(crate) async fn inspect(backend: Backend, Path(name): Path<String>) -> ApiResult<Json<wire::SwarmVolume>> {
+pub(crate) async fn inspect(
+    backend: Backend,
+    Path(name): Path<String>,
+) -> ApiResult<Json<wire::SwarmVolume>> {
     let state = backend.manager()?.state().await?;
     if state.volume(&name).is_none() && state.volume_copies(&name).next().is_none() {
         return Err(ApiError::not_found("volume", &name));
@@ -42,16 +52,26 @@ pub(crate) async fn inspect(backend: Backend, Path(name): Path<String>) -> ApiRe
 }
 
 /// Starts a move, and returns without waiting for it.
-pub(crate) async fn start_move(backend: Backend, Path(name): Path<String>, query: Query) -> ApiResult<()> {
+pub(crate) async fn start_move(
+    backend: Backend,
+    Path(name): Path<String>,
+    query: Query,
+) -> ApiResult<()> {
     let manager = backend.manager()?;
     let state = manager.basis().await?;
     Ok(manager.move_volume(name, target(&state, &query)?).await?)
 }
 
-pub(crate) async fn set_home(backend: Backend, Path(name): Path<String>, query: Query) -> ApiResult<()> {
+pub(crate) async fn set_home(
+    backend: Backend,
+    Path(name): Path<String>,
+    query: Query,
+) -> ApiResult<()> {
     let manager = backend.manager()?;
     let state = manager.basis().await?;
-    Ok(manager.set_volume_home(name, target(&state, &query)?).await?)
+    Ok(manager
+        .set_volume_home(name, target(&state, &query)?)
+        .await?)
 }
 
 pub(crate) async fn release(backend: Backend, Path(name): Path<String>) -> ApiResult<()> {
@@ -70,27 +90,42 @@ fn show(state: &State, name: &str) -> wire::SwarmVolume {
     let claim = state.volume(name).map(|volume| &volume.body);
     let node = |id: NodeId| wire::VolumeNode {
         id: id.to_string(),
-        hostname: state.node(&id).map_or_else(|| id.to_string(), |node| node.description.hostname.clone()),
+        hostname: state
+            .node(&id)
+            .map_or_else(|| id.to_string(), |node| node.description.hostname.clone()),
     };
-    let copies = state.volume_copies(name).map(|(holder, copy)| wire::VolumeCopy {
-        node: node(holder.id),
-        kind: claim.map_or("", |claim| copy_kind(claim, holder.id, copy.epoch)).to_owned(),
-    });
+    let copies = state
+        .volume_copies(name)
+        .map(|(holder, copy)| wire::VolumeCopy {
+            node: node(holder.id),
+            kind: claim
+                .map_or("", |claim| copy_kind(claim, holder.id, copy.epoch))
+                .to_owned(),
+        });
     let mut shown = wire::SwarmVolume {
         name: name.to_owned(),
-        status: claim.map_or("unclaimed", |claim| status(state, name, claim)).to_owned(),
+        status: claim
+            .map_or("unclaimed", |claim| status(state, name, claim))
+            .to_owned(),
         copies: copies.collect(),
         ..wire::SwarmVolume::default()
     };
     if let Some(claim) = claim {
-        let users = claim.users.keys().filter(|user| state.service_named(user).is_some());
+        let users = claim
+            .users
+            .keys()
+            .filter(|user| state.service_named(user).is_some());
         shown.services = users.cloned().collect();
         shown.home = claim.home.map(node);
         shown.moving = claim.moving.map(|moving| wire::VolumeMove {
             to: node(moving.to),
             phase: moving.phase.as_str().to_owned(),
         });
-        shown.move_error = claim.failure.as_ref().map(|failure| failure.message.clone()).unwrap_or_default();
+        shown.move_error = claim
+            .failure
+            .as_ref()
+            .map(|failure| failure.message.clone())
+            .unwrap_or_default();
     }
     shown
 }
@@ -110,7 +145,10 @@ fn status(state: &State, name: &str, claim: &VolumeState) -> &'static str {
     let Some(home) = claim.home else {
         return "released";
     };
-    let Some(home) = state.node(&home).filter(|node| node.status.state != NodeState::Down) else {
+    let Some(home) = state
+        .node(&home)
+        .filter(|node| node.status.state != NodeState::Down)
+    else {
         return "unavailable";
     };
     if claim.moving.is_some() {

@@ -119,7 +119,10 @@ pub(crate) async fn export(
     Path(name): Path<String>,
     query: Query,
 ) -> ApiResult<Response> {
-    let archive = backend.engine.export_volume(&name, query.flag("pause")).await;
+    let archive = backend
+        .engine
+        .export_volume(&name, query.flag("pause"))
+        .await;
     let body = Body::from_stream(archive.map_err(|error| about(&name, error))?);
     Ok(([(header::CONTENT_TYPE, "application/x-tar")], body).into_response())
 }

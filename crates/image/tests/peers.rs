@@ -176,6 +176,20 @@ async fn the_next_holder_resumes_a_transfer_or_restarts_a_damaged_one() {
 }
 
 #[tokio::test]
+async fn a_full_disk_ends_the_fetch_without_trying_other_holders() {
+    let (source, reference) = store_with(&[layer("data", 1000)]).await;
+    let (first, second) = (
+        Holder::new(&source, &reference),
+        Holder::new(&source, &reference),
+    );
+    let target = TestStore::with(|config| config.limits.keep_free = u64::MAX).await;
+    let error = fetch(&target, &[&first, &second]).await.unwrap_err();
+    assert!(matches!(error, FetchError::Disk(_)), "{error}");
+    assert_eq!(second.sent(), 0);
+    target.assert_clean();
+}
+
+#[tokio::test]
 async fn a_connection_reads_only_the_image_that_it_was_opened_for() {
     let (source, public) = store_with(&[layer("public", 10)]).await;
     let private = load_layers(&source, &[layer("private", 100_000)], "private:1")

@@ -133,6 +133,14 @@ impl From<PeerError> for Failure {
     }
 }
 
+/// Returns whether the cause of `error` is on this node, so that another peer would not help.
+fn is_local(error: &LayerError) -> bool {
+    match error {
+        LayerError::Unpack(error) => error.is_disk_full(),
+        LayerError::Io { .. } | LayerError::Index(_) => true,
+    }
+}
+
 fn disk(error: io::Error) -> Failure {
     Failure::Local(FetchError::Disk(error))
 }
@@ -240,7 +248,7 @@ impl Fetch<'_> {
             let origin = complete.origin;
             match self.unpack(complete, diff_id, Arc::clone(guard)).await {
                 Ok(()) => return Ok(()),
-                Err(error @ LayerError::Index(_)) => {
+                Err(error) if is_local(&error) => {
                     return Err(Failure::Local(RecordError::from(error).into()));
                 }
                 // The damaged bytes may be another peer's, so this peer is asked for the whole layer.

@@ -23,6 +23,20 @@ pub struct UnpackError {
     pub(super) source: LayerProblem,
 }
 
+impl UnpackError {
+    /// Returns whether the cause is a lack of disk space.
+    pub(crate) fn is_disk_full(&self) -> bool {
+        match &self.source {
+            LayerProblem::Entry(_, EntryProblem::NoSpace { .. }) => true,
+            LayerProblem::Entry(_, EntryProblem::Kernel(_, errno)) => *errno == Errno::NOSPC,
+            LayerProblem::Entry(_, EntryProblem::Io(_, error)) | LayerProblem::Io(_, error) => {
+                error.kind() == io::ErrorKind::StorageFull
+            }
+            _ => false,
+        }
+    }
+}
+
 /// The reason why a layer could not be unpacked.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LayerProblem {

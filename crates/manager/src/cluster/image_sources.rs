@@ -195,7 +195,7 @@ mod tests {
             assert_eq!(routes(&state, n, &registry), expected);
         }
         let old = |_: u32, node: &mut Node| {
-            node.description.extensions.feature_level = FeatureLevel::BASE
+            node.description.extensions.feature_level = FeatureLevel::BASE;
         };
         assert!(routes(&cluster(old, |_| {}), 6, &registry).is_empty());
     }

@@ -20,7 +20,7 @@ use shoal_node_agent::{
 use shoal_transport::backoff::Backoff;
 use shoal_types::{
     Generation, TaskId, TaskState, TaskStatus, Timestamp,
-    object::Task,
+    object::{NodeDescription, Task},
     wire::{AgentMessage, Assignments, ManagerMessage},
 };
 
@@ -59,6 +59,8 @@ pub(crate) struct Agent {
     is_of_this_boot: bool,
     // In memory.
     pub(crate) assignments: Option<Arc<Assignments>>,
+    /// The assignments came from a manager, not from the saved records.
+    is_confirmed: bool,
     progress: Progress,
     workers: BTreeMap<TaskId, Worker>,
     outbox: Outbox,
@@ -76,6 +78,8 @@ pub(crate) struct Agent {
 struct Session {
     stream: u64,
     period: Option<Duration>,
+    /// The last description that was sent in this session.
+    described: Option<NodeDescription>,
 }
 
 struct Worker {
@@ -107,6 +111,7 @@ impl Agent {
             flushed: (Timestamp::EPOCH, Records::default()),
             is_of_this_boot: false,
             assignments: None,
+            is_confirmed: false,
             progress: Progress::default(),
             workers: BTreeMap::new(),
             outbox: Outbox::default(),
@@ -213,6 +218,7 @@ impl World {
         self.agent(host).session = Some(Session {
             stream,
             period: None,
+            described: None,
         });
         if !self.hosts[manager].up {
             let latency = self.latency(manager, host);
@@ -277,6 +283,22 @@ impl World {
         }
     }
 
+    /// Sends the node's description, if it has changed or the session is new.
+    pub(crate) fn send_description(&mut self, host: usize) {
+        let description = self.hosts[host].description(host);
+        let open = self.agent(host).session.as_mut();
+        if let Some(session) = open.filter(|session| session.period.is_some())
+            && session.described.as_ref() != Some(&description)
+        {
+            session.described = Some(description.clone());
+            let stream = session.stream;
+            self.send(
+                stream,
+                Payload::Agent(AgentMessage::Description(description)),
+            );
+        }
+    }
+
     fn send_statuses(&mut self, host: usize) {
         let agent = self.agent(host);
         let open = agent.session.as_ref().filter(|s| s.period.is_some());
@@ -322,6 +344,7 @@ impl World {
                 let (generation, newest) = (set.generation, agent.newest);
                 agent.newest = newest.max(generation);
                 agent.assignments = Some(Arc::new(set));
+                agent.is_confirmed = true;
                 if generation < newest {
                     let detail = format!("host {host} takes {generation} after {newest}");
                     self.violate("generations", detail);

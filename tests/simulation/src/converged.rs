@@ -12,8 +12,8 @@ use shoal_types::{
 };
 
 use crate::{
-    cluster,
-    users::{Answer, GOOD},
+    cluster, data,
+    users::{Answer, is_good},
     world::World,
 };
 
@@ -59,6 +59,12 @@ impl World {
         let unexplained = self.unexplained();
         if unexplained.is_some() {
             return unexplained;
+        }
+        if let Some(volume) = state.volumes().find(|volume| volume.body.moving.is_some()) {
+            return Some(format!("{} is moving: {:?}", volume.name, volume.body));
+        }
+        if let Some(missing) = self.missing_copies(state) {
+            return Some(missing);
         }
         if state.nodes().count() != self.hosts.len() {
             return Some("there are more nodes than machines".to_owned());
@@ -138,7 +144,11 @@ fn unfilled(state: &State, service: &Service) -> Option<String> {
     }
     let updating = is_updating(service);
     let name = &service.spec.name;
-    let good = GOOD.contains(&service.spec.task.container.image.as_str());
+    let good = is_good(service);
+    if service.spec.extensions.schedule.is_some() {
+        // The users remove a job after its first run in the healed cluster.
+        return Some(format!("{name} has not run: {:?}", service.extensions.runs));
+    }
     if let Some((place, kept)) = places
         .iter()
         .find(|(_, kept)| kept.len() > cluster::HISTORY)
@@ -192,7 +202,9 @@ fn unfilled(state: &State, service: &Service) -> Option<String> {
             .iter()
             .filter(|task| task.node.is_none() && task.desired.wants_run());
         let waits: Vec<_> = waits.collect();
-        !waits.is_empty() && waits.iter().all(|task| !task.status.err.is_empty())
+        !waits.is_empty()
+            && waits.iter().all(|task| !task.status.err.is_empty())
+            && !data::waits_at_home(state, service)
     };
     (!excused).then(|| {
         let states: Vec<String> = tasks

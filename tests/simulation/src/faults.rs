@@ -152,6 +152,9 @@ impl World {
     /// Everything works again, from now on.
     pub(crate) fn heal(&mut self) {
         self.note(|| "everything heals".to_owned());
+        let services = self.witness.state().services();
+        let runs = services.map(|service| (service.id, service.extensions.runs.last));
+        self.ledger.runs_at_healing = runs.collect();
         self.chaos = false;
         self.hiccups = false;
         self.links.cut.clear();

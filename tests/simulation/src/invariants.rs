@@ -13,6 +13,8 @@ use shoal_types::{
     spec::{PublishMode, UpdateOrder},
 };
 
+use crate::data::RunWitness;
+
 type Wrong = (&'static str, String);
 
 /// What an entry of the log was: its term, the proposal in it, and whether it took effect.
@@ -33,6 +35,7 @@ pub(crate) struct Witness {
     /// Who has each address, by what the changes say rather than by the state's own index.
     addresses: BTreeMap<(NetworkId, Ipv4Addr), String>,
     removed: Vec<NodeId>,
+    runs: RunWitness,
 }
 
 impl Witness {
@@ -46,6 +49,7 @@ impl Witness {
             start_first: BTreeSet::new(),
             addresses: BTreeMap::new(),
             removed: Vec::new(),
+            runs: RunWitness::default(),
         }
     }
 
@@ -156,6 +160,9 @@ impl Witness {
     }
 
     fn check(&mut self, change: &ObjectChange) -> Option<Wrong> {
+        if let Some(detail) = self.runs.check(change) {
+            return Some(("no scheduled time runs twice", detail));
+        }
         match change {
             ObjectChange::Task { before, after } => {
                 let own = match (before, after) {
@@ -264,7 +271,11 @@ impl Witness {
     /// A new task fits into its place and onto its node: at most two tasks are wanted in one place, including those that
     /// wait to start, and a node's reservations stay within its CPUs.
     fn capacity_for(&self, task: &Task) -> Option<Wrong> {
-        let is_wanted = |other: &&Arc<Task>| other.slot == task.slot && other.desired.wants_run();
+        let is_wanted = |other: &&Arc<Task>| {
+            other.slot == task.slot
+                && other.extensions.run == task.extensions.run
+                && other.desired.wants_run()
+        };
         let wanted = self.state.tasks_of(task.service).filter(is_wanted).count();
         if wanted > 2 {
             let text = format!("{wanted} in {:?} of {}", task.slot, task.service_name);

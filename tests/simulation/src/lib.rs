@@ -15,6 +15,7 @@
 mod agent;
 mod cluster;
 mod converged;
+mod data;
 mod faults;
 mod invariants;
 mod kernel;
@@ -50,8 +51,31 @@ const CHAOS: Duration = Duration::from_secs(25);
 /// A healed cluster that has not come to rest by then never will.
 const REST: Duration = Duration::from_mins(4);
 
+/// The nodes and workloads of a run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scenario {
+    /// Stateless services, on nodes with the feature level of release 0.2.0.
+    Released,
+    /// Stateless services, on nodes with the current feature level.
+    Stateless,
+    /// Also databases, cluster images and scheduled jobs.
+    Stateful,
+}
+
+impl Scenario {
+    fn of(seed: u64) -> Self {
+        match seed % 4 {
+            0 => Self::Released,
+            1 => Self::Stateless,
+            _ => Self::Stateful,
+        }
+    }
+}
+
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Options {
+    /// `None` lets the seed choose.
+    pub scenario: Option<Scenario>,
     pub mutant: Option<Mutant>,
     /// Keep the last events for a report.
     pub trace: bool,

@@ -5,7 +5,7 @@ mod lead;
 mod sessions;
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
     time::Duration,
 };
@@ -13,14 +13,16 @@ use std::{
 use rand::RngExt;
 use shoal_manager::{
     LivenessConfig,
-    for_simulation::{Brain, Liveness, Pace, RESYNC},
+    for_simulation::{Brain, Liveness, Pace, RESYNC, Transfer},
 };
 use shoal_raft_store::{Applied, Change, Command, Commit, Rejection, State};
 use shoal_types::{
-    Desired, NodeId, TaskId, TaskState, TaskStatus, Timestamp, Version, wire::Assignments,
+    Desired, NodeId, TaskId, TaskState, TaskStatus, Timestamp, Version, object::NodeDescription,
+    wire::Assignments,
 };
 
 use crate::{
+    Scenario,
     log::{Effect, Message, Replica},
     mutants::Mutant,
     users::Answer,
@@ -70,6 +72,11 @@ pub(crate) struct Lead {
     /// When each node was heard last, and when its session ended if it has: kept beside the real one.
     heard: BTreeMap<NodeId, (Timestamp, Option<Timestamp>)>,
     since: Timestamp,
+    /// The descriptions that nodes have sent in this term.
+    descriptions: BTreeMap<NodeId, NodeDescription>,
+    /// The earliest time at which descriptions are proposed again.
+    describe_at: Timestamp,
+    pub(crate) transfers: BTreeSet<Transfer>,
 }
 
 struct Session {
@@ -97,6 +104,7 @@ enum Waiting {
     Plan,
     Reports,
     User { op: u64 },
+    Nobody,
 }
 
 #[derive(Debug, Clone)]
@@ -160,7 +168,7 @@ impl World {
             .expect("only managers get events of managers")
     }
 
-    fn lead(&mut self, host: usize) -> Option<&mut Lead> {
+    pub(crate) fn lead(&mut self, host: usize) -> Option<&mut Lead> {
         self.hosts[host].manager.as_mut()?.lead.as_mut()
     }
 
@@ -211,6 +219,10 @@ impl World {
         manager.replica.tick(now, &mut self.rng, &mut out);
         if let Some(lead) = &mut manager.lead {
             lead.liveness.pulse(now);
+        }
+        if self.scenario == Scenario::Stateful {
+            self.commit_descriptions(host);
+            self.start_transfers(host);
         }
         self.carry_out(host, out);
     }
@@ -448,6 +460,9 @@ impl World {
                 telling: false,
                 heard: BTreeMap::new(),
                 since: now,
+                descriptions: BTreeMap::new(),
+                describe_at: now,
+                transfers: BTreeSet::new(),
             });
             self.wake(host, Duration::ZERO);
         }

@@ -32,10 +32,14 @@ pub enum Mutant {
     StaleRead,
     /// The leader's brain does not see that nodes change.
     BlindToNodes,
+    /// A move does not copy the volume's last write.
+    SkipLastWrite,
+    /// Pruning also removes the images that services need.
+    PruneEverything,
 }
 
 impl Mutant {
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 16] = [
         Self::StalePlan,
         Self::LostUpdate,
         Self::PlanTwice,
@@ -50,5 +54,12 @@ impl Mutant {
         Self::NoResend,
         Self::StaleRead,
         Self::BlindToNodes,
+        Self::SkipLastWrite,
+        Self::PruneEverything,
     ];
+
+    /// Returns whether the mistake affects only stateful workloads.
+    pub fn needs_state(self) -> bool {
+        matches!(self, Self::SkipLastWrite | Self::PruneEverything)
+    }
 }

@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use rand::{RngExt, rngs::StdRng, seq::IndexedRandom};
-use shoal_manager::for_simulation::{check_update, create_network, create_service};
+use shoal_manager::for_simulation::{check_update, create_network, create_service, move_volume};
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     NetworkId, NodeId, ServiceId, Timestamp, Version,
@@ -18,7 +18,7 @@ use shoal_types::{
 };
 
 use crate::{
-    cluster,
+    Scenario, cluster, data,
     mutants::Mutant,
     world::{Event, World},
 };
@@ -26,7 +26,13 @@ use crate::{
 const PATIENCE: Duration = Duration::from_secs(8);
 const MAX_SERVICES: usize = 5;
 /// Runs until it is stopped.
-pub(crate) const GOOD: [&str; 3] = ["good:1", "good:2", "good:3"];
+const GOOD: [&str; 3] = ["good:1", "good:2", "good:3"];
+
+/// Returns whether the service's program runs until it is stopped.
+pub(crate) fn is_good(service: &Service) -> bool {
+    let image = service.spec.task.container.image.as_str();
+    GOOD.contains(&image) || data::is_cluster_image(image)
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Answer {
@@ -49,6 +55,7 @@ pub(crate) enum Ask {
     RemoveNode(NodeId),
     CreateNetwork(NetworkId, Box<NetworkSpec>),
     RemoveNetwork(NetworkId),
+    MoveVolume(String, NodeId),
     Join(usize, NodeId),
 }
 
@@ -117,7 +124,7 @@ impl World {
             return;
         };
         let ask = match self.users.tidy {
-            Some(tidy) => tidying(&state, tidy),
+            Some(tidy) => self.remove_job(&state).or_else(|| tidying(&state, tidy)),
             None => self.whim(&state),
         };
         if let Some(ask) = ask {
@@ -128,6 +135,15 @@ impl World {
                 self.ask(Ask::Read);
             }
         }
+    }
+
+    /// Removes a scheduled job that has started a run since the faults ended.
+    fn remove_job(&self, state: &State) -> Option<Ask> {
+        let job = state.services().find(|service| {
+            let before = self.ledger.runs_at_healing.get(&service.id);
+            service.extensions.runs.last > before.copied().unwrap_or(0)
+        });
+        job.map(|job| Ask::RemoveService(job.id))
     }
 
     /// The state as some manager shows it.
@@ -198,7 +214,10 @@ impl World {
         let Some(request) = self.users.ops.get(&op) else {
             return;
         };
-        let ask = request.ask.clone();
+        let mut ask = request.ask.clone();
+        if let Ask::CreateService(_, spec) | Ask::UpdateService(_, _, spec) = &mut ask {
+            self.pin_image(host, &state, spec);
+        }
         match ask {
             Ask::Read => self.begin_read(host, op),
             ask => match self.translated(host, &state, ask) {
@@ -236,9 +255,18 @@ impl World {
             }
             Ask::CreateNetwork(id, spec) => return create_network(state, id, *spec).ok(),
             Ask::RemoveNetwork(id) => Change::RemoveNetwork { id },
+            Ask::MoveVolume(name, to) => {
+                // The volume has a record, so the move is the only change.
+                let id = state.volume(&name)?.id;
+                return move_volume(state, &name, to, id, self.wall(host))
+                    .ok()?
+                    .pop();
+            }
             Ask::Join(index, id) => {
                 let addr = self.hosts[index].data_addr;
-                Change::CreateNode(Box::new(cluster::node(id, index, None, addr)))
+                let mut node = cluster::node(id, index, None, addr);
+                node.description = self.hosts[index].description(index);
+                Change::CreateNode(Box::new(node))
             }
         };
         Some(change)
@@ -295,10 +323,12 @@ impl World {
             .filter(|network| !network.predefined)
             .map(|network| network.id)
             .collect();
+        let volumes: Vec<_> = state.volumes().collect();
         match (rng.random_range(0..24), service) {
             (0..=5, Some(service)) => {
                 let mut spec = service.spec.clone();
                 edit(&mut spec, &networks, rng);
+                data::restrict(&mut spec, rng);
                 Some(Ask::UpdateService(
                     service.id,
                     service.meta.version,
@@ -310,6 +340,7 @@ impl World {
                 if let ServiceMode::Replicated { replicas } = &mut spec.mode {
                     *replicas = rng.random_range(0..7);
                 }
+                data::restrict(&mut spec, rng);
                 Some(Ask::UpdateService(
                     service.id,
                     service.meta.version,
@@ -350,6 +381,11 @@ impl World {
                 ))
             }
             (16, _) => Some(Ask::RemoveNetwork(*networks.choose(rng)?)),
+            (17..=20, _) if !volumes.is_empty() => {
+                let nodes: Vec<NodeId> = state.nodes().map(|node| node.id).collect();
+                let name = volumes.choose(rng)?.name.clone();
+                Some(Ask::MoveVolume(name, *nodes.choose(rng)?))
+            }
             (17 | 18, _) => Some(Ask::Read),
             _create if services.len() < MAX_SERVICES => {
                 self.users.names += 1;
@@ -373,6 +409,9 @@ impl World {
                 spec.task.container.stop_grace =
                     Duration::from_millis(rng.random_range(500..6_000));
                 edit(&mut spec, &networks, rng);
+                if self.scenario == Scenario::Stateful && rng.random_ratio(5, 6) {
+                    data::specialize(&mut spec, rng);
+                }
                 Some(Ask::CreateService(
                     ServiceId::from_random(rng.random()),
                     Box::new(spec),
@@ -504,7 +543,7 @@ fn tidying(state: &State, tidy: Tidy) -> Option<Ask> {
         spec.availability = Availability::Active;
         return Some(Ask::UpdateNode(node.id, node.meta.version, spec));
     }
-    let good = |service: &Service| GOOD.contains(&service.spec.task.container.image.as_str());
+    let good = |service: &Service| is_good(service) || service.spec.mode.is_job();
     // Whatever else does not run makes tasks come and go so often that no moment is quiet.
     let stays = match tidy {
         Tidy::Everything => 0,

@@ -11,16 +11,19 @@ use std::{
 };
 
 use rand::{RngExt, SeedableRng, rngs::StdRng};
+use shoal_manager::for_simulation::Transfer;
 use shoal_raft_store::{Command, State};
 use shoal_types::{
     NodeId, TaskId, Timestamp, Version,
+    format::FeatureLevel,
     object::{Node, NodeDescription},
 };
 
 use crate::{
-    Options, Violation,
+    Options, Scenario, Violation,
     agent::Agent,
     cluster,
+    data::{Disk, Ledger, TransferStep},
     invariants::Witness,
     kernel::{Kernel, Phase},
     log::{Message, Replica},
@@ -51,11 +54,16 @@ pub(crate) struct Host {
     pub(crate) manager: Option<Manager>,
     pub(crate) agent: Agent,
     pub(crate) kernel: Kernel,
+    pub(crate) disk: Disk,
+    level: FeatureLevel,
 }
 
 impl Host {
     pub(crate) fn description(&self, index: usize) -> NodeDescription {
-        cluster::description(index, self.data_addr)
+        let mut description = cluster::description(index, self.data_addr);
+        description.extensions.feature_level = self.level;
+        self.disk.describe(&mut description);
+        description
     }
 }
 
@@ -144,6 +152,8 @@ pub(crate) enum What {
     AgentPass,
     NetworkRetry,
     Resync,
+    DiskTick,
+    Transfer(Box<Transfer>, TransferStep),
     Step(TaskId),
     Effect {
         task: TaskId,
@@ -190,6 +200,8 @@ pub(crate) struct World {
     pub(crate) next_proposal: u64,
     pub(crate) users: Users,
     pub(crate) witness: Witness,
+    pub(crate) ledger: Ledger,
+    pub(crate) scenario: Scenario,
     pub(crate) trace: Trace,
     pub(crate) violation: Option<Violation>,
     pub(crate) mutant: Option<Mutant>,
@@ -204,6 +216,11 @@ impl World {
     /// A cluster of `managers` among `hosts` machines that has just been made.
     pub(crate) fn new(seed: u64, managers: usize, hosts: usize, options: Options) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
+        let scenario = options.scenario.unwrap_or_else(|| Scenario::of(seed));
+        let level = match scenario {
+            Scenario::Released => FeatureLevel::BASE,
+            Scenario::Stateless | Scenario::Stateful => FeatureLevel::CURRENT,
+        };
         let mut state = State::default();
         let mut changes = cluster::founding();
         let nodes: Vec<NodeId> = (0..hosts)
@@ -211,7 +228,8 @@ impl World {
             .collect();
         for (index, id) in nodes.iter().enumerate() {
             let manager = (index < managers).then_some(index);
-            let node: Node = cluster::node(*id, index, manager, data_addr(index));
+            let mut node: Node = cluster::node(*id, index, manager, data_addr(index));
+            node.description.extensions.feature_level = level;
             changes.push(shoal_raft_store::Change::CreateNode(Box::new(node)));
         }
         let found = Command { at: START, changes };
@@ -234,6 +252,8 @@ impl World {
             }),
             agent: Agent::new(),
             kernel: Kernel::default(),
+            disk: Disk::default(),
+            level,
         });
         let mut world = Self {
             hosts: hosts.collect(),
@@ -248,6 +268,8 @@ impl World {
             next_proposal: 1,
             users: Users::default(),
             witness: Witness::new(state),
+            ledger: Ledger::default(),
+            scenario,
             trace: Trace {
                 on: options.trace,
                 print: options.verbose,
@@ -394,6 +416,8 @@ impl World {
             What::AgentPass => self.agent_pass(host),
             What::NetworkRetry => self.network_retry(host),
             What::Resync => self.agent_resync(host),
+            What::DiskTick => self.disk_tick(host),
+            What::Transfer(transfer, step) => self.step_transfer(host, transfer, step),
             What::Step(task) => self.step(host, task),
             What::Effect { task, token } => self.effect_done(host, task, token),
         }
@@ -409,6 +433,9 @@ impl World {
         self.note(|| format!("host {host} starts its daemon (life {life})"));
         self.manager_starts(host);
         self.agent_starts(host);
+        if self.scenario == Scenario::Stateful {
+            self.later(host, Duration::ZERO, What::DiskTick);
+        }
     }
 
     /// The daemon is gone. A machine that goes with it tells nobody.
@@ -450,6 +477,9 @@ impl World {
             return;
         }
         program.phase = Phase::Exited(code);
+        for name in program.volumes.clone() {
+            self.write(host, &name);
+        }
         self.note(|| format!("host {host}: container of {task} exits with {code}"));
         self.container_exited(host, task);
     }

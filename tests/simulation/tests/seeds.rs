@@ -1,6 +1,6 @@
 //! Simulated clusters, in CI: the seeds, their exact replay, and the mistakes that must be noticed.
 
-use simulation::{Mutant, Options, pauses_restart_nothing, run, run_all};
+use simulation::{Mutant, Options, Scenario, pauses_restart_nothing, run, run_all};
 
 /// Has this process compute only when no other wants to: beside it real daemons run, which must answer in time.
 fn give_way() {
@@ -47,8 +47,12 @@ fn what_was_found_once_stays_found() {
     give_way();
     // A leader's clock set forward; a start-first update overtaken twice; an address that another
     // node's task has by now.
+    let options = Options {
+        scenario: Some(Scenario::Released),
+        ..Options::default()
+    };
     for seed in [75, 89, 428, 47] {
-        if let Err(failure) = run(seed, Options::default()) {
+        if let Err(failure) = run(seed, options) {
             panic!("{failure}");
         }
     }
@@ -87,6 +91,11 @@ fn mutants_are_noticed() {
     for mutant in Mutant::ALL {
         let options = Options {
             mutant: Some(mutant),
+            scenario: Some(if mutant.needs_state() {
+                Scenario::Stateful
+            } else {
+                Scenario::Released
+            }),
             ..Options::default()
         };
         // One after the other: `BlindToNodes` replaces tasks without end in some seeds after the one that notices it.

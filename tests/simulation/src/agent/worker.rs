@@ -130,16 +130,24 @@ impl World {
         worker.failures = 0;
         match busy.what {
             Work::Prepare => {
-                if image == "missing" {
+                if image == "missing" || !self.has_image(host, &task.spec) {
                     let err = "No such image: missing".to_owned();
                     self.enter(host, id, TaskState::Rejected, "preparing", err);
+                } else if !self.is_confirmed(host, id) && self.has_sent_volume(host, &task) {
+                    self.begin(host, id, Work::Pause, EFFECT_RETRY);
+                    return;
+                } else if !self.claim_volumes(host, &task) {
+                    let err = "the volume is missing or stale".to_owned();
+                    self.enter(host, id, TaskState::Rejected, "preparing", err);
                 } else {
+                    let claims = task.extensions.volumes.iter();
                     let machine = &mut self.hosts[host];
                     machine.kernel.starts += 1;
                     let program = Program {
                         phase: Phase::Created,
                         service: task.service,
                         slot: task.slot.clone(),
+                        volumes: claims.map(|claim| claim.name.clone()).collect(),
                         start: machine.kernel.starts,
                         signalled: false,
                     };
@@ -154,6 +162,13 @@ impl World {
             Work::Stop | Work::Pause => {}
         }
         self.step_again(host, id);
+    }
+
+    /// Returns whether a manager has told this agent to run the task.
+    fn is_confirmed(&self, host: usize, id: TaskId) -> bool {
+        let agent = &self.hosts[host].agent;
+        let mut tasks = agent.assignments.iter().flat_map(|set| &set.tasks);
+        agent.is_confirmed && tasks.any(|task| task.id == id && task.desired.wants_run())
     }
 
     pub(super) fn start(&mut self, host: usize, id: TaskId, task: &Task) {
@@ -186,6 +201,7 @@ impl World {
             };
             self.after(pause, exit);
         }
+        self.open_volumes(host, task);
         self.check_place(task);
     }
 

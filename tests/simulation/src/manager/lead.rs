@@ -47,6 +47,14 @@ impl World {
         Ok(id)
     }
 
+    /// Proposes changes that the caller repeats until the state shows them.
+    pub(crate) fn propose_and_forget(&mut self, host: usize, changes: Vec<Change>) {
+        let at = self.wall(host);
+        if let Err(outcome) = self.propose(host, Command { at, changes }, Waiting::Nobody) {
+            self.note(|| format!("leader {host} failed to propose: {outcome:?}"));
+        }
+    }
+
     pub(crate) fn proposal_timed_out(&mut self, id: u64) {
         if let Some(waiter) = self.waiters.get(&id) {
             let host = waiter.host;
@@ -79,6 +87,7 @@ impl World {
                     self.reports_resolved(host, outcome);
                 }
             }
+            Waiting::Nobody => {}
             Waiting::User { op } => {
                 let answer = match outcome {
                     Outcome::Done(applied) => Answer::Done(applied.version),

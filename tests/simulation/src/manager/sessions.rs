@@ -36,6 +36,9 @@ impl World {
         let Some(node) = session.map(|(node, _)| *node) else {
             return;
         };
+        if let AgentMessage::Description(description) = &message {
+            lead.descriptions.insert(node, description.clone());
+        }
         lead.heard.insert(node, (now, None));
         if lead.liveness.heard(node, now) && lead.awaiting.is_none() {
             self.wake(host, Duration::ZERO);
@@ -184,6 +187,29 @@ impl World {
     }
 
     // Reports.
+
+    /// Proposes the descriptions that differ from the state.
+    pub(super) fn commit_descriptions(&mut self, host: usize) {
+        let now = self.now;
+        let manager = self.manager(host);
+        let Some(lead) = manager.lead.as_mut().filter(|lead| lead.describe_at <= now) else {
+            return;
+        };
+        lead.describe_at = now.after(Duration::from_millis(200));
+        let changed = lead.descriptions.iter().filter(|(id, description)| {
+            let node = manager.state.node(id);
+            node.is_some_and(|node| node.description != **description)
+        });
+        let changes: Vec<Change> = changed
+            .map(|(id, description)| Change::SetNodeDescription {
+                id: *id,
+                description: Box::new(description.clone()),
+            })
+            .collect();
+        if !changes.is_empty() {
+            self.propose_and_forget(host, changes);
+        }
+    }
 
     pub(super) fn schedule_reports(&mut self, host: usize, pause: Duration) {
         if let Some(lead) = self.lead(host)

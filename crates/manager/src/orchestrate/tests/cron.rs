@@ -138,7 +138,7 @@ fn a_replacing_run_waits_until_the_previous_one_has_stopped() {
 #[test]
 fn a_run_is_stopped_at_its_timeout() {
     let mut scene = job(ONE, |schedule| {
-        schedule.timeout = Some(Duration::from_secs(30))
+        schedule.timeout = Some(Duration::from_secs(30));
     });
     settle(&mut scene, 100);
     assert_eq!(scene.decide().wake_at, Some(at(130)));

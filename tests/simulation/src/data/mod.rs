@@ -1,0 +1,109 @@
+//! Stateful workloads: databases on volumes, cluster images and scheduled jobs.
+//!
+//! The managers' decisions are real. The nodes' disks and the transfers between them are models.
+
+mod images;
+mod schedules;
+mod volumes;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use rand::{RngExt, rngs::StdRng, seq::IndexedRandom};
+use shoal_types::{
+    ServiceId,
+    image::CopyStatus,
+    object::{NodeDescription, VolumeCopy},
+    spec::{ServiceMode, ServiceSpec, UpdateOrder, VolumePolicy},
+};
+
+pub(crate) use self::{
+    images::is_cluster_image,
+    schedules::RunWitness,
+    volumes::{TransferStep, waits_at_home},
+};
+use crate::world::{What, World};
+
+/// The contents of a machine's disk, which survive crashes and reboots.
+#[derive(Debug, Default)]
+pub(crate) struct Disk {
+    volumes: BTreeMap<String, volumes::Replica>,
+    images: BTreeSet<String>,
+    /// Images that were built here and that no assignment has named yet. Users do not prune these.
+    just_built: BTreeSet<String>,
+    /// The status of each cluster image in the node's assignments.
+    image_statuses: BTreeMap<String, CopyStatus>,
+}
+
+impl Disk {
+    /// Adds the volumes and images to a node's description.
+    pub(crate) fn describe(&self, description: &mut NodeDescription) {
+        let copies = self.volumes.iter().map(|(name, replica)| {
+            let copy = VolumeCopy {
+                epoch: replica.epoch,
+                ..VolumeCopy::default()
+            };
+            (name.clone(), copy)
+        });
+        description.extensions.volumes = copies.collect();
+        let images = &mut description.extensions.images;
+        images.clone_from(&self.image_statuses);
+    }
+}
+
+/// The facts that the checks compare the disks and the state with.
+#[derive(Debug, Default)]
+pub(crate) struct Ledger {
+    /// All writes to each volume whose policy never gives up data.
+    writes: BTreeMap<String, BTreeSet<u64>>,
+    last_write: u64,
+    /// The number of each scheduled job's last run when the faults ended.
+    pub(crate) runs_at_healing: BTreeMap<ServiceId, u64>,
+}
+
+impl World {
+    /// Does a node's periodic work on its disk, and reports the changes.
+    pub(crate) fn disk_tick(&mut self, host: usize) {
+        let pause = self.between(100_000, 700_000);
+        self.later(host, pause, What::DiskTick);
+        self.sync_images(host);
+        self.send_description(host);
+    }
+}
+
+/// Turns a new service into a database, a scheduled job or a user of a built image.
+pub(crate) fn specialize(spec: &mut ServiceSpec, rng: &mut StdRng) {
+    match rng.random_range(0..5) {
+        0 => schedules::schedule(spec, rng),
+        1 => images::rebuild(spec, rng),
+        _ => {
+            let policies = [
+                VolumePolicy::Follow,
+                VolumePolicy::Follow,
+                VolumePolicy::Stay,
+                VolumePolicy::Prefer,
+            ];
+            spec.extensions.volume_policy = policies.choose(rng).copied();
+            let replicas = rng.random_range(1..=2);
+            spec.mode = ServiceMode::Replicated { replicas };
+            spec.task.container.stop_grace = Duration::from_secs(1);
+            spec.task.container.mounts = vec![volumes::mount(&spec.name, replicas > 1)];
+        }
+    }
+    restrict(spec, rng);
+}
+
+/// Adjusts a randomly edited spec, so that the service stays the kind of workload that it was.
+pub(crate) fn restrict(spec: &mut ServiceSpec, rng: &mut StdRng) {
+    if spec.task.extensions.image_origin.is_some() && rng.random() {
+        images::rebuild(spec, rng);
+    }
+    if spec.mode.is_job() {
+        (spec.update.order, spec.rollback.order) = (UpdateOrder::StopFirst, UpdateOrder::StopFirst);
+    }
+    if !spec.task.container.mounts.is_empty() {
+        volumes::restrict(spec);
+    }
+}

@@ -67,7 +67,7 @@ impl<'a> Rollout<'a> {
                     "{name}: not deployed, because its dependency {dependency} failed"
                 ));
                 self.outcomes.insert(name, false);
-            } else if !self.deploy_service(service, spec, awaits).await? {
+            } else if !Box::pin(self.deploy_service(service, spec, awaits)).await? {
                 self.outcomes.insert(name, false);
             }
         }
@@ -153,7 +153,7 @@ impl<'a> Rollout<'a> {
             let has_run =
                 old.and_then(|old| old.spec.labels.get(pre_start::LABEL)) == Some(&revision);
             spec.labels.insert(pre_start::LABEL.to_owned(), revision);
-            if !has_run && !self.run_steps(steps, &spec).await? {
+            if !has_run && !Box::pin(self.run_steps(steps, &spec)).await? {
                 return Ok(false);
             }
         }

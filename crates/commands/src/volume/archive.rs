@@ -17,6 +17,7 @@ use crate::{
     error::{CliError, Result},
     image,
     output::{self, progress::POLL},
+    service::node_id,
     session::Session,
 };
 
@@ -67,16 +68,17 @@ pub(super) async fn import(session: &Session, args: &ImportArgs) -> Result {
     }
     let path = args.input.as_deref().unwrap_or(Path::new(image::STDIN));
     let archive = image::open(path).await?;
-    let call = session.api.import_volume(&args.volume).tar(archive);
-    call.query("node", args.node.as_deref().unwrap_or_default())
+    let api = &session.api;
+    let node = match &args.node {
+        Some(node) => api.node(&node_id(api, node).await?).await?.id,
+        None => String::new(),
+    };
+    api.import_volume(&args.volume)
+        .query("node", &node)
+        .tar(archive)
         .await?;
-    if timeout(
-        REPORT_TIMEOUT,
-        wait_until_reported(&session.api, &args.volume),
-    )
-    .await
-    .is_err()
-    {
+    let reported = wait_until_reported(api, &args.volume, &node);
+    if timeout(REPORT_TIMEOUT, reported).await.is_err() {
         output::note(
             "WARNING: the managers do not list the volume yet; check \"shoal volume ls --cluster\" before a service uses it",
         );
@@ -84,12 +86,16 @@ pub(super) async fn import(session: &Session, args: &ImportArgs) -> Result {
     output::line(&args.volume)
 }
 
-/// Waits until the managers know the volume. Before that, they could place its first task on another node.
+/// Waits until the managers know the volume on `node`, or on any node if that is empty. Before that, they could place its
+/// first task on another node.
 ///
 /// Returns at once if the daemon cannot list the cluster's volumes, as on a worker.
-async fn wait_until_reported(api: &Client, name: &str) {
+async fn wait_until_reported(api: &Client, name: &str, node: &str) {
     let filters = Filters::default().with("name", name);
-    let is_reported = |volume: &SwarmVolume| volume.name == name && !volume.copies.is_empty();
+    let is_reported = |volume: &SwarmVolume| {
+        let mut copies = volume.copies.iter();
+        volume.name == name && copies.any(|copy| node.is_empty() || copy.node.id == node)
+    };
     while let Ok(volumes) = api.swarm_volumes(&filters).await
         && !volumes.iter().any(is_reported)
     {

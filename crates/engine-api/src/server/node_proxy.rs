@@ -4,7 +4,7 @@
 //! receiving manager to the leader, with the target node in [`ON_NODE`], and from the leader to that node.
 
 use axum::{extract::Request, response::Response};
-use http::{HeaderMap, StatusCode};
+use http::{HeaderMap, HeaderName, StatusCode};
 use shoal_manager::State;
 use shoal_types::{
     ContainerId, NodeId, TaskState,
@@ -19,6 +19,9 @@ use super::{
     proxy::{self, ON_NODE},
 };
 use crate::swarm::{BoxDuplex, Forward, SwarmState};
+
+/// The epoch that a node's copy of a volume must have to be exported.
+pub(super) const VOLUME_EPOCH: HeaderName = HeaderName::from_static("x-shoal-volume-epoch");
 
 /// An exec ID starts with this many characters of its container's ID.
 const EXEC_ID_PREFIX: usize = 32;
@@ -97,6 +100,16 @@ pub(super) async fn locate_volume(
         return Err(ApiError::new(StatusCode::NOT_IMPLEMENTED, message));
     }
     Ok(Some(node.id))
+}
+
+/// Sets [`VOLUME_EPOCH`] if the request is for the current data of a volume that has some.
+pub(super) fn require_current_copy(backend: &Backend, name: &str, headers: &mut HeaderMap) {
+    if let Some(control) = backend.membership.control()
+        && let Some(volume) = control.local_state().volume(name)
+        && volume.body.has_data
+    {
+        headers.insert(VOLUME_EPOCH, volume.body.epoch.into());
+    }
 }
 
 /// Finds a task's container by name, `SERVICE.SLOT`, ID or ID prefix. Prefers the running task of a slot, then the newest.

@@ -114,6 +114,9 @@ async fn serve_client(
             let name = segment(route, &request, "{name}");
             let query = Query::parse(request.uri().query().unwrap_or_default());
             let node = node_proxy::locate_volume(backend, &name, query.text("node")).await?;
+            if query.text("node").is_empty() {
+                node_proxy::require_current_copy(backend, &name, request.headers_mut());
+            }
             if let Some(node) = node {
                 return node_proxy::forward(backend, node, request).await;
             }

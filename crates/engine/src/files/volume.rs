@@ -115,12 +115,10 @@ impl Engine {
             paused.push(id);
         }
         let mut archive = archive_of(volume);
+        // The last chunk has the end marker. It is sent after the check, so that an inconsistent archive cannot be imported.
+        let mut last = None;
         while let Some(chunk) = archive.next().await {
-            let chunk = chunk.map_err(EngineError::failed)?;
-            let sent = timeout(STALL_TIMEOUT, sender.send(Ok(chunk))).await;
-            if !matches!(sent, Ok(Ok(()))) {
-                return Err(EngineError::Failed("the client stopped reading".to_owned()));
-            }
+            send(sender, last.replace(chunk.map_err(EngineError::failed)?)).await?;
         }
         let after = self.writers(&volume.name).await?;
         let same_ids = after
@@ -131,7 +129,7 @@ impl Engine {
             let text = "a container that writes to the volume was started, resumed or stopped during the export";
             return Err(EngineError::Conflict(text.to_owned()));
         }
-        Ok(())
+        send(sender, last).await
     }
 
     async fn resume_writer(&self, id: ContainerId) -> Result<(), EngineError> {
@@ -141,6 +139,16 @@ impl Engine {
         }
         self.inner.records.release(&id);
         Ok(())
+    }
+}
+
+async fn send(sender: &Sender, chunk: Option<Bytes>) -> Result<(), EngineError> {
+    let Some(chunk) = chunk else {
+        return Ok(());
+    };
+    match timeout(STALL_TIMEOUT, sender.send(Ok(chunk))).await {
+        Ok(Ok(())) => Ok(()),
+        _ => Err(EngineError::Failed("the client stopped reading".to_owned())),
     }
 }
 

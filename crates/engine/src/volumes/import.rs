@@ -1,11 +1,14 @@
-//! Fills an empty volume atomically: the files are written to a staging directory, which then replaces the data directory.
+//! Fills a new or empty volume atomically: the files are written to a staging directory, and one rename publishes them.
 
 use std::{collections::BTreeMap, fs, path::Path};
 
-use super::{MAKING, Volume, VolumeError, Volumes, check_name, make_dir, remove_tree};
+use super::{
+    MAKING, Record, UNTOUCHED, Volume, VolumeError, Volumes, check_name, make_dir, remove_tree,
+    write_record,
+};
 use crate::{
     error::EngineError,
-    json_file::{failed, sync_parent},
+    json_file::{self, RecordError, failed, sync_parent},
 };
 
 impl Volumes {
@@ -22,10 +25,10 @@ impl Volumes {
         // The name of a volume cannot start with a dot.
         let staging = format!(".import-{:016x}", rand::random::<u64>());
         let staging = self.dir.join(MAKING).join(staging);
-        make_dir(&staging, 0o755)
-            .map_err(failed("create", &staging))
-            .map_err(EngineError::failed)?;
-        let imported = write(&staging).and_then(|()| self.commit_import(name, &staging, &is_used));
+        let imported = create_staging(&staging)
+            .map_err(EngineError::failed)
+            .and_then(|()| write(&staging.join("_data")))
+            .and_then(|()| self.commit_import(name, &staging, &is_used));
         let removed = remove_tree(&staging).map_err(EngineError::failed);
         imported.and_then(|volume| removed.map(|()| volume))
     }
@@ -40,16 +43,32 @@ impl Volumes {
             .and_then(|directory| Ok(rustix::fs::syncfs(directory)?))
             .map_err(failed("flush", staging))
             .map_err(EngineError::failed)?;
-        let volume = self.ensure(name, &BTreeMap::new(), &BTreeMap::new(), None);
-        let volume = volume.map_err(EngineError::failed)?;
         let _changing = self.changing.lock();
         self.check_importable(name, is_used)?;
-        // rename(2) replaces only an empty directory, so a file that appears after the check is not lost.
-        fs::rename(staging, &volume.mountpoint)
-            .map_err(failed("replace", &volume.mountpoint))
-            .and_then(|()| sync_parent(&volume.mountpoint))
-            .map_err(EngineError::failed)?;
-        Ok(volume)
+        self.publish_import(name, staging)
+            .map_err(EngineError::failed)
+    }
+
+    /// rename(2) replaces only an empty directory, so a file that appears after the checks is not lost.
+    fn publish_import(&self, name: &str, staging: &Path) -> Result<Volume, VolumeError> {
+        let directory = self.dir.join(name);
+        let is_new = !directory.exists();
+        let (from, to) = if is_new {
+            (staging.to_owned(), directory)
+        } else {
+            // The copy gets data of its own, so a move must not replace or delete it.
+            let marker = directory.join(UNTOUCHED);
+            json_file::remove(&marker)?;
+            sync_parent(&marker)?;
+            (staging.join("_data"), self.mountpoint(name))
+        };
+        fs::rename(from, &to).map_err(failed("replace", &to))?;
+        self.notify(name);
+        sync_parent(&to)?;
+        Ok(Volume {
+            is_new,
+            ..self.get(name)?
+        })
     }
 
     fn check_importable(&self, name: &str, is_used: &impl Fn() -> bool) -> Result<(), EngineError> {
@@ -76,4 +95,12 @@ impl Volumes {
             "cannot import into volume {name}: {problem}; import under a new name"
         )))
     }
+}
+
+/// Creates an empty volume in `directory`.
+fn create_staging(directory: &Path) -> Result<(), RecordError> {
+    let (data, record) = (directory.join("_data"), directory.join("volume.json"));
+    make_dir(directory, 0o701).map_err(failed("create", directory))?;
+    make_dir(&data, 0o755).map_err(failed("create", &data))?;
+    write_record(&record, &Record::new(BTreeMap::new())).map_err(failed("write", &record))
 }

@@ -7,7 +7,7 @@ use axum::{
     extract::Path,
     response::{IntoResponse, Response},
 };
-use http::{StatusCode, header};
+use http::{HeaderMap, StatusCode, header};
 use shoal_api_types::convert::signed;
 use shoal_engine::{
     EngineError, Selection,
@@ -21,6 +21,7 @@ use crate::{
         body::{Json, reader},
         error::{ApiError, ApiResult},
         filters::matches,
+        node_proxy::VOLUME_EPOCH,
         query::Query,
         version::ApiVersion,
     },
@@ -118,7 +119,17 @@ pub(crate) async fn export(
     backend: Backend,
     Path(name): Path<String>,
     query: Query,
+    headers: HeaderMap,
 ) -> ApiResult<Response> {
+    if let Some(required) = headers.get(VOLUME_EPOCH)
+        && let Ok(volume) = backend.engine.inspect_volume(&name).await
+        && *required != volume.epoch.to_string()
+    {
+        let message = format!(
+            "the copy of volume {name} on its home is not the current data: select a copy with --node"
+        );
+        return Err(ApiError::new(StatusCode::CONFLICT, message));
+    }
     let archive = backend
         .engine
         .export_volume(&name, query.flag("pause"))

@@ -11,13 +11,13 @@ use std::{
 use base64::Engine as _;
 use futures_util::future::BoxFuture;
 use shoal_image::{
-    Image, ProgressSink,
+    Image, ImageStore, ProgressSink,
     peer::{Access, FetchError, Peer, PeerServer, PeerStream},
 };
 use tokio::io::AsyncReadExt as _;
 
 use crate::{
-    common::{TestStore, gzip, image_config, listing, load_layers, registry::RealRegistry},
+    common::{TestStore, config, gzip, image_config, listing, load_layers, registry::RealRegistry},
     registry::layer,
 };
 
@@ -94,17 +94,18 @@ async fn store_with(layers: &[Vec<u8>]) -> (TestStore, String) {
     (t, format!("app:1@{}", image.id))
 }
 
-/// Changes one byte in the middle of the largest blob.
+/// Changes one byte in the middle of each large blob.
 fn corrupt(t: &TestStore) {
     let blobs = std::fs::read_dir(t.dir.path().join("blobs/sha256")).unwrap();
-    let blobs = blobs.map(|entry| entry.unwrap().path());
-    let path = blobs
-        .max_by_key(|path| path.metadata().unwrap().len())
-        .unwrap();
-    let mut bytes = std::fs::read(&path).unwrap();
-    let middle = bytes.len() / 2;
-    bytes[middle] ^= 1;
-    std::fs::write(path, bytes).unwrap();
+    for entry in blobs {
+        let path = entry.unwrap().path();
+        let mut bytes = std::fs::read(&path).unwrap();
+        if bytes.len() > 100_000 {
+            let middle = bytes.len() / 2;
+            bytes[middle] ^= 0xff;
+            std::fs::write(path, bytes).unwrap();
+        }
+    }
 }
 
 #[tokio::test]
@@ -146,7 +147,7 @@ async fn a_corrupt_blob_is_fetched_from_the_next_holder() {
 
     let error = fetch(&target, &[&bad]).await.unwrap_err();
     assert!(matches!(error, FetchError::Unavailable(ref failures) if failures.len() == 1));
-    assert!(target.store.list().is_empty());
+    assert!(target.store.get(&reference).is_err());
     target.assert_clean();
 
     let image = fetch(&target, &[&bad, &good]).await.unwrap();
@@ -182,7 +183,13 @@ async fn a_full_disk_ends_the_fetch_without_trying_other_holders() {
         Holder::new(&source, &reference),
         Holder::new(&source, &reference),
     );
-    let target = TestStore::with(|config| config.limits.keep_free = u64::MAX).await;
+    // A new store needs space for the built-in image, so the limit applies when it is reopened.
+    let TestStore { store, dir } = TestStore::new().await;
+    drop(store);
+    let mut full = config(dir.path());
+    full.limits.keep_free = u64::MAX;
+    let store = ImageStore::open(full).await.unwrap();
+    let target = TestStore { store, dir };
     let error = fetch(&target, &[&first, &second]).await.unwrap_err();
     assert!(matches!(error, FetchError::Disk(_)), "{error}");
     assert_eq!(second.sent(), 0);

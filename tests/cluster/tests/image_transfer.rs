@@ -14,17 +14,18 @@ fn create(manager: &Host, options: &str, image: &str) {
     docker(manager, &format!("{create} {options} {image} sleep 1000"));
 }
 
-/// Changes one byte in the middle of the host's largest blob.
+/// Changes one byte in the middle of each of the host's large blobs.
 fn corrupt_layer(host: &Host) {
     let blobs = fs::read_dir(Path::new(&host.data_root()).join("image/blobs/sha256")).unwrap();
-    let blobs = blobs.map(|entry| entry.unwrap().path());
-    let path = blobs
-        .max_by_key(|path| path.metadata().unwrap().len())
-        .unwrap();
-    let mut bytes = fs::read(&path).unwrap();
-    let middle = bytes.len() / 2;
-    bytes[middle] ^= 0xff;
-    fs::write(path, bytes).unwrap();
+    for entry in blobs {
+        let path = entry.unwrap().path();
+        let mut bytes = fs::read(&path).unwrap();
+        if bytes.len() > 100_000 {
+            let middle = bytes.len() / 2;
+            bytes[middle] ^= 0xff;
+            fs::write(path, bytes).unwrap();
+        }
+    }
 }
 
 #[test]

@@ -16,7 +16,10 @@ const DISK_SIZE_MAX: u64 = 200 << 30;
 
 /// Returns how many bytes must be free after a cleanup, or `None` if at least `min_free_percent` of the disk is free.
 pub fn free_space_target(disk: DiskSpace, min_free_percent: u8) -> Option<u64> {
-    let (percent, min) = (disk.total.min(DISK_SIZE_MAX) / 100, u64::from(min_free_percent));
+    let (percent, min) = (
+        disk.total.min(DISK_SIZE_MAX) / 100,
+        u64::from(min_free_percent),
+    );
     let target = percent.saturating_mul(min + MARGIN_PERCENT);
     (disk.free < percent.saturating_mul(min)).then_some(target)
 }
@@ -67,7 +70,15 @@ mod tests {
         assert_eq!(target(150, 15), None);
         assert_eq!(target(149, 15), Some(250));
         assert_eq!(target(0, 0), None);
-        let large = |free| free_space_target(DiskSpace { total: 2 << 40, free }, 15);
+        let large = |free| {
+            free_space_target(
+                DiskSpace {
+                    total: 2 << 40,
+                    free,
+                },
+                15,
+            )
+        };
         assert_eq!(large(31 << 30), None);
         assert!(large(29 << 30).is_some_and(|target| target <= 50 << 30));
         let unknown = DiskSpace { total: 0, free: 0 };

@@ -169,7 +169,11 @@ fn takes_over(view: &ServiceView<'_>, successor: &Task) -> bool {
         && view.now >= successor.not_before;
     match successor.status.state {
         TaskState::Running => true,
-        TaskState::Ready => waits_for_stop,
+        // A successor on a silent node could not be started.
+        TaskState::Ready => {
+            let node = view.node_of(successor);
+            waits_for_stop && node.is_some_and(|node| node.status.state == NodeState::Ready)
+        }
         // A network has no free address, so the successor needs its predecessor's.
         TaskState::New => {
             waits_for_stop && !successor.status.err.is_empty() && view.service.err.is_empty()

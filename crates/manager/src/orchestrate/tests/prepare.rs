@@ -91,3 +91,14 @@ fn a_prepared_successor_shares_its_predecessors_reservation() {
     let node = scene.state.node(&testing::node_id(1)).unwrap();
     assert_eq!(enforce(&scene.state, node), []);
 }
+
+#[test]
+fn the_old_task_keeps_running_while_its_successors_node_is_silent() {
+    let mut scene = preparing(|_| {});
+    scene.status(11, TaskState::Ready);
+    let mut status = testing::node(3).status;
+    status.state = NodeState::Unknown;
+    let id = testing::node_id(3);
+    scene.apply(vec![Change::SetNodeStatus { id, status }]);
+    assert_eq!(scene.decide().actions, []);
+}

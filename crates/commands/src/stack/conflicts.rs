@@ -10,6 +10,17 @@ use super::{desired::Desired, plan::Existing};
 /// Returns the reasons why the cluster would refuse parts of the stack. `all` are all services of the cluster.
 pub(super) fn find(desired: &Desired, existing: &Existing, all: &[Service]) -> Vec<String> {
     let mut found = Vec::new();
+    for config in &desired.configs {
+        let mut old = existing.configs.iter().map(|old| &old.spec);
+        if existing.replaced.is_unsupported
+            && old.any(|old| old.name == config.name && old.data != config.data)
+        {
+            found.push(format!(
+                "config {}: its content cannot change while the leader runs an older release; upgrade all nodes, or give it another name",
+                config.name
+            ));
+        }
+    }
     let others = all
         .iter()
         .filter(|other| existing.service(&other.spec.name).is_none());
@@ -128,6 +139,21 @@ mod tests {
 
     use super::{super::desired::DesiredService, *};
     use crate::json::typed;
+
+    #[test]
+    fn a_changed_config_is_an_obstacle_only_for_an_older_leader() {
+        let desired = Desired {
+            configs: typed(json!([{"Name": "c", "Data": "bmV3"}])),
+            ..Desired::default()
+        };
+        let mut existing = Existing {
+            configs: typed(json!([{"Spec": {"Name": "c", "Data": "b2xk"}}])),
+            ..Existing::default()
+        };
+        assert_eq!(find(&desired, &existing, &[]), [""; 0]);
+        existing.replaced.is_unsupported = true;
+        assert!(find(&desired, &existing, &[])[0].starts_with("config c: "));
+    }
 
     #[test]
     fn every_obstacle_is_reported_but_the_stack_s_own_ports_are_not() {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_api_types::{
     client::DataKind,
-    convert::kept_spec,
+    convert::{kept_spec, options},
     wire::{self, NetworkCreate, SecretSpec, ServiceSpec},
 };
 use shoal_types::spec::{Constraint, check_name};
@@ -260,7 +260,7 @@ fn check_steps(
     if service.pre_start.len() > MAX_STEPS {
         return Err(format!("has more than {MAX_STEPS} steps; combine some in a script").into());
     }
-    let writers = service.deploy.labels.get("shoal.writers");
+    let writers = service.deploy.labels.get(options::WRITERS);
     if !service.pre_start.is_empty() && writers.is_some_and(|writers| writers == "one") {
         return Err(BadValue::new(
             "cannot be used with shoal.writers=one, because a step runs beside the old task; move the step into the entrypoint",

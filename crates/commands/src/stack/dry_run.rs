@@ -24,7 +24,10 @@ pub(super) async fn check(
     for request in requests {
         let verdict = match api.check_deployment(&request).await {
             // Docker and older releases lack the route. The deployment itself then reports what they refuse.
-            Err(error) if matches!(error.status(), Some(404 | 405 | 501)) => break,
+            Err(error) if matches!(error.status(), Some(404 | 405 | 501)) => {
+                replaced.is_unsupported = true;
+                break;
+            }
             // The services are too large for one request; the deployment sends them one by one.
             Err(error) if error.status() == Some(413) && !request.services.is_empty() => continue,
             verdict => verdict?,

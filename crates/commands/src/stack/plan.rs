@@ -27,6 +27,8 @@ pub(super) struct Existing {
 pub(super) struct Replaced {
     pub(super) secrets: Vec<String>,
     pub(super) configs: Vec<String>,
+    /// The leader runs Docker or an older release, which cannot replace content. The lists are empty.
+    pub(super) is_unsupported: bool,
 }
 
 impl Replaced {

@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use serde_json::json;
-use shoal_api_types::wire::{Map, ReplicatedJob, RestartPolicy, ServiceMode, ServiceSpec};
+use shoal_api_types::{
+    convert::options,
+    wire::{Map, ReplicatedJob, RestartPolicy, ServiceMode, ServiceSpec},
+};
 use shoal_image_name::digest::Digest;
 
 use super::compose::Hook;
@@ -61,7 +64,7 @@ impl Step {
     /// Returns the job that runs this step once, with the settings of `service`. It receives none of the service's traffic.
     pub(super) fn job(&self, service: &ServiceSpec, index: usize) -> ServiceSpec {
         let mut labels: Map = service.labels.clone();
-        labels.retain(|key, _| [NAMESPACE, LABEL, "shoal.volumes"].contains(&key.as_str()));
+        labels.retain(|key, _| [NAMESPACE, LABEL, options::VOLUMES].contains(&key.as_str()));
         let mut job = ServiceSpec {
             name: job_name(&service.name, index),
             labels,

@@ -204,7 +204,9 @@ fn volume_features_are_refused_with_the_name_of_a_node_of_an_older_release() {
         "service create --detach --name app --mount source=data,target=/data shoal/hello",
     );
     cluster.wait_running(1, "app", 1);
+    shoal(host, "config create settings /proc/uptime");
     for line in [
+        "config update settings /proc/version",
         "service create --detach --volume-policy follow shoal/hello",
         "service update --detach --writers one app",
         "swarm update --volume-policy follow",

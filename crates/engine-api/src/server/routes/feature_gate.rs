@@ -8,7 +8,7 @@ use shoal_api_types::convert::options;
 use shoal_types::format::FeatureLevel;
 
 use crate::{
-    server::{backend::Backend, error::ApiResult, leader_proxy::LeaderRequest},
+    server::{backend::Backend, error::ApiResult, leader_proxy::LeaderRequest, query::Query},
     swarm::ControlError,
     wire::{self, json},
 };
@@ -19,6 +19,18 @@ pub(crate) async fn data(
     Extension(leader): Extension<LeaderRequest>,
 ) -> ApiResult<Response> {
     require_data(&backend)?;
+    leader.send().await
+}
+
+/// Forwards the update of a secret or config.
+pub(crate) async fn replacement(
+    backend: Backend,
+    query: Query,
+    Extension(leader): Extension<LeaderRequest>,
+) -> ApiResult<Response> {
+    if query.flag("replace") {
+        require_data(&backend)?;
+    }
     leader.send().await
 }
 

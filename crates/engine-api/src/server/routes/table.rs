@@ -156,13 +156,13 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         POST   "/secrets/create"                  Cluster,     Deploy  => named::create::<kind::Secret>;
         GET    "/secrets/{id}"                    Cluster,     Inspect => named::inspect::<kind::Secret>;
         DELETE "/secrets/{id}"                    Cluster,     Deploy  => named::remove::<kind::Secret>;
-        POST   "/secrets/{id}/update"             Cluster,     Deploy  => named::update::<kind::Secret>;
+        POST   "/secrets/{id}/update" both(feature_gate::replacement), Deploy  => named::update::<kind::Secret>;
 
         GET    "/configs"                         Cluster,     Read    => named::list::<kind::Config>;
         POST   "/configs/create"                  Cluster,     Deploy  => named::create::<kind::Config>;
         GET    "/configs/{id}"                    Cluster,     Read    => named::inspect::<kind::Config>;
         DELETE "/configs/{id}"                    Cluster,     Deploy  => named::remove::<kind::Config>;
-        POST   "/configs/{id}/update"             Cluster,     Deploy  => named::update::<kind::Config>;
+        POST   "/configs/{id}/update" both(feature_gate::replacement), Deploy  => named::update::<kind::Config>;
     }
 }
 

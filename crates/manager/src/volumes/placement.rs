@@ -119,8 +119,7 @@ impl Placement {
         // A volume that the task may claim counts more than one that it shares.
         homes.sort_by_key(|(may_claim, ..)| !*may_claim);
         let Some(&(may_claim, name, home)) = homes.first() else {
-            let node = self.node_without_copies(state, index, task);
-            return node.map_or(Site::Anywhere, Site::Preferred);
+            return self.site_without_home(state, index, task);
         };
         let is_strict = self.policy > VolumePolicy::Prefer;
         if is_strict && let Some((_, other, node)) = homes.iter().find(|(.., node)| *node != home) {
@@ -138,26 +137,35 @@ impl Placement {
         }
     }
 
-    /// Returns a node on which a task that gives up its data starts empty rather than on an outdated copy.
-    fn node_without_copies(&self, state: &State, index: &NodeIndex, task: &Task) -> Option<NodeId> {
-        let claimed = self
-            .needs
-            .iter()
-            .filter(|(_, (need, _))| *need == Need::Claim);
-        let names: Vec<&String> = claimed
-            .map(|(name, _)| name)
-            .filter(|name| state.volume(name).is_some())
-            .collect();
+    /// A task that gives up its data should start empty rather than on an outdated copy. With `prefer` it may do either.
+    fn site_without_home(&self, state: &State, index: &NodeIndex, task: &Task) -> Site {
+        let names: Vec<&String> = self.unclaimed().filter(|name| state.volume(name).is_some()).collect();
         if names.is_empty() {
-            return None;
+            return Site::Anywhere;
         }
         let request = Request::of(task);
-        let suitable = index.nodes().filter(|info| {
-            names.iter().all(|name| copy_on(&info.node, name).is_none())
-                && request.rejected_by(index, info).is_none()
+        let suitable = index.nodes().filter(|info| request.rejected_by(index, info).is_none());
+        let ranks = suitable.map(|info| {
+            let copy = names.iter().find(|name| copy_on(&info.node, name).is_some());
+            (copy, index.rank(task.service, info.node.id, 0))
         });
-        let ranks = suitable.map(|info| index.rank(task.service, info.node.id, 0));
-        ranks.min().map(|rank| rank.node)
+        match ranks.min() {
+            Some((None, rank)) => Site::Preferred(rank.node),
+            Some((Some(name), rank)) if self.policy > VolumePolicy::Prefer => {
+                let node = node_name(state, rank.node);
+                Site::Wait(format!(
+                    "every suitable node has an older copy of its volume {name}. Remove the copy on {node}, \
+                     or use it: shoal volume home {name} {node}"
+                ))
+            }
+            _other => Site::Anywhere,
+        }
+    }
+
+    /// Returns the volumes that the task claims on whichever node it runs on.
+    fn unclaimed(&self) -> impl Iterator<Item = &String> {
+        let needs = self.needs.iter();
+        needs.filter_map(|(name, (need, _))| (*need == Need::Claim).then_some(name))
     }
 
     /// Returns the changes that claim the task's remaining volumes on `node`.
@@ -169,12 +177,7 @@ impl Placement {
         now: Timestamp,
         rng: &mut impl Rng,
     ) -> Vec<VolumeChange> {
-        let claimed = self
-            .needs
-            .iter()
-            .filter(|(_, (need, _))| *need == Need::Claim);
-        claimed
-            .map(|(name, _)| claim(state, task, name, node, now, rng))
+        self.unclaimed().map(|name| claim(state, task, name, node, now, rng))
             .collect()
     }
 
@@ -185,13 +188,11 @@ impl Placement {
             .filter(|volume| volume.body.home == Some(node.id))
             .map(|volume| {
                 let stored = copy_on(node, &volume.name).map_or(0, |copy| copy.epoch);
-                let is_new = !volume.body.has_data && stored != volume.body.epoch;
-                // With `prefer`, a volume that a user has removed is created again, as in Swarm.
-                let was_removed = stored == 0 && !is_strict(state, volume, self.policy);
+                let may_create = !volume.body.has_data && stored != volume.body.epoch;
                 VolumeClaim {
                     name: volume.name.clone(),
                     epoch: volume.body.epoch,
-                    may_create: is_new || was_removed,
+                    may_create,
                 }
             })
             .collect()
@@ -270,6 +271,10 @@ impl Mounted<'_> {
         if !is_usable {
             return self.displaced(volume, home);
         }
+        if self.may_claim && self.has_vanished(volume, home) && !is_strict(self.state, volume, self.policy) {
+            // A new claim keeps the empty volume from superseding the copies on other nodes.
+            return Need::Found(id);
+        }
         match stopping_predecessor(self.state, self.task, id, self.name) {
             Some(other) => Need::Wait(format!(
                 "its volume {} is in use by task {}, which is stopping",
@@ -277,6 +282,16 @@ impl Mounted<'_> {
             )),
             None => Need::Home(id),
         }
+    }
+
+    /// Returns whether the home has lost the data. Its report may lag, so it must also have rejected a task.
+    fn has_vanished(&self, volume: &Volume, home: &Node) -> bool {
+        let is_claim = |claim: &VolumeClaim| claim.name == self.name && claim.epoch == volume.body.epoch;
+        volume.body.has_data
+            && copy_on(home, self.name).is_none_or(|copy| copy.epoch != volume.body.epoch)
+            && self.state.tasks_of(self.task.service).any(|task| {
+                task.status.state == TaskState::Rejected && task.extensions.volumes.iter().any(is_claim)
+            })
     }
 
     /// The volume does not bind the task to a node.

@@ -10,6 +10,9 @@ mod predecessors;
 mod replaced;
 #[cfg(test)]
 mod tests;
+mod volume_queue;
+#[cfg(test)]
+mod volume_tests;
 mod volumes;
 
 use std::{
@@ -25,7 +28,7 @@ use shoal_types::{
     object::{EndpointAtBirth, Service, Task, UpdateState, UpdateStatus},
 };
 
-use self::{predecessors::Predecessors, volumes::VolumeQueue};
+use self::{predecessors::Predecessors, volume_queue::VolumeQueue};
 use crate::{
     IdMap,
     allocate::Allocator,
@@ -148,7 +151,7 @@ impl Brain {
 
     /// Updates the indexes for a committed or drafted change.
     fn note(&mut self, change: &ObjectChange) {
-        self.note_for_volumes(change);
+        self.retry |= self.volumes.note(change);
         match change {
             ObjectChange::Task { before, after } => self.note_task(before.as_ref(), after.as_ref()),
             ObjectChange::Node { before, after } => match (before, after) {

@@ -1,13 +1,8 @@
 //! Plans the moves of volumes, and places the tasks that mount them.
 
-use std::collections::BTreeSet;
-
 use rand::Rng;
-use shoal_raft_store::{Change, ObjectChange, VolumeChange};
-use shoal_types::{
-    NodeId, Timestamp,
-    object::{NamedKind, Task, Volume, kind},
-};
+use shoal_raft_store::{Change, VolumeChange};
+use shoal_types::{NodeId, object::Task};
 
 use super::{Brain, Placers};
 use crate::{
@@ -16,49 +11,7 @@ use crate::{
     volumes::{self, Placement, Site, Step},
 };
 
-/// The volumes that need planning.
-#[derive(Debug, Default)]
-pub(super) struct VolumeQueue {
-    /// A change may affect any volume.
-    pub(super) rescan: bool,
-    /// Volumes that have changed, are moving, or should move.
-    unsettled: BTreeSet<String>,
-    /// The names of the services whose tasks a change of a volume may affect.
-    users: BTreeSet<String>,
-    /// The earliest retry of a failed move.
-    pub(super) wake_at: Option<Timestamp>,
-}
-
 impl Brain {
-    /// Queues the volumes and services that a committed or drafted change affects.
-    pub(super) fn note_for_volumes(&mut self, change: &ObjectChange) {
-        match change {
-            ObjectChange::Node { .. } | ObjectChange::Cluster { .. } => self.volumes.rescan = true,
-            ObjectChange::Service { before, after } => {
-                let [old, new] = [before, after].map(|s| s.as_ref().map(|s| s.spec_version));
-                let mut services = before.iter().chain(after);
-                if old != new && services.any(|s| volumes::has_named_volumes(&s.spec.task)) {
-                    self.volumes.rescan = true;
-                    self.retry = true;
-                }
-            }
-            ObjectChange::Named { before, after } => {
-                let [old, new] =
-                    [before, after].map(|o| o.as_ref().and_then(kind::Volume::downcast));
-                let key = |volume: &Volume| (volume.body.epoch, volume.body.moving);
-                if old.map(|volume| key(volume)) == new.map(|volume| key(volume)) {
-                    return;
-                }
-                for volume in old.into_iter().chain(new) {
-                    self.volumes.unsettled.insert(volume.name.clone());
-                    self.volumes.users.extend(volume.body.users.keys().cloned());
-                }
-                self.retry = true;
-            }
-            ObjectChange::Task { .. } | ObjectChange::Network { .. } => {}
-        }
-    }
-
     /// Starts and advances moves. This precedes the services, whose tasks stay on a drained node only during a move.
     pub(super) fn plan_volumes(&mut self, draft: &mut Draft) {
         self.retry |= self.volumes.wake_at.is_some_and(|at| at <= draft.now);

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use shoal_raft_store::State;
 use shoal_types::{
-    TaskId, TaskState, Timestamp,
+    Desired, TaskId, TaskState, Timestamp,
     object::{Node, NodeState, Service, Task, UpdateState},
     spec::{Availability, UpdateOrder},
 };

@@ -139,14 +139,21 @@ impl Placement {
 
     /// A task that gives up its data should start empty rather than on an outdated copy. With `prefer` it may do either.
     fn site_without_home(&self, state: &State, index: &NodeIndex, task: &Task) -> Site {
-        let names: Vec<&String> = self.unclaimed().filter(|name| state.volume(name).is_some()).collect();
+        let names: Vec<&String> = self
+            .unclaimed()
+            .filter(|name| state.volume(name).is_some())
+            .collect();
         if names.is_empty() {
             return Site::Anywhere;
         }
         let request = Request::of(task);
-        let suitable = index.nodes().filter(|info| request.rejected_by(index, info).is_none());
+        let suitable = index
+            .nodes()
+            .filter(|info| request.rejected_by(index, info).is_none());
         let ranks = suitable.map(|info| {
-            let copy = names.iter().find(|name| copy_on(&info.node, name).is_some());
+            let copy = names
+                .iter()
+                .find(|name| copy_on(&info.node, name).is_some());
             (copy, index.rank(task.service, info.node.id, 0))
         });
         match ranks.min() {
@@ -177,7 +184,8 @@ impl Placement {
         now: Timestamp,
         rng: &mut impl Rng,
     ) -> Vec<VolumeChange> {
-        self.unclaimed().map(|name| claim(state, task, name, node, now, rng))
+        self.unclaimed()
+            .map(|name| claim(state, task, name, node, now, rng))
             .collect()
     }
 
@@ -271,7 +279,10 @@ impl Mounted<'_> {
         if !is_usable {
             return self.displaced(volume, home);
         }
-        if self.may_claim && self.has_vanished(volume, home) && !is_strict(self.state, volume, self.policy) {
+        if self.may_claim
+            && self.has_vanished(volume, home)
+            && !is_strict(self.state, volume, self.policy)
+        {
             // A new claim keeps the empty volume from superseding the copies on other nodes.
             return Need::Found(id);
         }
@@ -286,11 +297,13 @@ impl Mounted<'_> {
 
     /// Returns whether the home has lost the data. Its report may lag, so it must also have rejected a task.
     fn has_vanished(&self, volume: &Volume, home: &Node) -> bool {
-        let is_claim = |claim: &VolumeClaim| claim.name == self.name && claim.epoch == volume.body.epoch;
+        let is_claim =
+            |claim: &VolumeClaim| claim.name == self.name && claim.epoch == volume.body.epoch;
         volume.body.has_data
             && copy_on(home, self.name).is_none_or(|copy| copy.epoch != volume.body.epoch)
             && self.state.tasks_of(self.task.service).any(|task| {
-                task.status.state == TaskState::Rejected && task.extensions.volumes.iter().any(is_claim)
+                task.status.state == TaskState::Rejected
+                    && task.extensions.volumes.iter().any(is_claim)
             })
     }
 

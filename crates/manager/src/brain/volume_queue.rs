@@ -1,0 +1,56 @@
+//! The volumes that need planning.
+
+use std::collections::BTreeSet;
+
+use shoal_raft_store::ObjectChange;
+use shoal_types::{
+    Timestamp,
+    object::{NamedKind, Volume, kind},
+};
+
+use crate::volumes::has_named_volumes;
+
+#[derive(Debug, Default)]
+pub(super) struct VolumeQueue {
+    /// A change may affect any volume.
+    pub(super) rescan: bool,
+    /// Volumes that have changed, are moving, or should move.
+    pub(super) unsettled: BTreeSet<String>,
+    /// The names of the services whose tasks a change of a volume may affect.
+    pub(super) users: BTreeSet<String>,
+    /// The earliest retry of a failed move.
+    pub(super) wake_at: Option<Timestamp>,
+}
+
+impl VolumeQueue {
+    /// Queues the volumes and services that `change` affects. Returns whether waiting tasks should be retried.
+    pub(super) fn note(&mut self, change: &ObjectChange) -> bool {
+        match change {
+            ObjectChange::Node { .. } | ObjectChange::Cluster { .. } => {
+                self.rescan = true;
+                false
+            }
+            ObjectChange::Service { before, after } => {
+                let [old, new] = [before, after].map(|s| s.as_ref().map(|s| s.spec_version));
+                let mut services = before.iter().chain(after);
+                let matters = old != new && services.any(|s| has_named_volumes(&s.spec.task));
+                self.rescan |= matters;
+                matters
+            }
+            ObjectChange::Named { before, after } => {
+                let [old, new] =
+                    [before, after].map(|o| o.as_ref().and_then(kind::Volume::downcast));
+                let key = |volume: &Volume| (volume.body.epoch, volume.body.moving);
+                if old.map(|volume| key(volume)) == new.map(|volume| key(volume)) {
+                    return false;
+                }
+                for volume in old.into_iter().chain(new) {
+                    self.unsettled.insert(volume.name.clone());
+                    self.users.extend(volume.body.users.keys().cloned());
+                }
+                true
+            }
+            ObjectChange::Task { .. } | ObjectChange::Network { .. } => false,
+        }
+    }
+}

@@ -84,4 +84,5 @@ mod tutorial;
 mod under_load;
 mod upgrade;
 mod volume_moves;
+mod volume_policies;
 mod worker_access;

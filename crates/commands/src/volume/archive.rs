@@ -66,7 +66,10 @@ pub(super) async fn import(session: &Session, args: &ImportArgs) -> Result {
             "no archive to import: use --input, or redirect standard input",
         ));
     }
-    let path = args.input.as_deref().unwrap_or(Path::new(image::STDIN));
+    let path = args
+        .input
+        .as_deref()
+        .unwrap_or_else(|| Path::new(image::STDIN));
     let archive = image::open(path).await?;
     let api = &session.api;
     let node = match &args.node {

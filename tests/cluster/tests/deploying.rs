@@ -118,10 +118,23 @@ fn services_wait_for_their_dependencies_and_keep_their_version_if_one_fails() {
         try_shoal(&host, &format!("{} --detach=false", write(&host, text)))
     };
     let version = |n: &str| ORDER.replace("VERSION", n);
-    let cycle = format!("{ORDER}    depends_on: [app]\n");
-    refused(&deploy(&cycle), "app -> migrate -> store -> app");
-    let endless = ORDER.replace("\"no\"", "always");
-    refused(&deploy(&endless), "s_migrate cannot meet the condition");
+    for (text, warning) in [
+        (
+            format!("{ORDER}    depends_on: [app]\n"),
+            "app -> migrate -> store -> app",
+        ),
+        (ORDER.replace("\"no\"", "always"), "restarted when it exits"),
+        (
+            ORDER.replace("service_healthy", "ready"),
+            "the condition must be",
+        ),
+    ] {
+        let plan = try_shoal(&host, &format!("{} --plan", write(&host, &text)));
+        assert!(
+            plan.status.success() && plan.stderr.contains(warning),
+            "{plan:?}"
+        );
+    }
     let bad_label = "services: {a: {image: a, deploy: {labels: {shoal.restart.max-delay: x}}}}";
     refused(&deploy(bad_label), "services.a.deploy.labels: ");
     assert_eq!(shoal(&host, "service ls -q"), "");

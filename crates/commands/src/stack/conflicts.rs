@@ -49,28 +49,6 @@ pub(super) fn find(desired: &Desired, existing: &Existing, all: &[Service]) -> V
     found
 }
 
-/// Returns an error for each service that another one waits for, but that can never complete.
-pub(super) fn endless_dependencies(desired: &Desired) -> Vec<String> {
-    let specs = desired.services.iter().map(|service| &service.spec);
-    let awaited = specs.filter(|spec| desired.must_complete(&spec.name));
-    let error = |spec: &ServiceSpec| {
-        let policy = spec.task_template.restart_policy.as_ref();
-        let ends = policy.is_some_and(|p| matches!(p.condition.as_str(), "none" | "on-failure"));
-        let why = match (spec.mode.is_job(), spec.runs_when_updated()) {
-            (true, false) => "a deployment starts no run of a scheduled job; remove the condition",
-            (false, _) if !ends => {
-                "it is restarted when it exits; set restart: \"no\", or deploy.mode: replicated-job"
-            }
-            _ => return None,
-        };
-        let name = &spec.name;
-        Some(format!(
-            "service {name} cannot meet the condition service_completed_successfully: {why}"
-        ))
-    };
-    awaited.filter_map(error).collect()
-}
-
 /// Returns a warning for each existing network that differs from its definition.
 pub(super) fn networks(desired: &[NetworkCreate], existing: &[NetworkInspect]) -> Vec<String> {
     let differs = |new: &NetworkCreate| {

@@ -10,8 +10,8 @@ pub(super) type Graph<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 pub(super) struct Cycle<'a>(pub(super) Vec<&'a str>);
 
 /// Groups the services into waves, each sorted by name. A service is in the first wave after all of its dependencies, so
-/// that a slow dependency delays as few services as possible.
-pub(super) fn waves(mut graph: Graph<'_>) -> Result<Vec<Vec<&str>>, Cycle<'_>> {
+/// that a slow dependency delays as few services as possible. The dependencies in the returned cycles are ignored.
+pub(super) fn waves(mut graph: Graph<'_>) -> (Vec<Vec<&str>>, Vec<Cycle<'_>>) {
     let mut dependants: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     let mut wave = Vec::new();
     for (&service, dependencies) in &graph {
@@ -22,27 +22,38 @@ pub(super) fn waves(mut graph: Graph<'_>) -> Result<Vec<Vec<&str>>, Cycle<'_>> {
             dependants.entry(dependency).or_default().push(service);
         }
     }
-    let mut waves = Vec::new();
-    while !wave.is_empty() {
-        let mut next = Vec::new();
-        for &service in &wave {
-            graph.remove(service);
-            for dependant in dependants.remove(service).unwrap_or_default() {
-                if let Some(left) = graph.get_mut(dependant)
-                    && left.remove(service)
-                    && left.is_empty()
-                {
-                    next.push(dependant);
-                }
+    let (mut waves, mut cycles) = (Vec::new(), Vec::new());
+    while !graph.is_empty() {
+        let mut resolved = Vec::new();
+        if wave.is_empty() {
+            let cycle = cycle(&graph);
+            resolved.extend(cycle.edges());
+            cycles.push(cycle);
+        } else {
+            for &service in &wave {
+                graph.remove(service);
+                let all = dependants.remove(service).unwrap_or_default();
+                resolved.extend(all.into_iter().map(|dependant| (dependant, service)));
+            }
+            wave.sort_unstable();
+            waves.push(std::mem::take(&mut wave));
+        }
+        for (dependant, dependency) in resolved {
+            if let Some(left) = graph.get_mut(dependant)
+                && left.remove(dependency)
+                && left.is_empty()
+            {
+                wave.push(dependant);
             }
         }
-        next.sort_unstable();
-        waves.push(std::mem::replace(&mut wave, next));
     }
-    if graph.is_empty() {
-        Ok(waves)
-    } else {
-        Err(cycle(&graph))
+    (waves, cycles)
+}
+
+impl<'a> Cycle<'a> {
+    /// Returns each service with its dependency.
+    pub(super) fn edges(&self) -> impl Iterator<Item = (&'a str, &'a str)> {
+        self.0.windows(2).map(|pair| (pair[0], pair[1]))
     }
 }
 
@@ -68,34 +79,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_service_directly_follows_its_last_dependency_or_a_real_cycle_is_named() {
+    fn each_service_follows_its_dependencies_except_those_in_a_reported_cycle() {
         const NAMES: [&str; 7] = ["a", "b", "c", "d", "e", "f", "g"];
-        let (mut ordered, mut cyclic) = (0, 0);
+        let mut cyclic = 0;
         for seed in 0..500 {
             let mut rng = StdRng::seed_from_u64(seed);
             let mut some = || -> BTreeSet<&str> {
                 let names = NAMES.into_iter();
                 names.filter(|_| rng.random_bool(0.12)).collect()
             };
-            let graph: Graph<'_> = NAMES.into_iter().map(|name| (name, some())).collect();
-            match waves(graph.clone()) {
-                Ok(waves) => {
-                    ordered += 1;
-                    assert_eq!(waves.concat().len(), NAMES.len(), "seed {seed}");
-                    let wave = |name: &str| waves.iter().position(|w| w.contains(&name)).unwrap();
-                    for (service, dependencies) in &graph {
-                        let after = dependencies.iter().map(|name| wave(name) + 1).max();
-                        assert_eq!(wave(service), after.unwrap_or(0), "seed {seed}");
-                    }
-                }
-                Err(Cycle(path)) => {
-                    cyclic += 1;
-                    assert!(path.len() > 1 && path.first() == path.last(), "seed {seed}");
-                    let is_edge = |pair: &[&str]| graph[pair[0]].contains(pair[1]);
-                    assert!(path.windows(2).all(is_edge), "seed {seed}");
+            let mut graph: Graph<'_> = NAMES.into_iter().map(|name| (name, some())).collect();
+            let (waves, cycles) = waves(graph.clone());
+            cyclic += usize::from(!cycles.is_empty());
+            for cycle in &cycles {
+                assert!(
+                    cycle.0.len() > 1 && cycle.0.first() == cycle.0.last(),
+                    "seed {seed}"
+                );
+                for (service, dependency) in cycle.edges() {
+                    let existed = graph.get_mut(service).unwrap().remove(dependency);
+                    assert!(existed, "seed {seed}");
                 }
             }
+            assert_eq!(waves.concat().len(), NAMES.len(), "seed {seed}");
+            let wave = |name: &str| waves.iter().position(|w| w.contains(&name)).unwrap();
+            for (service, dependencies) in &graph {
+                let after = dependencies.iter().map(|name| wave(name) + 1).max();
+                let (own, earliest) = (wave(service), after.unwrap_or(0));
+                assert!(
+                    own == earliest || (own > earliest && !cycles.is_empty()),
+                    "seed {seed}"
+                );
+            }
         }
-        assert!(ordered > 50 && cyclic > 50, "{ordered} and {cyclic}");
+        assert!((50..450).contains(&cyclic), "{cyclic}");
     }
 }

@@ -50,15 +50,6 @@ pub(crate) struct DeployArgs {
     stack: Option<String>,
 }
 
-impl DeployArgs {
-    fn wait_flags(&self) -> WaitFlags {
-        WaitFlags {
-            detach: self.detach.unwrap_or(true),
-            quiet: self.quiet,
-        }
-    }
-}
-
 pub(super) async fn run(session: &Session, args: &DeployArgs) -> Result {
     let given = args.stack.as_deref();
     if let Some(name) = given {
@@ -88,7 +79,6 @@ pub(super) async fn run(session: &Session, args: &DeployArgs) -> Result {
     }
     let deployment = Deployment {
         api: &session.api,
-        args,
         stack,
         desired,
     };
@@ -120,7 +110,11 @@ pub(super) async fn run(session: &Session, args: &DeployArgs) -> Result {
         with_registry_auth: args.with_registry_auth,
     };
     let own = session.api.services(&stack.filters(), false).await?;
-    let mut rollout = Rollout::new(submitter, &deployment.desired, own, args.wait_flags());
+    let flags = WaitFlags {
+        detach: args.detach.unwrap_or(true),
+        quiet: args.quiet,
+    };
+    let mut rollout = Rollout::new(submitter, &deployment.desired, own, flags);
     rollout.deploy().await?;
     if args.detach.is_none() {
         output::note(
@@ -143,7 +137,6 @@ fn check_new_name(stack: &str) -> Result {
 
 struct Deployment<'a> {
     api: &'a Client,
-    args: &'a DeployArgs,
     stack: Stack<'a>,
     desired: Desired,
 }
@@ -170,13 +163,7 @@ impl Deployment<'_> {
             .iter()
             .for_each(output::note);
         let all = self.api.services(&Filters::default(), false).await?;
-        let mut found = conflicts::find(&self.desired, existing, &all);
-        if self
-            .desired
-            .awaits_conditions(self.args.wait_flags().detach)
-        {
-            found.extend(conflicts::endless_dependencies(&self.desired));
-        }
+        let found = conflicts::find(&self.desired, existing, &all);
         CliError::all(found.into_iter().map(CliError::message).collect())
     }
 

@@ -1,6 +1,6 @@
 //! The desired objects of a stack, computed from its Compose files without contacting the daemon.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use shoal_api_types::{
     client::DataKind,
@@ -12,7 +12,7 @@ use shoal_types::spec::{Constraint, check_name};
 use super::{
     compose::{Condition, FileObject, Ignored, Loaded, Project, Service},
     convert::{ServiceErrors, Stack},
-    dependencies::{self, Cycle},
+    dependencies,
     pre_start::{self, MAX_STEPS, Step},
 };
 use crate::{
@@ -92,7 +92,7 @@ impl Desired {
         desired.secrets = objects(loaded, stack, DataKind::Secret);
         desired.configs = objects(loaded, stack, DataKind::Config);
         let project = loaded.project.clone();
-        for (name, service) in in_order(loaded, &project) {
+        for (name, service, depends_on) in in_order(loaded, stack, &project) {
             let mut errors = ServiceErrors::default();
             errors.take("pre_start", check_steps(name, service, stack, &project));
             errors.take("image", check_image(service));
@@ -121,7 +121,7 @@ impl Desired {
                         spec,
                         secrets,
                         configs,
-                        depends_on: depends_on(service, stack, &project),
+                        depends_on,
                         pre_start: service.pre_start.iter().map(Step::from).collect(),
                     });
                 }
@@ -204,51 +204,95 @@ pub(super) fn key_of(field: &str) -> &'static str {
     found.map_or("", |(_, key)| key)
 }
 
-/// Returns the services in the order of deployment, and reports the problems of `depends_on`.
-fn in_order<'a>(loaded: &mut Loaded, project: &'a Project) -> Vec<(&'a str, &'a Service)> {
+/// Returns the services in the order of deployment, each with its dependencies. Invalid dependencies are only warned about,
+/// because earlier releases ignored `depends_on`.
+fn in_order<'a>(
+    loaded: &mut Loaded,
+    stack: &Stack<'_>,
+    project: &'a Project,
+) -> Vec<(&'a str, &'a Service, Vec<Dependency>)> {
     let services = &project.services.0;
-    let mut graph = BTreeMap::new();
-    for (name, service) in services {
-        let mut known = BTreeSet::new();
-        for (other, dependency) in &service.depends_on.0 {
-            if services.contains_key(other) {
-                known.insert(other.as_str());
-            } else if dependency.required != Some(false) {
-                // Not an error, because another deployment to the same stack may provide it.
-                let path = ["services", name.as_str(), "depends_on", other.as_str()];
-                let message = "has no effect: this deployment has no such service";
-                loaded.report.warning_at(&path, message);
-            }
-        }
-        graph.insert(name.as_str(), known);
-    }
-    let names = match dependencies::waves(graph) {
-        Ok(waves) => waves.concat(),
-        Err(Cycle(path)) => {
-            let first = path.first().copied().unwrap_or_default();
-            let message = format!(
-                "forms a cycle: {}; remove one dependency",
-                path.join(" -> ")
-            );
-            loaded
-                .report
-                .problem(&["services", first, "depends_on"], message);
-            services.keys().map(String::as_str).collect()
-        }
+    let mut warn = |name: &str, other: &str, message: &str| {
+        let path = ["services", name, "depends_on", other];
+        loaded.report.warning_at(&path, message);
     };
-    let with_service = |name: &'a str| Some((name, services.get(name)?));
-    names.into_iter().filter_map(with_service).collect()
+    let graph = services.iter().map(|(name, service)| {
+        let all = service.depends_on.0.keys().map(String::as_str);
+        let known = all.filter(|other| services.contains_key(*other));
+        (name.as_str(), known.collect())
+    });
+    let (waves, cycles) = dependencies::waves(graph.collect());
+    let mut cyclic = BTreeSet::new();
+    for cycle in &cycles {
+        if let Some((name, other)) = cycle.edges().next() {
+            let names = cycle.0.join(" -> ");
+            warn(
+                name,
+                other,
+                &format!("forms a cycle, whose dependencies are ignored: {names}"),
+            );
+        }
+        cyclic.extend(cycle.edges());
+    }
+    let mut ordered = Vec::new();
+    for name in waves.concat() {
+        let (service, mut depends_on) = (&services[name], Vec::new());
+        for (other, dependency) in &service.depends_on.0 {
+            let is_required = dependency.required != Some(false);
+            let Some(target) = services.get(other) else {
+                if is_required {
+                    warn(
+                        name,
+                        other,
+                        "has no effect: this deployment has no such service",
+                    );
+                }
+                continue;
+            };
+            if cyclic.contains(&(name, other.as_str())) {
+                continue;
+            }
+            let checked = check_condition(dependency.known_condition(), target);
+            let condition = checked.unwrap_or_else(|why| {
+                warn(
+                    name,
+                    other,
+                    &format!("is treated as service_started: {why}"),
+                );
+                Condition::Started
+            });
+            depends_on.push(Dependency {
+                service: stack.scope(other),
+                condition,
+                is_required,
+            });
+        }
+        ordered.push((name, service, depends_on));
+    }
+    ordered
 }
 
-fn depends_on(service: &Service, stack: &Stack<'_>, project: &Project) -> Vec<Dependency> {
-    let all = service.depends_on.0.iter();
-    all.filter(|(name, _)| project.services.0.contains_key(*name))
-        .map(|(name, dependency)| Dependency {
-            service: stack.scope(name),
-            condition: dependency.condition.unwrap_or_default(),
-            is_required: dependency.required != Some(false),
-        })
-        .collect()
+/// Fails if the condition is unknown, or if `target` can never meet it.
+fn check_condition(condition: Option<Condition>, target: &Service) -> Result<Condition, BadValue> {
+    let deploy = &target.deploy;
+    let restart = deploy.restart_policy.as_ref();
+    let restart = restart.map_or(target.restart.as_str(), |policy| policy.condition.as_str());
+    let ends = deploy.mode.ends_with("-job")
+        || matches!(restart, "no" | "none")
+        || restart.starts_with("on-failure");
+    let why = match condition {
+        None => {
+            "the condition must be service_started, service_healthy or service_completed_successfully"
+        }
+        Some(Condition::Completed) if deploy.labels.contains_key(options::SCHEDULE) => {
+            "a deployment starts no run of a scheduled job"
+        }
+        Some(Condition::Completed) if !ends => {
+            "that service is restarted when it exits; give it restart: \"no\" or deploy.mode: replicated-job"
+        }
+        Some(condition) => return Ok(condition),
+    };
+    Err(BadValue::new(why))
 }
 
 fn check_steps(

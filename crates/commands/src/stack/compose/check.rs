@@ -115,8 +115,8 @@ fn visit(
     let found = KEYS.iter().find(|(key, _)| *key == path);
     let Some((_, role)) = found.filter(|_| known.contains(&entry.key.as_str())) else {
         let is_open = |kind: &&str| path.starts_with(&format!("services.*.{kind}."));
-        if ["configs", "secrets"].iter().any(is_open) {
-            // Docker's schema allows unknown keys in these two places only.
+        if ["configs", "depends_on", "secrets"].iter().any(is_open) {
+            // Docker's schema allows unknown keys in configs and secrets, and earlier releases did in depends_on.
             warnings.add(&entry.key, "is not a known key, and is ignored", entry.line);
             return false;
         }

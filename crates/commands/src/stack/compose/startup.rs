@@ -6,7 +6,7 @@ use super::{
     fault::Faults,
     field::{Field, sections},
     node::{Data, Node},
-    values::{Variables, Words},
+    values::{Variables, Words, string_or_list, string_or_number},
 };
 
 sections! {
@@ -21,7 +21,7 @@ sections! {
     }
 
     Dependency: nullable {
-        condition: Option<Condition> = "condition";
+        condition: String = "condition" with string_or_number;
         required: Option<bool> = "required";
     }
 }
@@ -36,39 +36,22 @@ fn per_replica(node: &Node) -> Result<bool, Faults> {
 }
 
 /// The state that a dependency must reach.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Condition {
-    #[default]
     Started,
     Healthy,
     Completed,
 }
 
-impl Condition {
-    fn as_str(self) -> &'static str {
-        match self {
-            Self::Started => "service_started",
-            Self::Healthy => "service_healthy",
-            Self::Completed => "service_completed_successfully",
+impl Dependency {
+    /// Returns `None` if the condition is unknown.
+    pub(crate) fn known_condition(&self) -> Option<Condition> {
+        match self.condition.as_str() {
+            "" | "service_started" => Some(Condition::Started),
+            "service_healthy" => Some(Condition::Healthy),
+            "service_completed_successfully" => Some(Condition::Completed),
+            _ => None,
         }
-    }
-}
-
-impl Field for Condition {
-    fn read(node: &Node) -> Result<Self, Faults> {
-        let mut all = [Self::Started, Self::Healthy, Self::Completed].into_iter();
-        let found = all.find(|condition| node.as_text() == Some(condition.as_str()));
-        found.ok_or_else(|| {
-            node.fault("must be service_started, service_healthy or service_completed_successfully")
-        })
-    }
-
-    fn merge(&mut self, over: Self) {
-        *self = over;
-    }
-
-    fn write(&self) -> Node {
-        Node::text(self.as_str())
     }
 }
 
@@ -77,15 +60,15 @@ impl Field for Condition {
 pub(crate) struct Dependencies(pub(crate) BTreeMap<String, Dependency>);
 
 impl Field for Dependencies {
+    /// Never fails, because earlier releases accepted any value.
     fn read(node: &Node) -> Result<Self, Faults> {
-        if !matches!(node.data, Data::List(_)) {
-            node.as_map("list or mapping")?;
-            return BTreeMap::read(node).map(Self);
-        }
-        let names = Vec::<String>::read(node)?.into_iter();
-        Ok(Self(
-            names.map(|name| (name, Dependency::default())).collect(),
-        ))
+        let names = string_or_list(node).unwrap_or_default().into_iter();
+        let short = names.map(|name| (name, Dependency::default()));
+        let long = node.entries().iter().map(|entry| {
+            let dependency = Dependency::read(&entry.value).unwrap_or_default();
+            (entry.key.clone(), dependency)
+        });
+        Ok(Self(short.chain(long).collect()))
     }
 
     fn merge(&mut self, over: Self) {
@@ -101,7 +84,7 @@ impl Field for Dependencies {
     /// Writes a list if possible, because `docker stack` accepts only that form.
     fn write(&self) -> Node {
         let is_plain = |dependency: &Dependency| {
-            dependency.condition.unwrap_or_default() == Condition::Started
+            dependency.known_condition() == Some(Condition::Started)
                 && dependency.required != Some(false)
         };
         if self.0.values().all(is_plain) {

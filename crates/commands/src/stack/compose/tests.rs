@@ -237,7 +237,6 @@ fn all_faults_are_found_at_once() {
             "6: services.a.ports.2 Does not match format 'ports': invalid containerPort: y",
             "7: services.b must be a mapping",
             "9: services.c.stop_grace_period Does not match format 'duration': a number with its unit, such as 1m30s",
-            "10: services.c.depends_on.a must be a mapping or null",
             "11: (root) Additional property frob is not allowed",
         ]
     );

@@ -204,7 +204,7 @@ fn stay_waits_on_a_drain_but_moves_by_request() {
 fn a_requested_move_restarts_a_task_whatever_its_restart_policy() {
     let mut world = database(Follow);
     world.update("db", |spec| {
-        spec.task.restart.condition = RestartCondition::None
+        spec.task.restart.condition = RestartCondition::None;
     });
     request_move(&mut world, "data", 2).unwrap();
     world.finish_moves();

@@ -84,5 +84,6 @@ mod tutorial;
 mod under_load;
 mod upgrade;
 mod volume_moves;
+mod volume_moves_slow;
 mod volume_policies;
 mod worker_access;

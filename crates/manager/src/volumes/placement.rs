@@ -62,7 +62,10 @@ impl Placement {
         now: Timestamp,
     ) -> Option<Self> {
         let volumes = mounts::claimable_by_name(task, service.spec.mode);
-        if volumes.is_empty() || !mounts::follows_homes(state, &service.spec) {
+        let is_bound = volumes
+            .iter()
+            .any(|(name, may_claim)| *may_claim || state.volume(name).is_some());
+        if !is_bound || !mounts::follows_homes(state, &service.spec) {
             return None;
         }
         let policy = state.volume_policy(&service.spec);

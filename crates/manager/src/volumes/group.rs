@@ -130,9 +130,9 @@ pub(super) fn copy_on(node: &Node, name: &str) -> Option<VolumeCopy> {
     node.description.extensions.volumes.get(name).copied()
 }
 
-/// Returns whether the volume has, or may have, data on `home`.
+/// Returns whether the volume has, or may have, local data on `home`.
 pub(super) fn exists_on(home: &Node, volume: &Volume) -> bool {
-    volume.body.has_data || copy_on(home, &volume.name).is_some()
+    copy_on(home, &volume.name).map_or(volume.body.has_data, |copy| !copy.has_options)
 }
 
 pub(super) fn is_drained(node: &Node) -> bool {

@@ -269,6 +269,10 @@ impl Mounted<'_> {
                 _none => self.lost(volume, id, "was removed"),
             };
         };
+        if copy_on(home, self.name).is_some_and(|copy| copy.has_options) {
+            // A user has replaced the volume with one on shared storage.
+            return Need::Untracked;
+        }
         if home.status.state == NodeState::Down {
             return self.lost(volume, id, "is down");
         }

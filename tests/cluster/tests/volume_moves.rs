@@ -90,7 +90,7 @@ fn a_volume_moves_with_its_last_write_and_back() {
 fn a_full_disk_or_other_data_on_the_target_fails_the_move() {
     let cluster = Cluster::with_hosts(
         2,
-        |i, host| if i == 0 { host.with_disk(48) } else { Ok(host) },
+        |i, host| if i == 0 { host.with_disk(192) } else { Ok(host) },
     );
     cluster.form(1);
     let task = create_service(&cluster);
@@ -101,7 +101,9 @@ fn a_full_disk_or_other_data_on_the_target_fails_the_move() {
             .refusal("volume move")
     };
 
-    fs::write(data(&cluster, 1).join("table"), vec![1; 48 * MIB]).unwrap();
+    // The disk cannot be smaller, because unpacking an image leaves 128 MiB free.
+    fs::write(manager.dir().join("disk/filler"), vec![0; 152 * MIB]).unwrap();
+    fs::write(data(&cluster, 1).join("table"), vec![1; 40 * MIB]).unwrap();
     let error = refusal();
     assert!(
         error.contains("node node1: not enough free disk space"),

@@ -88,10 +88,13 @@ fn a_volume_moves_with_its_last_write_and_back() {
 
 #[test]
 fn a_full_disk_or_other_data_on_the_target_fails_the_move() {
-    let cluster = Cluster::with_hosts(
-        2,
-        |i, host| if i == 0 { host.with_disk(192) } else { Ok(host) },
-    );
+    let cluster = Cluster::with_hosts(2, |i, host| {
+        if i == 0 {
+            host.with_disk(192)
+        } else {
+            Ok(host)
+        }
+    });
     cluster.form(1);
     let task = create_service(&cluster);
     let manager = cluster.host(0);

@@ -110,7 +110,7 @@ fn the_restart_delay_grows_while_tasks_fail() {
     assert!(!labels.contains("max-delay"), "{labels}");
 }
 
-/// Leaves 10 of the disk's 100 MiB free.
+/// Leaves 10 of the disk's 200 MiB free.
 fn nearly_fill(host: &Host) {
     let disk = host.path("disk");
     let df = Command::new("df")
@@ -124,7 +124,7 @@ fn nearly_fill(host: &Host) {
 
 #[test]
 fn a_nearly_full_disk_loses_only_build_cache_and_images_that_nobody_needs() {
-    let host = Host::new().unwrap().with_disk(100).unwrap();
+    let host = Host::new().unwrap().with_disk(200).unwrap();
     let host = host.with_args(&["--min-free-disk", "15"]).into_local();
     let registry = Registry::start(&host, false);
     let app = format!("{REGISTRY}/app");

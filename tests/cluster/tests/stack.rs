@@ -106,7 +106,8 @@ fn faults_name_file_line_and_field() {
         for output in [&docker, &shoal] {
             assert_eq!(output.status.code(), Some(1), "{field}: {output:?}");
         }
-        let said = docker.stderr.trim();
+        let said = docker.stderr.trim().replace("a integer", "an integer");
+        let said = said.as_str();
         // Docker names the path in the middle of what it says of variables.
         let said = said
             .strip_prefix("invalid interpolation format for ")

@@ -26,6 +26,8 @@ async fn a_pushed_image_is_the_same_elsewhere_and_sent_once() {
     let image = load_layers(&t, &[layer("a", 1000), layer("b", 300_000)], &name)
         .await
         .unwrap();
+    let local = t.store.resolve_local(&name).unwrap();
+    assert_eq!(local.descriptor.digest.as_str(), image.id.as_str());
     let (sink, lines) = recorder();
     let pushed = t
         .store
@@ -42,14 +44,17 @@ async fn a_pushed_image_is_the_same_elsewhere_and_sent_once() {
     assert_eq!(said.last(), Some(&last));
     let known = format!("{}/app@{}", registry.host, pushed.digest);
     assert_eq!(t.store.get(&name).unwrap().repo_digests, [known]);
+    assert_eq!(t.store.resolve_local(&name), None);
 
     let elsewhere = TestStore::new().await;
     let pulled = elsewhere.store.pull(&name, auth(), ProgressSink::none());
     assert_eq!(pulled.await.unwrap().id, image.id);
+    assert_eq!(elsewhere.store.resolve_local(&name), None);
 
     // Another repository of the same registry gets nothing that the first one has.
     let copy = format!("{}/copy:2", registry.host);
     t.store.tag(&name, &copy).await.unwrap();
+    assert_eq!(t.store.resolve_local(&copy), Some(local));
     let (sink, lines) = recorder();
     let again = t
         .store

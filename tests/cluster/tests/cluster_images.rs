@@ -4,7 +4,7 @@ use std::fs;
 
 use cluster_tests::{
     Cluster, Host, busybox_tar,
-    line::{contains_all, docker, refused, shoal, try_shoal},
+    line::{contains_all, docker, refused, shoal, try_docker, try_shoal},
     wait_for,
 };
 
@@ -72,7 +72,8 @@ fn every_node_runs_the_pinned_build_and_a_rollback_survives_pruning() {
     build(manager, "app:1", 3);
     docker(manager, "service update --detach --label-add a=b web");
     assert_eq!(image_of_web(manager), format!("app:1@{first}"));
-    shoal(manager, "service update --detach --force web");
+    let forced = try_docker(manager, "service update --detach --force web");
+    contains_all(&forced.stderr, &["The image app:1 was rebuilt"]);
     wait_version(manager, 2, 3);
 
     shoal(manager, "service rm web");
@@ -128,6 +129,11 @@ fn scaling_and_rollback_work_after_the_node_that_built_the_images_is_lost() {
     shoal(manager, "service update -d --replicas 3 --image app:1 web");
     assert_eq!(image_of_web(manager), format!("app:1@{first}"));
     wait_version(manager, 3, 1);
+
+    let create = "service create --detach --replicas 0";
+    shoal(manager, &format!("{create} app:1@{second}"));
+    let ambiguous = try_shoal(manager, &format!("{create} app:1"));
+    contains_all(&ambiguous.stderr, &["services use different images"]);
 }
 
 #[test]

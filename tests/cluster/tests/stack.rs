@@ -534,7 +534,8 @@ fn an_image_that_was_built_again_is_deployed() {
     deploy();
     assert_eq!(host.wait_running("x_app", 1), first, "nothing has changed");
     make(2);
-    let said = deploy().stderr;
+    let changed = "stack deploy --resolve-image changed -c own.yml x";
+    let said = done(&host, "shoal", changed).stderr;
     assert!(said.contains("own:1 was rebuilt"), "{said}");
     wait_for(
         "a task of the new image",

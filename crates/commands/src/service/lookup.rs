@@ -130,17 +130,17 @@ pub(crate) fn registry_auth(
     session.config.registry_auth(&reference).map(Some)
 }
 
-/// Returns the name of `pinned` without its digest, if the digest is an image ID and the name now refers to another image that is
-/// in no registry.
-pub(crate) async fn rebuilt_name(api: &Client, pinned: &str) -> Option<String> {
-    let (name, id) = pinned.split_once('@')?;
-    if name == shoal_image::HELLO_REFERENCE {
-        return None;
-    }
-    let new = api.image(name).await.ok()?;
+/// Returns whether `pinned` is `name@ID`, and the name now refers to another image that is in no registry.
+pub(crate) async fn is_rebuilt(api: &Client, pinned: &str) -> bool {
+    let parts = pinned.split_once('@');
+    let Some((name, id)) = parts.filter(|(name, _)| *name != shoal_image::HELLO_REFERENCE) else {
+        return false;
+    };
+    let Ok(new) = api.image(name).await else {
+        return false;
+    };
     let is_local = new.repo_digests.iter().all(|name| name.ends_with(&new.id));
-    let is_rebuilt = is_local && new.id != id && api.image(id).await.is_ok();
-    is_rebuilt.then(|| name.to_owned())
+    is_local && new.id != id && api.image(id).await.is_ok()
 }
 
 /// Adds the default tag to the spec's image. With `ask_registry`, also pins its digest and platforms. Returns a note for the user

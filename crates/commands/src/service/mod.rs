@@ -85,7 +85,7 @@ pub(crate) enum ServiceCommand {
 
 pub(crate) use args::{DEFAULTS, preference};
 pub(crate) use list::{list, print as print_list};
-pub(crate) use lookup::{node_id, pin_image, rebuilt_name, references, registry_auth};
+pub(crate) use lookup::{is_rebuilt, node_id, pin_image, references, registry_auth};
 pub(crate) use ps::{TaskListArgs, print_tasks};
 pub(crate) use rollout::Operation;
 pub(crate) use spec::no_healthcheck;
@@ -149,16 +149,7 @@ async fn update(session: &Session, args: &args::UpdateArgs) -> Result {
     update::unmatched(args, spec).iter().for_each(output::note);
     update::apply(api, args, spec).await?;
     let auth = registry_auth(session, spec, common.with_registry_auth)?;
-    let mut ask = args.image.is_some() && !common.no_resolve_image;
-    // Since release 0.2.0, `--force` deploys an image that was rebuilt under the same tag.
-    if args.force
-        && args.image.is_none()
-        && !common.no_resolve_image
-        && let Some(name) = rebuilt_name(api, spec.image()).await
-    {
-        spec.container_mut().image = name;
-        ask = true;
-    }
+    let ask = args.image.is_some() && !common.no_resolve_image;
     let warning = pin_image(api, spec, ask, auth.as_deref()).await;
     let call = api
         .update_service(&service)

@@ -37,7 +37,7 @@ impl Submitter<'_> {
             .is_some_and(|image| image == spec.image());
         let is_stale = is_same
             && !spec.image().contains('@')
-            && service::rebuilt_name(self.api, old.image()).await.is_some();
+            && service::is_rebuilt(self.api, old.image()).await;
         let ask = match self.resolve_image {
             "always" => true,
             "changed" => !is_same || is_stale,

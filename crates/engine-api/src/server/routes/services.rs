@@ -13,7 +13,7 @@ use shoal_types::{
     spec::{Availability, ServiceMode, ServiceSpec, Zone},
 };
 
-use super::images::cluster::set_origin;
+use super::images::cluster::{pin_newest_build, set_origin};
 use crate::{
     convert,
     server::{
@@ -175,8 +175,8 @@ pub(crate) async fn update(
     backend: Backend,
     Path(id): Path<String>,
     query: Query,
-    headers: HeaderMap,
-    Json(spec): Json<wire::ServiceSpec>,
+    mut headers: HeaderMap,
+    Json(mut spec): Json<wire::ServiceSpec>,
 ) -> ApiResult<Json<wire::ServiceUpdated>> {
     let manager = backend.manager()?;
     let version = query.version("service")?;
@@ -196,7 +196,12 @@ pub(crate) async fn update(
     } else {
         stored_auth(service, query.text("registryAuthFrom"))?
     };
-    let warnings = convert::service_warnings(&spec);
+    let mut warnings = convert::service_warnings(&spec);
+    if !rollback
+        && let Some(warning) = pin_newest_build(&mut headers, &service.spec.task, &mut spec)
+    {
+        warnings.get_or_insert_default().push(warning);
+    }
     let mut spec = convert::service_spec(spec, auth, &Resolve(&state))?;
     if spec.name.is_empty() {
         spec.name.clone_from(&service.spec.name);

@@ -18,7 +18,7 @@ use shoal_types::{
     text::error_chain,
 };
 
-use super::names::{check_target, familiar, with_tag};
+use super::names::{check_target, familiar, repository, with_tag};
 use crate::{
     convert,
     server::{
@@ -37,6 +37,8 @@ use crate::{
 
 /// Set by the manager that forwards a service's spec to the leader, if that manager has the spec's image.
 const HOLDER: HeaderName = HeaderName::from_static("x-shoal-image-holder");
+/// Set by that manager if the tag of the spec's image now names another of its images: `NODE IMAGE-ID`.
+const REBUILT: HeaderName = HeaderName::from_static("x-shoal-image-rebuilt");
 
 /// Resolves `name` without a registry, if it is a cluster image or can become one.
 ///
@@ -96,7 +98,7 @@ fn used_by_services(state: &State, name: &str) -> ApiResult<Option<wire::Distrib
     }))
 }
 
-/// Forwards a request that creates or updates a service, with [`HOLDER`] if the spec names a local image by its ID.
+/// Forwards a request that creates or updates a service, with the headers [`HOLDER`] and [`REBUILT`].
 pub(crate) async fn forward_spec(
     backend: Backend,
     Extension(mut leader): Extension<LeaderRequest>,
@@ -104,18 +106,60 @@ pub(crate) async fn forward_spec(
     feature_gate::check_options(&backend, leader.body())?;
     // The leader reports an invalid body.
     let spec = json::from_slice::<wire::ServiceSpec>(leader.body());
-    let has_image = spec.is_ok_and(|spec| {
-        let image = spec.image();
-        digest_of(image).is_some() && backend.engine.images().resolve_local(image).is_some()
-    });
-    leader.headers_mut().remove(HOLDER);
-    if has_image
-        && let Ok(node) = backend.managed_swarm().map(|swarm| swarm.node)
-        && let Ok(node) = HeaderValue::from_str(node.as_str())
-    {
-        leader.headers_mut().insert(HOLDER, node);
+    let headers = leader.headers_mut();
+    headers.remove(HOLDER);
+    headers.remove(REBUILT);
+    if let Ok(spec) = spec {
+        describe_image(&backend, spec.image(), headers);
     }
     leader.send().await
+}
+
+/// Adds the headers that apply to `image`.
+fn describe_image(backend: &Backend, image: &str, headers: &mut HeaderMap) {
+    let Some((name, id)) = image.split_once('@') else {
+        return;
+    };
+    let store = backend.engine.images();
+    let is_held = store.resolve_local(image).is_some();
+    let has_tag = repository(name) != name;
+    let tagged = store.resolve_local(name).filter(|_| has_tag);
+    let rebuilt = tagged.filter(|tagged| tagged.descriptor.digest.as_str() != id);
+    if !is_held && rebuilt.is_none() {
+        return;
+    }
+    let Ok(node) = backend.managed_swarm().map(|swarm| swarm.node) else {
+        return;
+    };
+    if is_held && let Ok(value) = HeaderValue::from_str(node.as_str()) {
+        headers.insert(HOLDER, value);
+    }
+    if let Some(new) = rebuilt
+        && let Ok(value) = HeaderValue::from_str(&format!("{node} {}", new.descriptor.digest))
+    {
+        headers.insert(REBUILT, value);
+    }
+}
+
+/// Makes a forced update deploy the newest build of an unchanged cluster image, as it did before such images were pinned.
+/// Returns a warning if the image of `spec` was replaced.
+pub(crate) fn pin_newest_build(
+    headers: &mut HeaderMap,
+    current: &TaskSpec,
+    spec: &mut wire::ServiceSpec,
+) -> Option<String> {
+    let is_forced = spec.task_template.force_update > current.force_update;
+    if !is_forced || current.cluster_image().is_none() || spec.image() != current.container.image {
+        return None;
+    }
+    let (name, _) = current.container.image.split_once('@')?;
+    let rebuilt = headers.remove(REBUILT)?;
+    let (node, id) = rebuilt.to_str().ok()?.split_once(' ')?;
+    headers.insert(HOLDER, HeaderValue::from_str(node).ok()?);
+    spec.container_mut().image = format!("{name}@{id}");
+    Some(format!(
+        "The image {name} was rebuilt: deploying the new build"
+    ))
 }
 
 /// Marks the image of `spec` as a cluster image, if it is one. `current` is the spec that it replaces.

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Builds a root filesystem with real programs from Debian packages, unless it is cached in ~/.cache/shoal-tests/images.
 #   tests/images.sh programs   PostgreSQL, nginx and a JVM
+#   tests/images.sh postgres   only PostgreSQL, taken from programs; small enough to import on several hosts
 #   tests/images.sh systems    systemd and dockerd, for the slow tier
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -8,9 +9,9 @@ cd "$(dirname "$0")/.."
 
 name=${1:-}
 case $name in
-programs) packages=postgresql-15,nginx-light,openjdk-17-jre-headless ;;
+programs | postgres) packages=postgresql-15,nginx-light,openjdk-17-jre-headless ;;
 systems) packages=systemd-sysv,nginx-light,docker.io,busybox-static ;;
-*) echo "usage: tests/images.sh programs|systems" >&2; exit 2 ;;
+*) echo "usage: tests/images.sh programs|postgres|systems" >&2; exit 2 ;;
 esac
 
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/images
@@ -18,6 +19,23 @@ cache=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/images
 echo "building the image $name"
 mkdir -p "$cache"
 rm -f "$cache/$name".*
+if [ "$name" = postgres ]; then
+    tests/images.sh programs
+    root=$(mktemp -d)
+    trap 'rm -rf "$root"' EXIT
+    tar -C "$root" --exclude ./usr/lib/jvm --exclude ./dev -xf "$cache/programs.tar"
+    cd "$root"
+    pg=usr/lib/postgresql/15 share=usr/share/postgresql/15
+    programs=("$pg"/bin/{createdb,initdb,pg_dump,pg_isready,pg_restore,postgres,psql} "$pg"/lib/{dict_snowball,plpgsql}.so
+        {bin/{cat,chmod,chown,grep,ls,mkdir,mv,rm,sh,sleep,touch},usr/bin/{head,setpriv}})
+    mapfile -t libraries < <(chroot . ldd "${programs[@]/#//}" | grep -o '\s/[^ ]*' | cut -c3- | sort -u)
+    rm -rf "$share/man"
+    find "$share/extension" -type f ! -name 'plpgsql*' -delete
+    # The loader's link is absolute, so only the programs of the root file system can follow it.
+    chroot . tar -chf - "${programs[@]}" "${libraries[@]}" "$share" etc/{group,nsswitch.conf,passwd} tmp >"$cache/$name.tar"
+    echo "$packages" >"$cache/$name.packages"
+    exit
+fi
 # PostgreSQL's JIT compiler is large, and no test uses it.
 bootstrap "$packages" "$cache/$name.tar" \
     --dpkgopt='path-exclude=/usr/lib/*/libLLVM*' --dpkgopt='path-exclude=/usr/lib/*/libz3*' \

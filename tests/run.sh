@@ -75,6 +75,7 @@ done
 [ -x "$python/bin/older-docker" ] || extract docker "$python/bin/older-docker" docker-cli docker.io
 
 tests/images.sh programs
+tests/images.sh postgres
 case ${1:-} in
 --prepare) ;;
 --full)

@@ -1,12 +1,6 @@
 //! PostgreSQL keeps its data in a cluster, and the recipes of `docs/state.md` work. `state_slow` has the long form.
 
-use std::{
-    fs::{self, File},
-    net::SocketAddr,
-    path::{Path, PathBuf},
-    process::Command,
-    thread,
-};
+use std::{fs, net::SocketAddr, thread};
 
 use cluster_tests::{
     Cluster, Host, Inserts, Runbook, debian_tar,
@@ -21,8 +15,8 @@ use serde_json::json;
 /// on an empty or outdated volume therefore repeats a number.
 const POSTGRES: &str = r#"
 set -e
-mkdir -p /run/postgresql
-chown postgres:postgres "$PGDATA" /run/postgresql
+mkdir -p /var/run/postgresql
+chown postgres:postgres "$PGDATA" /var/run/postgresql
 chmod 700 "$PGDATA"
 as="setpriv --reuid postgres --regid postgres --init-groups"
 starts=$(ls "$PGDATA" | grep -c '^start-' || true)
@@ -179,7 +173,7 @@ impl Database {
 }
 
 fn import_postgres(cluster: &Cluster) {
-    let tar = postgres_tar(cluster.host(0).dir());
+    let tar = debian_tar("postgres").unwrap();
     let command = format!("CMD {}", json!(["sh", "-c", POSTGRES]));
     let env = "ENV PGDATA=/var/lib/postgresql/data PATH=/usr/lib/postgresql/15/bin:/usr/sbin:/usr/bin:/sbin:/bin";
     let import = [
@@ -196,29 +190,6 @@ fn import_postgres(cluster: &Cluster) {
             scope.spawn(|| host.shoal(&import));
         }
     });
-    fs::remove_file(tar).unwrap();
-}
-
-/// Copies the image `programs` without its largest parts that PostgreSQL does not need.
-fn postgres_tar(directory: &Path) -> PathBuf {
-    let path = directory.join("postgres.tar");
-    let unneeded = [
-        "./usr/lib/jvm",
-        "./usr/share/perl",
-        "./usr/share/i18n",
-        "./usr/lib/*/gconv",
-    ];
-    let mut tar = Command::new("tar");
-    tar.args(["--delete", "--wildcards", "-f", "-"])
-        .args(unneeded);
-    tar.stdin(File::open(debian_tar("programs").unwrap()).unwrap());
-    assert!(
-        tar.stdout(File::create(&path).unwrap())
-            .status()
-            .unwrap()
-            .success()
-    );
-    path
 }
 
 #[test]

@@ -104,6 +104,7 @@ fn an_unpinned_image_of_the_previous_spec_survives_pruning() {
 }
 
 #[test]
+#[ignore = "slow tier: tests/run.sh --full"]
 fn scaling_and_rollback_work_after_the_node_that_built_the_images_is_lost() {
     let mut cluster = Cluster::formed(3, 1);
     // The builder is not the leader, so its requests are forwarded.

@@ -95,11 +95,11 @@ impl Engine {
         match request.action {
             VolumeAction::Send {
                 is_final,
-                may_create,
+                first_use,
             } => {
                 let volume = self
                     .volumes()
-                    .claim(name, epoch, may_create, &BTreeMap::new())?;
+                    .claim(name, epoch, first_use, &BTreeMap::new())?;
                 self.send_volume(channel, &volume, is_final)
             }
             VolumeAction::Receive {

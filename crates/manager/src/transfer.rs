@@ -77,12 +77,12 @@ async fn run_pass(store: Store, hub: Arc<Hub>, transfer: Transfer) {
             epoch,
             action,
         };
-        let (may_create, first_epoch) = (volume.accepts_any_epoch, volume.first_epoch);
+        let (first_use, first_epoch) = (volume.first_use, volume.first_epoch);
         let send = request(
             volume.epoch,
             VolumeAction::Send {
                 is_final,
-                may_create,
+                first_use,
             },
         );
         let receive = request(

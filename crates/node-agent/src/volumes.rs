@@ -78,7 +78,7 @@ pub(crate) async fn claim(
         let mount = blueprint.volumes().find(|mount| mount.name == claim.name);
         let labels = mount.map(|mount| mount.labels.clone()).unwrap_or_default();
         let volumes = volumes.clone();
-        let check = move || volumes.claim(&claim.name, claim.epoch, claim.may_create, &labels);
+        let check = move || volumes.claim(&claim.name, claim.epoch, claim.first_use, &labels);
         match spawn_blocking(check).await.map_err(StepError::transient)? {
             Ok(volume) => created.extend(volume.is_new.then_some(volume.name)),
             Err(error @ VolumeError::Io(_)) => return Err(StepError::transient(error)),
@@ -90,7 +90,7 @@ pub(crate) async fn claim(
 
 #[cfg(test)]
 mod tests {
-    use shoal_types::object::VolumeClaim;
+    use shoal_types::object::{FirstUse, VolumeClaim};
 
     use super::*;
     use crate::task::{
@@ -106,7 +106,7 @@ mod tests {
         task.extensions.volumes.push(VolumeClaim {
             name: "data".to_owned(),
             epoch: 5,
-            may_create: true,
+            first_use: FirstUse::Create,
         });
         let blueprint = blueprint(&task, None, &node()).unwrap();
         let start = |is_confirmed| claim(&volumes, &task, &blueprint, is_confirmed);

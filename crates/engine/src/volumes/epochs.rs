@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeMap, fs};
 
+use shoal_types::object::FirstUse;
 use tokio::sync::watch;
 
 use super::{Record, UNTOUCHED, Volume, VolumeError, Volumes, check_name, is_anonymous_name};
@@ -13,13 +14,13 @@ use crate::json_file;
 impl Volumes {
     /// Returns the volume `name` if it has `epoch`, and fails otherwise.
     ///
-    /// With `may_create`, or if a user has removed the copy of that epoch, it instead gives the epoch to the existing volume or
+    /// If `first_use` allows it, or a user has removed the copy of that epoch, it instead gives the epoch to the existing volume or
     /// to a new one with `labels`. A volume with options is returned unchanged, because its data is not on this node.
     pub fn claim(
         &self,
         name: &str,
         epoch: u64,
-        may_create: bool,
+        first_use: FirstUse,
         labels: &BTreeMap<String, String>,
     ) -> Result<Volume, VolumeError> {
         check_name(name)?;
@@ -30,7 +31,7 @@ impl Volumes {
         let is_new = match self.record(name) {
             Ok(record) if !record.options.is_empty() => return self.get(name),
             Ok(record) if record.epoch == epoch => false,
-            Ok(record) if may_create || (was_removed && record.epoch == 0) => {
+            Ok(record) if first_use != FirstUse::Refuse || (was_removed && record.epoch == 0) => {
                 let record = Record { epoch, ..record };
                 self.replace_record(name, &record)?;
                 false
@@ -42,7 +43,7 @@ impl Volumes {
                     expected: epoch,
                 });
             }
-            Err(VolumeError::NotFound { .. }) if may_create || was_removed => {
+            Err(VolumeError::NotFound { .. }) if first_use == FirstUse::Create || was_removed => {
                 let record = Record {
                     epoch,
                     ..Record::new(labels.clone())
@@ -85,42 +86,56 @@ impl Volumes {
 
 #[cfg(test)]
 mod tests {
+    use shoal_types::object::FirstUse::{Adopt, Create, Refuse};
+
     use super::*;
 
-    fn claim(volumes: &Volumes, epoch: u64, may_create: bool) -> Result<Volume, VolumeError> {
-        volumes.claim("data", epoch, may_create, &BTreeMap::new())
+    fn claim(volumes: &Volumes, epoch: u64, first_use: FirstUse) -> Result<Volume, VolumeError> {
+        volumes.claim("data", epoch, first_use, &BTreeMap::new())
     }
 
     #[test]
     fn a_lost_stale_or_recreated_volume_is_refused() {
         let directory = tempfile::tempdir().unwrap();
         let volumes = Volumes::open(directory.path().to_owned()).unwrap();
-        assert!(claim(&volumes, 1, true).unwrap().is_new);
-        assert!(!claim(&volumes, 1, false).unwrap().is_new);
-        let stale = claim(&volumes, 2, false);
+        assert!(claim(&volumes, 1, Create).unwrap().is_new);
+        assert!(!claim(&volumes, 1, Refuse).unwrap().is_new);
+        let stale = claim(&volumes, 2, Refuse);
         assert!(matches!(stale, Err(VolumeError::Stale { found: 1, .. })));
 
         fs::remove_dir_all(directory.path().join("data")).unwrap();
-        let lost = claim(&volumes, 1, false);
+        let lost = claim(&volumes, 1, Refuse);
         assert!(matches!(lost, Err(VolumeError::Lost { .. })));
         assert!(volumes.list().unwrap().is_empty());
 
         let none = BTreeMap::new();
         volumes.ensure("data", &none, &none, None).unwrap();
-        let empty = claim(&volumes, 1, false);
+        let empty = claim(&volumes, 1, Refuse);
         assert!(matches!(empty, Err(VolumeError::Stale { found: 0, .. })));
-        assert_eq!(claim(&volumes, 2, true).unwrap().epoch, 2);
+        assert_eq!(claim(&volumes, 2, Create).unwrap().epoch, 2);
+    }
+
+    #[test]
+    fn adopting_never_creates_a_volume() {
+        let directory = tempfile::tempdir().unwrap();
+        let volumes = Volumes::open(directory.path().to_owned()).unwrap();
+        let lost = claim(&volumes, 1, Adopt);
+        assert!(matches!(lost, Err(VolumeError::Lost { .. })));
+        assert!(volumes.list().unwrap().is_empty());
+        let none = BTreeMap::new();
+        volumes.ensure("data", &none, &none, None).unwrap();
+        assert_eq!(claim(&volumes, 1, Adopt).unwrap().epoch, 1);
     }
 
     #[test]
     fn a_volume_that_a_user_removed_is_created_again_once() {
         let directory = tempfile::tempdir().unwrap();
         let volumes = Volumes::open(directory.path().to_owned()).unwrap();
-        claim(&volumes, 3, true).unwrap();
+        claim(&volumes, 3, Create).unwrap();
         volumes.remove("data", Vec::new).unwrap();
-        assert!(claim(&volumes, 4, false).is_err());
-        assert!(claim(&volumes, 3, false).unwrap().is_new);
+        assert!(claim(&volumes, 4, Refuse).is_err());
+        assert!(claim(&volumes, 3, Refuse).unwrap().is_new);
         fs::remove_dir_all(directory.path().join("data")).unwrap();
-        assert!(claim(&volumes, 3, false).is_err());
+        assert!(claim(&volumes, 3, Refuse).is_err());
     }
 }

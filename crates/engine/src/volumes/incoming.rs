@@ -104,6 +104,8 @@ impl Volumes {
 
 #[cfg(test)]
 mod tests {
+    use shoal_types::object::FirstUse;
+
     use super::*;
 
     fn receive(volumes: &Volumes, epoch: u64, first_epoch: u64) -> Result<(), VolumeError> {
@@ -143,6 +145,6 @@ mod tests {
         volumes.remove_copy("data", Some(3), Vec::new).unwrap();
         assert_eq!(content(), "5");
         volumes.remove_copy("data", Some(5), Vec::new).unwrap();
-        assert!(volumes.claim("data", 5, false, &none).is_err());
+        assert!(volumes.claim("data", 5, FirstUse::Refuse, &none).is_err());
     }
 }

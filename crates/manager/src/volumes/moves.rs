@@ -14,13 +14,14 @@ use std::{
 use shoal_raft_store::{State, VolumeChange};
 use shoal_types::{
     NodeId, Timestamp,
-    object::{Move, MoveFailure, MovePhase, Node, NodeState, Volume},
+    object::{FirstUse, Move, MoveFailure, MovePhase, Node, NodeState, Volume},
     spec::VolumePolicy,
 };
 
 use super::{
     fence::{is_evicted, tasks_using},
     group::{Group, User, copy_on, exists_on, is_drained, node_name},
+    mounts,
     transfers::moves,
 };
 use crate::schedule::NodeIndex;
@@ -148,6 +149,7 @@ fn retire(state: &State, volume: &Volume, now: Timestamp) -> Option<VolumeChange
             || has_just_moved
             || copy_on(home, &name).is_some()
             || tasks_using(state, home.id, &name).next().is_some()
+            || (body.first_use() == FirstUse::Adopt && is_awaited(state, &name))
         {
             return None;
         }
@@ -158,6 +160,12 @@ fn retire(state: &State, volume: &Volume, now: Timestamp) -> Option<VolumeChange
     }
     // The record stays, so that the next task does not adopt an outdated copy.
     body.home.map(|_| VolumeChange::Release { name, epoch })
+}
+
+/// Returns whether a task that should run mounts the volume. A task is recorded as a user only once it has a node.
+fn is_awaited(state: &State, name: &str) -> bool {
+    let mut wanted = state.tasks().filter(|task| task.desired.wants_run());
+    wanted.any(|task| mounts::names(task).any(|mounted| mounted == name))
 }
 
 /// Returns the steps of the moves in progress that need no transfer.

@@ -6,7 +6,7 @@ use rand::{Rng, RngExt};
 use shoal_raft_store::{State, VolumeChange};
 use shoal_types::{
     Id, NodeId, TaskState, Timestamp,
-    object::{Node, NodeState, Service, Task, TaskSlot, Volume, VolumeClaim},
+    object::{FirstUse, Node, NodeState, Service, Task, TaskSlot, Volume, VolumeClaim},
     spec::VolumePolicy,
 };
 
@@ -199,11 +199,15 @@ impl Placement {
             .filter(|volume| volume.body.home == Some(node.id))
             .map(|volume| {
                 let stored = copy_on(node, &volume.name).map_or(0, |copy| copy.epoch);
-                let may_create = !volume.body.has_data && stored != volume.body.epoch;
+                let first_use = if stored == volume.body.epoch {
+                    FirstUse::Refuse
+                } else {
+                    volume.body.first_use()
+                };
                 VolumeClaim {
                     name: volume.name.clone(),
                     epoch: volume.body.epoch,
-                    may_create,
+                    first_use,
                 }
             })
             .collect()
@@ -306,8 +310,9 @@ impl Mounted<'_> {
     fn has_vanished(&self, volume: &Volume, home: &Node) -> bool {
         let is_claim =
             |claim: &VolumeClaim| claim.name == self.name && claim.epoch == volume.body.epoch;
-        volume.body.has_data
-            && copy_on(home, self.name).is_none_or(|copy| copy.epoch != volume.body.epoch)
+        let is_other = |epoch| volume.body.has_data && epoch != volume.body.epoch;
+        volume.body.must_exist()
+            && copy_on(home, self.name).is_none_or(|copy| is_other(copy.epoch))
             && self.state.tasks_of(self.task.service).any(|task| {
                 task.status.state == TaskState::Rejected
                     && task.extensions.volumes.iter().any(is_claim)

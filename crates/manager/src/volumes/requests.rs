@@ -3,7 +3,7 @@
 use shoal_raft_store::{Change, State, VolumeChange};
 use shoal_types::{
     NodeId, TaskState, Timestamp,
-    object::{Node, NodeState, Volume, VolumeId, VolumeState},
+    object::{FirstUse, Node, NodeState, Volume, VolumeId, VolumeState},
 };
 
 use super::{
@@ -151,7 +151,7 @@ pub fn set_volume_home(
     let volume = state.volume(name);
     if let Some(volume) = volume {
         check_at_rest(state, volume)?;
-        let is_current = copy.epoch == volume.body.epoch || !volume.body.has_data;
+        let is_current = copy.epoch == volume.body.epoch || volume.body.first_use() == FirstUse::Adopt;
         if volume.body.home == Some(home) && is_current {
             return Ok(Vec::new());
         }

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 use shoal_raft_store::{Change, State, VolumeChange};
 use shoal_types::{
     NodeId, Timestamp,
-    object::{Move, MovePhase, NodeState, Volume},
+    object::{FirstUse, Move, MovePhase, NodeState, Volume},
 };
 
 /// How long the source of a move keeps its copy.
@@ -26,8 +26,8 @@ pub struct TransferredVolume {
     pub name: String,
     /// The epoch of the source's copy.
     pub epoch: u64,
-    /// No task has run on the volume since it was claimed, so the source's copy may still have another epoch.
-    pub accepts_any_epoch: bool,
+    /// Until a task has run on the volume, the source's copy may still have another epoch.
+    pub first_use: FirstUse,
     /// The target may replace its copy only if that has at least this epoch, and less than the move's.
     pub first_epoch: u64,
 }
@@ -88,7 +88,7 @@ pub fn transfers(state: &State) -> Vec<Transfer> {
     let transferred = |volume: &Volume| TransferredVolume {
         name: volume.name.clone(),
         epoch: volume.body.epoch,
-        accepts_any_epoch: !volume.body.has_data,
+        first_use: volume.body.first_use(),
         first_epoch: volume.body.first_epoch,
     };
     let due = moves(state).into_iter().filter(|(m, _)| is_due(m));

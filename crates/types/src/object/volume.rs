@@ -23,6 +23,8 @@ pub struct VolumeState {
     pub last_epoch: u64,
     /// A task has run on the volume or it has moved, so it must never be created again.
     pub has_data: bool,
+    /// The home had a volume of this name at the time of the claim, so it must never be created either.
+    pub was_found: bool,
     /// When the volume got its home.
     pub since: Timestamp,
     /// The names of the services that have mounted the volume, each with the slot that did so last.
@@ -46,6 +48,7 @@ impl VolumeState {
             first_epoch: epoch,
             last_epoch: epoch,
             has_data: false,
+            was_found: false,
             since,
             users,
             moving: None,
@@ -58,6 +61,20 @@ impl VolumeState {
     pub fn supersedes(&self, epoch: u64) -> bool {
         let is_arriving = self.moving.as_ref().is_some_and(|m| m.epoch == epoch);
         (self.first_epoch..=self.last_epoch).contains(&epoch) && epoch != self.epoch && !is_arriving
+    }
+
+    /// Returns whether the home must have the volume, so that an empty one cannot take its place.
+    pub fn must_exist(&self) -> bool {
+        self.has_data || self.was_found
+    }
+
+    /// Returns the home's action if its copy lacks the current epoch.
+    pub fn first_use(&self) -> FirstUse {
+        match (self.has_data, self.was_found) {
+            (true, _) => FirstUse::Refuse,
+            (false, true) => FirstUse::Adopt,
+            (false, false) => FirstUse::Create,
+        }
     }
 
     /// Returns whether a move needs the volume to be unused.
@@ -124,9 +141,18 @@ pub struct VolumeClaim {
     /// The name, with templates expanded.
     pub name: String,
     pub epoch: u64,
-    /// If set, the node creates the volume or adopts the existing one, and stores `epoch` with it. Otherwise the volume
-    /// must exist and have this epoch.
-    pub may_create: bool,
+    pub first_use: FirstUse,
+}
+
+/// A node's action if it has no volume with the expected name and epoch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum FirstUse {
+    /// Fail, because the volume has been used before.
+    Refuse,
+    /// Give the epoch to the existing volume, and fail if there is none.
+    Adopt,
+    /// Give the epoch to the existing volume or to a new one.
+    Create,
 }
 
 /// A named volume as its node reports it.

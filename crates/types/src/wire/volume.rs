@@ -5,6 +5,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::object::FirstUse;
+
 /// The leader's request about one of a node's volumes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeRequest {
@@ -19,8 +21,7 @@ pub enum VolumeAction {
     /// Sends the blocks that the receiver lacks. The final pass fails if the volume is in use.
     Send {
         is_final: bool,
-        /// As in [`VolumeClaim`](crate::object::VolumeClaim).
-        may_create: bool,
+        first_use: FirstUse,
     },
     /// Updates a staged copy, which becomes the volume after the final pass.
     Receive {

@@ -6,7 +6,7 @@ use shoal_manager::for_simulation::{Transfer, TransferredVolume, transfers};
 use shoal_raft_store::State;
 use shoal_types::{
     NodeId,
-    object::{Service, Task},
+    object::{FirstUse, Service, Task},
     spec::{Mount, MountKind, ServiceMode, ServiceSpec, VolumePolicy},
 };
 
@@ -78,7 +78,8 @@ impl World {
     pub(crate) fn claim_volumes(&mut self, host: usize, task: &Task) -> bool {
         let volumes = &mut self.hosts[host].disk.volumes;
         task.extensions.volumes.iter().all(|claim| {
-            if claim.may_create {
+            let adopts = claim.first_use == FirstUse::Adopt && volumes.contains_key(&claim.name);
+            if adopts || claim.first_use == FirstUse::Create {
                 volumes.entry(claim.name.clone()).or_default().epoch = claim.epoch;
             }
             let copy = volumes.get_mut(&claim.name);
@@ -227,7 +228,7 @@ impl World {
             let is_busy = transfer.is_final() && self.writers(source, &volume.name) > 0;
             let copy = self.hosts[source].disk.volumes.get_mut(&volume.name)?;
             copy.is_untouched |= transfer.is_final();
-            let is_current = volume.accepts_any_epoch || copy.epoch == volume.epoch;
+            let is_current = volume.first_use != FirstUse::Refuse || copy.epoch == volume.epoch;
             let mut writes = copy.writes.clone();
             if self.is(Mutant::SkipLastWrite) {
                 writes.pop_last();

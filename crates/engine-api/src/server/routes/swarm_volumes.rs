@@ -153,7 +153,7 @@ fn status(state: &State, name: &str, claim: &VolumeState) -> &'static str {
     };
     if claim.moving.is_some() {
         "moving"
-    } else if claim.has_data && !home.description.extensions.volumes.contains_key(name) {
+    } else if claim.must_exist() && !home.description.extensions.volumes.contains_key(name) {
         "missing"
     } else {
         "ready"

@@ -8,7 +8,7 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 use shoal_raft_store::{Change, Command, Rejection};
 use shoal_types::{
     Id, TaskState, Version,
-    object::{MovePhase, NodeState},
+    object::{FirstUse, MovePhase, NodeState},
     spec::{
         Availability, RestartCondition, ServiceMode, UpdateOrder,
         VolumePolicy::{self, Any, Follow, Prefer, Stay},
@@ -313,6 +313,37 @@ fn an_existing_volume_is_found_and_several_need_a_choice() {
     assert!(world.reason("db").contains("exists on 2 nodes"));
     set_home(&mut world, 3);
     assert_eq!(world.running("db"), [3]);
+}
+
+#[test]
+fn only_prefer_recreates_a_found_volume_that_vanishes_before_its_first_task() {
+    for (policy, holders) in [(Follow, 3..=3), (Follow, 2..=3), (Prefer, 3..=3)] {
+        let mut world = World::new(3);
+        for node in holders {
+            world.store(node, "data", Some(0));
+        }
+        world.set_availability(3, Availability::Pause);
+        let mut db = spec("db", 1, policy, &["data"]);
+        if policy == Follow {
+            db.task.restart.condition = RestartCondition::None;
+        }
+        world.create(db);
+        set_home(&mut world, 3);
+        world.store(3, "data", None);
+        world.settle();
+        world.set_availability(3, Availability::Active);
+        assert_eq!(world.home("data"), 3);
+        assert_eq!(world.stored(3, "data").is_some(), policy == Prefer);
+        assert_eq!(world.running("db").len(), usize::from(policy == Prefer));
+    }
+}
+
+#[test]
+fn a_move_does_not_create_a_found_volume() {
+    let mut world = World::new(3);
+    world.store(3, "data", Some(0));
+    request_move(&mut world, "data", 1).unwrap();
+    assert_eq!(world.transfers()[0].volumes[0].first_use, FirstUse::Adopt);
 }
 
 #[test]

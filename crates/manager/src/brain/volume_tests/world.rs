@@ -6,7 +6,7 @@ use rand::{SeedableRng, rngs::StdRng};
 use shoal_raft_store::{Change, Command, State};
 use shoal_types::{
     Desired, NodeId, TaskState, TaskStatus, Timestamp, Version,
-    object::{NodeState, Task, VolumeCopy, VolumeState},
+    object::{FirstUse, NodeState, Task, VolumeCopy, VolumeState},
     spec::{Availability, Mount, MountKind, ServiceMode, ServiceSpec, VolumePolicy},
 };
 
@@ -116,9 +116,11 @@ impl World {
         }
         if task.desired.wants_run() {
             for claim in &task.extensions.volumes {
-                if claim.may_create {
+                let stored = self.stored(number(node.id), &claim.name);
+                let adopts = claim.first_use == FirstUse::Adopt && stored.is_some();
+                if adopts || claim.first_use == FirstUse::Create {
                     self.store(number(node.id), &claim.name, Some(claim.epoch));
-                } else if self.stored(number(node.id), &claim.name) != Some(claim.epoch) {
+                } else if stored != Some(claim.epoch) {
                     state = TaskState::Rejected;
                 }
             }

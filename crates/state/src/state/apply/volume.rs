@@ -85,11 +85,16 @@ fn claim(
     (home, epoch): (NodeId, u64),
     user: Option<&(String, Slot)>,
 ) -> Result<(), Rejection> {
-    tx.existing_node(home)?;
+    let copies = &tx.existing_node(home)?.description.extensions.volumes;
+    let was_found = copies.get(name).is_some_and(|copy| !copy.has_options);
     let users = user.cloned().map(|user| BTreeMap::from([user]));
     let now = tx.now();
+    let claimed = |users| VolumeState {
+        was_found,
+        ..VolumeState::new(Some(home), epoch, users, now)
+    };
     if previous.is_none() && tx.volume(name).is_none() {
-        let body = VolumeState::new(Some(home), epoch, users.unwrap_or_default(), now);
+        let body = claimed(users.unwrap_or_default());
         return named::create(tx, Volume::new(id, name, body).into());
     }
     let volume = existing(tx, name, |volume| {
@@ -97,7 +102,7 @@ fn claim(
     })?;
     update(tx, volume, |volume| {
         let users = users.unwrap_or_else(|| std::mem::take(&mut volume.users));
-        *volume = VolumeState::new(Some(home), epoch, users, now);
+        *volume = claimed(users);
     });
     Ok(())
 }

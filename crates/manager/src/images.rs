@@ -17,6 +17,8 @@ use shoal_types::{
     spec::TaskSpec,
 };
 
+use crate::volumes::arrivals;
+
 /// The number of copies of each cluster image.
 const COPIES: usize = 3;
 /// The most nodes that are asked for a copy, including those that failed to fetch it.
@@ -117,6 +119,8 @@ pub(crate) fn rank(node: NodeId, id: &str) -> u64 {
 pub(crate) struct ImagePlan {
     all: Roles,
     cluster_images: Vec<ClusterImage>,
+    /// The images of the services whose volumes are moving to each node.
+    arriving: BTreeMap<NodeId, Roles>,
 }
 
 #[derive(Debug)]
@@ -142,18 +146,23 @@ impl ImagePlan {
                 });
             }
         }
+        let mut arriving: BTreeMap<NodeId, Roles> = BTreeMap::new();
+        for (node, service) in arrivals(state) {
+            add(arriving.entry(node).or_default(), &service.spec.task);
+        }
         Self {
             all,
             cluster_images,
+            arriving,
         }
     }
 
     /// Returns the images for the assignments of `node`, which has `tasks`.
     ///
     /// A manager keeps the images of all services. A worker keeps those of the services that it has tasks of, including
-    /// ended tasks, and every cluster image that it holds.
+    /// ended tasks, those of the services whose volumes are moving to it, and every cluster image that it holds.
     pub(crate) fn roles(&self, state: &State, node: &Node, tasks: &[Arc<Task>]) -> Roles {
-        let mut roles = Roles::new();
+        let mut roles = self.arriving.get(&node.id).cloned().unwrap_or_default();
         if node.is_manager() {
             roles.clone_from(&self.all);
         } else {

@@ -9,11 +9,15 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use shoal_raft_store::{ProposeError, State, Store};
 use shoal_transport::clock;
-use shoal_types::wire::{VolumeAction, VolumeRequest};
+use shoal_types::{
+    object::Move,
+    wire::{Open, VolumeAction, VolumeRequest},
+};
 use tokio::time::{self, Instant};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tracing::{info, warn};
 
+use self::relay::Failure;
 use crate::{
     error_chain,
     hub::Hub,
@@ -25,6 +29,8 @@ use crate::{
 const GATHER: Duration = Duration::from_millis(20);
 /// The delay before a failed commit is retried.
 const RETRY: Duration = Duration::from_secs(1);
+/// The delay before the target of an automatic move is asked for an image again doubles from `RETRY` to this limit.
+const MAX_IMAGE_RETRY: Duration = Duration::from_mins(1);
 /// The delay before a new leader first looks for expired copies, and the interval after that.
 const EXPIRY_DELAY: Duration = Duration::from_secs(10);
 const EXPIRY_INTERVAL: Duration = Duration::from_hours(1);
@@ -66,11 +72,69 @@ async fn run_passes(store: &Store, hub: &Arc<Hub>) {
     }
 }
 
-/// Copies the volumes of `transfer`, and commits the result.
+/// Runs one pass of a move, and commits the result.
 async fn run_pass(store: Store, hub: Arc<Hub>, transfer: Transfer) {
+    let pass = async {
+        if transfer.is_final() {
+            return copy_volumes(&hub, &transfer).await;
+        }
+        fetch_images(&store, &hub, transfer.moving).await?;
+        copy_volumes(&hub, &transfer).await?;
+        // A service may have been updated during the copy.
+        fetch_images(&store, &hub, transfer.moving).await
+    };
+    let change = match pass.await {
+        Ok(()) => transfer.succeeded(),
+        Err(failure) => {
+            let node = store.state().node(&failure.node).cloned();
+            let node = node.map_or_else(
+                || failure.node.to_string(),
+                |node| node.description.hostname.clone(),
+            );
+            transfer.failed(format!("node {node}: {}", error_chain(&failure.problem)))
+        }
+    };
+    loop {
+        match store.propose(propose::command(vec![change.clone()])).await {
+            // A rejected move has changed in the meantime, or its target was removed.
+            Ok(_) | Err(ProposeError::Rejected(_)) => return,
+            Err(error) => warn!(
+                error = error_chain(&error),
+                "failed to commit the result of a volume copy"
+            ),
+        }
+        time::sleep(RETRY).await;
+    }
+}
+
+/// Makes the target fetch the images of the tasks that the move will stop.
+///
+/// Only a requested move fails. An automatic move keeps trying, because its failure would stop the tasks of a drained node,
+/// and would eventually make those with the policy `prefer` start without their data.
+async fn fetch_images(store: &Store, hub: &Hub, moving: Move) -> Result<(), Failure> {
+    let mut delay = RETRY;
+    'attempt: loop {
+        let images = volumes::required_images(&store.state(), moving);
+        for fetch in images {
+            let image = fetch.image.clone();
+            if let Err(failure) = relay::execute(hub, moving.to, &Open::FetchImage(fetch)).await {
+                let error = error_chain(&failure.problem);
+                warn!(image, node.id = %moving.to, error, "failed to fetch an image on the target of a volume move");
+                if moving.is_requested {
+                    return Err(failure);
+                }
+                time::sleep(delay).await;
+                delay = (delay * 2).min(MAX_IMAGE_RETRY);
+                continue 'attempt;
+            }
+        }
+        return Ok(());
+    }
+}
+
+async fn copy_volumes(hub: &Hub, transfer: &Transfer) -> Result<(), Failure> {
     let (moving, is_final) = (transfer.moving, transfer.is_final());
     let phase = moving.phase.as_str();
-    let mut change = transfer.succeeded();
     for volume in &transfer.volumes {
         let request = |epoch, action| VolumeRequest {
             name: volume.name.clone(),
@@ -93,41 +157,18 @@ async fn run_pass(store: Store, hub: Arc<Hub>, transfer: Transfer) {
             },
         );
         let began = Instant::now();
-        match relay::copy(&hub, (moving.from, &send), (moving.to, &receive)).await {
-            Ok(bytes) => {
-                let elapsed_ms = began.elapsed().as_millis();
-                info!(
-                    volume.name = send.name,
-                    phase, bytes, elapsed_ms, "copied a volume"
-                );
-            }
-            Err(error) => {
-                let node = store.state().node(&error.node).cloned();
-                let node = node.map_or_else(
-                    || error.node.to_string(),
-                    |node| node.description.hostname.clone(),
-                );
-                let error = format!("node {node}: {}", error_chain(&error.problem));
-                warn!(
-                    volume.name = send.name,
-                    phase, error, "failed to copy a volume"
-                );
-                change = transfer.failed(error);
-                break;
-            }
-        }
+        let copied = relay::copy(hub, (moving.from, &send), (moving.to, &receive)).await;
+        let bytes = copied.inspect_err(|failure| {
+            let error = error_chain(&failure.problem);
+            warn!(volume.name = send.name, node.id = %failure.node, phase, error, "failed to copy a volume");
+        })?;
+        let elapsed_ms = began.elapsed().as_millis();
+        info!(
+            volume.name = send.name,
+            phase, bytes, elapsed_ms, "copied a volume"
+        );
     }
-    loop {
-        match store.propose(propose::command(vec![change.clone()])).await {
-            // A rejected move has changed in the meantime, or its target was removed.
-            Ok(_) | Err(ProposeError::Rejected(_)) => return,
-            Err(error) => warn!(
-                error = error_chain(&error),
-                "failed to commit the result of a volume copy"
-            ),
-        }
-        time::sleep(RETRY).await;
-    }
+    Ok(())
 }
 
 /// Periodically deletes the copies that moves have left behind. Never returns.
@@ -154,7 +195,7 @@ async fn discard_expired(store: &Store, hub: &Hub) {
                 epoch,
                 action,
             };
-            match relay::execute(hub, node, &request).await {
+            match relay::execute(hub, node, &Open::Volume(request.clone())).await {
                 Ok(()) => {
                     info!(volume.name = request.name, node.id = %node, "deleted the expired copy of a moved volume");
                 }

@@ -193,10 +193,12 @@ impl Agent {
         self.inner.is_suspended.store(false, Ordering::Relaxed);
         let (engine, back) = (self.inner.engine.clone(), dialer.clone());
         let images = self.image_server();
+        let cluster_images = self.inner.context.images.clone();
         let on_request = move |ticket, open: Open| {
             let reply = reply::answer(
                 engine.clone(),
                 images.clone(),
+                cluster_images.clone(),
                 back.clone(),
                 serve.clone(),
                 ticket,

@@ -4,7 +4,7 @@ use std::{io, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use shoal_engine::image::{
-    Image, ImageStore, ProgressSink,
+    Image, ImageStore, ProgressSink, PullError, RegistryAuth,
     peer::{self, Peer, PeerStream},
 };
 use shoal_transport::{
@@ -14,7 +14,7 @@ use shoal_transport::{
 };
 use shoal_types::{
     text::error_chain,
-    wire::{ImageAnswer, ImageRequest, ImageSource, Purpose},
+    wire::{ImageAnswer, ImageFetch, ImageRequest, ImageSource, Purpose},
 };
 use tokio::{sync::watch, time::timeout};
 
@@ -40,6 +40,10 @@ pub(crate) enum FetchError {
     NoSource,
     #[error(transparent)]
     Transfer(#[from] peer::FetchError),
+    #[error("the service's registry credentials are invalid")]
+    Credentials,
+    #[error(transparent)]
+    Pull(Box<PullError>),
 }
 
 /// The images of the other nodes. Clones share their state.
@@ -78,6 +82,24 @@ impl ClusterImages {
         }
         let peers = sources.iter().map(|source| source as &dyn Peer).collect();
         Ok(self.store.fetch(reference, peers, progress).await?)
+    }
+
+    /// Stores an image ahead of its task, from the sources that the task would use.
+    pub(crate) async fn prefetch(&self, request: &ImageFetch) -> Result<(), FetchError> {
+        let (name, quiet) = (request.image.as_str(), ProgressSink::default);
+        if request.is_cluster_image {
+            return self.fetch(name, quiet()).await.map(drop);
+        }
+        if self.store.get(name).is_ok()
+            || (self.can_pull(name) && self.fetch(name, quiet()).await.is_ok())
+        {
+            return Ok(());
+        }
+        let auth = RegistryAuth::from_header(request.registry_auth.as_deref().unwrap_or_default());
+        let auth = auth.map_err(|_invalid| FetchError::Credentials)?;
+        let pulled = self.store.pull_for_task(name, auth, quiet()).await;
+        pulled.map_err(|error| FetchError::Pull(Box::new(error)))?;
+        Ok(())
     }
 
     async fn sources(&self, reference: &str) -> Result<Vec<Source>, FetchError> {

@@ -1,6 +1,6 @@
 //! Answers a manager's request for a task's logs, the container API, an image or a volume, on a new connection.
 
-use std::{sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use futures_util::StreamExt;
 use shoal_engine::{
@@ -16,12 +16,15 @@ use shoal_transport::{
 use shoal_types::{
     TaskId,
     text::error_chain,
-    wire::{self, LogFrame, Open, Purpose},
+    wire::{self, ImageFetch, LogFrame, Open, Purpose, VolumeFrame},
 };
-use tokio::time;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    time,
+};
 use tracing::debug;
 
-use crate::task::container_id;
+use crate::{images::ClusterImages, task::container_id};
 
 /// How long the manager waits for the connection.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -36,6 +39,8 @@ enum ReplyError {
     Send(#[from] SendError),
     #[error(transparent)]
     Image(#[from] PeerError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
 }
 
 /// Serves API requests on a stream, in the background.
@@ -46,6 +51,7 @@ pub type Serve = Arc<dyn Fn(Stream) + Send + Sync>;
 pub(crate) async fn answer(
     engine: Engine,
     images: PeerServer,
+    cluster_images: ClusterImages,
     dialer: Dialer,
     serve: Serve,
     ticket: u64,
@@ -71,6 +77,12 @@ pub(crate) async fn answer(
                 debug!(error, "failed to connect to the manager for a volume move");
             }
         },
+        Open::FetchImage(request) => {
+            if let Err(error) = fetch_image(&cluster_images, &dialer, ticket, &request).await {
+                let (image, error) = (request.image, error_chain(&error));
+                debug!(image, error, "failed to report an image fetch");
+            }
+        }
         Open::Containers => match dial_back(&dialer, ticket).await {
             Ok(stream) => serve(stream),
             Err(error) => {
@@ -101,6 +113,36 @@ async fn send_image(
     Ok(images
         .serve(image, Access::Stored, Box::new(stream))
         .await?)
+}
+
+/// Fetches an image for a volume move, and reports the result. The manager cancels the fetch by closing the stream.
+async fn fetch_image(
+    images: &ClusterImages,
+    dialer: &Dialer,
+    ticket: u64,
+    request: &ImageFetch,
+) -> Result<(), ReplyError> {
+    let mut stream = dial_back(dialer, ticket).await?;
+    let fetched = tokio::select! {
+        fetched = images.prefetch(request) => fetched,
+        _closed = stream.read_u8() => return Ok(()),
+    };
+    let (kind, message) = match fetched {
+        Ok(()) => (VolumeFrame::Done, String::new()),
+        Err(error) => {
+            let (image, error) = (&request.image, error_chain(&error));
+            let message = format!("failed to fetch image {image}: {error}");
+            (VolumeFrame::Failed, message)
+        }
+    };
+    let header = kind.header(message.len());
+    let header = header.ok_or_else(|| io::Error::from(io::ErrorKind::InvalidData))?;
+    stream.write_u32(header).await?;
+    stream.write_all(message.as_bytes()).await?;
+    stream.flush().await?;
+    // Closing first could discard the answer.
+    let _closed = time::timeout(DIAL_TIMEOUT, stream.read_u8()).await;
+    Ok(())
 }
 
 async fn send_logs(

@@ -29,7 +29,7 @@ pub use self::{
     },
     changes::{AssignmentChanges, ChangesError, NetworkChange},
     images::{ImageAnswer, ImageRequest, ImageSource},
-    volume::{VolumeAction, VolumeFrame, VolumeRequest},
+    volume::{ImageFetch, VolumeAction, VolumeFrame, VolumeRequest},
 };
 
 /// The first frame of a connection on the cluster port, which selects its protocol.
@@ -167,6 +167,8 @@ pub enum Open {
     Image { image: String },
     /// One side of a volume move: [`VolumeFrame`]s. Needs feature level `DATA`.
     Volume(VolumeRequest),
+    /// The target of a volume move gets an image, and answers with one [`VolumeFrame`]. Needs feature level `DATA`.
+    FetchImage(ImageFetch),
 }
 
 /// Selects the records of a task's output.

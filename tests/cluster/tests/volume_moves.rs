@@ -87,6 +87,29 @@ fn a_volume_moves_with_its_last_write_and_back() {
 }
 
 #[test]
+fn a_task_keeps_running_until_the_target_has_its_image() {
+    let cluster = Cluster::formed(1, 2);
+    create_service(&cluster);
+    let (manager, target) = (cluster.host(0), cluster.host(2));
+    // Only the source has this name, and nothing listens on the registry's port.
+    let image = "localhost:1/private";
+    cluster.host(1).shoal(&["tag", "busybox", image]);
+    manager.shoal(&["service", "update", "--no-resolve-image", "--detach", "--image", image, "db"]);
+    let task = wait_started(&cluster, 1, 2);
+    let refused = manager.try_shoal(&["volume", "move", "data", "node3"]);
+    let error = refused.refusal("volume move");
+    assert!(error.contains("node3: failed to fetch image"), "{error}");
+
+    manager.shoal(&["node", "update", "--availability", "pause", "node1"]);
+    manager.shoal(&["node", "update", "--availability", "drain", "node2"]);
+    let failures = || manager.log().matches("failed to fetch an image").count();
+    wait_for("the drain's first attempt", failures, |count| *count >= 2);
+    assert_eq!(cluster.running(0, "db"), [task]);
+    target.shoal(&["tag", "busybox", image]);
+    wait_started(&cluster, 2, 3);
+}
+
+#[test]
 fn a_full_disk_or_other_data_on_the_target_fails_the_move() {
     let cluster = Cluster::with_hosts(2, |i, host| {
         if i == 0 {

@@ -10,7 +10,10 @@ use shoal_types::{
     wire::{ImageSource, ManagerPeer},
 };
 
-use crate::images::{holders, is_copy_target, rank};
+use crate::{
+    images::{holders, is_copy_target, rank},
+    volumes::arrivals,
+};
 
 /// The maximum number of sources in an answer.
 const MAX_SOURCES: usize = 16;
@@ -24,17 +27,23 @@ pub enum ImageGrant {
     Registry { auth: Option<String> },
 }
 
-/// Returns a grant if an active task on `node` uses `image`, or if the node is asked to keep a copy of it.
+/// Returns a grant if an active task on `node` uses `image`, if a volume of a service with that image is moving to
+/// the node, or if the node is asked to keep a copy of it.
 pub(super) fn grant(state: &State, node: NodeId, image: &str) -> Option<ImageGrant> {
     state.node(&node)?;
     let id = digest_of(image)?;
     let mut tasks = state.tasks_on(node);
     let task = tasks.find(|task| task.desired.wants_run() && task.spec.container.image == image);
-    match task {
-        Some(task) if task.spec.cluster_image().is_some() => Some(ImageGrant::Cluster),
+    let spec = task.map(|task| &task.spec).or_else(|| {
+        let arriving = arrivals(state).into_iter().filter(|(to, _)| *to == node);
+        let mut specs = arriving.map(|(_, service)| &service.spec.task);
+        specs.find(|spec| spec.container.image == image)
+    });
+    match spec {
+        Some(spec) if spec.cluster_image().is_some() => Some(ImageGrant::Cluster),
         _ if is_copy_target(state, node, id) => Some(ImageGrant::Cluster),
-        Some(task) => {
-            let auth = task.spec.container.registry_auth.clone();
+        Some(spec) => {
+            let auth = spec.container.registry_auth.clone();
             Some(ImageGrant::Registry { auth })
         }
         None => None,

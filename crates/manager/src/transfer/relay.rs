@@ -61,8 +61,8 @@ pub(super) async fn copy(
     source: (NodeId, &VolumeRequest),
     target: (NodeId, &VolumeRequest),
 ) -> Result<usize, Failure> {
-    let (from, to) =
-        tokio::try_join!(open(hub, source.0, source.1), open(hub, target.0, target.1))?;
+    let [send, receive] = [source.1, target.1].map(|request| Open::Volume(request.clone()));
+    let (from, to) = tokio::try_join!(open(hub, source.0, &send), open(hub, target.0, &receive))?;
     join((source.0, from), (target.0, to)).await
 }
 
@@ -70,7 +70,7 @@ pub(super) async fn copy(
 pub(super) async fn execute(
     hub: &Hub,
     node: NodeId,
-    request: &VolumeRequest,
+    request: &Open,
 ) -> Result<(), Failure> {
     let stream = open(hub, node, request).await?;
     let bytes = AtomicUsize::new(0);
@@ -79,10 +79,10 @@ pub(super) async fn execute(
     result.map_err(|_elapsed| at(node)(Problem::Idle))?
 }
 
-async fn open(hub: &Hub, node: NodeId, request: &VolumeRequest) -> Result<Stream, Failure> {
+async fn open(hub: &Hub, node: NodeId, request: &Open) -> Result<Stream, Failure> {
     let opened = async {
         loop {
-            if let Some(stream) = hub.open_stream(node, Open::Volume(request.clone())).await {
+            if let Some(stream) = hub.open_stream(node, request.clone()).await {
                 return stream;
             }
             time::sleep(OPEN_RETRY).await;

@@ -2,6 +2,7 @@
 //!
 //! Only tasks with mounts reach this code, and only claimed volumes are planned.
 
+mod arrivals;
 mod fence;
 mod group;
 mod mounts;
@@ -11,6 +12,7 @@ mod requests;
 mod transfers;
 
 pub(crate) use self::{
+    arrivals::{arrivals, required_images},
     fence::{is_evicted, is_fenced, is_moving_out, unconfirmed_writer},
     mounts::{claims_volumes, has_named_volumes},
     moves::{Step, advance_moves, settle},

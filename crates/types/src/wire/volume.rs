@@ -33,6 +33,14 @@ pub enum VolumeAction {
     Discard,
 }
 
+/// The image of a task that will follow its volume to the node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImageFetch {
+    pub image: String,
+    pub registry_auth: Option<String>,
+    pub is_cluster_image: bool,
+}
+
 /// The type of a frame on a volume stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VolumeFrame {

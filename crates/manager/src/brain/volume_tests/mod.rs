@@ -10,14 +10,15 @@ use shoal_types::{
     Id, TaskState, Version,
     object::{FirstUse, MovePhase, NodeState},
     spec::{
-        Availability, RestartCondition, ServiceMode, UpdateOrder,
+        Availability, RestartCondition, Role, ServiceMode, ServiceSpec, UpdateOrder,
         VolumePolicy::{self, Any, Follow, Prefer, Stay},
     },
 };
 
 use self::world::{World, spec};
 use crate::{
-    testing::node_id,
+    images::ImagePlan,
+    testing::{self, node_id},
     volumes::{self, VolumeError},
 };
 
@@ -104,6 +105,30 @@ fn a_drain_copies_while_the_task_runs_and_then_moves_it() {
     world.transfer();
     assert_eq!(world.running("db"), [2]);
     assert_eq!([world.home("data"), world.home("wal")], [2, 2]);
+}
+
+#[test]
+fn the_target_needs_the_images_of_running_tasks_and_keeps_them_until_they_arrive() {
+    let mut world = database(Follow);
+    let mut idle = spec("idle", 1, Follow, &["data"]);
+    "idle".clone_into(&mut idle.task.container.image);
+    world.create(idle);
+    world.update("idle", |spec| {
+        spec.mode = ServiceMode::Replicated { replicas: 0 };
+    });
+    let keeps = |world: &World, node| {
+        let mut worker = testing::node(node);
+        worker.spec.role = Role::Worker;
+        let images = ImagePlan::new(&world.state).roles(&world.state, &worker, &[]);
+        images.contains_key("shoal/hello")
+    };
+    assert!(!keeps(&world, 3));
+    request_move(&mut world, "data", 3).unwrap();
+    let required = volumes::required_images(&world.state, world.transfers()[0].moving);
+    let required: Vec<String> = required.into_iter().map(|fetch| fetch.image).collect();
+    assert_eq!(required, ["shoal/hello"]);
+    world.transfer();
+    assert_eq!((keeps(&world, 2), keeps(&world, 3)), (false, true));
 }
 
 #[test]

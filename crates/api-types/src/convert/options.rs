@@ -23,7 +23,7 @@ pub const SCHEDULE_ZONE: &str = "shoal.schedule.zone";
 /// The volume policy of a service. As a label of the swarm, the policy of services that set none.
 pub const VOLUMES: &str = "shoal.volumes";
 /// With `one`, a task starts only after its predecessor is known to have ended.
-pub const WRITERS: &str = "shoal.writers";
+pub const WRITERS: &str = ServiceSpec::WRITERS_LABEL;
 
 /// The labels that are options.
 const KNOWN: &[&str] = &[

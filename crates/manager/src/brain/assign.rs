@@ -14,6 +14,7 @@ use crate::{
     IdMap,
     draft::Draft,
     schedule::{Placer, Request},
+    volumes::unconfirmed_writer,
 };
 
 impl Brain {
@@ -148,7 +149,9 @@ impl Brain {
         rng: &mut impl Rng,
     ) {
         let now = draft.now;
-        let placed = if task.spec.container.mounts.is_empty() {
+        let placed = if let Some(reason) = unconfirmed_writer(&draft.state, task) {
+            Err(reason)
+        } else if task.spec.container.mounts.is_empty() {
             self.place(now, task, placers)
         } else {
             self.place_with_mounts(draft, task, placers, rng)

@@ -74,9 +74,6 @@ impl Brain {
         let Some(service) = draft.state.service(&task.service).cloned() else {
             return self.place(now, task, placers);
         };
-        if let Some(reason) = volumes::unconfirmed_writer(&draft.state, &service, task) {
-            return Err(reason);
-        }
         let mut placement = Placement::of(&draft.state, &self.index, &service, task, now);
         let found = placement
             .as_ref()

@@ -6,6 +6,7 @@ use shoal_raft_store::State;
 use shoal_types::{
     Desired, NodeId,
     object::{NodeState, Service, Task, Volume},
+    spec::ServiceSpec,
 };
 
 use super::{group::node_name, mounts};
@@ -44,8 +45,14 @@ pub(crate) fn is_moving_out(state: &State, task: &Task) -> bool {
 
 /// Returns whether only the task's node may declare that the task has ended, because a successor relies on that.
 pub(crate) fn is_fenced(state: &State, task: &Task) -> bool {
-    let service = state.service(&task.service);
-    service.is_some_and(|service| service.spec.extensions.single_writer)
+    let is_single = |service: &Arc<Service>| service.spec.extensions.single_writer;
+    // A removed service may be created again.
+    let was_single = || {
+        let label = task.service_labels.get(ServiceSpec::WRITERS_LABEL);
+        label.is_some_and(|writers| writers == "one")
+            || state.service_named(&task.service_name).is_some_and(is_single)
+    };
+    state.service(&task.service).map_or_else(was_single, is_single)
         || (!task.extensions.volumes.is_empty() && volumes_at_home(state, task).next().is_some())
 }
 
@@ -76,14 +83,19 @@ pub(super) fn stopping_predecessor<'a>(
     })
 }
 
-/// Returns why a task of a service with a single writer cannot be assigned yet.
-pub(crate) fn unconfirmed_writer(state: &State, service: &Service, task: &Task) -> Option<String> {
+/// Returns why a task of a service with a single writer cannot be assigned yet. Its predecessors include all tasks of a
+/// removed service of the same name.
+pub(crate) fn unconfirmed_writer(state: &State, task: &Task) -> Option<String> {
+    let service = state.service(&task.service)?;
     if !service.spec.extensions.single_writer {
         return None;
     }
-    let mut stopping = state.tasks_of(service.id).filter(|other| {
-        other.slot == task.slot && !other.desired.wants_run() && !other.status.state.is_terminal()
+    let own = state.tasks_of(service.id);
+    let own = own.filter(|other| other.slot == task.slot && !other.desired.wants_run());
+    let former = state.tasks().filter(|other| {
+        other.service_name == task.service_name && state.service(&other.service).is_none()
     });
+    let mut stopping = own.chain(former).filter(|other| !other.status.state.is_terminal());
     stopping.find_map(|other| {
         let node = state.node(&other.node?)?;
         let name = node_name(state, node.id);
@@ -93,7 +105,8 @@ pub(crate) fn unconfirmed_writer(state: &State, service: &Service, task: &Task) 
                  If that machine is off: shoal node rm --force {name}"
             ));
         }
-        (task.desired != Desired::Ready)
+        // The orchestrator starts a prepared task, but it considers only the tasks of one service.
+        (task.desired != Desired::Ready || other.service != task.service)
             .then(|| format!("its predecessor is still stopping on {name}"))
     })
 }

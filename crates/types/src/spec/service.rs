@@ -31,6 +31,8 @@ pub struct ServiceSpec {
 impl ServiceSpec {
     /// A label that users cannot set, because older formats store the client diff under it.
     pub const RESERVED_LABEL: &str = "shoal.wording";
+    /// The label from which `extensions.single_writer` is derived.
+    pub const WRITERS_LABEL: &str = "shoal.writers";
 
     /// A service with Docker's defaults for everything else.
     pub fn new(name: impl Into<String>, task: TaskSpec, mode: ServiceMode) -> Self {

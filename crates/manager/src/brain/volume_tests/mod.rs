@@ -10,7 +10,7 @@ use shoal_types::{
     Id, TaskState, Version,
     object::{FirstUse, MovePhase, NodeState},
     spec::{
-        Availability, RestartCondition, Role, ServiceMode, ServiceSpec, UpdateOrder,
+        Availability, RestartCondition, ServiceMode, ServiceSpec, UpdateOrder,
         VolumePolicy::{self, Any, Follow, Prefer, Stay},
     },
 };
@@ -403,6 +403,26 @@ fn a_single_writer_is_replaced_only_after_its_node_reports_or_is_removed() {
     world.commit(vec![Change::RemoveNode { id: node_id(node) }]);
     world.settle();
     assert_eq!(world.running("db").len(), 1);
+}
+
+#[test]
+fn a_single_writer_waits_for_a_removed_service_of_the_same_name() {
+    for names in [&["nfs"][..], &[]] {
+        let mut world = World::new(3);
+        let mut writer = spec("db", 1, Any, names);
+        writer.extensions.single_writer = true;
+        let label = ServiceSpec::WRITERS_LABEL.to_owned();
+        writer.labels.insert(label, "one".to_owned());
+        world.create(writer.clone());
+        world.set_state(1, NodeState::Down);
+        let id = world.state.service_named("db").unwrap().id;
+        world.commit(vec![Change::RemoveService { id }]);
+        world.wait(48 * 3600);
+        world.create(writer);
+        assert!(world.reason("db").contains("still be running on node-1"));
+        world.set_state(1, NodeState::Ready);
+        assert_eq!(world.running("db").len(), 1);
+    }
 }
 
 #[test]

@@ -94,7 +94,15 @@ fn a_task_keeps_running_until_the_target_has_its_image() {
     // Only the source has this name, and nothing listens on the registry's port.
     let image = "localhost:1/private";
     cluster.host(1).shoal(&["tag", "busybox", image]);
-    manager.shoal(&["service", "update", "--no-resolve-image", "--detach", "--image", image, "db"]);
+    manager.shoal(&[
+        "service",
+        "update",
+        "--no-resolve-image",
+        "--detach",
+        "--image",
+        image,
+        "db",
+    ]);
     let task = wait_started(&cluster, 1, 2);
     let refused = manager.try_shoal(&["volume", "move", "data", "node3"]);
     let error = refused.refusal("volume move");

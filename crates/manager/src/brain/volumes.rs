@@ -83,6 +83,10 @@ impl Brain {
             placement = Placement::of(&draft.state, &self.index, &service, task, now);
         }
         let Some(placement) = placement else {
+            let likely = volumes::likely_home(&draft.state, &service, task);
+            if likely.is_some_and(|node| self.place_on(task, node).is_ok()) {
+                return Ok(());
+            }
             return self.place(now, task, placers);
         };
         match placement.site(&draft.state, &self.index, task) {

@@ -67,11 +67,7 @@ pub(super) async fn copy(
 }
 
 /// Runs a request that involves only one node.
-pub(super) async fn execute(
-    hub: &Hub,
-    node: NodeId,
-    request: &Open,
-) -> Result<(), Failure> {
+pub(super) async fn execute(hub: &Hub, node: NodeId, request: &Open) -> Result<(), Failure> {
     let stream = open(hub, node, request).await?;
     let bytes = AtomicUsize::new(0);
     let result = forward((node, stream), (node, tokio::io::sink()), &bytes);

@@ -50,9 +50,13 @@ pub(crate) fn is_fenced(state: &State, task: &Task) -> bool {
     let was_single = || {
         let label = task.service_labels.get(ServiceSpec::WRITERS_LABEL);
         label.is_some_and(|writers| writers == "one")
-            || state.service_named(&task.service_name).is_some_and(is_single)
+            || state
+                .service_named(&task.service_name)
+                .is_some_and(is_single)
     };
-    state.service(&task.service).map_or_else(was_single, is_single)
+    state
+        .service(&task.service)
+        .map_or_else(was_single, is_single)
         || (!task.extensions.volumes.is_empty() && volumes_at_home(state, task).next().is_some())
 }
 
@@ -95,7 +99,9 @@ pub(crate) fn unconfirmed_writer(state: &State, task: &Task) -> Option<String> {
     let former = state.tasks().filter(|other| {
         other.service_name == task.service_name && state.service(&other.service).is_none()
     });
-    let mut stopping = own.chain(former).filter(|other| !other.status.state.is_terminal());
+    let mut stopping = own
+        .chain(former)
+        .filter(|other| !other.status.state.is_terminal());
     stopping.find_map(|other| {
         let node = state.node(&other.node?)?;
         let name = node_name(state, node.id);

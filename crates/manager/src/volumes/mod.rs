@@ -16,7 +16,7 @@ pub(crate) use self::{
     fence::{is_evicted, is_fenced, is_moving_out, unconfirmed_writer},
     mounts::{claims_volumes, has_named_volumes},
     moves::{Step, advance_moves, settle},
-    placement::{Placement, Site},
+    placement::{Placement, Site, likely_home},
 };
 pub use self::{
     mounts::claimable_volumes,

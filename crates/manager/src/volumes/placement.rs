@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use rand::{Rng, RngExt};
 use shoal_raft_store::{State, VolumeChange};
 use shoal_types::{
-    Id, NodeId, TaskState, Timestamp,
+    Desired, Id, NodeId, TaskState, Timestamp,
+    format::FeatureLevel,
     object::{FirstUse, Node, NodeState, Service, Task, TaskSlot, Volume, VolumeClaim},
     spec::VolumePolicy,
 };
@@ -214,6 +215,32 @@ impl Placement {
     }
 }
 
+/// Returns the last task of the slot of `task` that used the volume.
+fn last_user<'a>(state: &'a State, task: &Task, name: &str) -> Option<&'a Task> {
+    let earlier = state.tasks_of(task.service).filter(|other| {
+        other.slot == task.slot
+            && other.node.is_some()
+            && other.status.state >= TaskState::Starting
+            && other.status.state != TaskState::Rejected
+            && mounts::names(other).any(|mounted| mounted == name)
+    });
+    let last = earlier.max_by_key(|other| other.meta.created_at)?;
+    Some(&**last)
+}
+
+/// Returns the node that probably has the task's data, in a cluster that cannot record claims yet.
+pub(crate) fn likely_home(state: &State, service: &Service, task: &Task) -> Option<NodeId> {
+    let volumes = mounts::claimable_by_name(task, service.spec.mode);
+    let mut exclusive = volumes.iter().filter(|(_, may_claim)| **may_claim);
+    let last = exclusive.find_map(|(name, _)| last_user(state, task, name))?;
+    // In a start-first update, both tasks would write to the volume.
+    let overlaps = task.desired != Desired::Ready && !last.status.state.is_terminal();
+    let applies = !overlaps
+        && state.volume_policy(&service.spec) != VolumePolicy::Any
+        && !state.supports(FeatureLevel::DATA);
+    last.node.filter(|_| applies)
+}
+
 fn claim(
     state: &State,
     task: &Task,
@@ -338,7 +365,7 @@ impl Mounted<'_> {
         if holders.is_empty() {
             return Need::Claim;
         }
-        if let Some(last) = self.last_node()
+        if let Some(last) = last_user(self.state, self.task, self.name).and_then(|last| last.node)
             && holders.iter().any(|node| node.id == last)
         {
             return Need::Found(last);
@@ -359,18 +386,6 @@ impl Mounted<'_> {
         Need::Wait(format!(
             "its volume {name} exists on {count} nodes. To choose one: shoal volume home {name} NODE"
         ))
-    }
-
-    /// Returns the node on which a task of the slot last used the volume.
-    fn last_node(&self) -> Option<NodeId> {
-        let earlier = self.state.tasks_of(self.task.service).filter(|other| {
-            other.slot == self.task.slot
-                && other.node.is_some()
-                && other.status.state >= TaskState::Starting
-                && other.status.state != TaskState::Rejected
-                && mounts::names(other).any(|name| name == self.name)
-        });
-        earlier.max_by_key(|other| other.meta.created_at)?.node
     }
 
     /// The home is up, but it is drained or does not meet the task's constraints.

@@ -151,7 +151,8 @@ pub fn set_volume_home(
     let volume = state.volume(name);
     if let Some(volume) = volume {
         check_at_rest(state, volume)?;
-        let is_current = copy.epoch == volume.body.epoch || volume.body.first_use() == FirstUse::Adopt;
+        let is_current =
+            copy.epoch == volume.body.epoch || volume.body.first_use() == FirstUse::Adopt;
         if volume.body.home == Some(home) && is_current {
             return Ok(Vec::new());
         }

@@ -19,10 +19,7 @@ pub struct VolumeRequest {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VolumeAction {
     /// Sends the blocks that the receiver lacks. The final pass fails if the volume is in use.
-    Send {
-        is_final: bool,
-        first_use: FirstUse,
-    },
+    Send { is_final: bool, first_use: FirstUse },
     /// Updates a staged copy, which becomes the volume after the final pass.
     Receive {
         is_final: bool,

@@ -10,7 +10,7 @@ use shoal_types::{
     Id, TaskState, Version,
     object::{FirstUse, MovePhase, NodeState},
     spec::{
-        Availability, RestartCondition, ServiceMode, ServiceSpec, UpdateOrder,
+        Availability, RestartCondition, Role, ServiceMode, ServiceSpec, UpdateOrder,
         VolumePolicy::{self, Any, Follow, Prefer, Stay},
     },
 };
@@ -88,6 +88,26 @@ fn only_exclusive_local_volumes_in_an_upgraded_cluster_are_claimed() {
     assert_eq!(world.state.volumes().count(), 0);
     world.create(spec("cases", 1, Follow, &["e", "E"]));
     assert_eq!(world.state.volumes().count(), 2);
+}
+
+#[test]
+fn with_older_nodes_a_task_prefers_the_node_of_its_predecessor() {
+    let mut world = World::new(2);
+    world.create(spec("db", 1, Prefer, &["data"]));
+    world.set_availability(1, Availability::Drain);
+    let last = world.running("db");
+    assert!(last == [2] || last == [3]);
+    world.set_availability(1, Availability::Active);
+    for force_update in 1..4 {
+        world.update("db", |spec| spec.task.force_update = force_update);
+        assert_eq!(world.running("db"), last);
+    }
+    world.update("db", |spec| {
+        spec.update.order = UpdateOrder::StartFirst;
+        spec.task.force_update += 1;
+    });
+    assert_eq!(world.running("db"), [1]);
+    assert_eq!(world.state.volumes().count(), 0);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use crate::control::{ControlError, validate};
 pub use crate::{
     brain::{Brain, Plan},
     control::{network::create_network, service::create_service},
-    dispatch::{assignment_message, assignments},
+    dispatch::{SharedParts, assignment_message, assignments, assignments_with},
     liveness::Liveness,
     reconcile::{GATHER, Pace, RESYNC, RETRY, observe},
     volumes::{

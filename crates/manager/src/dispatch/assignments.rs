@@ -30,7 +30,7 @@ fn generation(state: &State) -> Generation {
 
 /// The parts of assignments that are computed once per state and shared by all nodes.
 #[derive(Debug, Default)]
-pub(crate) struct SharedParts {
+pub struct SharedParts {
     /// The newest state that was requested.
     newest: Option<Arc<State>>,
     cached: BTreeMap<NetworkId, Arc<NetworkAssignment>>,
@@ -86,11 +86,7 @@ pub(super) fn empty_assignments(state: &State) -> Assignments {
 }
 
 /// Returns the assignments of `node`.
-pub(crate) fn assignments_with(
-    shared: &mut SharedParts,
-    state: &State,
-    node: NodeId,
-) -> Assignments {
+pub fn assignments_with(shared: &mut SharedParts, state: &State, node: NodeId) -> Assignments {
     let tasks: Vec<Arc<Task>> = state
         .tasks_on(node)
         .filter(|task| is_assigned(task))

@@ -5,7 +5,7 @@ pub(crate) mod reports;
 mod session;
 mod stops;
 
-pub use assignments::assignments;
 pub(crate) use assignments::managers;
+pub use assignments::{SharedParts, assignments, assignments_with};
 pub use session::assignment_message;
 pub(crate) use session::{Caller, SessionEnd, not_a_member, serve};

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use rand::RngExt;
 use shoal_manager::{
     LivenessConfig,
-    for_simulation::{assignment_message, assignments},
+    for_simulation::{SharedParts, assignment_message, assignments, assignments_with},
 };
 use shoal_raft_store::{Change, Command};
 use shoal_types::{
@@ -119,7 +119,7 @@ impl World {
             stream,
             Payload::Manager(ManagerMessage::Welcome { heartbeat }),
         );
-        self.tell(host, node);
+        self.tell(host, node, &mut SharedParts::default());
         if idle {
             self.wake(host, Duration::ZERO);
         }
@@ -148,12 +148,13 @@ impl World {
         let Some(lead) = self.lead(host) else { return };
         lead.telling = false;
         let nodes: Vec<NodeId> = lead.sessions.keys().copied().collect();
+        let mut shared = SharedParts::default();
         for node in nodes {
-            self.tell(host, node);
+            self.tell(host, node, &mut shared);
         }
     }
 
-    pub(super) fn tell(&mut self, host: usize, node: NodeId) {
+    pub(super) fn tell(&mut self, host: usize, node: NodeId, shared: &mut SharedParts) {
         let manager = self.hosts[host].manager.as_mut().expect("a manager tells");
         let Some(session) = manager
             .lead
@@ -175,7 +176,7 @@ impl World {
                 lead.sessions.remove(&node);
             }
         } else {
-            let next = assignments(&manager.state, node);
+            let next = assignments_with(shared, &manager.state, node);
             if let Some(message) = assignment_message(session.sent.as_ref(), &next) {
                 session.sent = Some(next);
                 messages.push(message);

@@ -1,6 +1,6 @@
 //! Turns the `pre_start` steps of a service into jobs, and decides whether they must run.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
 use shoal_api_types::{
@@ -115,8 +115,53 @@ impl Step {
             env.retain(|entry| entry.split('=').next() != Some(name.as_str()));
             env.extend(value.iter().map(|value| format!("{name}={value}")));
         }
+        // The job is a single writer. Its claim would attract all replicas of a service that claims nothing itself.
+        let is_strict = matches!(volume_policy(&job), Some("follow" | "stay"));
+        if !is_strict && !is_single(&service.mode) && !named_volumes(&job).is_empty() {
+            job.labels
+                .insert(options::VOLUMES.to_owned(), "any".to_owned());
+        }
         job
     }
+}
+
+/// Gives `job` the constraints of `current`, the deployed spec of its service, if they share a volume. The volume moves only
+/// when the service is updated, so under new constraints the job would find an empty one.
+pub(super) fn keep_with_volumes(job: &mut ServiceSpec, current: &ServiceSpec) {
+    let shares_volume = !named_volumes(job).is_disjoint(&named_volumes(current));
+    if shares_volume && volume_policy(job) != Some("any") {
+        let placement = current.task_template.placement.as_ref();
+        let constraints = placement.map(|p| p.constraints.clone()).unwrap_or_default();
+        job.task_template
+            .placement
+            .get_or_insert_default()
+            .constraints = constraints;
+    }
+}
+
+fn volume_policy(spec: &ServiceSpec) -> Option<&str> {
+    spec.labels.get(options::VOLUMES).map(String::as_str)
+}
+
+fn named_volumes(spec: &ServiceSpec) -> BTreeSet<&str> {
+    let container = spec.task_template.container_spec.iter();
+    let mounts = container.flat_map(|container| &container.mounts);
+    let named = mounts.filter(|mount| mount.kind == "volume" && !mount.source.is_empty());
+    named.map(|mount| mount.source.as_str()).collect()
+}
+
+/// Returns whether a service runs at most one task at a time.
+fn is_single(mode: &ServiceMode) -> bool {
+    let is_many = |count: Option<u64>| count.is_some_and(|count| count > 1);
+    let has_replicas = mode
+        .replicated
+        .as_ref()
+        .is_some_and(|r| is_many(r.replicas));
+    let has_parallel_runs = mode
+        .replicated_job
+        .as_ref()
+        .is_some_and(|job| is_many(job.max_concurrent));
+    mode.global.is_none() && mode.global_job.is_none() && !has_replicas && !has_parallel_runs
 }
 
 #[cfg(test)]
@@ -164,6 +209,51 @@ mod tests {
         let mut job = step.job(&service(), 0);
         let c = job.container_mut();
         assert_eq!(json!([c.image, c.user]), json!(["tools", ""]));
+    }
+
+    /// Returns a service on `node` with one mount of the type `kind`.
+    fn with_mount(kind: &str, replicas: u64, node: &str) -> ServiceSpec {
+        typed(json!({
+            "Name": "s_db",
+            "Mode": {"Replicated": {"Replicas": replicas}},
+            "TaskTemplate": {
+                "Placement": {"Constraints": [format!("node.hostname=={node}")]},
+                "ContainerSpec": {"Image": "db:1", "Mounts": [{"Type": kind, "Source": "data"}]},
+            },
+        }))
+    }
+
+    #[test]
+    fn a_job_claims_no_volume_for_a_service_with_several_replicas() {
+        for (kind, replicas, policy, expected) in [
+            ("volume", 3, None, Some("any")),
+            ("volume", 3, Some("prefer"), Some("any")),
+            ("volume", 3, Some("follow"), Some("follow")),
+            ("volume", 1, None, None),
+            ("bind", 3, None, None),
+        ] {
+            let mut service = with_mount(kind, replicas, "a");
+            if let Some(policy) = policy {
+                service
+                    .labels
+                    .insert(options::VOLUMES.to_owned(), policy.to_owned());
+            }
+            assert_eq!(volume_policy(&Step::default().job(&service, 0)), expected);
+        }
+    }
+
+    #[test]
+    fn a_job_stays_with_the_volume_of_a_service_that_is_about_to_move() {
+        for (kind, replicas, node) in [
+            ("volume", 1, "old"),
+            ("volume", 3, "new"),
+            ("bind", 1, "new"),
+        ] {
+            let mut job = Step::default().job(&with_mount(kind, replicas, "new"), 0);
+            keep_with_volumes(&mut job, &with_mount(kind, replicas, "old"));
+            let constraints = job.task_template.placement.unwrap().constraints;
+            assert_eq!(constraints, [format!("node.hostname=={node}")]);
+        }
     }
 
     #[test]

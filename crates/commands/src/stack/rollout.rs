@@ -153,7 +153,7 @@ impl<'a> Rollout<'a> {
             let has_run =
                 old.and_then(|old| old.spec.labels.get(pre_start::LABEL)) == Some(&revision);
             spec.labels.insert(pre_start::LABEL.to_owned(), revision);
-            if !has_run && !Box::pin(self.run_steps(steps, &spec)).await? {
+            if !has_run && !Box::pin(self.run_steps(steps, &spec, old)).await? {
                 return Ok(false);
             }
         }
@@ -167,8 +167,13 @@ impl<'a> Rollout<'a> {
         Ok(true)
     }
 
-    /// Runs the steps in order, and returns whether all succeeded.
-    async fn run_steps(&self, steps: &[pre_start::Step], service: &ServiceSpec) -> Result<bool> {
+    /// Runs the steps in order, and returns whether all succeeded. `current` is the service as it is deployed now.
+    async fn run_steps(
+        &self,
+        steps: &[pre_start::Step],
+        service: &ServiceSpec,
+        current: Option<&Service>,
+    ) -> Result<bool> {
         // The job of an interrupted deployment may still run. Neither stop it halfway nor start another step beside it.
         let mut earlier = Vec::new();
         for index in 0..steps.len() {
@@ -186,6 +191,9 @@ impl<'a> Rollout<'a> {
         let pending = steps.iter().zip(earlier).enumerate();
         for (index, (step, (old, _))) in pending.skip_while(|(_, (_, (_, done)))| *done) {
             let mut job = step.job(service, index);
+            if let Some(current) = current {
+                pre_start::keep_with_volumes(&mut job, &current.spec);
+            }
             if !step.image.is_empty() {
                 let note = self.submitter.pin(None, &mut job).await?;
                 note.into_iter().for_each(output::note);

@@ -36,6 +36,8 @@ pub(crate) enum Site {
 enum Need {
     /// The task uses the volume of whichever node it runs on, as in Swarm.
     Untracked,
+    /// Like `Untracked`, but the slot's last task used the volume of this node.
+    Near(NodeId),
     /// The task claims the volume on whichever node it runs on.
     Claim,
     /// The volume on this node must be claimed before the task is placed.
@@ -111,19 +113,20 @@ impl Placement {
     }
 
     pub(crate) fn site(&self, state: &State, index: &NodeIndex, task: &Task) -> Site {
-        let mut homes = Vec::new();
+        let (mut homes, mut near) = (Vec::new(), None);
         for (name, (need, may_claim)) in &self.needs {
             match need {
                 Need::Wait(reason) => return Site::Wait(reason.clone()),
                 Need::Found(node) => return Site::Wait(location(state, name, *node)),
                 Need::Home(node) => homes.push((*may_claim, name, *node)),
+                Need::Near(node) => near = Some(*node),
                 Need::Untracked | Need::Claim => {}
             }
         }
         // A volume that the task may claim counts more than one that it shares.
         homes.sort_by_key(|(may_claim, ..)| !*may_claim);
         let Some(&(may_claim, name, home)) = homes.first() else {
-            return self.site_without_home(state, index, task);
+            return near.map_or_else(|| self.site_without_home(state, index, task), Site::Preferred);
         };
         let is_strict = self.policy > VolumePolicy::Prefer;
         if is_strict && let Some((_, other, node)) = homes.iter().find(|(.., node)| *node != home) {
@@ -365,10 +368,15 @@ impl Mounted<'_> {
         if holders.is_empty() {
             return Need::Claim;
         }
-        if let Some(last) = last_user(self.state, self.task, self.name).and_then(|last| last.node)
-            && holders.iter().any(|node| node.id == last)
-        {
-            return Need::Found(last);
+        // The other holders have leftovers of earlier tasks.
+        let used: Vec<&Node> = holders.iter().copied().filter(|node| self.is_used_on(node.id)).collect();
+        let last = last_user(self.state, self.task, self.name).and_then(|last| last.node);
+        match used.as_slice() {
+            [] => {}
+            [only] if last == Some(only.id) || self.request.suits(only) => return Need::Found(only.id),
+            // A claim would take another service away from its data.
+            _ if self.policy == VolumePolicy::Prefer => return last.map_or(Need::Untracked, Need::Near),
+            _ => {}
         }
         if self.policy == VolumePolicy::Prefer {
             let suitable = holders.iter().filter(|node| self.request.suits(node));
@@ -386,6 +394,15 @@ impl Mounted<'_> {
         Need::Wait(format!(
             "its volume {name} exists on {count} nodes. To choose one: shoal volume home {name} NODE"
         ))
+    }
+
+    /// Returns whether some slot of any service last used the volume on `node`.
+    fn is_used_on(&self, node: NodeId) -> bool {
+        let tasks = self.state.tasks_on(node);
+        let mut mounting = tasks.filter(|task| mounts::names(task).any(|name| name == self.name));
+        mounting.any(|task| {
+            last_user(self.state, task, self.name).is_some_and(|last| last.node == Some(node))
+        })
     }
 
     /// The home is up, but it is drained or does not meet the task's constraints.

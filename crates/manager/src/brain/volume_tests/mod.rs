@@ -360,6 +360,44 @@ fn an_existing_volume_is_found_and_several_need_a_choice() {
     assert_eq!(world.running("db"), [3]);
 }
 
+/// Runs a service on `node` as release 0.2.0 did, without a claim, and then lets it claim its volume and run anywhere.
+fn run_unclaimed(world: &mut World, name: &str, node: u32) {
+    let others = || (1..=3).filter(|other| *other != node);
+    for other in others() {
+        world.set_availability(other, Availability::Pause);
+    }
+    world.create(spec(name, 1, Any, &["data"]));
+    world.store(node, "data", Some(0));
+    for other in others() {
+        world.set_availability(other, Availability::Active);
+    }
+    world.update(name, |spec| spec.extensions.volume_policy = Some(Prefer));
+    assert_eq!((world.running(name), world.state.volumes().count()), (vec![node], 0));
+}
+
+#[test]
+fn a_new_service_claims_the_copy_that_another_service_uses() {
+    let mut world = World::new(3);
+    world.store(1, "data", Some(0));
+    run_unclaimed(&mut world, "db", 2);
+    world.create(spec("backup", 1, Prefer, &["data"]));
+    world.update("db", |spec| spec.task.force_update += 1);
+    assert_eq!([world.running("db"), world.running("backup")], [[2], [2]]);
+}
+
+#[test]
+fn services_that_use_different_unclaimed_copies_keep_them() {
+    let mut world = World::new(3);
+    run_unclaimed(&mut world, "a", 2);
+    run_unclaimed(&mut world, "b", 3);
+    for name in ["a", "b"] {
+        world.update(name, |spec| spec.task.force_update += 1);
+    }
+    assert_eq!([world.running("a"), world.running("b")], [[2], [3]]);
+    world.create(spec("db", 1, Follow, &["data"]));
+    assert!(world.reason("db").contains("exists on 2 nodes"));
+}
+
 #[test]
 fn only_prefer_recreates_a_found_volume_that_vanishes_before_its_first_task() {
     for (policy, holders) in [(Follow, 3..=3), (Follow, 2..=3), (Prefer, 3..=3)] {

@@ -443,6 +443,11 @@ impl Mounted<'_> {
             }
             Step::Nothing => problem.to_owned(),
         };
+        // The volume moves once the constraints of its other users have changed too.
+        let has_used = volume.body.users.contains_key(&self.task.service_name);
+        if is_for_others && has_used && exists_on(home, volume) {
+            return wait(&format!("with other services, and that node {problem}"));
+        }
         // Services that are bound to different nodes may use one name for different data.
         if is_for_others && self.policy == VolumePolicy::Prefer {
             return Need::Untracked;

@@ -306,6 +306,22 @@ fn a_new_constraint_moves_the_volume() {
 }
 
 #[test]
+fn a_shared_volume_moves_when_the_constraints_of_all_its_users_have_changed() {
+    let mut world = World::new(3);
+    for name in ["app", "sidecar"] {
+        let mut user = spec(name, 1, Prefer, &["data"]);
+        user.task.placement.constraints = on_node(1);
+        world.create(user);
+    }
+    world.update("app", |spec| spec.task.placement.constraints = on_node(2));
+    assert_eq!(world.running("app"), [1]);
+    world.update("sidecar", |spec| spec.task.placement.constraints = on_node(2));
+    world.finish_moves();
+    assert_eq!([world.running("app"), world.running("sidecar")], [[2], [2]]);
+    assert!(world.volume("data").supersedes(world.stored(1, "data").unwrap()));
+}
+
+#[test]
 fn services_on_different_nodes_may_use_one_name_as_in_swarm() {
     let mut world = World::new(3);
     for n in 1..=3 {

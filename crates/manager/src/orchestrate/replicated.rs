@@ -36,9 +36,12 @@ pub(super) fn choose<'a>(
     filled.sort_by_key(|slot| slot.at);
 
     let taken: BTreeSet<&TaskSlot> = filled.iter().map(|slot| slot.at).collect();
-    let missing: Vec<TaskSlot> = (1..)
+    let vacated = vacated(view, &empty);
+    let free = (1..)
         .map(|slot| TaskSlot::Slot(Slot(slot)))
-        .filter(|slot| !taken.contains(slot))
+        .filter(|slot| !taken.contains(slot) && !vacated.contains(slot));
+    let missing: Vec<TaskSlot> = vacated.iter().map(|slot| TaskSlot::clone(slot))
+        .chain(free)
         .take((wanted - filled.len()).min(view.max_new_tasks))
         .collect();
     // Keep the history of slots that are refilled, and delete that of other empty slots.
@@ -56,6 +59,17 @@ pub(super) fn choose<'a>(
         missing,
         kept: filled,
     }
+}
+
+/// Returns the empty slots that must be filled first, because their volume or their fence belongs to the slot's number.
+/// Their last task was stopped, but not by scaling down.
+fn vacated<'a>(view: &ServiceView<'_>, empty: &[SlotTasks<'a>]) -> BTreeSet<&'a TaskSlot> {
+    let spec = &view.service.spec;
+    let stopped = empty.iter().filter(|slot| {
+        slot.tasks.last().is_some_and(|task| task.desired == Desired::Shutdown)
+            && (spec.extensions.single_writer || volumes::claims_volumes(view.state, spec))
+    });
+    stopped.map(|slot| slot.at).collect()
 }
 
 /// Sorts the slots so that the last is removed first: slots without a node or with several tasks,

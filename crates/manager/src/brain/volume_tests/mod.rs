@@ -7,8 +7,8 @@ use std::time::Duration;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use shoal_raft_store::{Change, Command, Rejection};
 use shoal_types::{
-    Id, TaskState, Version,
-    object::{FirstUse, MovePhase, NodeState},
+    Desired, Id, Slot, TaskState, Version,
+    object::{FirstUse, MovePhase, NodeState, TaskSlot},
     spec::{
         Availability, RestartCondition, Role, ServiceMode, ServiceSpec, UpdateOrder,
         VolumePolicy::{self, Any, Follow, Prefer, Stay},
@@ -477,6 +477,38 @@ fn a_single_writer_is_replaced_only_after_its_node_reports_or_is_removed() {
     world.commit(vec![Change::RemoveNode { id: node_id(node) }]);
     world.settle();
     assert_eq!(world.running("db").len(), 1);
+}
+
+#[test]
+fn a_task_that_loses_its_node_is_replaced_in_the_same_slot() {
+    let mut world = World::new(3);
+    let mut db = spec("db", 3, Any, &["data-{{.Task.Slot}}"]);
+    db.task.placement.constraints = vec!["node.labels.old!=yes".to_owned()];
+    db.extensions.single_writer = true;
+    world.create(db);
+    let service = world.state.service_named("db").unwrap().clone();
+    let slots = |world: &World| -> Vec<TaskSlot> {
+        let tasks = world.state.tasks_of(service.id);
+        let wanted = tasks.filter(|task| task.desired.wants_run());
+        wanted.map(|task| task.slot.clone()).collect()
+    };
+    // Scaling down may keep any slot.
+    let third = TaskSlot::Slot(Slot(3));
+    let desired = Desired::Remove;
+    let others = world.state.tasks().filter(|task| task.slot != third);
+    let changes = others.map(|task| Change::SetTaskDesired { id: task.id, desired });
+    let changes: Vec<Change> = changes.collect();
+    world.commit(changes);
+    world.update("db", |spec| spec.mode = ServiceMode::Replicated { replicas: 1 });
+    let before = world.running("db");
+    let node = world.state.node(&node_id(before[0])).unwrap();
+    let (id, version, mut spec) = (node.id, node.meta.version, node.spec.clone());
+    spec.labels.insert("old".to_owned(), "yes".to_owned());
+    world.commit(vec![Change::UpdateNodeSpec { id, version, spec }]);
+    world.settle();
+    assert_eq!(slots(&world), [third]);
+    let after = world.running("db");
+    assert!(after.len() == 1 && after != before);
 }
 
 #[test]

@@ -165,8 +165,8 @@ fn volume_warning(state: &Cluster, spec: &ServiceSpec) -> Option<String> {
     }
     let volume = claimable_volumes(spec).into_iter().next()?;
     Some(format!(
-        "if the node that has the volume {volume} is lost, service {} starts on another node with an empty volume. To wait \
-         for the data instead, set the service label shoal.volumes=follow",
+        "if the node that has the volume {volume} is lost, service {} starts on another node with an empty or outdated volume. \
+         To wait for the data instead, set the service label shoal.volumes=follow",
         spec.name
     ))
 }

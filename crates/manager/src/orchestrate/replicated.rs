@@ -40,7 +40,9 @@ pub(super) fn choose<'a>(
     let free = (1..)
         .map(|slot| TaskSlot::Slot(Slot(slot)))
         .filter(|slot| !taken.contains(slot) && !vacated.contains(slot));
-    let missing: Vec<TaskSlot> = vacated.iter().map(|slot| TaskSlot::clone(slot))
+    let missing: Vec<TaskSlot> = vacated
+        .iter()
+        .map(|slot| TaskSlot::clone(slot))
         .chain(free)
         .take((wanted - filled.len()).min(view.max_new_tasks))
         .collect();
@@ -66,7 +68,9 @@ pub(super) fn choose<'a>(
 fn vacated<'a>(view: &ServiceView<'_>, empty: &[SlotTasks<'a>]) -> BTreeSet<&'a TaskSlot> {
     let spec = &view.service.spec;
     let stopped = empty.iter().filter(|slot| {
-        slot.tasks.last().is_some_and(|task| task.desired == Desired::Shutdown)
+        slot.tasks
+            .last()
+            .is_some_and(|task| task.desired == Desired::Shutdown)
             && (spec.extensions.single_writer || volumes::claims_volumes(view.state, spec))
     });
     stopped.map(|slot| slot.at).collect()

@@ -132,7 +132,7 @@ pub(super) fn copy_on(node: &Node, name: &str) -> Option<VolumeCopy> {
 
 /// Returns whether the volume has, or may have, local data on `home`.
 pub(super) fn exists_on(home: &Node, volume: &Volume) -> bool {
-    copy_on(home, &volume.name).map_or(volume.body.must_exist(), |copy| !copy.has_options)
+    copy_on(home, &volume.name).map_or_else(|| volume.body.must_exist(), |copy| !copy.has_options)
 }
 
 pub(super) fn is_drained(node: &Node) -> bool {

@@ -126,7 +126,10 @@ impl Placement {
         // A volume that the task may claim counts more than one that it shares.
         homes.sort_by_key(|(may_claim, ..)| !*may_claim);
         let Some(&(may_claim, name, home)) = homes.first() else {
-            return near.map_or_else(|| self.site_without_home(state, index, task), Site::Preferred);
+            return near.map_or_else(
+                || self.site_without_home(state, index, task),
+                Site::Preferred,
+            );
         };
         let is_strict = self.policy > VolumePolicy::Prefer;
         if is_strict && let Some((_, other, node)) = homes.iter().find(|(.., node)| *node != home) {
@@ -369,13 +372,21 @@ impl Mounted<'_> {
             return Need::Claim;
         }
         // The other holders have leftovers of earlier tasks.
-        let used: Vec<&Node> = holders.iter().copied().filter(|node| self.is_used_on(node.id)).collect();
+        let used: Vec<&Node> = holders
+            .iter()
+            .copied()
+            .filter(|node| self.is_used_on(node.id))
+            .collect();
         let last = last_user(self.state, self.task, self.name).and_then(|last| last.node);
         match used.as_slice() {
             [] => {}
-            [only] if last == Some(only.id) || self.request.suits(only) => return Need::Found(only.id),
+            [only] if last == Some(only.id) || self.request.suits(only) => {
+                return Need::Found(only.id);
+            }
             // A claim would take another service away from its data.
-            _ if self.policy == VolumePolicy::Prefer => return last.map_or(Need::Untracked, Need::Near),
+            _ if self.policy == VolumePolicy::Prefer => {
+                return last.map_or(Need::Untracked, Need::Near);
+            }
             _ => {}
         }
         if self.policy == VolumePolicy::Prefer {

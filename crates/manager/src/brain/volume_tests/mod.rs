@@ -1,16 +1,18 @@
 //! Claims, policies and moves, from a user's change to the tasks that run.
 
+mod discovery;
 mod world;
+mod writers;
 
 use std::time::Duration;
 
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use shoal_raft_store::{Change, Command, Rejection};
 use shoal_types::{
-    Desired, Id, Slot, TaskState, Version,
-    object::{FirstUse, MovePhase, NodeState, TaskSlot},
+    Id, TaskState, Version,
+    object::{MovePhase, NodeState},
     spec::{
-        Availability, RestartCondition, Role, ServiceMode, ServiceSpec, UpdateOrder,
+        Availability, RestartCondition, Role, ServiceMode, UpdateOrder,
         VolumePolicy::{self, Any, Follow, Prefer, Stay},
     },
 };
@@ -315,10 +317,16 @@ fn a_shared_volume_moves_when_the_constraints_of_all_its_users_have_changed() {
     }
     world.update("app", |spec| spec.task.placement.constraints = on_node(2));
     assert_eq!(world.running("app"), [1]);
-    world.update("sidecar", |spec| spec.task.placement.constraints = on_node(2));
+    world.update("sidecar", |spec| {
+        spec.task.placement.constraints = on_node(2)
+    });
     world.finish_moves();
     assert_eq!([world.running("app"), world.running("sidecar")], [[2], [2]]);
-    assert!(world.volume("data").supersedes(world.stored(1, "data").unwrap()));
+    assert!(
+        world
+            .volume("data")
+            .supersedes(world.stored(1, "data").unwrap())
+    );
 }
 
 #[test]
@@ -363,89 +371,6 @@ fn slots_keep_their_volumes_and_a_node_takes_one_move_at_a_time() {
 }
 
 #[test]
-fn an_existing_volume_is_found_and_several_need_a_choice() {
-    let mut world = World::new(3);
-    world.store(3, "other", Some(0));
-    world.create(spec("web", 1, Prefer, &["other"]));
-    assert_eq!(world.running("web"), [3]);
-    world.store(2, "data", Some(0));
-    world.store(3, "data", Some(0));
-    world.create(spec("db", 1, Follow, &["data"]));
-    assert!(world.reason("db").contains("exists on 2 nodes"));
-    set_home(&mut world, 3);
-    assert_eq!(world.running("db"), [3]);
-}
-
-/// Runs a service on `node` as release 0.2.0 did, without a claim, and then lets it claim its volume and run anywhere.
-fn run_unclaimed(world: &mut World, name: &str, node: u32) {
-    let others = || (1..=3).filter(|other| *other != node);
-    for other in others() {
-        world.set_availability(other, Availability::Pause);
-    }
-    world.create(spec(name, 1, Any, &["data"]));
-    world.store(node, "data", Some(0));
-    for other in others() {
-        world.set_availability(other, Availability::Active);
-    }
-    world.update(name, |spec| spec.extensions.volume_policy = Some(Prefer));
-    assert_eq!((world.running(name), world.state.volumes().count()), (vec![node], 0));
-}
-
-#[test]
-fn a_new_service_claims_the_copy_that_another_service_uses() {
-    let mut world = World::new(3);
-    world.store(1, "data", Some(0));
-    run_unclaimed(&mut world, "db", 2);
-    world.create(spec("backup", 1, Prefer, &["data"]));
-    world.update("db", |spec| spec.task.force_update += 1);
-    assert_eq!([world.running("db"), world.running("backup")], [[2], [2]]);
-}
-
-#[test]
-fn services_that_use_different_unclaimed_copies_keep_them() {
-    let mut world = World::new(3);
-    run_unclaimed(&mut world, "a", 2);
-    run_unclaimed(&mut world, "b", 3);
-    for name in ["a", "b"] {
-        world.update(name, |spec| spec.task.force_update += 1);
-    }
-    assert_eq!([world.running("a"), world.running("b")], [[2], [3]]);
-    world.create(spec("db", 1, Follow, &["data"]));
-    assert!(world.reason("db").contains("exists on 2 nodes"));
-}
-
-#[test]
-fn only_prefer_recreates_a_found_volume_that_vanishes_before_its_first_task() {
-    for (policy, holders) in [(Follow, 3..=3), (Follow, 2..=3), (Prefer, 3..=3)] {
-        let mut world = World::new(3);
-        for node in holders {
-            world.store(node, "data", Some(0));
-        }
-        world.set_availability(3, Availability::Pause);
-        let mut db = spec("db", 1, policy, &["data"]);
-        if policy == Follow {
-            db.task.restart.condition = RestartCondition::None;
-        }
-        world.create(db);
-        set_home(&mut world, 3);
-        world.store(3, "data", None);
-        world.settle();
-        world.set_availability(3, Availability::Active);
-        assert_eq!(world.home("data"), 3);
-        assert_eq!(world.stored(3, "data").is_some(), policy == Prefer);
-        assert_eq!(world.running("db").len(), usize::from(policy == Prefer));
-    }
-}
-
-#[test]
-fn a_move_does_not_create_a_found_volume() {
-    let mut world = World::new(3);
-    world.store(3, "data", Some(0));
-    request_move(&mut world, "data", 1).unwrap();
-    assert_eq!(world.transfers()[0].volumes[0].first_use, FirstUse::Adopt);
-}
-
-#[test]
 fn the_record_outlives_the_service_until_the_volume_is_removed() {
     let mut world = database(Follow);
     let id = world.state.service_named("db").unwrap().id;
@@ -455,80 +380,6 @@ fn the_record_outlives_the_service_until_the_volume_is_removed() {
     world.store(1, "data", None);
     world.settle();
     assert!(world.state.volume("data").is_none());
-}
-
-#[test]
-fn a_single_writer_is_replaced_only_after_its_node_reports_or_is_removed() {
-    let mut world = World::new(3);
-    let mut writer = spec("db", 1, Any, &["nfs"]);
-    writer.extensions.single_writer = true;
-    world.create(writer);
-    world.set_state(1, NodeState::Down);
-    world.wait(48 * 3600);
-    assert!(
-        world
-            .reason("db")
-            .contains("may still be running on node-1")
-    );
-    world.set_state(1, NodeState::Ready);
-    let node = world.running("db")[0];
-    world.set_state(node, NodeState::Down);
-    assert_eq!(world.running("db"), [0; 0]);
-    world.commit(vec![Change::RemoveNode { id: node_id(node) }]);
-    world.settle();
-    assert_eq!(world.running("db").len(), 1);
-}
-
-#[test]
-fn a_task_that_loses_its_node_is_replaced_in_the_same_slot() {
-    let mut world = World::new(3);
-    let mut db = spec("db", 3, Any, &["data-{{.Task.Slot}}"]);
-    db.task.placement.constraints = vec!["node.labels.old!=yes".to_owned()];
-    db.extensions.single_writer = true;
-    world.create(db);
-    let service = world.state.service_named("db").unwrap().clone();
-    let slots = |world: &World| -> Vec<TaskSlot> {
-        let tasks = world.state.tasks_of(service.id);
-        let wanted = tasks.filter(|task| task.desired.wants_run());
-        wanted.map(|task| task.slot.clone()).collect()
-    };
-    // Scaling down may keep any slot.
-    let third = TaskSlot::Slot(Slot(3));
-    let desired = Desired::Remove;
-    let others = world.state.tasks().filter(|task| task.slot != third);
-    let changes = others.map(|task| Change::SetTaskDesired { id: task.id, desired });
-    let changes: Vec<Change> = changes.collect();
-    world.commit(changes);
-    world.update("db", |spec| spec.mode = ServiceMode::Replicated { replicas: 1 });
-    let before = world.running("db");
-    let node = world.state.node(&node_id(before[0])).unwrap();
-    let (id, version, mut spec) = (node.id, node.meta.version, node.spec.clone());
-    spec.labels.insert("old".to_owned(), "yes".to_owned());
-    world.commit(vec![Change::UpdateNodeSpec { id, version, spec }]);
-    world.settle();
-    assert_eq!(slots(&world), [third]);
-    let after = world.running("db");
-    assert!(after.len() == 1 && after != before);
-}
-
-#[test]
-fn a_single_writer_waits_for_a_removed_service_of_the_same_name() {
-    for names in [&["nfs"][..], &[]] {
-        let mut world = World::new(3);
-        let mut writer = spec("db", 1, Any, names);
-        writer.extensions.single_writer = true;
-        let label = ServiceSpec::WRITERS_LABEL.to_owned();
-        writer.labels.insert(label, "one".to_owned());
-        world.create(writer.clone());
-        world.set_state(1, NodeState::Down);
-        let id = world.state.service_named("db").unwrap().id;
-        world.commit(vec![Change::RemoveService { id }]);
-        world.wait(48 * 3600);
-        world.create(writer);
-        assert!(world.reason("db").contains("still be running on node-1"));
-        world.set_state(1, NodeState::Ready);
-        assert_eq!(world.running("db").len(), 1);
-    }
 }
 
 #[test]

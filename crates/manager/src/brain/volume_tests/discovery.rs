@@ -1,0 +1,100 @@
+//! Volumes that exist before they are claimed.
+
+use shoal_types::{
+    object::FirstUse,
+    spec::{
+        Availability, RestartCondition,
+        VolumePolicy::{Any, Follow, Prefer},
+    },
+};
+
+use super::{
+    request_move, set_home,
+    world::{World, spec},
+};
+
+#[test]
+fn an_existing_volume_is_found_and_several_need_a_choice() {
+    let mut world = World::new(3);
+    world.store(3, "other", Some(0));
+    world.create(spec("web", 1, Prefer, &["other"]));
+    assert_eq!(world.running("web"), [3]);
+    world.store(2, "data", Some(0));
+    world.store(3, "data", Some(0));
+    world.create(spec("db", 1, Follow, &["data"]));
+    assert!(world.reason("db").contains("exists on 2 nodes"));
+    set_home(&mut world, 3);
+    assert_eq!(world.running("db"), [3]);
+}
+
+/// Runs a service on `node` as release 0.2.0 did, without a claim, and then lets it claim its volume and run anywhere.
+fn run_unclaimed(world: &mut World, name: &str, node: u32) {
+    let others = || (1..=3).filter(|other| *other != node);
+    for other in others() {
+        world.set_availability(other, Availability::Pause);
+    }
+    world.create(spec(name, 1, Any, &["data"]));
+    world.store(node, "data", Some(0));
+    for other in others() {
+        world.set_availability(other, Availability::Active);
+    }
+    world.update(name, |spec| spec.extensions.volume_policy = Some(Prefer));
+    assert_eq!(
+        (world.running(name), world.state.volumes().count()),
+        (vec![node], 0)
+    );
+}
+
+#[test]
+fn a_new_service_claims_the_copy_that_another_service_uses() {
+    let mut world = World::new(3);
+    world.store(1, "data", Some(0));
+    run_unclaimed(&mut world, "db", 2);
+    world.create(spec("backup", 1, Prefer, &["data"]));
+    world.update("db", |spec| spec.task.force_update += 1);
+    assert_eq!([world.running("db"), world.running("backup")], [[2], [2]]);
+}
+
+#[test]
+fn services_that_use_different_unclaimed_copies_keep_them() {
+    let mut world = World::new(3);
+    run_unclaimed(&mut world, "a", 2);
+    run_unclaimed(&mut world, "b", 3);
+    for name in ["a", "b"] {
+        world.update(name, |spec| spec.task.force_update += 1);
+    }
+    assert_eq!([world.running("a"), world.running("b")], [[2], [3]]);
+    world.create(spec("db", 1, Follow, &["data"]));
+    assert!(world.reason("db").contains("exists on 2 nodes"));
+}
+
+#[test]
+fn only_prefer_recreates_a_found_volume_that_vanishes_before_its_first_task() {
+    for (policy, holders) in [(Follow, 3..=3), (Follow, 2..=3), (Prefer, 3..=3)] {
+        let mut world = World::new(3);
+        for node in holders {
+            world.store(node, "data", Some(0));
+        }
+        world.set_availability(3, Availability::Pause);
+        let mut db = spec("db", 1, policy, &["data"]);
+        if policy == Follow {
+            db.task.restart.condition = RestartCondition::None;
+        }
+        world.create(db);
+        set_home(&mut world, 3);
+        world.store(3, "data", None);
+        world.settle();
+        world.set_availability(3, Availability::Active);
+        assert_eq!(world.home("data"), 3);
+        assert_eq!(world.stored(3, "data").is_some(), policy == Prefer);
+        assert_eq!(world.running("db").len(), usize::from(policy == Prefer));
+    }
+}
+
+#[test]
+fn a_move_does_not_create_a_found_volume() {
+    let mut world = World::new(3);
+    world.store(3, "data", Some(0));
+    request_move(&mut world, "data", 1).unwrap();
+    assert_eq!(world.transfers()[0].volumes[0].first_use, FirstUse::Adopt);
+}

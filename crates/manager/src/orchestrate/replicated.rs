@@ -42,7 +42,7 @@ pub(super) fn choose<'a>(
         .filter(|slot| !taken.contains(slot) && !vacated.contains(slot));
     let missing: Vec<TaskSlot> = vacated
         .iter()
-        .map(|slot| TaskSlot::clone(slot))
+        .cloned()
         .chain(free)
         .take((wanted - filled.len()).min(view.max_new_tasks))
         .collect();
@@ -65,7 +65,7 @@ pub(super) fn choose<'a>(
 
 /// Returns the empty slots that must be filled first, because their volume or their fence belongs to the slot's number.
 /// Their last task was stopped, but not by scaling down.
-fn vacated<'a>(view: &ServiceView<'_>, empty: &[SlotTasks<'a>]) -> BTreeSet<&'a TaskSlot> {
+fn vacated(view: &ServiceView<'_>, empty: &[SlotTasks<'_>]) -> BTreeSet<TaskSlot> {
     let spec = &view.service.spec;
     let stopped = empty.iter().filter(|slot| {
         slot.tasks
@@ -73,7 +73,7 @@ fn vacated<'a>(view: &ServiceView<'_>, empty: &[SlotTasks<'a>]) -> BTreeSet<&'a 
             .is_some_and(|task| task.desired == Desired::Shutdown)
             && (spec.extensions.single_writer || volumes::claims_volumes(view.state, spec))
     });
-    stopped.map(|slot| slot.at).collect()
+    stopped.map(|slot| slot.at.clone()).collect()
 }
 
 /// Sorts the slots so that the last is removed first: slots without a node or with several tasks,

@@ -215,11 +215,11 @@ fn prefer_recreates_a_vanished_volume_without_superseding_the_retained_copy() {
     request_move(&mut world, "data", 2).unwrap();
     world.finish_moves();
     world.update("db", |spec| {
-        spec.mode = ServiceMode::Replicated { replicas: 0 }
+        spec.mode = ServiceMode::Replicated { replicas: 0 };
     });
     world.store(2, "data", None);
     world.update("db", |spec| {
-        spec.mode = ServiceMode::Replicated { replicas: 1 }
+        spec.mode = ServiceMode::Replicated { replicas: 1 };
     });
     assert_eq!(world.running("db"), [2]);
     assert!(
@@ -318,7 +318,7 @@ fn a_shared_volume_moves_when_the_constraints_of_all_its_users_have_changed() {
     world.update("app", |spec| spec.task.placement.constraints = on_node(2));
     assert_eq!(world.running("app"), [1]);
     world.update("sidecar", |spec| {
-        spec.task.placement.constraints = on_node(2)
+        spec.task.placement.constraints = on_node(2);
     });
     world.finish_moves();
     assert_eq!([world.running("app"), world.running("sidecar")], [[2], [2]]);
@@ -349,11 +349,11 @@ fn slots_keep_their_volumes_and_a_node_takes_one_move_at_a_time() {
     world.create(spec("db", 5, Follow, &["data-{{.Task.Slot}}"]));
     let before = world.running("db");
     world.update("db", |spec| {
-        spec.mode = ServiceMode::Replicated { replicas: 2 }
+        spec.mode = ServiceMode::Replicated { replicas: 2 };
     });
     assert_eq!(world.running("db"), before[..2]);
     world.update("db", |spec| {
-        spec.mode = ServiceMode::Replicated { replicas: 5 }
+        spec.mode = ServiceMode::Replicated { replicas: 5 };
     });
     assert_eq!(world.running("db"), before);
     world.set_availability(1, Availability::Drain);

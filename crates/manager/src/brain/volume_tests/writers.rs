@@ -56,7 +56,7 @@ fn a_task_that_loses_its_node_is_replaced_in_the_same_slot() {
     let changes: Vec<Change> = changes.collect();
     world.commit(changes);
     world.update("db", |spec| {
-        spec.mode = ServiceMode::Replicated { replicas: 1 }
+        spec.mode = ServiceMode::Replicated { replicas: 1 };
     });
     let before = world.running("db");
     let node = world.state.node(&node_id(before[0])).unwrap();

@@ -50,7 +50,7 @@ fn text(name: &str, bytes: &[u8]) -> Result<String> {
     decode(bytes).map_err(|why| CliError::message(format!("{name}{why}")))
 }
 
-/// A file is not text. The message continues after the file's name.
+/// The reason why a file cannot be read as text. Each message is appended to the file name, so it starts with a colon.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum EncodingError {
     #[error(": is in UTF-32; save it as UTF-8")]

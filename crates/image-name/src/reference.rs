@@ -1,8 +1,8 @@
 //! Image references as Docker writes them: `[domain/]path[:tag][@digest]`.
 //!
-//! The grammar is that of the distribution project (`reference/regexp.go`), the normalisation
-//! that of Docker (`reference/normalize.go`): a name without a domain is on Docker Hub, and one
-//! component on Docker Hub is in `library/`.
+//! The grammar follows the distribution project (`reference/regexp.go`), and normalisation follows Docker
+//! (`reference/normalize.go`). The default domain is Docker Hub, where a path with a single component gets the prefix
+//! `library/`.
 
 use std::fmt;
 

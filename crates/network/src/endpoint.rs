@@ -110,8 +110,9 @@ impl<'a> Attachment<'a> {
 
 /// Chooses the networks for the default route and for DNS.
 ///
-/// The ingress network gets the default route if the container has it. Clients of a published port can have any address,
-/// and a UDP server that does not set a source address replies from the default route's address.
+/// If the container is on the ingress network, that network gets the default route. Replies from a published port need this
+/// route, because clients can have any address. Also, a UDP server that sets no source address replies from the address of
+/// the interface that has the default route.
 pub(crate) fn assign_default_routes(attachments: &mut [Attachment<'_>]) {
     let default = attachments
         .iter()

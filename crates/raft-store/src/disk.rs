@@ -70,7 +70,7 @@ pub enum DiskError {
         expected: u64,
     },
     #[error(
-        "there is no snapshot in {} for the entries up to {index}, which were purged from the log; {}",
+        "missing snapshot in {}: the log no longer has the entries up to {index}, and no snapshot covers them; {}",
         dir.display(), RECOVERY_HINT
     )]
     MissingSnapshot { dir: PathBuf, index: u64 },

@@ -119,7 +119,7 @@ pub(crate) struct DeviceFlags {
     /// Add a host device to the container
     #[arg(long, value_name = "list")]
     pub(super) device: Vec<String>,
-    /// Add a rule to the cgroup allowed devices list
+    /// Allow access to devices with a cgroup rule (e.g. "c 1:3 rwm")
     #[arg(long, value_name = "list", value_parser = device::cgroup_rule)]
     pub(super) device_cgroup_rule: Vec<String>,
     /// Limit read rate (bytes per second) from a device
@@ -145,19 +145,19 @@ pub(crate) struct HealthFlags {
     /// Command to run to check health
     #[arg(long, value_name = "string")]
     pub(super) health_cmd: Option<String>,
-    /// Interval between health checks (ms|s|m|h) (default 0s)
+    /// Interval between health checks (ms|s|m|h) (default: from the image, or 30s)
     #[arg(long, value_name = "duration")]
     pub(super) health_interval: Option<GoDuration>,
     /// Consecutive failures needed to report unhealthy
     #[arg(long, value_name = "int", value_parser = int)]
     pub(super) health_retries: Option<i64>,
-    /// Interval between health checks during the start period (ms|s|m|h) (default 0s)
+    /// Interval between health checks during the start period (ms|s|m|h) (default: from the image, or 5s)
     #[arg(long, value_name = "duration")]
     pub(super) health_start_interval: Option<GoDuration>,
-    /// Time after the start during which failed health checks do not count (ms|s|m|h) (default 0s)
+    /// Time after the start during which failed health checks do not count (ms|s|m|h) (default: from the image, or 0s)
     #[arg(long, value_name = "duration")]
     pub(super) health_start_period: Option<GoDuration>,
-    /// Maximum time to allow one check to run (ms|s|m|h) (default 0s)
+    /// Maximum time to allow one check to run (ms|s|m|h) (default: from the image, or 30s)
     #[arg(long, value_name = "duration")]
     pub(super) health_timeout: Option<GoDuration>,
     /// Disable the image's HEALTHCHECK

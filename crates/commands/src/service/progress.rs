@@ -179,7 +179,7 @@ fn desired_state(task: &Task) -> u64 {
     rank(&task.desired_state)
 }
 
-/// Selects one task per key: the one with the lowest desired state, and among those the lowest current state.
+/// Selects one task per key: the task whose desired state comes first in [`STATES`]. Ties are broken by the current state.
 fn current<K: Ord>(tasks: &[Task], key: impl Fn(&Task) -> K) -> BTreeMap<K, &Task> {
     let mut current: BTreeMap<K, &Task> = BTreeMap::new();
     for task in tasks {

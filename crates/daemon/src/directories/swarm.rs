@@ -31,8 +31,8 @@ impl Directories {
         write_atomically(&self.record_path(), record)
     }
 
-    /// Fails if the swarm's files exist without the record. Call it only while the node has tasks: a join writes the record
-    /// after the certificate but before any task, and a leave removes it after the last task.
+    /// Fails if the node has certificates or Raft data, but no membership record. Call this only while the node has tasks. A
+    /// node without tasks may be joining or leaving, and then the record can be missing for a short time.
     pub(crate) fn check_record_not_lost(&self) -> Result<(), DirectoryError> {
         let path = self.record_path();
         let has_files = self.certificates().exists() || self.data.join("swarm/raft").exists();

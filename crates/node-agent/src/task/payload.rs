@@ -17,7 +17,7 @@ pub(crate) enum PayloadError {
     Unknown(String),
     #[error("{{{{ is not closed by }}}}")]
     Unclosed,
-    #[error("{kind} target {target} not found: the service has no {kind} with that target")]
+    #[error("{kind} target {target} not found among the service's {kind}s")]
     Target { kind: &'static str, target: String },
     #[error("the data is not valid UTF-8")]
     Encoding,

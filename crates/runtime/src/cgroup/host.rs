@@ -12,13 +12,14 @@ use super::{device, write};
 use crate::plan::{DeviceRule, Limits};
 use crate::sys::bpf;
 
-/// v1 controllers without which no container is created. Other hierarchies are skipped if they are read-only.
+/// The v1 controllers that every container requires. Other hierarchies are skipped if they are read-only.
 const REQUIRED: [&str; 4] = ["memory", "cpu", "cpuacct", "pids"];
 
-/// All known v1 hierarchies. Programs depend on those that hold no limit, too: a JVM ignores its limits without `cpuset`,
-/// dockerd needs `devices`, and systemd needs `name=systemd`.
+/// All known v1 hierarchies. Programs need some of them even if no limit is set there: a JVM ignores its limits without
+/// `cpuset`, dockerd needs `devices`, and systemd needs `name=systemd`.
 ///
-/// Without a v2 tree the first one tracks a container's processes, so it must accept processes without any setup.
+/// On a host without cgroup v2, the first hierarchy in this list tracks a container's processes, so it must accept processes
+/// without any setup.
 const CONTROLLERS: [&str; 15] = [
     "pids",
     "memory",
@@ -37,7 +38,7 @@ const CONTROLLERS: [&str; 15] = [
     "rdma",
 ];
 
-/// The cgroup trees of this machine as this process sees them.
+/// The host's cgroup hierarchies (trees) that are visible to this process.
 pub(crate) struct CgroupHost {
     pub(super) parent: String,
     /// Where the v2 tree is mounted, and the controllers it offers.
@@ -49,7 +50,7 @@ pub(crate) struct CgroupHost {
 }
 
 impl CgroupHost {
-    /// Finds the trees, and prepares them for containers.
+    /// Finds the host's cgroup hierarchies, and creates the parent group for containers.
     pub(crate) fn detect(parent: &str) -> Result<Self, CgroupError> {
         let host = Self::find(parent)?;
         host.make_parent(Path::new(parent))?;
@@ -137,8 +138,8 @@ impl CgroupHost {
         path.to_string_lossy().into_owned()
     }
 
-    /// Returns the direct child of our parent that is or contains a group, or `None` if the group
-    /// is elsewhere.
+    /// Returns the direct child of the parent group that equals or contains the given group. Returns `None` if the given
+    /// group is outside the parent group.
     pub(crate) fn leftover(&self, name: &str) -> Option<String> {
         let relative_path = self.relative_path(name);
         let below = relative_path.strip_prefix(&self.parent).ok()?;

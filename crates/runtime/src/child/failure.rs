@@ -15,7 +15,7 @@ pub(crate) const READY: u8 = b'R';
 /// Why a container could not be created or started, as the child reports it to the supervisor.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ChildFailure {
-    /// What failed, with its cause, in Docker's words where Docker has some.
+    /// The failed action and its cause. Uses Docker's wording if Docker has the same error.
     pub(crate) message: String,
     /// The exit code Docker gives such a container: 127 not found, 126 not executable, 128 otherwise.
     pub(crate) exit_code: i32,

@@ -62,7 +62,8 @@ pub(super) fn open_with(
     Err(Errno::AGAIN.into())
 }
 
-/// Returns the absolute path, without links, that `path` leads to below `root`. Its last components need not exist.
+/// Resolves the symbolic links in `path` as if `root` were `/`, and returns an absolute path. The path does not have to
+/// exist.
 pub(super) fn resolve(root: BorrowedFd<'_>, path: &str) -> io::Result<PathBuf> {
     const MAX_LINKS: u32 = 40; // as many as the kernel follows
     let reversed = |path: &Path| -> Vec<OsString> { path.iter().rev().map(Into::into).collect() };

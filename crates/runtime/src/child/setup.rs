@@ -124,8 +124,8 @@ fn check_cwd(cwd: &str) -> Result<(), ChildFailure> {
     })
 }
 
-/// Drops the privileges that the program must not have. It keeps `kept` descriptors after the standard
-/// ones.
+/// Drops the privileges that the program must not have. The program inherits only stdin, stdout, stderr and the next `kept`
+/// file descriptors.
 pub(super) fn confine(
     process: &ProcessPlan,
     seccomp: Option<&SeccompFilter>,
@@ -139,12 +139,12 @@ pub(super) fn confine(
         None => Ok(()),
     };
     if let Some(profile) = &process.apparmor {
-        // Set while this process still owns the file and has no filter. The profile applies from
-        // the exec on.
+        // Set the profile now, while this process still owns its `/proc` files and has no seccomp filter. The profile takes
+        // effect at exec.
         procfs::set_apparmor_profile(profile)
             .context(format_args!("apply the AppArmor profile {profile:?}"))?;
     }
-    // As in runc, the runtime tries first: the program's user may lack access to its own working directory.
+    // As in runc, try to enter the working directory before switching users, because the new user may lack access.
     let is_in_cwd = enter_cwd(&process.cwd)?;
     // Done before loading the filter, which may forbid it.
     process::cloexec_from(3 + kept).context("set close-on-exec on file descriptors")?;

@@ -58,10 +58,12 @@ impl RunningSupervisor {
         self.is_same(&self.state_root, state_root)
     }
 
-    /// Whether clients can connect to it, now or once it listens. If not, its socket file was deleted.
+    /// Whether clients can connect to the supervisor, now or once it listens. Returns `false` if its socket file was
+    /// deleted.
     pub fn is_reachable(&self) -> bool {
         let here = Paths::of_exec_root(self.from_here(&self.exec_root));
-        // The order matters: a supervisor that starts listening in between has created the file by then.
+        // Check `listens` before the socket file. In the opposite order, a supervisor that starts listening between the two
+        // checks would appear to have lost its socket file.
         let is_found = !self.listens() || here.socket().exists();
         is_found && lock_holder(&here.lock()) == Some(self.pid)
     }

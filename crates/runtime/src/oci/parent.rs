@@ -19,10 +19,10 @@ use crate::sys::process::{self, Cloned};
 /// How long a killed process may take to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The receiver of the master side of a process's terminal.
+/// Where to send the master file descriptor of a process's pseudoterminal.
 #[derive(Clone, Debug)]
 pub enum Console {
-    /// There is no receiver, so the process must not ask for a terminal.
+    /// Nowhere. The process must not request a terminal.
     None,
     /// The process that listens on this socket.
     Socket(PathBuf),

@@ -22,7 +22,8 @@ use crate::{
 
 const MODE: u32 = 0o755;
 
-/// The directory's name. It depends on the owner and the initial files, because a user could not write to root's cache.
+/// Returns the name of the cache directory. The owner and the initial files are part of it, because a user could not write to a
+/// cache that root created.
 pub(crate) fn name(mount: &Mount, seed: Option<&MountFiles>) -> String {
     let id = if mount.id.is_empty() {
         format!("/{}", clean(&mount.target))
@@ -64,7 +65,7 @@ pub(crate) fn open(
             }
             locked => locked?,
         }
-        // It may have been pruned before it was locked.
+        // Check that the directory was not pruned between opening and locking it.
         let inode = opened.metadata()?.ino();
         if fs::metadata(&directory).is_ok_and(|there| there.ino() == inode) {
             // Pruning by age uses this time.

@@ -9,7 +9,7 @@ use shoal_engine::{
 
 use crate::parse::{Instruction, Kind, MountKind};
 
-/// The paths are sent as request headers, and the client compares every file with all of them.
+/// The maximum number of paths. They are sent as request headers, and the client compares every file with each of them.
 const PATHS_MAX: usize = 64;
 
 /// Paths and patterns, each including its descendants. The empty path is the whole context.
@@ -47,7 +47,8 @@ impl ContextPaths {
         Self([String::new()].into())
     }
 
-    /// Clients follow each link only once, so files behind a link may be missing.
+    /// Returns whether the client may have omitted a file. Clients follow each symbolic link only once, so files behind a chain
+    /// of links may be missing.
     pub(crate) fn may_be_missing(&self, sent: &Tree) -> bool {
         let mut paths = self.0.iter().map(String::as_bytes);
         paths.any(|path| {
@@ -57,7 +58,8 @@ impl ContextPaths {
         })
     }
 
-    /// A directory does not cover a path below it, which may be a link that leads out of it.
+    /// Returns whether these paths include all of `other`. A directory does not include a path below it, because that may be a
+    /// link to outside the directory.
     pub(crate) fn covers(&self, other: &Self) -> bool {
         self.0.contains("") || self.0.is_superset(&other.0)
     }
@@ -69,8 +71,8 @@ impl ContextPaths {
     }
 }
 
-/// Returns the source if all clients interpret it the same way, and otherwise the whole context. Clients differ in their
-/// patterns, and follow links only in the paths that they are given.
+/// Returns the path to request for a source: the source itself if all clients interpret it alike, or else the whole context.
+/// Clients differ in their pattern syntax, and follow links only in the requested paths.
 fn requested_path(source: &str) -> String {
     let path = clean(source);
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "._-@/*".contains(letter);

@@ -40,7 +40,7 @@ struct Destination {
     exclude: Ignored,
     parents: bool,
     has_several: bool,
-    /// `--link`: the layer must also fit other images than `into`.
+    /// Set by `--link`: the layer must not depend on the contents of `into`.
     is_linked: bool,
     /// The upper bound for modification times.
     latest: Option<i64>,
@@ -66,7 +66,7 @@ impl Build {
             destination.owner.unwrap_or((0, 0)),
         );
         let times = (self.epoch, destination.latest);
-        // The sources are left out: the same files give the same layer, however they are named.
+        // The source names are not part of the key, because the same files produce the same layer.
         let step = key(&json!([
             if copy.add { "add" } else { "copy" },
             below,

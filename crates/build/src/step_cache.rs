@@ -21,7 +21,7 @@ impl Build {
         active: &ActiveStep,
     ) -> Option<Arc<Image>> {
         if !self.uses_cache(active.stage) {
-            // Services that are built together still share their common steps.
+            // Look the step up even with `--no-cache`, so that services that are built together share their common steps.
             let kept = self.store.step(key);
             return kept.filter(|step| step.created > Some(self.started_at));
         }
@@ -60,7 +60,7 @@ impl Build {
                 .split(',')
                 .find_map(|part| part.strip_prefix("ref="))
                 .unwrap_or(name);
-            // A pull would move the tag away from the node's image.
+            // Prefer the local image, because a pull would replace its tag.
             let own = self.engine.images().get(name).ok();
             let found = match own.and_then(|image| self.store.hold(&image.id)) {
                 Some(image) => Ok(image),
@@ -82,7 +82,7 @@ impl Build {
 fn steps_of(image: &Image) -> Option<Steps> {
     let mut document: Value = serde_json::from_slice(image.config.raw()).ok()?;
     let mut steps: Steps = serde_json::from_value(document.get_mut(STEPS_FIELD)?.take()).ok()?;
-    // An image is trusted only for its own layers.
+    // Accept only the cached steps whose layers belong to this image.
     steps.retain(|_, (layer, _)| {
         layer
             .as_ref()

@@ -22,7 +22,7 @@ pub(crate) fn hint<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Stri
 pub(crate) fn nearest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let lower = word.to_ascii_lowercase();
     let distance = |other: &str| strsim::osa_distance(&lower, &other.to_ascii_lowercase());
-    // The distance takes quadratic time, and a hint is optional.
+    // Skip long words: the edit distance takes quadratic time, and a hint is optional.
     let is_close = |other: &&str| word.len() <= 128 && other.len().abs_diff(word.len()) <= 2;
     let candidates = known.take(1000).filter(is_close);
     let all = candidates.map(|other| (distance(other), other));

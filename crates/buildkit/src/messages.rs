@@ -339,7 +339,8 @@ pub struct Reference {
     pub definition: Option<Definition>,
 }
 
-/// An LLB build graph (`solver/pb/ops.proto`). Clients pass ours from one build to another without reading it.
+/// An LLB build graph (`solver/pb/ops.proto`). Clients pass the graphs that Shoal returns from one build to another without
+/// reading them.
 #[derive(Clone, PartialEq, Message)]
 pub struct Definition {
     /// Encoded [`Operation`]s.

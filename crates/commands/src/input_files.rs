@@ -8,7 +8,7 @@ use std::{
 
 use crate::error::{CliError, Result, lower_os};
 
-/// Larger than any real file. It stops a device or disk image from being read to its end.
+/// The size limit of a file. It stops a device or disk image from being read to its end.
 const LIMIT: u64 = 16 << 20;
 
 /// Reads a file, or standard input for `-`, and normalizes line endings to `\n`.
@@ -71,7 +71,7 @@ fn decode(bytes: &[u8]) -> Result<String, EncodingError> {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
         [0xef, 0xbb, 0xbf, rest @ ..] => utf8(rest)?,
-        // UTF-16 without a byte order mark: no other text has a zero in its first two bytes.
+        // Detect UTF-16 without a byte order mark: other text has no zero in its first two bytes.
         [0, second, ..] if *second != 0 => utf16(bytes, u16::from_be_bytes)?,
         [first, 0, ..] if *first != 0 => utf16(bytes, u16::from_le_bytes)?,
         _ => utf8(bytes)?,

@@ -12,7 +12,7 @@ use crate::{
     spelling::nearest,
 };
 
-/// Kinds that people confuse: the requested kind, and the kind that may have the name instead.
+/// Pairs of kinds that users confuse: the requested kind, and the kind to search for a suggestion.
 const MISTAKEN: [(Kind, Kind, &str); 6] = [
     (Kind::Image, Kind::Container, "container"),
     (Kind::Container, Kind::Service, "service"),
@@ -22,7 +22,8 @@ const MISTAKEN: [(Kind, Kind, &str); 6] = [
     (Kind::Stack, Kind::Service, "service"),
 ];
 
-/// Adds names to `error`, up to the first missing object: each suggestion costs requests to the daemon.
+/// Adds name suggestions to `error`. It stops at the first missing object, because each suggestion costs requests to the
+/// daemon.
 pub(crate) async fn with_names(api: &Client, mut error: CliError) -> CliError {
     for body in error.bodies() {
         let hint = match &body.object {

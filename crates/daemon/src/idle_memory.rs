@@ -1,5 +1,5 @@
-//! Releases the pages of the program's code after each busy period, including the start, so that an idle daemon keeps only
-//! the pages it uses. The allocator releases free heap pages itself.
+//! Reduces the idle daemon's resident memory by unmapping its code pages after each busy period, including startup. The
+//! allocator releases free heap pages itself.
 
 use std::{convert::Infallible, time::Duration};
 

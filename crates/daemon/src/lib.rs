@@ -107,7 +107,7 @@ pub fn purge(data_root: &Path, exec_root: &Path) -> Result<Vec<(PathBuf, Vec<Str
 
 /// Runs a daemon until SIGTERM or SIGINT.
 async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
-    // First, so that a SIGHUP during the start does not end the process.
+    // Install the handler first, so that a SIGHUP during startup does not end the process.
     let hangups = signal(SignalKind::hangup()).context("failed to handle SIGHUP")?;
     let addresses = &config.addresses;
     if !config.null_runtime && !shoal_engine::runtime::kernel_is_new_enough() {
@@ -140,7 +140,7 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
     directories::restrict(&dirs.data, &dirs.exec, &public)?;
     let open = listeners.iter().filter_map(Bound::warning).collect();
     let info = tokio::sync::watch::Sender::new(machine::read(&dirs, &config, &description, open));
-    // The API needs the node, and the node's cluster port serves the API.
+    // The API and the node refer to each other, so this cell is filled after both exist.
     let for_managers: Arc<OnceLock<api::Api>> = Arc::default();
     let serving = for_managers.clone();
     let serve_api: Serve = Arc::new(move |stream| {
@@ -222,7 +222,7 @@ async fn start_agent(
     mut description: NodeDescription,
     socket: Option<PathBuf>,
 ) -> Result<Agent> {
-    // This comes first, because it recognises a new data root by its missing directories.
+    // Select the pool first, because a new data root is recognised by its missing directories.
     let uplink_pool = uplinks::select(dirs, config)?;
     let images = ImageStore::open(ImageConfig {
         registry: config.registries.clone(),
@@ -245,7 +245,8 @@ async fn start_agent(
     {
         (resolver.servers, || Ok(resolver::read()?.servers))
     } else {
-        // Configured servers do not follow resolv.conf: the agent keeps them when reading fails.
+        // With configured DNS servers, the reader always fails. The agent then keeps those servers instead of following
+        // resolv.conf.
         (configured, || Err(io::ErrorKind::Unsupported.into()))
     };
     let datapath = Datapath::open(network_config(dirs, uplink_pool, servers))

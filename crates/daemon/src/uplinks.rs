@@ -104,7 +104,8 @@ fn observe(instance: &str) -> Host {
     host
 }
 
-/// Reserves a pool until the process ends. Daemons that start together have no uplinks yet by which to notice each other.
+/// Reserves a pool until the process exits. Daemons that start at the same time have no uplinks yet, and would otherwise choose
+/// the same pool.
 fn claim(pool: Ipv4Net) -> bool {
     static CLAIM: OnceLock<UnixDatagram> = OnceLock::new();
     let name = SocketAddr::from_abstract_name(format!("shoal-uplink-pool-{pool}"));

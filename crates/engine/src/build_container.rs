@@ -135,7 +135,7 @@ impl Engine {
             id,
             name: id.short().to_owned(),
             spec: ContainerSpec {
-                // The daemon's default init process would leave its mount point in the layer.
+                // Disable the default init process, which would leave its mount point in the layer.
                 init: Some(false),
                 ..step.spec
             },

@@ -34,7 +34,7 @@ pub struct Registration {
 impl Drop for Registration {
     fn drop(&mut self) {
         let row = self.engine.inner.containers().remove(&self.id);
-        // The owner is dropped after the table is unlocked.
+        // Drop the owner only after the table is unlocked.
         drop(row);
     }
 }

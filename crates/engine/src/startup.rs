@@ -169,13 +169,13 @@ impl Inner {
                 );
             }
         }
-        // If the daemon died during a start, the record may not count the latest run.
+        // If the daemon was killed during a start, the record's start count may be behind the run's.
         desired.goal.starts = desired.goal.starts.max(run.start);
         if desired.auto_remove && desired.goal.starts == 0 {
             // The client of `run --rm` lost its connection before the start. Docker removes such containers, too.
             desired.goal.state = GoalState::Gone { volumes: true };
         }
-        // If the daemon died while creating the container, this may not have happened yet.
+        // Repeat this step, because the daemon may have been killed before it while creating the container.
         if !desired.auto_remove {
             self.disown_volumes(&desired);
         }

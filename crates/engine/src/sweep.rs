@@ -11,7 +11,7 @@ impl Engine {
     /// Removes every container and anonymous volume that has no record and is not in `assigned`. Returns `false` if anything
     /// failed.
     pub async fn sweep(&self, assigned: &BTreeSet<ContainerId>) -> bool {
-        // Evaluated just before each removal, because containers may be created concurrently.
+        // Evaluate this just before each removal, because containers may be created concurrently.
         let is_wanted = {
             let (inner, assigned) = (self.inner.clone(), assigned.clone());
             move |id: &ContainerId| {

@@ -17,7 +17,7 @@ const DEFAULT_TAG: &str = "latest";
 const NAME_MAX: usize = 255;
 const TAG_MAX: usize = 128;
 
-/// The text is not a reference. Messages are Docker's.
+/// The error for an invalid reference. The messages are Docker's.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ParseReferenceError {
     #[error("invalid reference format: {0:?}")]

@@ -1,7 +1,7 @@
-//! The build cache: the layers that build steps produced, and the assembly of images from them.
+//! The build cache: stores the layers that build steps produce, and assembles images from them.
 //!
-//! A cached step is an image without a configuration, under a name that is not a valid reference. It is not listed as
-//! an image, and stays until [`ImageStore::forget_steps`].
+//! A cached step is stored as an image without a configuration, under a name that is not a valid reference. It is not listed as
+//! an image, and is kept until [`ImageStore::forget_steps`] removes it.
 
 use std::{
     fs::File,
@@ -26,7 +26,7 @@ use crate::{
     store::{ImageStore, Operation},
 };
 
-/// Below the store's root: directories that `RUN --mount=type=cache` shares between builds.
+/// The subdirectory of the store that holds the mounts of `RUN --mount=type=cache`.
 const CACHES: &str = "caches";
 
 /// An image could not be assembled.
@@ -142,7 +142,7 @@ impl BuildStore {
         self.images.inner.catalog().image(id)
     }
 
-    /// Pins layers, except the leading ones that the previous call pinned.
+    /// Pins layers. Leading layers that the previous call already pinned are skipped.
     fn pin(&self, layers: &[Digest]) {
         let mut last = self.last_pinned.lock();
         let shared = last.iter().zip(layers).take_while(|(a, b)| a == b).count();
@@ -167,8 +167,8 @@ impl BuildStore {
         locks.acquire(&Digest::of(key.as_bytes())).await
     }
 
-    /// Caches a step that consists of the layers `below` and the OCI layer archive that `write` produces. An empty
-    /// layer is omitted. Keys that are equal up to a slash are versions of one step, and share their unchanged files.
+    /// Caches a step. Its layers are `below`, plus the OCI layer archive that `write` produces unless that is empty. Keys with
+    /// the same prefix before the slash are versions of one step, and share their unchanged files.
     pub async fn keep(
         &self,
         key: &str,
@@ -215,7 +215,7 @@ impl BuildStore {
         Ok(self.images.get(id.as_str())?)
     }
 
-    /// Pins and returns the complete layer that the latest version of a step is based on.
+    /// Pins and returns the full layer with which the latest version of a step shares its files.
     fn base_for(&self, key: &str) -> Option<Arc<LayerRecord>> {
         let family = format!("{STEP_PREFIX}{}/", key.split_once('/')?.0);
         let catalog = self.images.inner.catalog();
@@ -225,7 +225,7 @@ impl BuildStore {
         let top = catalog.layer(latest.document.diff_ids().last()?)?;
         let base = top.base.as_ref().unwrap_or(&top.diff_id);
         self.operation.pins.add(base);
-        // The layer may have been swept, and even recreated, before it was pinned.
+        // Look the layer up again, because it may have been deleted or recreated before it was pinned.
         let base = self.images.inner.catalog().layer(base).cloned();
         base.filter(|base| base.base.is_none())
     }

@@ -193,8 +193,8 @@ fn oci_manifest(config: &Descriptor, layers: &[Descriptor]) -> Bytes {
     build(config, &layers.iter().map(convert).collect::<Vec<_>>()).into()
 }
 
-/// Release 0.2.0 built manifests with mixed media types and stored them on push. Those are built again; any other
-/// manifest is returned unchanged, so that the image keeps its digest.
+/// Rebuilds a manifest that has mixed media types, as release 0.2.0 stored on push. Any other manifest is returned unchanged,
+/// so that the image keeps its digest.
 fn repaired(raw: &Bytes) -> Bytes {
     match links(raw).unwrap_or_default().blobs.split_first() {
         Some((config, layers)) if build(config, layers) == *raw => oci_manifest(config, layers),

@@ -1,7 +1,7 @@
 //! Leases keep an image from being removed while a container is created from it.
 //!
-//! A removal asks its caller which containers use the image. A container that is still being created is not among them
-//! yet, so its creator holds a lease from the lookup of the image until the container is listed.
+//! An image can be removed if no container uses it. A container that is being created is not yet listed as a user, so its
+//! creator holds a lease from the lookup of the image until the container is listed.
 
 use std::{collections::BTreeMap, ops::Deref, sync::Arc};
 

@@ -96,7 +96,7 @@ impl ImageStore {
         let layers_dir = root.join("layers");
         std::fs::create_dir_all(&layers_dir).map_err(|e| io_error("create", &layers_dir, e))?;
         private(&root).map_err(|e| io_error("restrict access to", &root, e))?;
-        // First, because the index's lock keeps out a second daemon.
+        // Open the index first, because its lock excludes a second daemon.
         let mut index = Index::open(&root.join("index.redb")).map_err(index_error)?;
         let contents = index.read().map_err(index_error)?;
         let blobs = Blobs::open(&root).map_err(|e| io_error("create", &root, e))?;
@@ -118,7 +118,7 @@ impl ImageStore {
             if let Some(Ok(document)) = document.map(|raw| ImageDocument::parse(&raw)) {
                 changes.push(Change::PutImage(record, document));
             } else {
-                // Its names are dropped later, with those of other damaged images.
+                // The image's names are removed later, together with those of other damaged images.
                 tracing::warn!(image.id = %record.id, "removing an image because its configuration is missing");
                 lost.push(Change::DropImage(record.id));
             }

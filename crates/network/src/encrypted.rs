@@ -36,7 +36,7 @@ use crate::{
     sys,
 };
 
-/// The interface's name. It is `DEVICE_APART` if several nodes share the host, so that its packets use a private namespace.
+/// The interface's name. If several nodes share the host, the name is `DEVICE_APART` and the underlay is a private namespace.
 const DEVICE: &str = "shoal-wg";
 const DEVICE_APART: &str = "shoal-wg-apart";
 /// The size of the WireGuard and UDP headers, without the IP header.

@@ -14,7 +14,7 @@ use crate::{
     },
 };
 
-/// The upper bound for interface numbers. It keeps routing table numbers below the kernel's limit for rule priorities.
+/// The upper bound for interface numbers. Rule priorities are derived from them, and must stay below the kernel's limit.
 pub(crate) const NUMBERS: u32 = 10_000;
 /// The address of the embedded DNS server, as in Docker.
 pub(crate) const NAME_SERVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
@@ -94,7 +94,8 @@ impl<'a> Attachment<'a> {
         }
         let table = table(number);
         if self.is_main {
-            // This network may not have been the main one before. Its old routing table is harmless without the rule.
+            // Delete the source rule from when this was a secondary network. Its routing table can stay, because nothing refers
+            // to it.
             batch.delete_source_rule(addr, table);
             return;
         }

@@ -158,7 +158,7 @@ impl Peers for Port {
 
     fn is_gone<'a>(&'a self, peer: &'a Peer) -> BoxFuture<'a, bool> {
         let refused = self.router.member(peer).is_err();
-        // A cut link also drops the connection refusal.
+        // A refusal cannot cross a cut link, so the peer does not appear to have exited.
         let cut = |from, to| self.router.is_cut(from, to);
         let heard = !cut(self.from, peer.id) && !cut(peer.id, self.from);
         Box::pin(std::future::ready(refused && heard))
@@ -181,7 +181,7 @@ impl Peers for Port {
     }
 }
 
-/// Calls that start in the order they were sent, as on a real connection.
+/// A simulated connection, which starts calls in the order that they were sent.
 struct Calls {
     port: Port,
     to: Peer,

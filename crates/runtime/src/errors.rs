@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The text of an OS error as C libraries and Go print it: lower case, without its number.
+/// Formats an OS error as Go does: in lower case, without the error number.
 pub(crate) fn describe(error: &io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error").next().unwrap_or_default();

@@ -19,8 +19,8 @@ pub(crate) fn parent(pid: u32) -> Option<u32> {
     stat_field(pid, 4)
 }
 
-/// Returns the wait status of a zombie process (fields 3, 22 and 52). Before Linux 5.17, it is the status of the first
-/// thread.
+/// Returns the wait status of a zombie process, from fields 3, 22 and 52 of its `stat` file. Before Linux 5.17, this is the
+/// status of its first thread.
 fn zombie_status(pid: u32, started: u64) -> Option<i32> {
     let stat = stat(pid)?;
     let is_it = field(&stat, 3) == Some('Z') && field(&stat, 22) == Some(started);
@@ -64,11 +64,12 @@ pub(crate) fn process_of(pid: u32, started: u64, boot: &str) -> io::Result<Optio
         Err(rustix::io::Errno::SRCH) => return Ok(None),
         Err(error) => return Err(error.into()),
     };
-    // Checked after opening the pidfd, so that the result applies to the process behind it.
+    // Check the start time after opening the pidfd, so that a reused PID is detected.
     Ok((start_time(pid) == Some(started)).then_some(pidfd))
 }
 
-/// Returns the status of a process that exited as another process's child. Kernels before 6.15 discard it on reaping.
+/// Returns the exit status of a process that is not a child of this one. Kernels before 6.15 discard the status when the
+/// process is reaped.
 pub(crate) fn status_of_other(pid: u32, start_time: u64, pidfd: &OwnedFd) -> Option<i32> {
     zombie_status(pid, start_time).or_else(|| pidfd_exit_status(pidfd.as_fd()))
 }

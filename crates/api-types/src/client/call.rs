@@ -64,7 +64,8 @@ impl Client {
     /// Starts a call whose response body is read and discarded. Each segment of the path is escaped.
     pub(super) fn call(&self, method: Method, segments: &[&str]) -> Call<()> {
         let resource = segments.first().copied().unwrap_or_default();
-        // For other resources, a slash would select another route instead of a missing object.
+        // Only some resources allow a slash in a name. For the others, it would select another route instead of reporting a
+        // missing object.
         let has_slashes = matches!(resource, "containers" | "distribution" | "images");
         let mut path = String::new();
         for segment in segments {
@@ -117,7 +118,7 @@ impl<T> Call<T> {
         self.query("filters", filters.to_query())
     }
 
-    /// Sends a tar archive as the body, while it is read.
+    /// Streams a tar archive as the request body.
     pub fn tar(mut self, archive: impl tokio::io::AsyncRead + Send + 'static) -> Self {
         let chunks = tokio_util::io::ReaderStream::with_capacity(archive, 128 << 10);
         self.request.body = BodyExt::boxed_unsync(StreamBody::new(chunks.map_ok(Frame::data)));

@@ -18,8 +18,8 @@ pub trait Resolve {
     }
 }
 
-/// Driver options that dockerd interprets itself, and the feature that each one needs. No driver reads any other option of a
-/// service.
+/// The endpoint options that dockerd itself interprets, each with the feature that it requires. All other options of a service
+/// are ignored.
 const READ_BY_DOCKER: [(&str, &str); 2] = [
     (
         "com.docker.network.endpoint.ifname",

@@ -28,7 +28,7 @@ const ALWAYS_SHOWN: &[&str] = &[
     "Type",
 ];
 
-/// Returns how a spec that the API would show as `shown` differs from the form in which it was `sent`.
+/// Computes the patch from `shown`, the API's form of a spec, to `sent`, the form that the client sent.
 pub(super) fn compute(shown: wire::ServiceSpec, mut sent: wire::ServiceSpec) -> Option<String> {
     sent.labels.remove(ServiceSpec::RESERVED_LABEL);
     // Networks are shown by id, and only in the task template. Older clients send them at the top level.
@@ -52,7 +52,8 @@ pub(super) fn compute(shown: wire::ServiceSpec, mut sent: wire::ServiceSpec) -> 
     difference.map(|difference| difference.to_string())
 }
 
-/// Returns `shown`, the API's form of `spec`, as the client sent it. With `defaults`, omitted options keep their defaults.
+/// Applies the stored patch to `shown`, the API's form of `spec`. With `defaults`, options that the client omitted keep their
+/// default values.
 pub(super) fn restore(
     shown: wire::ServiceSpec,
     spec: &ServiceSpec,

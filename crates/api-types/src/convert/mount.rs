@@ -14,7 +14,7 @@ use crate::wire;
 /// `base` is the path of the field that contains the mount.
 pub fn mount(base: &str, mut mount: wire::Mount) -> Result<Mount> {
     if mount.kind.is_empty() {
-        // The zero value of SwarmKit's enum.
+        // An empty type means `bind`, which is the zero value of SwarmKit's enum.
         "bind".clone_into(&mut mount.kind);
     }
     let field = |name: &str| format!("{base}.{name}");

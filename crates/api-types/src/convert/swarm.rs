@@ -12,8 +12,8 @@ use crate::wire;
 /// Docker's default: 90 days.
 pub const CERTIFICATE_LIFE: Duration = Duration::from_hours(90 * 24);
 
-/// Docker's default, which clients print. With this value, a snapshot may also be delayed until the log is larger than the
-/// previous snapshot.
+/// Docker's default snapshot interval. With this value, a snapshot may be delayed until the log is larger than the previous
+/// snapshot.
 const SNAPSHOT_INTERVAL: u64 = 10_000;
 
 /// Docker's default.

@@ -7,8 +7,8 @@ use super::{
     time::Time,
 };
 
-/// Replaces the join tokens of a swarm that other nodes cannot join. Docker's client prints the
-/// tokens unchanged, and there is no other way to make it show an error.
+/// The text that stands in for the join tokens in local mode. Docker's client prints tokens unchanged, so this is the only way
+/// to show it an explanation.
 pub const NO_JOIN_TOKEN: &str =
     "<none: start the daemon without --local to let nodes join, see shoal swarm join-token worker>";
 

@@ -1,5 +1,4 @@
-//! Objects in the form that Go templates use: fields that JSON omits when empty are present, with
-//! their zero value.
+//! Restores the fields that JSON omits when they are empty, so that Go templates can refer to them.
 
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;

@@ -6,7 +6,7 @@ use crate::{
     protocol,
 };
 
-/// An error's details quote the whole Dockerfile.
+/// The size limit of response metadata. It is large because error details quote the whole Dockerfile.
 const METADATA_MAX: u32 = 32 << 20;
 
 /// A connection to `POST /grpc`. Closing it cancels its builds.
@@ -15,7 +15,7 @@ pub struct Builder(Channel);
 impl Builder {
     pub async fn connect(transport: impl Transport) -> hyper::Result<Self> {
         let (channel, connection) = Channel::connect(transport, METADATA_MAX).await?;
-        // Calls report a lost connection.
+        // The result is ignored, because each call reports a lost connection itself.
         tokio::spawn(connection);
         Ok(Self(channel))
     }

@@ -19,7 +19,7 @@ use crate::{
     metadata, protocol,
 };
 
-/// The lines of a `.dockerignore` arrive as metadata.
+/// The size limit of request metadata. It is large because it includes the lines of a `.dockerignore`.
 const METADATA_MAX: u32 = 16 << 20;
 
 /// Consumes the output of a build.

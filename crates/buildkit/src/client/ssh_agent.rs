@@ -18,7 +18,7 @@ use crate::{
     messages::BytesMessage,
 };
 
-/// No agent accepts a longer message.
+/// The maximum length of a message, as in OpenSSH's agent.
 const MESSAGE_MAX: usize = 256 << 10;
 /// `SSH_AGENTC_REQUEST_IDENTITIES` and `SSH_AGENTC_SIGN_REQUEST`.
 const ALLOWED_REQUESTS: [u8; 2] = [11, 13];

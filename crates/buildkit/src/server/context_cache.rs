@@ -48,7 +48,7 @@ impl Stamp {
             .unwrap_or_default()
             .as_nanos();
         let age = now.saturating_sub(u128::try_from(stat.modified).unwrap_or(u128::MAX));
-        // Archives and tools set whole-second times that are the same for every version of a file.
+        // Do not trust a whole-second timestamp, because archives and tools set the same one for every version of a file.
         let is_certain = stat.version != 0 || stat.modified % SECOND != 0 && age > MIN_AGE;
         let metadata = (
             &stat.path,

@@ -50,7 +50,7 @@ pub(super) fn info() -> InfoResponse {
 pub(super) async fn solve(server: &Server, request: SolveRequest) -> Result<SolveResponse, Status> {
     let build = server.builds.get(&request.reference);
     let request = Arc::new(request);
-    // Started even if the request is rejected, because the `Status` call waits for it.
+    // Start the build even if the request will be rejected, because the `Status` call waits for it.
     let _finish = build.start(request.clone());
     check_supported(&request)?;
     let options = request

@@ -34,7 +34,7 @@ use crate::{
 
 /// The scheme of an LLB source that refers to the result of a build.
 const RESULT: &str = "shoal-result://";
-/// Without `return`, clients use an older way to end a build, and hang.
+/// The frontend capabilities to advertise. Without `return`, clients end a build by an older method and hang.
 const FRONTEND_CAPABILITIES: [&str; 6] = [
     "readfile",
     "statfile",
@@ -44,7 +44,8 @@ const FRONTEND_CAPABILITIES: [&str; 6] = [
     "reference.output",
 ];
 
-/// Pruning by free space, multiple outputs, and the operations in the graph of a remote context (see [`remote`]).
+/// The solver capabilities to advertise: pruning by free space, multiple outputs, and the operations that load a remote context
+/// (see [`remote`]).
 const SOLVER_CAPABILITIES: [&str; 15] = [
     "gc.freespacefilter",
     "exporter.multiple",
@@ -116,7 +117,7 @@ pub(super) async fn solve(
     };
     let name = options.dockerfile;
     let (text, ignored) = load_dockerfile(&client, &name).await?;
-    // The Dockerfile and the ignore file had to stay in the context until they were read.
+    // Apply the ignore file only now, because it may exclude itself and the Dockerfile.
     if needs_filter && let Some(files) = client.remote.take() {
         client.remote = Some(match Arc::try_unwrap(files) {
             Ok(files) => {

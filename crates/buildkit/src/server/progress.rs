@@ -59,7 +59,7 @@ impl Progress {
     /// Returns the next message, or `None` once the build has finished. Cancel-safe.
     pub(super) async fn next(&self) -> Option<StatusResponse> {
         loop {
-            // Created first, so that no notification is missed after the check.
+            // Register for notifications before the check, so that none is missed.
             let changed = self.changed.notified();
             {
                 let mut unread = self.unread.lock();

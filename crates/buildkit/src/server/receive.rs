@@ -81,7 +81,7 @@ async fn transfer(
     } = call;
     let gone = || Status::new(Status::UNAVAILABLE, "the client stopped sending files");
     let mut next_id = 0;
-    // Taken before any file is read.
+    // Read the clock before any file is transferred.
     let (mut listing, now) = (Listing::default(), SystemTime::now());
     // The files in transit, with the number of bytes still missing.
     let mut in_transit: HashMap<u32, (Stamp, i64)> = HashMap::new();

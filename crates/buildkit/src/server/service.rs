@@ -55,7 +55,8 @@ impl Server {
         let build = self.builds.get(&request.reference);
         let (server, progress) = (self.clone(), build.progress.clone());
         let solving = Box::pin(maybe_done(async move {
-            // Biased: `solve` must start, because dropping it ends the progress.
+            // The select is biased so that `solve` is polled at least once. Otherwise dropping it would not end the progress
+            // stream.
             tokio::select! {
                 biased;
                 result = control::solve(&server, request) => result,
@@ -106,7 +107,7 @@ impl Server {
             }
             protocol::GATEWAY_RETURN => {
                 let (build, result) = (build(), messages.one().await?);
-                // This call may overtake the `Solve` call that waits for it.
+                // Wait for `Solve`, because this call may arrive first.
                 build.request().await?;
                 build.set_gateway_result(result);
                 respond(&Empty {})

@@ -11,7 +11,7 @@ use shoal_types::spec::{Ipv4Net, Ulimit};
 
 use super::values::{self, Pool};
 
-/// Not dockerd's path: a host may run both daemons, with different data roots and sockets.
+/// The default configuration file. It differs from dockerd's, because a host may run both daemons.
 pub(super) const DEFAULT_FILE: &str = "/etc/shoal/daemon.json";
 
 /// Run the Shoal daemon

@@ -89,9 +89,9 @@ pub(super) const RELOADABLE: &[&str] = &[
 pub(super) struct Unsupported {
     pub(super) key: &'static str,
     pub(super) flag: &'static str,
-    /// The value that matches Shoal's behavior. `true` or `false` makes the flag a switch.
+    /// The value that matches Shoal's behavior. If it is `true` or `false`, the flag takes no argument.
     pub(super) neutral: &'static str,
-    /// Why the daemon does not start with any other value; `None` if a warning is enough.
+    /// The reason for refusing to start with any other value. If `None`, other values only cause a warning.
     pub(super) refusal: Option<&'static str>,
 }
 

@@ -53,7 +53,7 @@ pub(crate) fn expand_program_name(words: &mut Vec<OsString>) {
 ///
 /// This bypasses the complete command line, which takes longer to build than a container takes to start.
 pub(crate) fn run_directly(words: &[OsString]) -> Option<ExitCode> {
-    // This may re-execute the program, so it comes before parsing. `dispatch` repeats the call and reports a failure.
+    // Call this before parsing, because it may re-execute the program. `dispatch` calls it again and reports any failure.
     if words
         .iter()
         .any(|word| ["create", "run", "exec"].iter().any(|known| word == known))

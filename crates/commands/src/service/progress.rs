@@ -287,7 +287,7 @@ fn global(tasks: &[Task], active: &BTreeSet<String>, rollback: bool) -> Progress
         if active.contains(node) {
             view.count(task, of_node(node));
         } else if desired_state(task) <= RUNNING {
-            // The node may yet come back.
+            // Count the node, because it may come back.
             view.desired += 1;
         }
     }

@@ -108,7 +108,7 @@ impl Desired {
             );
             match stack.service(name, service, &project) {
                 Ok(spec) => {
-                    // The cluster would refuse it too, but only after it has created the earlier services.
+                    // Check this here: the cluster would refuse it only after creating the earlier services.
                     if errors.0.is_empty()
                         && let Err(error) = kept_spec(&spec)
                     {

@@ -1,8 +1,7 @@
 //! Keeps other local users out of the data root and the exec root.
 //!
-//! Volumes and layers hold files with the owners and modes that containers gave them, including set-user-ID programs, so the
-//! directories above them must deny access. Each entry that the daemon owns is private by itself, because a root cannot always
-//! be closed: the default exec root holds the API socket.
+//! Volumes and layers may contain set-user-ID programs, so their parent directories must deny access. The daemon restricts each
+//! of its own subdirectories, because the root itself may have to stay accessible: the default exec root holds the API socket.
 
 use std::{
     fs, io,

@@ -25,7 +25,7 @@ use super::{
     ownership::{self, Purpose, Roots},
 };
 
-/// Follows the pid in the lock file of a daemon that is shutting down.
+/// The text that a daemon appends to the PID in its lock file when it begins to shut down.
 const STOPPING: &str = " is stopping";
 /// How long a new daemon waits for one that is shutting down.
 const STOPPING_TIMEOUT: Duration = Duration::from_secs(20);

@@ -118,8 +118,8 @@ fn decide(
                     data: claim.data.clone(),
                 });
             }
-            // A copy that starts with the original's exec root was moved. Purging a copy must not remove the original's
-            // containers.
+            // Starting a copy of a data root with the original's exec root counts as a move. Purging a copy must not remove the
+            // original's containers.
             (true, same_exec)
                 if !claim.same_data
                     && claim.data_exists
@@ -136,7 +136,7 @@ fn decide(
                     exec: claim.exec.clone(),
                 });
             }
-            // Even if the data root was emptied, running containers can only be found by the old name.
+            // Reuse the old instance name even if the data root was emptied, because the running containers are found by it.
             (true, true) => resumed = resumed.or_else(|| Some(claim.instance.clone())),
         }
     }
@@ -177,7 +177,7 @@ fn of_supervisor(supervisor: &RunningSupervisor, data: &Path, exec: &Path) -> Op
     let instance = supervisor.cgroup_parent.strip_prefix(INSTANCE_PREFIX)?;
     let of_data = supervisor.state_root.parent()?;
     let same_exec = supervisor.has_exec_root(exec);
-    // A supervisor that lost its exec root does not tie the daemon to it. The next daemon stops that supervisor.
+    // Ignore a supervisor whose exec root is gone. The next daemon stops it.
     (same_exec || supervisor.is_reachable()).then(|| Claim {
         instance: instance.to_owned(),
         data: of_data.to_owned(),

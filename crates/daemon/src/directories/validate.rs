@@ -61,7 +61,7 @@ pub(super) fn check_new_data_root(data: &Path) -> Result<(), DirectoryError> {
     let reason = if is_exec_root(data) {
         "it is the --exec-root of a daemon"
     } else if data.join("lock").exists() {
-        // A copy whose `instance` file was deleted.
+        // This is a copy of a data root whose `instance` file was deleted.
         return Ok(());
     } else if DOCKER_ENTRIES.iter().any(|name| data.join(name).exists()) {
         "Docker keeps its images, containers and volumes there: use another directory"

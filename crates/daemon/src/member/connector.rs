@@ -32,13 +32,15 @@ pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a request waits for a leader to be elected.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(15);
 const ELECTION_POLL: Duration = Duration::from_millis(200);
-/// A farewell must not delay the daemon's exit. A leader that misses it notices the missing heartbeats.
+/// The timeout for the shutdown notice. It is short so that it does not delay the exit; a leader that misses the notice detects
+/// the missing heartbeats.
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
 const FAREWELL_REDIRECTS: usize = 3;
 /// The withdrawal of a failed join is retried for this long, with this backoff.
 const WITHDRAW_TIMEOUT: Duration = Duration::from_hours(1);
 const WITHDRAW_BACKOFF: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
-/// A leader refuses a withdrawal during another membership change, but also when it has forgotten the node already.
+/// The number of refusals after which a withdrawal is abandoned. A refusal is ambiguous: another membership change may be in
+/// progress, or the node may be removed already.
 const WITHDRAW_REFUSALS: u32 = 5;
 
 /// Opens connections with the node's current certificate.

@@ -15,7 +15,7 @@ use super::{
     state::Member,
 };
 
-/// The pause between rounds. Agents must learn a leader's new address before it counts them as lost.
+/// The interval between rounds. It is short, so that agents learn a leader's new address before they are marked as down.
 const INTERVAL: Duration = Duration::from_secs(2);
 
 impl Member {
@@ -200,7 +200,7 @@ impl<'a> Reconciler<'a> {
             }
             Step::Demote => {
                 member.stop_manager().await;
-                // First, because a worker must never need the unlock key to start.
+                // Decrypt the keys first, because a worker must be able to start without the unlock key.
                 dirs.set_autolock(None, Some(&connector.credentials()))?;
                 member.update(|record| record.raft = None)?;
                 dirs.erase_raft()?;

@@ -193,7 +193,8 @@ impl Member {
         Ok(self.start_manager(self.open_manager(raft, false).await?))
     }
 
-    /// Returns an address at which this manager answers. Its own port is still closed, so that is another machine.
+    /// Returns an address at which another process answers with this Raft ID. This node's port is not open yet, so any answer
+    /// comes from another machine.
     async fn find_duplicate(&self, raft: RaftId) -> Option<String> {
         let (tls, record) = (&self.connector.as_ref()?.tls, self.record());
         let purpose = Purpose::Raft {

@@ -27,7 +27,7 @@ const BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_se
 impl Node {
     /// Joins an existing swarm. [`JoinError::Pending`] means that the attempt continues in the background.
     pub(crate) async fn join(self: &Arc<Self>, params: JoinParams) -> Result<(), JoinError> {
-        // The newest join wins, also over one that moved to the background while this one waited for the lock.
+        // The newest join takes precedence. Cancel any join that moved to the background while this one waited for the lock.
         self.cancel_pending_join()?;
         let _operation = self.operation.lock().await;
         self.cancel_pending_join()?;

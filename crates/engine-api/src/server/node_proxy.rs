@@ -44,7 +44,7 @@ pub(super) async fn locate(backend: &Backend, reference: &str) -> Option<Locatio
         |c: shoal_engine::Snapshot| c.name() == reference || c.id().as_str() == reference;
     let is_here = backend.engine.inspect(location.container.as_str()).await.is_ok()
         || backend.engine.inspect(reference).await.is_ok_and(is_exact)
-        // A user has removed the container, and the task still names it.
+        // The task may still refer to a container that a user has removed.
         || matches!(backend.membership.swarm(), SwarmState::Active(swarm) if swarm.node == location.node);
     (!is_here).then_some(location)
 }

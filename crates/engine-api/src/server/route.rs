@@ -22,8 +22,8 @@ pub(super) enum Scope {
     Cluster,
     /// The leader, even for reads: only the leader is connected to the agents.
     Leader,
-    /// The receiving node runs this handler first. It reaches the route's handler, as in [`Scope::Cluster`], through the
-    /// request's [`LeaderRequest`](super::leader_proxy::LeaderRequest) extension.
+    /// The receiving node runs this handler. It can forward the request to the leader's handler through the
+    /// [`LeaderRequest`](super::leader_proxy::LeaderRequest) request extension.
     NodeAndCluster(Handler),
 }
 

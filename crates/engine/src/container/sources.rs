@@ -44,7 +44,7 @@ pub(super) fn provide(
                         );
                     }
                     if volume.no_copy && found.options.is_empty() {
-                        // Other mounts recover when the volume is populated for them.
+                        // Recover from an interrupted copy into the volume. Mounts that populate the volume do this themselves.
                         let recovered = shoal_runtime::recover_population(&found.mountpoint);
                         recovered.map_err(StepError::transient)?;
                     }

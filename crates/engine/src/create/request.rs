@@ -18,7 +18,7 @@ use crate::{
 pub struct NewContainer {
     /// Empty generates a name.
     pub name: String,
-    /// Its mounts are in `mounts`.
+    /// The container's spec, without its mounts, which are in `mounts`.
     pub spec: ContainerSpec,
     pub entrypoint: Entrypoint,
     pub mounts: Vec<NewMount>,

@@ -61,7 +61,7 @@ impl Connection {
             };
             load.packets.remove(0);
         };
-        // Checks for a closed connection, because the first write to one would succeed.
+        // Check whether the connection is closed, because the first write to a closed connection succeeds.
         let mut answer = vec![0; MAX_REPLY];
         if let Some(read) = stream.read(&mut answer).now_or_never()
             && read? == 0

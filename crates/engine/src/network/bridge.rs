@@ -13,8 +13,8 @@ use super::{
 use crate::{json_file, standalone::Run};
 
 impl Networks {
-    /// Updates the stored default network to the daemon's settings. It keeps its id, by which containers refer to it, and it
-    /// keeps its addresses while any of `running` is attached. `of_host` are the subnets that the host has routes to.
+    /// Applies the daemon's settings to the stored default network. The network keeps its ID, and keeps its addresses while any
+    /// container in `running` is attached. `of_host` lists the subnets that the host has routes to.
     pub(crate) fn configure_bridge<'a>(
         &self,
         running: impl Iterator<Item = &'a Run>,

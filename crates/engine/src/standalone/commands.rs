@@ -160,7 +160,7 @@ impl Engine {
             self.inner
                 .set_goal(&entry, GoalState::Stopped { signal, grace })
         };
-        // With 0, the worker leaves the signal to this function.
+        // A signal of 0 in the goal tells the worker that this function sends the signal.
         let mut stored = if is_stop {
             stop_with(Some(0)).await
         } else {
@@ -180,7 +180,7 @@ impl Engine {
             Err(error) => return Err(EngineError::failed(error)),
         }
         if signal == Signal::KILL {
-            // A client that removes the container next must find it ended.
+            // Wait for the exit, so that a following `rm` does not find the container running.
             entry.until(|observed| !observed.status.is_active()).await?;
         }
         stored.map_err(unsaved_stop)
@@ -360,7 +360,7 @@ impl Engine {
                 "Invalid container name ({name}), only [a-zA-Z0-9][a-zA-Z0-9_.-] are allowed, and the name must have at least two characters"
             )));
         }
-        // Both locks at once: a new container releases its reserved name only after it is in the table.
+        // Hold both locks: a new container releases its reserved name only after it is in the table.
         let mut reserved = self.inner.reserved.lock();
         let containers = self.inner.containers();
         let user = containers.standalone(name, Key::Name).next();

@@ -29,7 +29,8 @@ const HELD: &str = "held-";
 /// The extensions of the removal markers, without and with volumes.
 const GONE: [&str; 2] = ["gone", "gone-with-volumes"];
 
-/// The extension of the link that marks a container as stopped. Its target is `STARTS BOOT`, of the goal.
+/// The extension of the symbolic link that marks a container as stopped. The link's target holds the goal's start count and
+/// boot ID.
 const STOPPED: &str = "stopped";
 
 /// The directories that hold the records. Cheap to clone.
@@ -174,7 +175,7 @@ impl Records {
         let marks = [STOPPED, GONE[0], GONE[1]].map(|extension| record.with_extension(extension));
         let runs =
             [&self.lasting, &self.volatile].map(|root| run_path(root, &desired.blueprint.id));
-        // The markers go last, because a record without them would bring the container back.
+        // Remove the markers last. A record without its marker would restore the container after a crash.
         for path in [record.clone()].into_iter().chain(runs).chain(marks) {
             remove(&path)?;
         }

@@ -382,7 +382,8 @@ impl Worker {
     }
 }
 
-/// Retries failed writes of the record and of `run`. Resolves when they have succeeded; never if none had failed.
+/// Retries failed writes of the record and of `run`. The future completes when they succeed, and stays pending if no write has
+/// failed.
 async fn save_again(engine: &Arc<Inner>, entry: &Arc<Entry>, run: Option<Run>) {
     let is_unsaved = || entry.is_unsaved.load(Ordering::Acquire);
     if run.is_none() && !is_unsaved() {

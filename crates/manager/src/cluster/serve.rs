@@ -82,8 +82,8 @@ pub(crate) fn log_session(node: NodeId, end: &SessionEnd) {
     tracing::debug!(node.id = %node, reason = %end, "agent session ended");
 }
 
-/// Refuses a manager certificate that was revoked. The check cannot require the node to be a manager in the state,
-/// because this member may lag behind. A revocation, however, stays true for all earlier certificates.
+/// Refuses a manager certificate that was revoked. It does not require the node to be a manager in the local state, which may
+/// be outdated. Checking revocations is safe with outdated state, because a revocation is never undone.
 pub(crate) fn check_revoked(state: &State, incoming: &Incoming) -> Result<(), CallError> {
     let for_managers = matches!(
         incoming.purpose,

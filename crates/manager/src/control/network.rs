@@ -20,8 +20,8 @@ use crate::allocate::{self, Claim};
 /// How often to choose again when the chosen subnet or VXLAN id has been taken meanwhile.
 const ATTEMPTS: usize = 16;
 
-/// This release cannot read [`Change::RemoveIngress`], and would send the traffic of encrypted networks unencrypted. It
-/// predates feature levels, so it is recognised by its version.
+/// The first release. It cannot read [`Change::RemoveIngress`], and would not encrypt the traffic of encrypted networks. It
+/// reports no feature level, so its version identifies it.
 const FIRST_RELEASE: &str = "0.1.0";
 
 impl Control {
@@ -30,7 +30,7 @@ impl Control {
         let id = NetworkId::from_random(rng().random());
         for _ in 0..ATTEMPTS {
             self.basis().await?;
-            // The state is read under the lock, so it contains every network whose claim was released.
+            // Read the state while holding the lock, so that it contains every network whose claim was already released.
             let choose =
                 |claims: &[Claim]| checked_network(&self.store.state(), claims, id, spec.clone());
             let (network, _guard) = self.claims.claim(choose)?;

@@ -48,7 +48,7 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    /// Returns the generation up to which the agent has applied all changes that concern it.
+    /// Returns the newest generation for which the agent has no changes left to apply.
     pub(super) fn up_to_date(&self) -> Generation {
         if self.applied >= self.sent {
             self.examined

@@ -30,7 +30,7 @@ use crate::{
 
 /// The time to read the last messages and the end of a session that its agent has closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
-/// A live agent answers a probe within this time. It is shorter than the connect timeout of an agent that waits.
+/// The timeout of a probe. It is shorter than the connect timeout of the new agent, which waits for the result.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The sessions of the current term, at most one per node.
@@ -45,7 +45,7 @@ pub(crate) struct Sessions {
     liveness: Mutex<Liveness>,
     /// Notified when [`Self::decide_liveness`] may have a new result.
     pub(crate) liveness_changed: Notify,
-    /// Changes when [`Self::applied_by_others`] may have risen.
+    /// Notified when [`Self::applied_by_others`] may return a newer generation.
     pub(crate) progressed: watch::Sender<()>,
 }
 
@@ -207,7 +207,8 @@ impl Sessions {
         self.liveness_changed.notify_one();
     }
 
-    /// Periodically records that this process is running, so that its own stall is not taken for a failure of the nodes.
+    /// Records that this process is running. It is called periodically, so that a stall of this process is not mistaken for a
+    /// failure of the nodes.
     pub(crate) async fn pulse(&self) {
         loop {
             let period = self.liveness.lock().config().pulse();

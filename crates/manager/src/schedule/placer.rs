@@ -25,7 +25,8 @@ pub(crate) struct Placer {
     /// Nodes on which this spec keeps failing.
     failing: BTreeMap<NodeId, u64>,
     root: Branch,
-    /// Set once no node can take a further task of the group: nothing is freed while it is placed.
+    /// The reason why no node can take another task of the group. It is cached, because no resources are freed while a group is
+    /// placed.
     exhausted: Option<String>,
 }
 
@@ -33,7 +34,7 @@ enum Branch {
     /// All ready nodes, read from the index as needed.
     Whole {
         cursor: Option<(u64, NodeId)>,
-        /// Nodes that have tasks of the service, or keep failing; read when the others are used up.
+        /// The nodes that already run the service or keep failing it. They are ranked only after all other nodes are used.
         rest: Option<BinaryHeap<Reverse<Rank>>>,
     },
     Leaf(BinaryHeap<Reverse<Rank>>),

@@ -11,7 +11,7 @@ use super::{
 const RTM_NEWADDR: u16 = 20;
 const RTM_DELADDR: u16 = 21;
 const RTM_GETADDR: u16 = 22;
-/// No duplicate address detection: packets pass at once.
+/// Disables duplicate address detection, so that the address is usable immediately.
 const IFA_F_NODAD: u32 = 2;
 const IFA_F_NOPREFIXROUTE: u32 = 0x200;
 

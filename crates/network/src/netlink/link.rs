@@ -316,7 +316,8 @@ fn parse_vxlan(attrs: Attrs<'_>) -> Option<Vxlan> {
         data.get(kind)
             .is_some_and(|value| value.iter().any(|b| *b != 0))
     };
-    // The attributes for a multicast group or default peer, an outgoing interface, learning, proxying and metadata.
+    // The interface is static if it lacks the attributes for a default peer, an outgoing interface, learning, proxying and
+    // metadata.
     let is_static = ![2, 3, 7, 11, 12, 16, 25].into_iter().any(is_set);
     Some(Vxlan {
         vni: data.u32(1)?,

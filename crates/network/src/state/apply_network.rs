@@ -64,7 +64,7 @@ impl State {
                     .err()
                     .map(failed("delete stale conntrack entries")),
             );
-            // The table's state is known now, but that of the routes is not.
+            // The nftables state is now known, but the routes must be read again.
             network.forget_base();
         }
         network

@@ -30,7 +30,7 @@ pub(super) fn record(
     let mut blueprint = blueprint::blueprint(task, image, node).ok()?;
     blueprint.spec.labels = blueprint::labels(task, None);
     if !blueprint.spec.mounts.is_empty() {
-        // `HostConfig.Mounts` shows these.
+        // These mounts appear in `HostConfig.Mounts`.
         let mut mounts = json!(blueprint.spec.mounts);
         expand(&mut mounts, task, node);
         blueprint.spec.mounts = serde_json::from_value(mounts).ok()?;
@@ -59,8 +59,7 @@ pub(super) fn record(
         interface: None,
         aliases: attachment.aliases.clone(),
     };
-    // Host-mode ports are reported with the running container once they are bound. Routing mesh
-    // ports never are.
+    // Omit the ports that the container does not bind: routing mesh ports, and host-mode ports that are not bound yet.
     let unbound = task.endpoint.ports.iter();
     let unbound =
         unbound.filter(|port| port.mode != PublishMode::Host || local.status.ports.is_empty());

@@ -28,8 +28,8 @@ const RESYNC: Duration = Duration::from_secs(15);
 const PATH_PROBE_INTERVAL: Duration = Duration::from_mins(1);
 /// How long a router may take to reject a probe that is too large.
 const PATH_PROBE_TIMEOUT: Duration = Duration::from_millis(300);
-/// The interval and the timeout of liveness probes to other nodes. Three missed probes take less than the second after which
-/// a client retransmits its SYN (RFC 6298).
+/// The interval and the timeout of liveness probes to other nodes. Three probes fit into one second, so a dead node is detected
+/// before a client retransmits its SYN (RFC 6298).
 const NODE_PROBE_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Inner {
@@ -44,7 +44,7 @@ impl Inner {
         let mut resync = time::interval_at(Instant::now() + RESYNC, RESYNC);
         resync.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut peers, mut probe_paths_at) = (Vec::new(), Instant::now());
-        // Without any set, existing containers keep running.
+        // Wait for the first assignment set. Until then, existing containers keep running.
         while assignments.wait_for(Option::is_some).await.is_ok() {
             let set = assignments.borrow_and_update().clone().unwrap_or_default();
             changed.mark_unchanged();
@@ -84,7 +84,7 @@ impl Inner {
         }
     }
 
-    /// Takes over the saved set. After a reboot, first waits for a manager's set or a timeout.
+    /// Resumes from the saved assignment set. After a reboot, it first waits until a manager sends a set or a timeout expires.
     async fn recover(&self) -> Progress {
         let loaded = self.context.loaded.as_ref();
         let stale = loaded.filter(|_| !self.saved.is_of_this_boot());
@@ -162,7 +162,7 @@ impl Inner {
     }
 
     fn save(&self, set: &Assignments) -> bool {
-        // With local statuses, a running task stays reachable after a restart, before its new worker has inspected it.
+        // Use the local statuses, so that a running task stays reachable after a restart until its new worker has inspected it.
         let set = {
             let tasks = self.tasks.lock();
             restart::with_own_statuses(set, |id| Some(tasks.get(id)?.local.lock().status.clone()))

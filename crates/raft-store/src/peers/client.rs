@@ -112,13 +112,13 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 pub(crate) struct Client {
     pub(super) network: Network,
     pub(super) peer: Peer,
-    /// The idle connection left by the previous stream of entries.
+    /// The idle connection from the previous replication stream, for reuse.
     pub(super) line: Mutex<Option<Box<dyn Line>>>,
     /// Whether the last connection attempt failed.
     is_missed: bool,
 }
 
-/// A request that got no response, or an invalid one.
+/// Ignore the error of a second call, which would set the same function.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CallError {
     #[error("failed to encode a request to raft member {id}")]
@@ -156,7 +156,7 @@ impl Client {
         let envelope = Envelope {
             from: self.network.me,
             to: self.peer.id.0,
-            // A member without a group has no peers, so the default is never sent.
+            // The default group number is never sent, because a member without a group has no peers.
             group: self.network.wal.marks().group.unwrap_or_default(),
             request,
         };

@@ -64,8 +64,8 @@ impl RaftNetworkV2<TypeConfig> for Client {
             match self.line().await {
                 Ok(line) => Ok(pipeline::run(self, line, input)),
                 Err(error) => {
-                    // openraft backs off only when a request is taken from its stream. Without this delay, it would
-                    // reconnect in a busy loop.
+                    // Delay the reconnect. openraft applies its own backoff only after a request is taken from its stream, so
+                    // it would otherwise retry in a busy loop.
                     sleep(RECONNECT_DELAY).await;
                     Err(error.into())
                 }

@@ -37,7 +37,7 @@ pub struct StoreStats {
     pub log_flushes: u64,
     /// Index of the last entry of the log.
     pub last_index: u64,
-    /// Index of the last entry that only the snapshot holds.
+    /// The index of the last entry that was purged from the log after a snapshot.
     pub purged_index: u64,
     /// Index of the last entry in the newest snapshot.
     pub snapshot_index: u64,
@@ -61,7 +61,7 @@ pub(super) struct Inner {
     pub(super) leader_exit: LeaderExit,
     pub(super) in_flight: Semaphore,
     pub(super) changing_members: Mutex<()>,
-    /// The last other group whose leader contacted this member, or zero.
+    /// The number of the last foreign group whose leader contacted this member, or zero.
     pub(super) rival: AtomicU64,
     pub(super) stopped: CancellationToken,
     pub(super) lock: DirLock,
@@ -148,7 +148,8 @@ impl Store {
                         "snapshot",
                     );
                     if done.await.is_ok() {
-                        // On a slow disk, the request was repeated. Clear it to avoid an extra snapshot.
+                        // On a slow disk, the snapshot may have been requested twice. Clear the request to avoid an extra
+                        // snapshot.
                         self.0.snapshots.is_wanted();
                         return Ok(());
                     }

@@ -31,7 +31,7 @@ use crate::{
     wal::{self, Wal, WalConfig},
 };
 
-/// The average number of changes per commit that the feed allows. Each change keeps two versions of an object in
+/// The average number of changes per commit that the commit feed can hold. Each change keeps two versions of an object in
 /// memory.
 const CHANGES_PER_COMMIT: usize = 16;
 

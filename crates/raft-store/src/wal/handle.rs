@@ -52,7 +52,7 @@ impl Unopened {
         self.recovered.tail.marks.purged
     }
 
-    /// The last entry, or the last one purged when there is none.
+    /// Returns the last entry, or the last purged entry if the log is empty.
     pub(crate) fn last(&self) -> Option<Point> {
         self.recovered.tail.last().or_else(|| self.purged())
     }
@@ -100,7 +100,7 @@ impl Wal {
                 tail.push(item.clone()).map(|ticket| (ticket, item))
             })
             .collect::<io::Result<Vec<_>>>()?;
-        // Sent under the lock, so that the order in the queue is the order in the tail.
+        // Queue the operation while holding the lock, so that the writer sees entries in log order.
         self.0.send(&mut tail, Op::Append { items, done })
     }
 
@@ -178,7 +178,7 @@ impl Wal {
         self.0.shared.tail.lock().marks
     }
 
-    /// The last entry, or the last one purged when there is none.
+    /// Returns the last entry, or the last purged entry if the log is empty.
     pub(crate) fn last(&self) -> Option<Point> {
         let tail = self.0.shared.tail.lock();
         tail.last().or(tail.marks.purged)
@@ -215,7 +215,7 @@ impl Wal {
         tail.segments.values().any(|segment| !segment.is_current)
     }
 
-    /// How often the log was flushed since it was opened.
+    /// Returns the number of flushes since the log was opened.
     pub(crate) fn flushes(&self) -> u64 {
         self.0.shared.flushes.load(Ordering::Relaxed)
     }

@@ -11,7 +11,7 @@ use super::host::CgroupHost;
 use crate::plan::{DeviceRule, Limits};
 
 impl CgroupHost {
-    /// Returns the hierarchies with the parent of `path`, and the name of the cgroup below that parent.
+    /// Splits `path` into its parent and its last component. Returns the hierarchies below that parent, and the component.
     pub(crate) fn of_path(path: &str) -> Result<(Self, String), CgroupError> {
         // Cached, because one command needs it several times and listing mounts is slow.
         static TREES: OnceLock<CgroupHost> = OnceLock::new();

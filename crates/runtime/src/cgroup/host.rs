@@ -43,9 +43,9 @@ pub(crate) struct CgroupHost {
     pub(super) parent: String,
     /// Where the v2 tree is mounted, and the controllers it offers.
     pub(super) v2: Option<(PathBuf, Vec<String>)>,
-    /// v1 controllers and where their hierarchy is mounted; two controllers may share one.
+    /// The mount point of each v1 controller. Two controllers may share a mount point.
     pub(super) v1: HashMap<String, PathBuf>,
-    /// Device programs by their rules; containers with the same rules share one.
+    /// A cache of eBPF device filters, keyed by their rules.
     pub(super) programs: HashMap<Vec<DeviceRule>, OwnedFd>,
 }
 
@@ -107,7 +107,8 @@ impl CgroupHost {
             let file = group.join("cgroup.subtree_control");
             let result = fs::write(&file, wanted.join(" "));
             match result {
-                // "No internal processes": the visible root is a group with processes, as in a container.
+                // cgroup v2 cannot delegate controllers from a group that has processes. Inside a container, the visible root
+                // is such a group.
                 Err(error) if error.raw_os_error() == Some(libc::EBUSY) && is_ours => {
                     move_processes_to_leaf(group)?;
                     fs::write(&file, wanted.join(" "))
@@ -132,7 +133,8 @@ impl CgroupHost {
         }
     }
 
-    /// Returns the group name for an external runtime's container: its path from the root of each tree.
+    /// Returns the cgroup name of a container that an external runtime runs. The name is its path from the root of each
+    /// hierarchy.
     pub(crate) fn name_of_inner(&self, name: &str) -> String {
         let path = Path::new("/").join(self.relative_path(name)).join(INNER);
         path.to_string_lossy().into_owned()
@@ -267,7 +269,7 @@ impl CgroupHost {
             if has("cpuset") {
                 write::v1("cpuset", &path, &Limits::default())?;
             }
-            // With a device program, the v1 rules only keep `devices.list` accurate.
+            // If an eBPF program filters devices, the v1 rules are written only so that `devices.list` is accurate.
             if has("devices") && (!devices_done || device::is_allow_list(devices)) {
                 device::write_v1(&path, devices)?;
             }
@@ -280,7 +282,7 @@ impl CgroupHost {
     pub(crate) fn limit(&self, group: &Cgroup, limits: &Limits) -> Result<(), CgroupError> {
         self.write(group, limits)?;
         let parent = group.v2.as_deref().and_then(Path::parent);
-        // The memory protection of a user-chosen parent is left to the user.
+        // Memory protection is not configured on a parent cgroup that the user chose.
         if let Some(parent) = parent.filter(|parent| parent.ends_with(&self.parent))
             && limits.memory_reservation.is_some()
             && self.v2_has("memory")
@@ -320,7 +322,7 @@ impl CgroupHost {
         Ok(true)
     }
 
-    /// Returns the ids of all groups below our parent, which a dead supervisor may have left.
+    /// Returns the IDs of all cgroups below the parent group, including those that a killed supervisor left behind.
     pub(crate) fn leftovers(&self) -> Vec<String> {
         let v2 = self.v2.as_ref().map(|(root, _)| root);
         let mut ids: Vec<String> = v2
@@ -365,7 +367,7 @@ fn move_processes_to_leaf(group: &Path) -> Result<(), CgroupError> {
     Ok(())
 }
 
-/// The v2 mount point and the v1 controllers' mount points of a mountinfo text (proc(5)).
+/// Parses mountinfo text (proc(5)). Returns the v2 mount point and the mount point of each v1 controller.
 pub(super) fn parse_mounts(text: &str) -> (Option<PathBuf>, HashMap<String, PathBuf>) {
     let (mut v2, mut v1) = (None, HashMap::new());
     for line in text.lines() {

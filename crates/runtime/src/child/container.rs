@@ -1,4 +1,4 @@
-//! Sets up the first process of an engine's container, in the order that [`super`] describes.
+//! Sets up the first process of a container. [`super`] describes the order of the steps.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -16,8 +16,8 @@ use crate::paths::ContainerPaths;
 use crate::plan::{Input, Plan, Rlimit};
 use crate::sys::{memory, process};
 
-/// Becomes the container. Never returns; a failure is written to the report FIFO. `descriptors` is the open file limit
-/// unless the plan sets one. `relay` receives the master side of the terminal, if there is one.
+/// Sets up the container in this process and executes its command. Never returns; a failure is written to the report FIFO.
+/// `descriptors` is the default open file limit. `relay` receives the master side of the terminal, if there is one.
 pub(crate) fn run(
     plan: &Plan,
     paths: &ContainerPaths,
@@ -78,7 +78,7 @@ pub(super) fn complete(
     names(plan)?;
     rootfs::enter(plan, view, cgroup, stage.as_ref())?;
     let is_staged = stage.is_some();
-    // The rest of the stage is dropped here, so that nothing of the host stays reachable.
+    // Drop the remaining setup state here, so that no host file descriptor stays open.
     let deferred = sysctl::write(&plan.sysctls, stage.map(|stage| stage.sysctls))?;
     if plan.namespaces.owns(libc::CLONE_NEWNET) && !is_staged {
         process::loopback_up().context("bring up the loopback interface")?;
@@ -106,8 +106,8 @@ pub(super) fn complete(
         Some(relay) => Some(terminal::make(relay.as_fd(), plan.process.terminal_size)?),
         None => None,
     };
-    // An anonymous pipe, because reopening a FIFO as /dev/stdin would wait for a writer that may be gone. The daemon opens its
-    // end through /proc before the start.
+    // Use an anonymous pipe, because reopening a FIFO as /dev/stdin blocks if its writer is gone. The daemon opens its end
+    // through /proc before the container starts.
     let once = (plan.process.input == Input::Once)
         .then(io::pipe)
         .transpose();
@@ -132,7 +132,7 @@ pub(super) fn complete(
     process::set_stdio(input, out, err).context("set the standard streams")?;
 
     report.write_all(&[READY]).context("report readiness")?;
-    // Release the pages now, because the exec would otherwise do it while a client waits. Those still needed are
+    // Unmap the supervisor's code now, so that `exec` need not do it while a client waits. Pages that are still needed are
     // faulted back in.
     memory::forget_program();
     let filter = plan.seccomp.as_ref();

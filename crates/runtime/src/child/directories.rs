@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use crate::paths::ContainerPaths;
 use crate::plan::Rootfs;
 
-/// The directories that form the root, as the container's process sees them.
+/// The directories that form the root filesystem, as paths in the container process's mount namespace.
 pub(super) struct RootDirectories {
     /// The directory that layer names are relative to.
     pub(super) layers: PathBuf,

@@ -62,7 +62,7 @@ pub(crate) fn keep(mut setup: KeeperSetup<'_>) -> ! {
             fail(&failure, &mut report)
         }
     };
-    // Closing the FIFO reports that the command runs.
+    // Closing the FIFO tells the supervisor that the command has started.
     drop(report);
     let code = follow(first);
     // Deleting the container also removes its cgroups and their OOM counter.
@@ -106,7 +106,7 @@ fn begin(
         None => None,
     };
     become_streams(plan, &pipes, user.uid)?;
-    // Any PID turns the flag on.
+    // The kernel treats the argument as a boolean, so any PID enables the flag.
     set_child_subreaper(Some(Pid::INIT)).context("become a child subreaper")?;
     runtime.create(console.is_some())?;
     if let (Some(console), Some(relay)) = (console, &pipes.relay) {
@@ -139,7 +139,7 @@ fn mount(
 ) -> Result<(Vec<Option<PathBuf>>, user::User), ChildFailure> {
     let mut sources = sources::sources(&plan.mounts)?;
     rootfs::make_private()?;
-    // The files stay on their tmpfs.
+    // The files remain on the mounted tmpfs after the handle is dropped.
     drop(files::make(&plan.files, &view.files)?);
     super::overlay::mount(&plan.rootfs.lower, view, plan.layer)?;
     let root = in_root::open_directory(&view.root).context("open the root")?;
@@ -159,7 +159,7 @@ fn mount(
     Ok((bound, user::resolve_below(&plan.process, root.as_fd())?))
 }
 
-/// Returns the files that belong to the container instead of its image, except those that another mount replaces.
+/// Returns the per-container files, such as `/etc/hosts`, except those that another mount replaces.
 fn own_files(plan: &Plan, view: &RootDirectories) -> Vec<PrivateFile> {
     let etc = ETC.iter().filter_map(|name| {
         let target = rootfs::own_etc(plan, name)?;
@@ -205,7 +205,7 @@ fn become_streams(plan: &Plan, pipes: &Pipes, uid: u32) -> Result<(), ChildFailu
 
 /// Passes the terminal that the external runtime created to the relay.
 fn hand_over(console: &UnixListener, relay: BorrowedFd<'_>) -> std::io::Result<()> {
-    // The runtime has exited, so anything it sent has arrived.
+    // The runtime has exited, so its message is already in the socket and the read need not block.
     console.set_nonblocking(true)?;
     let (socket, _) = console.accept()?;
     let mut fds = Vec::new();

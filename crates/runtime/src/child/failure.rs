@@ -17,7 +17,7 @@ pub(crate) const READY: u8 = b'R';
 pub(crate) struct ChildFailure {
     /// The failed action and its cause. Uses Docker's wording if Docker has the same error.
     pub(crate) message: String,
-    /// The exit code Docker gives such a container: 127 not found, 126 not executable, 128 otherwise.
+    /// Docker's exit code for this failure: 127 if the command is not found, 126 if it is not executable, and 128 otherwise.
     pub(crate) exit_code: i32,
     /// The request caused the failure, so a retry will probably fail too.
     #[serde(default)]

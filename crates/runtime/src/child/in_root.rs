@@ -50,7 +50,7 @@ pub(super) fn open_with(
     flags: OFlags,
     resolve: ResolveFlags,
 ) -> io::Result<OwnedFd> {
-    // A file lease also causes `EAGAIN`, for as long as its holder keeps it.
+    // Bound the retries, because a file lease causes `EAGAIN` for as long as it is held.
     const ATTEMPTS: u32 = 10_000;
     for _ in 0..ATTEMPTS {
         match rustix::fs::openat2(root, path, flags | OFlags::CLOEXEC, Mode::empty(), resolve) {

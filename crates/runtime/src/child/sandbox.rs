@@ -44,16 +44,16 @@ pub(crate) struct SandboxSetup<'a> {
     pub(crate) cgroup: &'a Cgroup,
     /// The open file limit, unless the plan sets one.
     pub(crate) descriptors: &'a Rlimit,
-    /// The supervisor's mount namespace, in which the sources of the user's mounts are resolved.
+    /// The supervisor's mount namespace. The sources of the user's mounts are resolved in it.
     pub(crate) host: OwnedFd,
-    /// Contains the plan as JSON once a byte arrives on `wake`.
+    /// The file that holds the plan as JSON. It is complete when a byte arrives on `wake`.
     pub(crate) plan: fs::File,
-    /// Also delivers the socket to the terminal relay, if the container has a terminal. The sandbox exits when it
-    /// closes.
+    /// The socket that wakes the sandbox. It also delivers the terminal relay's socket, if the container has a terminal. The
+    /// sandbox exits if it is closed.
     pub(crate) wake: UnixStream,
 }
 
-/// Waits for a plan and becomes its container. Never returns; a failure is written to the report FIFO.
+/// Waits for a plan, and then runs that container in this process. Never returns; a failure is written to the report FIFO.
 pub(crate) fn wait(sandbox: SandboxSetup<'_>) -> ! {
     let keep = [
         sandbox.host.as_fd(),

@@ -20,7 +20,7 @@ pub(super) fn open_fifo(path: &Path) -> io::Result<fs::File> {
     fs::OpenOptions::new().read(true).write(true).open(path)
 }
 
-/// The channels between the container's process and the supervisor, other than the report.
+/// The file descriptors that connect the container's process to the supervisor, except for the report FIFO.
 pub(super) struct Pipes {
     pub(super) start: fs::File,
     pub(super) null: fs::File,
@@ -73,7 +73,7 @@ pub(super) fn settle(namespaces: &Namespaces, cgroup: &Cgroup) -> Result<(), Chi
     Ok(())
 }
 
-/// Must be called in every container, because the supervisor's low score is inherited. Lowering it needs
+/// Sets the OOM score. Every container must call this, or it inherits the supervisor's low score. Lowering the score needs
 /// `CAP_SYS_RESOURCE`, which a daemon in a container may lack.
 pub(super) fn set_oom_score(score: i32) {
     let _ = fs::write("/proc/self/oom_score_adj", score.to_string());

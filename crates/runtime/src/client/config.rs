@@ -11,13 +11,13 @@ const SOCKET_PATH_LIMIT: usize = 107;
 /// The configuration of a runtime.
 #[derive(Clone, Debug)]
 pub struct RuntimeConfig {
-    /// Sockets, FIFOs and bundles; a tmpfs, or anything that is empty after a reboot.
+    /// The directory for sockets, FIFOs and bundles. It must be empty after a reboot, like a tmpfs.
     pub exec_root: PathBuf,
-    /// Writable layers and logs.
+    /// The directory for writable layers and logs.
     pub state_root: PathBuf,
     /// The executable that calls [`crate::supervisor_main`] when its first argument is `supervisor`.
     pub supervisor_exe: PathBuf,
-    /// The name of the cgroup above the containers'; no two daemons of a machine may share it.
+    /// The name of the containers' parent cgroup. Each daemon on a host needs a different one.
     pub cgroup_parent: String,
 }
 

@@ -22,7 +22,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A supervisor that runs on this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RunningSupervisor {
-    /// In this process's pid namespace.
+    /// The supervisor's PID in this process's PID namespace.
     pub pid: u32,
     /// This field and the next two match those of [`crate::RuntimeConfig`].
     pub exec_root: PathBuf,
@@ -32,8 +32,8 @@ pub struct RunningSupervisor {
     pub cgroup_parent: String,
 }
 
-/// Lists the running supervisors. A container's process looks like its supervisor until it executes its command, but
-/// only the supervisor holds a lock.
+/// Lists the running supervisors. They are identified by their lock, because a container's process has the supervisor's command
+/// line until it calls `exec`.
 pub fn running_supervisors() -> io::Result<Vec<RunningSupervisor>> {
     let locks = match fs::read_to_string("/proc/locks") {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -48,12 +48,12 @@ pub fn running_supervisors() -> io::Result<Vec<RunningSupervisor>> {
 }
 
 impl RunningSupervisor {
-    /// Whether its exec root is this directory, under any path.
+    /// Returns whether the supervisor's exec root is this directory, even if it is reached by another path.
     pub fn has_exec_root(&self, exec_root: &Path) -> bool {
         self.is_same(&self.exec_root, exec_root)
     }
 
-    /// Whether its state root is this directory, under any path.
+    /// Returns whether the supervisor's state root is this directory, even if it is reached by another path.
     pub fn has_state_root(&self, state_root: &Path) -> bool {
         self.is_same(&self.state_root, state_root)
     }
@@ -106,7 +106,7 @@ impl RunningSupervisor {
             Err(rustix::io::Errno::SRCH) => return Ok(()),
             other => other?,
         };
-        // Checked after opening the pidfd, so that the result applies to the process behind it.
+        // Check after opening the pidfd, so that a reused PID cannot be mistaken for the supervisor.
         if !running_supervisors()?.contains(self) {
             return Ok(());
         }
@@ -144,7 +144,7 @@ fn lock_holder(path: &Path) -> Option<u32> {
     u32::try_from(lock.l_pid).ok().filter(|_| !is_free)
 }
 
-/// The processes with a record lock for writing, in the text of `/proc/locks` (proc_locks(5)).
+/// Parses `/proc/locks` (proc_locks(5)), and returns the processes that hold a POSIX write lock.
 fn lock_holders(text: &str) -> impl Iterator<Item = u32> {
     text.lines().filter_map(|line| {
         let words: Vec<&str> = line.split_whitespace().collect();

@@ -1,4 +1,4 @@
-//! Runs file descriptors and blocking work on the Tokio executor.
+//! Helpers that use file descriptors and blocking tasks with Tokio.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -7,7 +7,7 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::task::JoinError;
 
-/// A descriptor whose readiness wakes the executor.
+/// Registers a file descriptor with Tokio's reactor.
 pub(super) fn watched(fd: OwnedFd, interest: Interest) -> io::Result<AsyncFd<OwnedFd>> {
     #[expect(
         deprecated,

@@ -51,8 +51,8 @@ impl Runtime {
     }
 }
 
-/// Returns the mount points of deleted files that had the path of `file`. The kernel reports each path relative to its
-/// file system, which may be mounted anywhere.
+/// Returns the mount points whose source is a deleted file with the path of `file`. The kernel reports each source path
+/// relative to its own filesystem, which may be mounted anywhere.
 fn of_earlier(mountinfo: &[u8], file: &Path) -> Vec<PathBuf> {
     let lines = mountinfo.split(|byte| *byte == b'\n');
     let earlier = lines.filter_map(|line| {

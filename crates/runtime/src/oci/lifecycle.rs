@@ -152,7 +152,8 @@ impl Containers {
         let Some(unit) = &record.unit else {
             return Ok(host.change_at(name, &group, &limits)?);
         };
-        // The kernel validates the values first. systemd then writes them rounded, so the exact ones are written again.
+        // Write the limits directly first, so that the kernel validates them. systemd then writes rounded values, so the exact
+        // ones are written again afterwards.
         let limits = with_current(&group, &limits);
         host.change_at(name, &group, &limits)?;
         systemd::set_properties(unit, &properties::of(&limits, &host))?;

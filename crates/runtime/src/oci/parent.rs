@@ -22,11 +22,11 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Where to send the master file descriptor of a process's pseudoterminal.
 #[derive(Clone, Debug)]
 pub enum Console {
-    /// Nowhere. The process must not request a terminal.
+    /// Discard it. The process must not request a terminal.
     None,
-    /// The process that listens on this socket.
+    /// Send it to the process that listens on this socket.
     Socket(PathBuf),
-    /// The caller, in [`SpawnedProcess::terminal`].
+    /// Return it to the caller, in [`SpawnedProcess::terminal`].
     Caller,
 }
 
@@ -117,8 +117,8 @@ fn connect(path: &Path) -> io::Result<UnixStream> {
     UnixStream::connect(short.join(name))
 }
 
-/// Returns the number of extra file descriptors that the command inherits: those from systemd (sd_listen_fds(3)), which
-/// its environment announces, and then `count` more.
+/// Returns the number of extra file descriptors that the command inherits: those from systemd's socket activation
+/// (sd_listen_fds(3)), plus `count`.
 pub(super) fn keep(count: u32, process: &mut ProcessPlan) -> Result<u32, BundleError> {
     let given = std::env::var("LISTEN_FDS").ok();
     let given = given.and_then(|text| text.parse::<u32>().ok()).unwrap_or(0);
@@ -153,7 +153,7 @@ pub(super) fn hand_over_streams(uid: u32) {
     }
 }
 
-/// Makes the children of this process start in other namespaces, until it returns to its own.
+/// A guard that makes new child processes start in other namespaces, until this process returns to its own.
 pub(super) struct NamespaceGuard {
     home: Vec<(CloneFlags, File)>,
 }

@@ -1,7 +1,7 @@
-//! Builds the spec for a container that another OCI runtime runs.
+//! Builds the OCI spec for a container that an external runtime runs.
 //!
-//! The spec is the engine's, without Shoal's extensions. The root and the bind sources are already mounted, side by
-//! side, and the limits are set on the parent cgroup.
+//! It is the engine's spec without Shoal's extensions. The root and the bind sources are already mounted in one directory, and
+//! the limits are set on the parent cgroup.
 
 use std::path::{Path, PathBuf};
 
@@ -38,7 +38,7 @@ impl ExternalRuntime {
     /// The `config.json` of a container with these mounts.
     pub(crate) fn config(&self, mounts: &[MountPlan], host: HostPaths<'_>) -> Spec {
         let mut spec = self.spec.clone();
-        // No newer feature is used, and some runtimes reject newer versions.
+        // Declare an old version: the spec uses no newer feature, and some runtimes reject newer versions.
         spec.set_version("1.0.2".to_owned());
         if let Some(root) = spec.root_mut() {
             root.set_path(host.root);
@@ -69,7 +69,7 @@ impl ExternalRuntime {
                 .clone()
                 .any(|word| word.trim_start_matches('r') == kind)
         };
-        // A mount propagates no further than the root does.
+        // The root's propagation mode limits that of every mount, so it must be at least as permissive.
         let propagation = match (spread("shared"), spread("slave")) {
             (true, _) => Some("rshared"),
             (_, true) => Some("rslave"),
@@ -92,7 +92,8 @@ impl ExternalRuntime {
     }
 }
 
-/// The source has its attributes already, but some runtimes drop the read-only flag.
+/// Returns a bind mount. The read-only flag is repeated although the source already has it, because some runtimes would clear
+/// it.
 fn bind(source: &Path, target: &str, read_only: bool, mut words: Vec<String>) -> Mount {
     words.push("rbind".to_owned());
     if read_only {

@@ -26,7 +26,7 @@ pub(crate) struct Plan {
     pub(crate) devices: Vec<DeviceNode>,
     pub(crate) masked_paths: Vec<String>,
     pub(crate) readonly_paths: Vec<String>,
-    /// Files below `/proc/sys` and what to write into them.
+    /// The sysctls to set: paths below `/proc/sys`, and their values.
     pub(crate) sysctls: Vec<(String, String)>,
     #[serde(default)]
     pub(crate) hooks: Vec<HookPlan>,
@@ -50,11 +50,12 @@ pub(crate) struct Plan {
 pub struct Rootfs {
     /// The directory that the names in `lower` are relative to.
     pub layers_dir: PathBuf,
-    /// Layer directories, the top one first. Short relative names keep many layers within one mount(2) option page.
+    /// The layer directories, top layer first. The names are short and relative so that many layers fit into the one page of
+    /// mount(2) options.
     pub lower: Vec<String>,
 }
 
-/// Files that belong to this container rather than to its image; bind mounted over those of the same name in `/etc`.
+/// The contents of the per-container files that are bind mounted into `/etc`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EtcFiles {
     /// `/etc/hostname`.
@@ -90,7 +91,7 @@ impl Default for LogConfig {
     }
 }
 
-/// How long a container's writable layer lasts.
+/// The lifetime of a container's writable layer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Layer {
     /// Discarded after a reboot; fsync does nothing.
@@ -103,7 +104,7 @@ pub enum Layer {
 /// The program's standard input. With a terminal, the input is always the terminal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Input {
-    /// Nothing: `/dev/null`.
+    /// No input. The program reads `/dev/null`.
     #[default]
     Nothing,
     /// The data written with [`crate::Runtime::input`]. The input never ends.
@@ -119,12 +120,12 @@ pub(crate) struct Namespaces {
     pub(crate) cgroup: bool,
     /// Existing namespaces that the process joins, each with its `CLONE_NEW*` flag.
     pub(crate) joined: Vec<(u64, PathBuf)>,
-    /// A pid namespace to create the process in, because it cannot join one later.
+    /// The PID namespace in which to create the process. A running process cannot change its PID namespace.
     pub(crate) pids_of: Option<PathBuf>,
 }
 
 impl Namespaces {
-    /// Whether the container has a namespace for itself, by its `CLONE_NEW*` flag.
+    /// Returns whether the container has a private namespace of the type that the `CLONE_NEW*` flag names.
     pub(crate) fn owns(&self, flag: libc::c_int) -> bool {
         self.clone_flags & u64::from(flag.cast_unsigned()) != 0
     }
@@ -152,7 +153,7 @@ pub(crate) struct ProcessPlan {
     pub(crate) oom_score_adj: Option<i32>,
     /// Run as the child of a small init that reaps orphans and forwards signals.
     pub(crate) init: bool,
-    /// Has a terminal of its own.
+    /// Whether to allocate a terminal.
     #[serde(default)]
     pub(crate) terminal: bool,
     /// The initial size of the terminal.
@@ -163,13 +164,13 @@ pub(crate) struct ProcessPlan {
     pub(crate) input: Input,
 }
 
-/// The settings that later processes inherit from a container's first one. They are saved beside the container's record,
-/// so that any supervisor can start such a process.
+/// The settings that exec processes inherit from a container's first process. They are saved next to the container's record, so
+/// that they survive a restart of the supervisor.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Confinement {
     pub(crate) process: ProcessPlan,
     pub(crate) seccomp: Option<SeccompFilter>,
-    /// The limit of open files unless the process has one.
+    /// The default open file limit.
     pub(crate) descriptors: Rlimit,
 }
 
@@ -191,18 +192,18 @@ pub(crate) struct ExecPlan {
 /// A process that a user starts in a running container.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct SessionPlan {
-    /// Its timeout and output limit are ignored.
+    /// The process to run. Its timeout and output limit are ignored.
     pub(crate) exec: ExecPlan,
-    /// With all capabilities.
+    /// Whether the process gets all capabilities.
     pub(crate) privileged: bool,
     pub(crate) terminal: bool,
     pub(crate) size: Option<TerminalSize>,
-    /// Which of its standard streams are connected, without a terminal.
+    /// Whether stdin, stdout and stderr are attached. Applies only without a terminal.
     pub(crate) streams: [bool; 3],
 }
 
 impl Confinement {
-    /// The process that `plan` asks for.
+    /// Returns the container's process settings with the overrides of `plan` applied.
     pub(crate) fn process_of(&self, plan: &ExecPlan) -> ProcessPlan {
         let mut process = self.process.clone();
         process.args.clone_from(&plan.args);
@@ -239,7 +240,7 @@ pub(crate) struct MountPlan {
     pub(crate) target: String,
     pub(crate) kind: MountKind,
     pub(crate) attributes: MountAttributes,
-    /// Attributes apply to everything below too (`rro` and its like).
+    /// Whether the attributes also apply to submounts, as with `rro`.
     pub(crate) recursive_attributes: bool,
     /// The attribute bits that apply to the top mount only, even if `recursive_attributes` is set.
     #[serde(default)]
@@ -268,7 +269,7 @@ pub(crate) enum MountKind {
         path: String,
         recursive: bool,
     },
-    /// A path in an image with these layers, top first. They are named like the root's layers.
+    /// A path inside an image. The layers are listed top first, in the same form as those of the root.
     Image {
         lower: Vec<String>,
         path: String,
@@ -303,7 +304,7 @@ pub(crate) struct DeviceNode {
     pub(crate) gid: u32,
 }
 
-/// One rule of the device cgroup; `None` is "any". Later rules win.
+/// A rule of the device cgroup. A field that is `None` matches any value. Later rules take precedence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct DeviceRule {
     pub(crate) allow: bool,
@@ -352,7 +353,7 @@ pub(crate) struct Limits {
     /// Limits in bytes by page size, such as `2MB`.
     #[serde(default)]
     pub(crate) huge_pages: Vec<(String, u64)>,
-    /// Files of the v2 cgroup and what to write into them.
+    /// Raw cgroup v2 settings: file names and their values.
     pub(crate) unified: Vec<(String, String)>,
 }
 

@@ -22,13 +22,13 @@ impl Action {
 pub(super) struct Condition {
     pub(super) argument: u32,
     pub(super) operator: LinuxSeccompOperator,
-    /// The value, and for `MaskedEq` the mask.
+    /// The value to compare with. For `MaskedEq`, this is the mask.
     pub(super) value: u64,
-    /// The value compared with under the mask; only for `MaskedEq`.
+    /// For `MaskedEq`, the value that the masked argument must equal.
     pub(super) masked: u64,
 }
 
-/// `action` for the call `number` when all `conditions` hold.
+/// A rule that applies `action` to the system call `number` if all `conditions` hold.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Rule {
     pub(super) number: u32,
@@ -41,7 +41,7 @@ pub(super) struct Rule {
 pub(super) struct Rules(pub(super) Vec<(Programs, Vec<Rule>)>);
 
 impl Rules {
-    /// No rules yet, for programs of this architecture and for `older` ones.
+    /// Returns an empty rule set for the native architecture and, if given, the `older` one.
     pub(super) fn none(older: Option<Programs>) -> Self {
         let all = [Programs::Own].into_iter().chain(older);
         Self(all.map(|programs| (programs, Vec::new())).collect())
@@ -76,7 +76,7 @@ impl Rules {
         Ok(())
     }
 
-    /// Adds a rule for each name; names that an architecture does not have are skipped there, as libseccomp's users do.
+    /// Adds a rule for each system call name. A name that an architecture lacks is skipped for that architecture.
     pub(super) fn push<S: AsRef<str>>(
         &mut self,
         names: &[S],
@@ -95,8 +95,8 @@ impl Rules {
         }
     }
 
-    /// Whether a call is allowed to programs of this architecture whatever its arguments are. The last rule without
-    /// conditions decides.
+    /// Returns whether a system call is allowed on the native architecture for all arguments. The last rule without conditions
+    /// decides.
     pub(super) fn allow(&self, name: &str, default: Action) -> bool {
         let number = Programs::Own.number(name);
         let own = self
@@ -127,12 +127,12 @@ pub enum SeccompError {
     TooLong(usize),
 }
 
-/// The flags of a profile as seccomp(2) takes them.
+/// Converts a profile's flags to the flags argument of seccomp(2).
 pub(super) fn flags(flags: Option<&[LinuxSeccompFilterFlag]>) -> Result<u32, SeccompError> {
     let number = |flag: &LinuxSeccompFilterFlag| match flag {
         LinuxSeccompFilterFlag::SeccompFilterFlagLog => Ok(1 << 1),
         LinuxSeccompFilterFlag::SeccompFilterFlagSpecAllow => Ok(1 << 2),
-        // One thread only: nothing to synchronise.
+        // The process has only one thread, so there are no other threads to synchronize.
         LinuxSeccompFilterFlag::SeccompFilterFlagTsync => Ok(0),
         LinuxSeccompFilterFlag::SeccompFilterFlagWaitKillableRecv => Err(
             SeccompError::Unsupported("flags: SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV"),

@@ -70,8 +70,8 @@ fn remove_etc(own: &ContainerPaths) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Prepares an earlier container's writable layer for reuse. A volatile layer is never flushed to disk, so it is discarded
-/// after a reboot, and the kernel refuses to mount one with its old work directory.
+/// Prepares an existing writable layer for reuse. A volatile layer is never flushed to disk, so it is discarded after a reboot.
+/// Its work directory is always replaced, because the kernel refuses to mount it again.
 fn renew_layer(own: &ContainerPaths, layer: Layer) -> Result<(), Failure> {
     let of_this_boot =
         || fs::read_to_string(own.boot()).is_ok_and(|boot| boot == process_info::boot_id());
@@ -103,7 +103,7 @@ pub(crate) fn with_layer<T>(
     done
 }
 
-/// Resets the data of a dead sandbox for a container that is created without one.
+/// Resets a state directory that came from a sandbox that has since exited, so that the container can be created directly.
 pub(super) fn renew_state(own: &ContainerPaths) -> Result<(), Failure> {
     // Without this file, the layer's contents are discarded.
     fs::remove_file(own.boot()).map_err(step("remove", &own.boot()))?;
@@ -119,8 +119,8 @@ fn make_directories(own: &ContainerPaths) -> Result<(), Failure> {
     fs::write(own.boot(), process_info::boot_id()).map_err(step("write", &own.boot()))
 }
 
-/// Writes the container's `/etc` files, which may be mounted already. They are empty or missing, and are not truncated
-/// because that would flush them to disk on close (`auto_da_alloc`, ext4(5)).
+/// Writes the container's `/etc` files, which may be mounted already. The files are empty or missing. They are not truncated,
+/// because ext4 would then flush them on close (`auto_da_alloc`, ext4(5)).
 pub(super) fn write_etc(plan: &Plan, own: &ContainerPaths) -> Result<(), Failure> {
     let etc = &plan.etc;
     for (name, content) in ETC

@@ -17,7 +17,7 @@ use crate::sys::{fdpass, process};
 /// The prefix of sandbox names. No container id has it.
 pub(super) const SANDBOX_PREFIX: &str = "warm-";
 
-/// A process in namespaces and cgroups of its own that waits for a plan.
+/// A process that already has its namespaces and cgroups, and waits for a plan.
 pub(super) struct Sandbox {
     pub(super) name: String,
     pub(super) paths: ContainerPaths,

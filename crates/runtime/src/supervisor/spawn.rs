@@ -44,7 +44,8 @@ pub(super) fn clone_inside(
         return Ok(cloned);
     }
     if let Err(error) = join(home.as_fd()) {
-        // New containers would be nested in that namespace, so exit and let the next supervisor adopt them all.
+        // If this process stayed in that namespace, it would create new containers inside it. Exit instead; the next supervisor
+        // adopts the running containers.
         note(&format!(
             "failed to leave a container's pid namespace: {error}"
         ));
@@ -53,7 +54,7 @@ pub(super) fn clone_inside(
     Ok(cloned)
 }
 
-/// The messages of a process before it executes its command: a failure, or the master side of its terminal.
+/// The messages that a process sends before it executes its command: a failure, or the master side of its terminal.
 pub(super) struct Report {
     pub(super) socket: OwnedFd,
     text: Vec<u8>,
@@ -76,7 +77,7 @@ impl Report {
             let before = self.fds.len();
             match fdpass::receive(self.socket.as_fd(), &mut buffer, &mut self.fds) {
                 Ok(0) => return false,
-                // A byte that only carries a descriptor.
+                // This byte has no meaning. It was sent only to pass a file descriptor.
                 Ok(_) if self.fds.len() > before => {}
                 Ok(count) => self.text.extend_from_slice(&buffer[..count]),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}

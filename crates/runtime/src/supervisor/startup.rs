@@ -85,7 +85,7 @@ fn daemonize(args: impl IntoIterator<Item = OsString>) -> Result<(), StartError>
     if args.first().is_some_and(|word| word == RESUME) {
         args.remove(0);
         let (paths, cgroup_parent) = parse(args.clone())?;
-        // The predecessor has normally done this. A failure is not fatal, because the containers need a
+        // The previous supervisor has normally done this already. Continue after a failure, because the containers need a
         // supervisor.
         if let Err(error) = protect::ensure() {
             note(&chain(&StartError::Protect(error)));

@@ -1,4 +1,4 @@
-//! Handles a container becoming ready, and its exit.
+//! Handles two events of a container: it becomes ready, or it exits.
 
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
@@ -153,7 +153,8 @@ impl Server {
         }
     }
 
-    /// Takes the status of a lost container from the daemon, which held its pidfd.
+    /// Accepts an exit status from the daemon, for a container that exited while no supervisor ran. The daemon reads the status
+    /// through its pidfd.
     pub(super) fn accept_status(&mut self, id: &str, status: i32) {
         let Some(key) = self.by_id.get(id).copied() else {
             return;
@@ -183,13 +184,13 @@ impl Server {
             reason,
             since: Instant::now(),
         });
-        // Read the remaining output even if a client is slow, because little is left.
+        // Read the remaining output even if a client is slow. The amount is bounded, because the process has exited.
         self.listen_to(key);
         self.conclude(key);
         if let Some(container) = self.containers.get_mut(&key)
             && let Some(Ending { code, .. }) = container.ending
         {
-            // The process was reaped, so only this record has its status.
+            // Store the status now. The process was reaped, so the kernel no longer has it.
             container.record.code = Some(code);
             container.save();
         }

@@ -99,8 +99,8 @@ pub(super) fn encode(line: Result<Line>, format: Format) -> Bytes {
                 OutputStream::Stderr => LogStream::Stderr,
             };
             let mut payload = String::new();
-            // Clients parse the origin from every frame of a task, so each piece of a long line becomes a line. For containers
-            // the pieces are joined.
+            // Clients read the task and node from every frame of a service log, so each piece of a long line is sent as its own
+            // line. In container logs the pieces are joined.
             let stands_alone = format.details && !origin.is_empty();
             let begins = stands_alone || !is_rest;
             let end: &[u8] = if stands_alone && is_cut(&record) {

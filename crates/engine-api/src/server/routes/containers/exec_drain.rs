@@ -12,7 +12,8 @@ use crate::server::hijack::PIECE;
 
 /// How long to wait for more output. Time spent waiting for a slow client does not count, so it loses nothing.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// More than a pipe's capacity. Output beyond this amount cannot come from the exited process.
+/// The maximum amount of output to read after the exit. It exceeds a pipe's capacity, so any further output comes from other
+/// processes.
 const DRAIN_LIMIT: usize = 4 << 20;
 
 /// Reads `output` until it ends, or until shortly after `ended` completes.

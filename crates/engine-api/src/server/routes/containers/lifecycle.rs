@@ -98,7 +98,8 @@ pub(crate) async fn create(
     Ok((StatusCode::CREATED, Json(created)).into_response())
 }
 
-/// Returns a task's mounts for `--volumes-from`. Its anonymous volumes count as named, so that the borrower never removes them.
+/// Returns a task's mounts for `--volumes-from`. Anonymous volumes are reported as named, so that removing the new container
+/// never deletes them.
 fn borrowed_mounts(task: &Snapshot) -> Vec<MountPoint> {
     let mut mounts = task.desired.blueprint.mounts.clone();
     for mount in &mut mounts {

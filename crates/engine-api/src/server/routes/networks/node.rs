@@ -211,8 +211,8 @@ async fn find(backend: &Backend, reference: &str) -> Option<Arc<LocalNetwork>> {
     engine.networks().find(reference)
 }
 
-/// Returns the swarm's `bridge` network on a manager. The local `bridge` is this node's part of it, so both are shown as one
-/// network with the swarm's ID.
+/// Returns the swarm's `bridge` network, on a manager. It is shown together with the local `bridge` as one network, under the
+/// swarm's ID.
 fn swarm_bridge(backend: &Backend) -> Option<Arc<Network>> {
     let state = backend.membership.control()?.local_state();
     state.network_named(BRIDGE).cloned()

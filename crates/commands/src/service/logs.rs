@@ -158,7 +158,7 @@ struct TaskNames<'a> {
 
 impl TaskNames<'_> {
     async fn format(&mut self, whole: &str) -> Result<String> {
-        let invalid = || CliError::message(format!("invalid context in log message: {whole}"));
+        let invalid = || CliError::message(format!("failed to parse a task's log line: {whole}"));
         let (time, rest) = if self.args.timestamps {
             whole.split_once(' ').ok_or_else(invalid)?
         } else {

@@ -17,7 +17,7 @@ pub struct VolumeMount {
 /// An unknown option or an invalid value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum VolumeOptionError {
-    #[error("invalid option: {option:?}; the local driver accepts type, device and o")]
+    #[error("invalid option: {option:?}; the local driver accepts only 'type', 'device' and 'o'")]
     Unknown { option: String },
     #[error("missing required option: {option:?}; a volume with options needs type and device")]
     Missing { option: &'static str },

@@ -9,7 +9,8 @@ use shoal_engine::{
 
 use crate::parse::{Instruction, Kind, MountKind};
 
-/// The maximum number of paths. They are sent as request headers, and the client compares every file with each of them.
+/// Above this number of paths, the build requests the whole context. Each path is sent as a request header, and the client
+/// compares every file with every path.
 const PATHS_MAX: usize = 64;
 
 /// Paths and patterns, each including its descendants. The empty path is the whole context.

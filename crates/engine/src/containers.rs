@@ -51,8 +51,8 @@ impl Engine {
 
     /// Finds a container by ID, name or unique ID prefix.
     ///
-    /// The name of a managed container may lack its last component (`SERVICE.SLOT`). That selects the running container, or
-    /// else the newest.
+    /// A managed container also matches `SERVICE.SLOT`, which is its name without the last component. If that name matches
+    /// several containers, this returns the running one, or the newest if none is running.
     pub async fn inspect(&self, reference: &str) -> Result<Snapshot, EngineError> {
         for key in Key::ALL {
             let rows = self.inner.containers().candidates(reference, key);

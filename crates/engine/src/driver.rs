@@ -193,8 +193,8 @@ pub async fn drive<W: Workload>(workload: &mut W) {
 
 struct Driver<'a, W> {
     workload: &'a mut W,
-    /// Failed steps since the goal was set or last reached. A successful step does not reset the count, because it may only undo
-    /// the failed one.
+    /// The number of failed steps since the goal was set or last reached. A successful step does not reset the count, because
+    /// that step might just be the cleanup after a failure.
     failures: u32,
     /// The last error that was logged, so that a persistent one does not flood the log.
     last_error: String,

@@ -33,7 +33,7 @@ pub(crate) struct Plan {
     pub(crate) documents: Vec<Document>,
 }
 
-/// The content of an image that this node has.
+/// The parts of an image that are stored on this node.
 pub(crate) struct LocalContent {
     pub(crate) config: Descriptor,
     /// The stored layers, lowest first.

@@ -160,7 +160,7 @@ impl ContainerRoutes {
         Self(state.clone())
     }
 
-    /// Returns the addressing of the container with this IPv4 address, for each IP version.
+    /// Returns a container's address, gateway and subnet for each IP version. `addr` is the container's IPv4 address.
     fn places(&self, addr: Ipv4Addr) -> impl Iterator<Item = Addressing> {
         let (subnet, gateway) = (self.0.subnet, self.0.gateway);
         let v4 = Addressing {

@@ -149,7 +149,7 @@ fn instance_name(
     let is_written = read_instance(data)?.is_some();
     let claimed = known.map(|name| (claim(data, &name), name));
     let (name, claim) = match claimed {
-        // If the data root has lost its name, another daemon may have taken it since.
+        // If the instance file is missing, another daemon may now use the known name. In that case, generate a new name.
         Some((claimed, name)) if is_written || claimed.is_ok() => (name, claimed?),
         _ => {
             let name: String = (0..INSTANCE_LEN)

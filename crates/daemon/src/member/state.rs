@@ -148,7 +148,7 @@ impl Member {
         self.parts.agent.join(self.node(), dialer, serve);
     }
 
-    /// Changes the record, on disk first.
+    /// Edits the member record. The change is saved to disk before it is applied in memory.
     pub(super) fn update(&self, edit: impl FnOnce(&mut MemberRecord)) -> Result<(), MemberError> {
         let mut record = self.record.write();
         let mut next = record.clone();

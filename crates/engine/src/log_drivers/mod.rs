@@ -183,7 +183,8 @@ impl Forwarding {
         }
     }
 
-    /// Drops the jobs of containers that no longer exist, which happens if a daemon is killed while removing them.
+    /// Drops the jobs of containers that no longer exist. A job is left behind if the daemon is killed while it removes
+    /// the container.
     pub(crate) fn keep(&self, is_wanted: &impl Fn(&ContainerId) -> bool) {
         self.inner.jobs.lock().retain(|id, job| {
             let is_wanted = is_wanted(id);

@@ -166,7 +166,7 @@ pub struct End {
     pub oom_killed: bool,
     /// The reason why the container could not be started, or empty.
     pub error: String,
-    /// The time of the next restart by policy.
+    /// The time at which the restart policy will restart the container.
     pub again: Option<Timestamp>,
     /// The delay before that restart, in milliseconds.
     pub pause_ms: u64,

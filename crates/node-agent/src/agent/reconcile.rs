@@ -234,7 +234,7 @@ impl Inner {
         result.is_ok()
     }
 
-    /// Unmounts in the background, so that an unresponsive file server cannot block the pass.
+    /// Unmounts unused volumes in the background, so that an unresponsive file server cannot block the agent's loop.
     fn release_volumes(self: &Arc<Self>) {
         let mounted = self.engine.mounted_volumes();
         for name in mounted.names() {

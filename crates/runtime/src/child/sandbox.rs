@@ -100,7 +100,7 @@ fn prepare_and_run(
     )
 }
 
-/// Returns the paths on the temporary root for the container with this state directory.
+/// Returns a container's directories as seen from the temporary root. `name` is the name of its state directory.
 fn view(paths: &ContainerPaths, name: &Path) -> RootDirectories {
     let state = Path::new(STATES).join(name);
     let of_state = |path: PathBuf| state.join(path.file_name().expect("a name below the state"));

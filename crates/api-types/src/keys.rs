@@ -5,7 +5,7 @@
 pub struct DetachKeys(Vec<u8>);
 
 impl DetachKeys {
-    /// Parses Docker's notation, such as `ctrl-p,ctrl-q`. An empty text selects that default.
+    /// Parses Docker's notation. An empty string selects the default, `ctrl-p,ctrl-q`.
     pub fn parse(text: &str) -> Option<Self> {
         let text = if text.is_empty() {
             "ctrl-p,ctrl-q"
@@ -26,7 +26,7 @@ impl DetachKeys {
         text.split(',').map(key).collect::<Option<_>>().map(Self)
     }
 
-    /// No detach keys. Input that does not come from a terminal is passed on unchanged.
+    /// Returns an empty sequence, which never detaches. Use it to pass on input that does not come from a terminal unchanged.
     pub fn none() -> Self {
         Self(Vec::new())
     }

@@ -19,7 +19,7 @@ pub mod wire;
 
 pub use keys::DetachKeys;
 
-/// The version that tools see: the Docker release whose API this crate speaks, with Shoal's version as build metadata.
+/// The version reported to tools: the Docker release whose API this crate implements, with Shoal's version as build metadata.
 ///
 /// The suffix has no dots because cAdvisor refuses a version string with more than one `X.Y.Z` in it.
 pub const DOCKER_VERSION: &str = concat!(

@@ -7,7 +7,7 @@ use std::{
 };
 
 thread_local! {
-    /// The caller that waits for the work on this thread.
+    /// A weak reference to the caller that waits for this thread's work. It expires when the caller is cancelled.
     static CALLER: RefCell<Option<Weak<()>>> = const { RefCell::new(None) };
 }
 
@@ -31,7 +31,7 @@ pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
     done.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }
 
-/// Fails if the caller of [`blocking`] no longer waits. Long loops call this.
+/// Fails if the caller of [`blocking`] has stopped waiting for the result. Call this in long loops.
 pub(crate) fn check_cancelled() -> io::Result<()> {
     let is_gone = |caller: &Weak<()>| caller.strong_count() == 0;
     if CALLER.with_borrow(|caller| caller.as_ref().is_some_and(is_gone)) {

@@ -22,8 +22,8 @@ use crate::{
 
 const MODE: u32 = 0o755;
 
-/// Returns the name of the cache directory. The owner and the initial files are part of it, because a user could not write to a
-/// cache that root created.
+/// Returns the name of the cache directory. The name depends on the owner and the initial files, because a non-root user could
+/// not write to a cache that root created.
 pub(crate) fn name(mount: &Mount, seed: Option<&MountFiles>) -> String {
     let id = if mount.id.is_empty() {
         format!("/{}", clean(&mount.target))
@@ -68,14 +68,14 @@ pub(crate) fn open(
         // Check that the directory was not pruned between opening and locking it.
         let inode = opened.metadata()?.ino();
         if fs::metadata(&directory).is_ok_and(|there| there.ino() == inode) {
-            // Pruning by age uses this time.
+            // Update the modification time, because pruning by age uses it.
             opened.set_modified(jiff::Timestamp::now().into())?;
             return Ok((directory, opened));
         }
     }
 }
 
-/// A cache is renamed into place once it is complete.
+/// Creates a cache directory, and renames it into place only when it is complete.
 fn create(
     images: &ImageStore,
     name: &Path,

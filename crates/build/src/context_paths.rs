@@ -1,4 +1,4 @@
-//! The paths of the context that a build reads, so that the client sends no others.
+//! Determines which paths of the context a build reads, so that the client sends only those.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,8 @@ const PATHS_MAX: usize = 64;
 pub(crate) struct ContextPaths(BTreeSet<String>);
 
 impl ContextPaths {
-    /// Skips sources with variables, whose values are unknown until their step runs.
+    /// Collects the paths that `steps` read. Sources that contain variables are skipped, because their values are unknown until
+    /// the step runs.
     pub(crate) fn by<'a>(steps: impl Iterator<Item = &'a Instruction>) -> Self {
         let mut sources = Vec::new();
         for step in steps {
@@ -59,21 +60,21 @@ impl ContextPaths {
         })
     }
 
-    /// Returns whether these paths include all of `other`. A directory does not include a path below it, because that may be a
-    /// link to outside the directory.
+    /// Returns whether these paths include all of `other`. A directory does not count as including a path below it, because
+    /// that path may be a link that points outside the directory.
     pub(crate) fn covers(&self, other: &Self) -> bool {
         self.0.contains("") || self.0.is_superset(&other.0)
     }
 
-    /// An empty list means everything.
+    /// Returns the paths to request. An empty list requests the whole context.
     pub(crate) fn paths(&self) -> Vec<&str> {
         let paths = self.0.iter().map(String::as_str);
         paths.filter(|path| !path.is_empty()).collect()
     }
 }
 
-/// Returns the path to request for a source: the source itself if all clients interpret it alike, or else the whole context.
-/// Clients differ in their pattern syntax, and follow links only in the requested paths.
+/// Returns the path to request for a source. This is the source itself if all clients interpret it in the same way, and
+/// otherwise the whole context. Clients differ in their pattern syntax, and follow links only in the requested paths.
 fn requested_path(source: &str) -> String {
     let path = clean(source);
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "._-@/*".contains(letter);

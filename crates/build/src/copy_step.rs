@@ -175,7 +175,7 @@ impl Build {
 }
 
 impl Destination {
-    /// Returns the files and their digest. Blocks.
+    /// Returns the files and their digest. This function blocks.
     fn list(&self, sources: Vec<Part>) -> io::Result<(Vec<Listed>, String)> {
         let (mut parts, mut all) = (Vec::new(), Sha256::new());
         for (files, sources, overrides) in sources {
@@ -203,7 +203,7 @@ impl Destination {
     }
 }
 
-/// The history entry of the classic builder, which names files by their content: `COPY file:DIGEST in /app`.
+/// Returns the history entry in the classic builder's format, which identifies files by digest: `COPY file:DIGEST in /app`.
 fn by_content(copy: &Copy, kind: &str, key: &str) -> String {
     let name = if copy.add { "ADD" } else { "COPY" };
     let digest = key.rsplit('/').next().unwrap_or(key);

@@ -42,12 +42,12 @@ pub struct Request {
     /// `os/arch[/variant]`. Empty selects the host's platform.
     pub platform: String,
     pub network: StepNetwork,
-    /// Lines `IP name` for `/etc/hosts`.
+    /// Extra lines for `/etc/hosts`, in the form `IP name`.
     pub hosts: Vec<String>,
     pub ulimits: Vec<Ulimit>,
     pub limits: Resources,
     pub host: HostOptions,
-    /// Files that steps add are no newer than `SOURCE_DATE_EPOCH`.
+    /// Whether the modification times of files that steps add are capped at `SOURCE_DATE_EPOCH`.
     pub rewrites_times: bool,
     /// The client permits `RUN --network=host`.
     pub allows_host_network: bool,
@@ -56,7 +56,7 @@ pub struct Request {
 }
 
 impl Request {
-    /// Whether the build arguments ask to keep `.git` in a context that is a repository.
+    /// Whether the build arguments request that `.git` is kept when the context is a Git repository.
     pub fn keeps_git_dir(&self) -> bool {
         let value = self.args.get("BUILDKIT_CONTEXT_KEEP_GIT_DIR");
         value.is_some_and(|value| matches!(value.as_str(), "1" | "true"))

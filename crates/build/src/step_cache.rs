@@ -13,7 +13,7 @@ use crate::{
 };
 
 impl Build {
-    /// Returns the cached result of the step with this key on the layers `below`. The caller has claimed the key.
+    /// Returns the cached result of running the step `key` on top of the layers `below`. The caller must have claimed the key.
     pub(crate) async fn cached_step(
         &self,
         key: &str,
@@ -21,7 +21,8 @@ impl Build {
         active: &ActiveStep,
     ) -> Option<Arc<Image>> {
         if !self.uses_cache(active.stage) {
-            // Look the step up even with `--no-cache`, so that services that are built together share their common steps.
+            // Even with `--no-cache`, reuse a step that was created after this build started, so that services that are built
+            // together share their common steps.
             let kept = self.store.step(key);
             return kept.filter(|step| step.created > Some(self.started_at));
         }
@@ -52,7 +53,8 @@ impl Build {
         }
     }
 
-    /// A missing image is not an error: the first build of a pipeline has none.
+    /// Imports the cached steps of the `--cache-from` images. A missing image is not an error, because the image does not exist
+    /// yet when a pipeline first runs.
     async fn import(&self, active: &ActiveStep) -> Steps {
         let mut all = Steps::new();
         for name in &self.request.cache_from {

@@ -31,7 +31,7 @@ pub(crate) fn duration(text: &str) -> Option<Duration> {
     (!text.is_empty()).then_some(sum)
 }
 
-/// `64m`, `1g`, `1024`.
+/// Parses a size such as `64m`, `1g` or `1024`.
 pub(crate) fn bytes(text: &str) -> Option<u64> {
     let lower = text.trim().to_ascii_lowercase();
     let end = lower

@@ -68,7 +68,7 @@ pub(crate) async fn send(call: Call, directory: Box<dyn Directory>) -> Result<()
         sender,
         mut messages,
     } = call;
-    // The IDs of requested files. The number of listed entries bounds the queue.
+    // This queue holds the IDs of requested files. Its length is limited by the number of listed entries.
     let (requests, requested) = mpsc::unbounded_channel();
     let mut outbox = Outbox {
         sender: sender.clone(),
@@ -82,7 +82,7 @@ pub(crate) async fn send(call: Call, directory: Box<dyn Directory>) -> Result<()
                 || Status::new(Status::UNAVAILABLE, "the receiver closed the file transfer");
             let packet = messages.next::<Packet>().await?.ok_or_else(ended)?;
             match packet.kind {
-                // If the sending thread has failed, it returns the cause.
+                // Ignore a closed queue. It means that the sending thread has failed, and that thread returns the error.
                 Packet::REQUEST => drop(requests.send(packet.id)),
                 Packet::FINISH => return Ok(()),
                 Packet::ERROR => {
@@ -105,7 +105,7 @@ pub(crate) async fn send(call: Call, directory: Box<dyn Directory>) -> Result<()
             };
             if sender.send(encode(&failure)).await.is_ok() {
                 drop(sender);
-                // Ending the call now could discard the error message.
+                // Wait for the receiver to end the call, because ending it here could discard the error message.
                 while let Ok(Some(_)) = messages.next::<Packet>().await {}
             }
             return Err(Status::unknown(text));

@@ -31,8 +31,8 @@ pub(crate) type Response = http::Response<Body>;
 
 /// The flow-control window of one call.
 const STREAM_WINDOW: u32 = 4 << 20;
-/// The flow-control window of a connection. h2 closes a connection with too many unread small frames, and derives that limit from
-/// this window. A context of thousands of small files arrives in such frames.
+/// The flow-control window of a connection. It is large because h2 closes a connection that has too many unread small frames,
+/// and derives that limit from this window. A build context with thousands of small files produces many such frames.
 const CONNECTION_WINDOW: u32 = 1 << 30;
 /// The length of a message's prefix: a compression flag and the message's length.
 const PREFIX: usize = 5;
@@ -59,7 +59,7 @@ pub struct Status {
     pub message: String,
     /// An encoded [`RpcStatus`] with error details.
     pub details: Option<Vec<u8>>,
-    /// The connection was lost: this status was not sent by the peer.
+    /// Whether this status reports a lost connection, rather than an error that the peer sent.
     pub is_disconnect: bool,
 }
 
@@ -158,7 +158,7 @@ pub(crate) fn encode(message: &impl Message) -> Bytes {
     out.freeze()
 }
 
-/// Appends an encoded message to a batch. An HTTP/2 frame costs more than a small message.
+/// Appends an encoded message to a batch. Batching avoids the overhead of one HTTP/2 frame for each small message.
 pub(crate) fn append(message: &impl Message, out: &mut BytesMut) {
     let length = message.encoded_len();
     out.reserve(PREFIX + length);
@@ -175,7 +175,7 @@ pub struct Messages {
 }
 
 enum Source {
-    /// The peer may not send the response head until it has read the whole request.
+    /// The response head has not arrived yet. The peer may delay it until it has read the whole request.
     Pending(BoxFuture<'static, hyper::Result<http::Response<Incoming>>>),
     Ready(Incoming),
 }
@@ -253,8 +253,8 @@ impl Messages {
         Ok(self.next().await?.unwrap_or_default())
     }
 
-    /// Writes the data of all [`BytesMessage`]s to `writer`. Stops without an error if `writer` is
-    /// closed, because its reader reports the cause.
+    /// Writes the data of all [`BytesMessage`]s to `writer`. If `writer` is closed, this stops without an error, because the
+    /// code that reads from the other end reports the cause.
     pub(crate) async fn copy_to(
         &mut self,
         mut writer: impl AsyncWrite + Unpin,
@@ -356,7 +356,7 @@ pub(crate) fn queue<T>() -> (mpsc::Sender<T>, impl Stream<Item = T>) {
 
 /// A call that streams in both directions.
 pub(crate) struct Call {
-    /// Takes encoded messages. Dropping it ends the outgoing direction.
+    /// The queue for outgoing encoded messages. Dropping it ends the outgoing stream.
     pub(crate) sender: mpsc::Sender<Bytes>,
     pub(crate) messages: Messages,
 }
@@ -411,7 +411,7 @@ impl Channel {
         message: &impl Message,
     ) -> Result<Messages, Status> {
         let call = self.call(method, HeaderMap::new()).await?;
-        // If the call has failed, reading the response returns the cause.
+        // Ignore a send error. If the call has failed, reading the response returns the cause.
         let _ = call.sender.send(encode(message)).await;
         Ok(call.messages)
     }

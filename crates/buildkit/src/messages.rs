@@ -450,7 +450,7 @@ impl Packet {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Stat {
-    /// A string in the protocol, but Go strings and file names can hold any bytes.
+    /// The path as bytes. The protocol declares a string, but Go strings and file names need not be valid UTF-8.
     #[prost(bytes = "vec", tag = "1")]
     pub path: Vec<u8>,
     /// A Go `os.FileMode`.
@@ -471,7 +471,7 @@ pub struct Stat {
     pub device_major: i64,
     #[prost(int64, tag = "9")]
     pub device_minor: i64,
-    /// A Shoal extension: changes whenever the file changes. 0 if unknown.
+    /// A number that changes whenever the file changes, or 0 if it is unknown. This field is a Shoal extension.
     #[prost(fixed64, tag = "100")]
     pub version: u64,
 }

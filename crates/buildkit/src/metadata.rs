@@ -1,6 +1,6 @@
 //! gRPC metadata: text values in HTTP/2 headers.
 //!
-//! If a value of a key is not printable ASCII, BuildKit percent-encodes all its values and sets `KEY-encoded`.
+//! If any value of a key is not printable ASCII, BuildKit percent-encodes all values of that key and sets `KEY-encoded`.
 
 use std::fmt::Write as _;
 
@@ -41,7 +41,7 @@ pub(crate) fn is_printable(byte: u8) -> bool {
     matches!(byte, b' '..=b'~')
 }
 
-/// Percent-encodes the bytes that `keep` rejects. It must reject all non-ASCII bytes.
+/// Percent-encodes the bytes that `keep` rejects. `keep` must reject all non-ASCII bytes.
 pub(crate) fn escape(text: &str, keep: impl Fn(u8) -> bool) -> String {
     let mut out = String::with_capacity(text.len());
     for byte in text.bytes() {

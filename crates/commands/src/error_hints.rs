@@ -1,4 +1,4 @@
-//! Hints that follow an error: the flag that set a rejected field, and how to fix the mistake.
+//! Hints that follow an error message. They name the flag that set a rejected field, and explain how to fix the mistake.
 //!
 //! Hints for the daemon's errors are chosen by error code. A command that rejects a value itself appends the hint directly.
 
@@ -17,7 +17,7 @@ pub(crate) const SECURITY_OPTION: &str =
 pub(crate) const SIZE: &str = "\nWrite a size such as 512m, with the unit b, k, m, g or t";
 pub(crate) const ULIMIT: &str = "\nFor example: nofile=1024:4096. See getrlimit(2) for the names";
 
-/// The flags of each field that is not named like its flag.
+/// Maps API fields to the flags that set them. It lists only the fields whose flags have a different name.
 const FLAGS: &[(&str, &[&str])] = &[
     ("Binds", &["--volume", "-v"]),
     ("CapabilityAdd", &["--cap-add"]),

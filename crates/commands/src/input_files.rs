@@ -8,7 +8,7 @@ use std::{
 
 use crate::error::{CliError, Result, lower_os};
 
-/// The size limit of a file. It stops a device or disk image from being read to its end.
+/// The maximum size of an input file. It prevents reading a whole device or disk image by mistake.
 const LIMIT: u64 = 16 << 20;
 
 /// Reads a file, or standard input for `-`, and normalizes line endings to `\n`.
@@ -71,7 +71,7 @@ fn decode(bytes: &[u8]) -> Result<String, EncodingError> {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
         [0xef, 0xbb, 0xbf, rest @ ..] => utf8(rest)?,
-        // Detect UTF-16 without a byte order mark: other text has no zero in its first two bytes.
+        // Detect UTF-16 without a byte order mark. In other encodings, text has no zero in its first two bytes.
         [0, second, ..] if *second != 0 => utf16(bytes, u16::from_be_bytes)?,
         [first, 0, ..] if *first != 0 => utf16(bytes, u16::from_le_bytes)?,
         _ => utf8(bytes)?,
@@ -97,7 +97,7 @@ fn utf16(bytes: &[u8], unit: impl Fn([u8; 2]) -> u16) -> Result<String, Encoding
 }
 
 fn utf8(bytes: &[u8]) -> Result<String, EncodingError> {
-    // The rest of the line is not quoted, because it may contain a password.
+    // The error reports only the invalid byte and its line number, because the line may contain a password.
     std::str::from_utf8(bytes)
         .map(str::to_owned)
         .map_err(|error| {
@@ -108,7 +108,7 @@ fn utf8(bytes: &[u8]) -> Result<String, EncodingError> {
         })
 }
 
-/// Counted from 1.
+/// Returns the number of the line that follows the bytes `before`. Lines are counted from 1.
 fn line_of(before: &[u8]) -> usize {
     before.split(|b| *b == b'\n').count()
 }

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use shoal_api_types::client::{Client, ClientError, DataKind, Filters};
 
-/// The label with the stack's name, on all of its objects.
+/// The label that holds the stack's name. Every object of a stack has it.
 pub(crate) const NAMESPACE: &str = "com.docker.stack.namespace";
 
 /// How long to wait for the daemon before continuing without names.

@@ -1,10 +1,10 @@
 //! Finds the name that a misspelled word was meant to be.
 
-/// Finds the name that differs from `typed` only in case and by one or two typos. Short words allow only one typo.
+/// Finds the name that is closest to `typed`, ignoring case. It allows up to two typos, or one in a short word.
 pub(crate) fn nearest<'a>(typed: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let most = (typed.chars().count() / 2).min(2);
     let word = typed.to_lowercase();
-    // On a tie, prefer the name with the same letters.
+    // On a tie, prefer the name with the fewest letters that were not typed.
     let others = |name: &str| {
         name.chars()
             .filter(|letter| !word.contains(*letter))

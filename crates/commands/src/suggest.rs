@@ -1,4 +1,5 @@
-//! Adds names to errors: a similar name when an object was not found, and the names behind the IDs of its users.
+//! Adds names to error messages. It suggests a similar name for an object that was not found, and shows the names of the
+//! containers and nodes that an error mentions by ID.
 
 use shoal_api_types::{
     client::{Client, Filters},
@@ -49,7 +50,7 @@ async fn similar(api: &Client, missing: &ObjectRef) -> Option<String> {
     let same_kind = names::list(api, kind).await;
     let near = closest(kind, name, &same_kind);
     for (_, other, word) in MISTAKEN.iter().filter(|(asked, ..)| *asked == kind) {
-        // Containers are often called after their images.
+        // Prefer a similar container name to a matching image, because containers are often named after their images.
         if *other == Kind::Image && near.is_some() {
             continue;
         }
@@ -86,7 +87,7 @@ async fn users(api: &Client, error: &str) -> String {
     lines.concat()
 }
 
-/// Adds a local image with a name similar to `name` to the error of a pull.
+/// Extends the error of a failed pull by suggesting a local image whose name is similar to `name`.
 pub(crate) async fn with_images(api: &Client, name: &str, error: CliError) -> CliError {
     let known = names::list(api, Kind::Image).await;
     match closest(Kind::Image, name, &known) {
@@ -95,7 +96,7 @@ pub(crate) async fn with_images(api: &Client, name: &str, error: CliError) -> Cl
     }
 }
 
-/// Returns `name` with the prefix of a stack or Compose project, or else the most similar known name.
+/// Returns the known name that equals `name` with a stack or Compose project prefix, or else the most similar known name.
 fn closest<'a>(kind: Kind, name: &str, known: &'a [String]) -> Option<&'a str> {
     let mut known = known.iter().map(String::as_str);
     let in_stack = format!("_{name}");
@@ -108,7 +109,7 @@ fn closest<'a>(kind: Kind, name: &str, known: &'a [String]) -> Option<&'a str> {
         };
         return known.clone().find(tagged).or_else(|| nearest(name, known));
     }
-    // The stack's file may have been typed instead of its name.
+    // The user may have typed the name of the stack's file instead of the stack's name.
     let stem = name
         .strip_suffix(".yml")
         .or_else(|| name.strip_suffix(".yaml"));

@@ -12,12 +12,13 @@ pub(crate) const CLUSTER_PORT: u16 = 2377;
 pub(crate) const DEFAULT_LISTEN: SocketAddr =
     SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), CLUSTER_PORT);
 
-/// Documentation addresses (RFC 5737 and 3849) for looking up the default route. Nothing is sent to them.
+/// Addresses that are reserved for documentation (RFC 5737 and 3849), used to look up the default route. Nothing is sent to
+/// them.
 const REMOTE_HOSTS: [&str; 2] = ["192.0.2.1:9", "[2001:db8::1]:9"];
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum AddressError {
-    /// Docker's message, to which its client adds a hint.
+    /// This message must match Docker's, because Docker's client recognizes it and adds a hint.
     #[error("could not find the system's IP address")]
     None,
     #[error(
@@ -51,8 +52,8 @@ pub(crate) enum AddressError {
     Unspecified { flag: &'static str, text: String },
 }
 
-/// Resolves the value of `flag`: an address or an interface, with an optional port. An empty value selects the source
-/// address of the route to one of `toward`, or of the default route.
+/// Resolves the value of `flag`, which is an address or an interface with an optional port. If the value is empty, this returns
+/// the source address for reaching one of the hosts in `toward`, or else that of the default route.
 pub(crate) fn resolve<'a>(
     flag: &'static str,
     text: &str,
@@ -150,7 +151,7 @@ fn split<'a>(
     }
 }
 
-/// Returns the source address toward other hosts, or else the machine's only address.
+/// Returns the source address that the machine uses to reach other hosts, or else its only address.
 fn default_address<'a>(toward: impl IntoIterator<Item = &'a str>) -> Result<IpAddr, AddressError> {
     let source = |target: &str| {
         let target: SocketAddr = target.parse().ok()?;
@@ -185,7 +186,8 @@ pub(crate) fn list(interfaces: &[(String, IpAddr)]) -> String {
     all.collect::<Vec<_>>().join(", ")
 }
 
-/// Whether `ip` is in the uplink range of RFC 6598, or is an IPv6 address that `shoal_network` derives from that range.
+/// Whether `ip` is in the RFC 6598 range that is used for uplinks (the links between the host and its networks), or is an IPv6
+/// address that `shoal_network` derives from that range.
 fn is_uplink(ip: IpAddr) -> bool {
     let v4 = match ip {
         IpAddr::V4(ip) => ip,
@@ -217,7 +219,7 @@ pub(crate) fn interfaces() -> Vec<(String, IpAddr)> {
     usable
 }
 
-/// Whether this is the name of an uplink of any daemon.
+/// Whether `name` is an uplink interface of this or any other Shoal daemon.
 fn is_uplink_interface(name: &str) -> bool {
     let slot = name
         .get(1 + INSTANCE_LEN..)

@@ -1,8 +1,8 @@
 //! Resolves the addresses that a node advertises, and checks that the machine has them.
 //!
-//! The cluster port may be behind NAT, but overlay traffic may not: nodes identify each other's tunnels by source address.
-//! So a non-local address is accepted only if it is public, or if `--data-path-addr` names a local one. Any other is
-//! probably a typo, which would produce a `Ready` node whose tasks are unreachable.
+//! The cluster port may be behind NAT. Overlay traffic must not be, because nodes identify each other's tunnels by source
+//! address. An address that the machine does not have is therefore accepted only if it is public, or if `--data-path-addr`
+//! names a local address. Any other address is probably a typo, which would produce a `Ready` node whose tasks are unreachable.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 
@@ -13,7 +13,7 @@ const DATA_PATH: &str = "--data-path-addr";
 /// The address flags of `swarm init` and `swarm join`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Addresses {
-    /// `--listen-addr`. `None` with `--local`.
+    /// The value of `--listen-addr`, or `None` if the daemon runs with `--local`.
     pub(crate) listen: Option<SocketAddr>,
     /// `--advertise-addr`: an address, an interface, or empty.
     pub(crate) advertise: String,
@@ -22,7 +22,8 @@ pub(crate) struct Addresses {
 }
 
 impl Addresses {
-    /// Returns the advertised address and the data path address. The routes to `toward` select the defaults.
+    /// Returns the advertised address and the data path address. Their defaults are chosen from the routes to the hosts in
+    /// `toward`.
     pub(crate) fn resolve<'a>(
         &self,
         toward: impl IntoIterator<Item = &'a str> + Clone,

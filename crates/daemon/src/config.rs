@@ -29,14 +29,14 @@ pub struct Config {
     /// The name of the default seccomp profile, for `info`.
     pub seccomp_profile: String,
     pub networks: NetworkDefaults,
-    /// `None` selects a pool automatically.
+    /// The address range for the links between the host and its networks. If it is `None`, a range is selected automatically.
     pub uplink_pool: Option<Ipv4Net>,
     /// Below this share of free disk space, the daemon removes build cache and unused task images. 0 disables that.
     pub min_free_percent: u8,
     pub logging: LogConfig,
     /// The commit that the program was built from, for `version`.
     pub commit: &'static str,
-    /// Logged when the configuration is applied, such as for settings that have no effect.
+    /// Warnings to log when the configuration is applied, for example about settings that have no effect.
     pub warnings: Vec<String>,
 }
 

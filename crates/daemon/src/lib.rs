@@ -73,9 +73,9 @@ pub use self::{
     logging::LogConfig,
 };
 
-/// How long a graceful shutdown may take. After that the daemon exits as if it were killed, which also loses no data.
+/// The timeout for a graceful shutdown. After it, the daemon exits abruptly, which does not lose data either.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the exit then waits for blocking work, such as file removal.
+/// How long the daemon waits after the shutdown for blocking work, such as file removal.
 const BLOCKING_WORK_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Runs a daemon on the calling thread until SIGTERM or SIGINT. `reload` is called after each SIGHUP.
@@ -98,8 +98,8 @@ pub fn run(config: Config, reload: Reload) -> Result<()> {
     result
 }
 
-/// Removes everything that the daemon of these directories created. Returns the directories that remain, with the names of
-/// the foreign files in them.
+/// Removes everything that the daemon with these directories created. Returns the directories that remain, each with the names
+/// of the files that the daemon did not create.
 pub fn purge(data_root: &Path, exec_root: &Path) -> Result<Vec<(PathBuf, Vec<String>)>> {
     let runtime = tokio::runtime::Runtime::new().context("failed to start the async runtime")?;
     runtime.block_on(purge::purge(data_root, exec_root).boxed_local())
@@ -127,7 +127,8 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
     if config.null_runtime {
         dirs.check_null_runtime()?;
     }
-    // The data address must be known before the agent's first pass, or that pass would remove the tunnels to other nodes.
+    // Determine the data path address before the agent first reconciles. Without the address, the agent would remove the
+    // tunnels to other nodes.
     let membership = dirs.record()?;
     let cluster = membership.filter(|membership| membership.listen.is_some());
     let description = NodeDescription {
@@ -136,7 +137,7 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
     };
     let socket = addresses.iter().find_map(Address::socket);
     let agent = start_agent(&dirs, &config, description.clone(), socket).await?;
-    // A supervisor of an earlier release creates its files with wider modes.
+    // Restrict the permissions again, because a supervisor from an earlier release creates its files with wider permissions.
     directories::restrict(&dirs.data, &dirs.exec, &public)?;
     let open = listeners.iter().filter_map(Bound::warning).collect();
     let info = tokio::sync::watch::Sender::new(machine::read(&dirs, &config, &description, open));
@@ -144,7 +145,7 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
     let for_managers: Arc<OnceLock<api::Api>> = Arc::default();
     let serving = for_managers.clone();
     let serve_api: Serve = Arc::new(move |stream| {
-        // A caller that arrives before the API exists retries.
+        // If the API does not exist yet, the connection is dropped and the caller retries.
         if let Some(api) = serving.get() {
             tokio::spawn(api::serve_stream(api.clone(), stream));
         }
@@ -163,7 +164,7 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
         info!(address = %listener, "listening for API requests");
         serving.spawn(listener.serve(api.clone(), stop.clone()));
     }
-    // Updates containers that mount an earlier daemon's socket. This is rare, so the start does not wait for it.
+    // Update the containers that still mount an earlier daemon's socket. This is rarely needed, so it runs in the background.
     let containers = node.agent().engine().clone();
     tokio::spawn(async move { containers.renew_socket().await });
 
@@ -209,7 +210,7 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
         engine.end(endings).await;
     }
     node.agent().engine().close_log_drivers();
-    // After a storage error, only a restart can tell which writes reached the disk.
+    // After a storage error, the daemon must restart to find out which writes reached the disk.
     match failure {
         Some(reason) => bail!("failed to store the swarm's state on this manager: {reason}"),
         None => Ok(()),
@@ -222,7 +223,7 @@ async fn start_agent(
     mut description: NodeDescription,
     socket: Option<PathBuf>,
 ) -> Result<Agent> {
-    // Select the pool first, because a new data root is recognised by its missing directories.
+    // Select the uplink pool before creating any directory, because missing directories show that the data root is new.
     let uplink_pool = uplinks::select(dirs, config)?;
     let images = ImageStore::open(ImageConfig {
         registry: config.registries.clone(),
@@ -245,8 +246,8 @@ async fn start_agent(
     {
         (resolver.servers, || Ok(resolver::read()?.servers))
     } else {
-        // With configured DNS servers, the reader always fails. The agent then keeps those servers instead of following
-        // resolv.conf.
+        // If DNS servers are configured, use a resolv.conf reader that always fails, so that the agent keeps the configured
+        // servers.
         (configured, || Err(io::ErrorKind::Unsupported.into()))
     };
     let datapath = Datapath::open(network_config(dirs, uplink_pool, servers))

@@ -155,7 +155,7 @@ fn remove_stale_socket(path: &Path) -> Result<()> {
         return Ok(());
     };
     let shown = path.display();
-    // The installer's link at Docker's socket path may be replaced.
+    // The installer links Docker's socket path to Shoal's default socket. That link is safe to replace.
     if fs::read_link(path).is_ok_and(|target| target == Path::new(DEFAULT_SOCKET)) {
         return fs::remove_file(path).with_context(|| format!("failed to remove the link {shown}"));
     }
@@ -214,7 +214,7 @@ impl Bound {
         }
     }
 
-    /// Docker's warning for `info` about an unencrypted TCP socket.
+    /// Returns Docker's warning about an unencrypted TCP socket, which `info` shows.
     pub(crate) fn warning(&self) -> Option<String> {
         let Self::Tcp(_, address) = self else {
             return None;

@@ -45,8 +45,8 @@ fn filter(config: &LogConfig) -> Result<EnvFilter> {
         "fatal" => "error",
         level => level,
     };
-    // Libraries log details only when the variable names them. openraft warns several times a second for as long as another
-    // manager is unreachable.
+    // Limit the logs of libraries unless `SHOAL_LOG` overrides the filter. openraft is limited to errors, because it warns
+    // several times a second while another manager is unreachable.
     let ours = format!("{level},openraft=error,hyper=warn,h2=warn,rustls=warn,reqwest=warn");
     let directives = std::env::var(LOG_VARIABLE).unwrap_or(ours);
     EnvFilter::try_new(&directives)

@@ -37,7 +37,7 @@ pub(crate) async fn purge(data: &Path, exec: &Path) -> Result<Vec<(PathBuf, Vec<
         errors.push(format!("{error:#}"));
     }
     let config = network_config(&dirs, uplinks::legacy(&dirs.instance), Vec::new());
-    // Removal finds everything by name, whatever the pool is.
+    // The uplink pool in `config` does not matter, because removal finds everything by name.
     for error in Datapath::remove_all(config).await {
         errors.push(error_chain(&error));
     }
@@ -92,7 +92,7 @@ async fn remove_containers(dirs: &Directories) -> Result<()> {
     if !failed.is_empty() {
         bail!("{}", failed.join("; "));
     }
-    // Mounted volumes hold foreign data, so they are unmounted before any directory is removed.
+    // Unmount volumes before removing any directory, because their data does not belong to the daemon.
     for target in runtime.mounts_below(&dirs.data.join("volumes")).await? {
         let unmounted = runtime.unmount(target.clone()).await;
         unmounted.with_context(|| format!("failed to unmount {}", target.display()))?;

@@ -23,7 +23,7 @@ pub(crate) struct MemberRecord {
     /// The advertised address or interface. If empty, it is chosen from the routing table.
     #[serde(default)]
     pub(crate) advertise: String,
-    /// The address or interface for container traffic. If empty, it follows `advertise`.
+    /// The address or interface for container traffic. If it is empty, `advertise` is used.
     #[serde(default)]
     pub(crate) data_path: String,
     /// The last known addresses of the managers.

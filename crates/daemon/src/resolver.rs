@@ -31,7 +31,7 @@ pub(crate) fn parse(text: &str) -> Resolver {
                     .servers
                     .extend(address.map(|address| SocketAddr::new(address, 53)));
             }
-            // The last one wins.
+            // The last `search` or `domain` line takes precedence.
             Some("search" | "domain") => resolver.search = words.map(str::to_owned).collect(),
             _ => {}
         }

@@ -51,7 +51,7 @@ pub(crate) async fn task_logs(
 ) -> Result<LogRecords> {
     let nothing = || Ok(Box::pin(stream::empty()) as LogRecords);
     let state = manager.control().local_state();
-    // A local task gets here only if it has no container, and so no logs.
+    // A task on this node reaches this point only if it has no container, in which case it has no logs.
     if state
         .task(&task)
         .is_some_and(|task| task.node == Some(here))
@@ -69,7 +69,7 @@ pub(crate) async fn task_logs(
         }
     };
     let (to_agent, from_agent) = session::open::<LogFrame, LogFrame, _>(stream);
-    // The sending half stays open, because the agent stops streaming when it closes.
+    // Keep the sending half open, because the agent stops streaming when that half closes.
     let halves = Some((to_agent, from_agent));
     Ok(Box::pin(stream::unfold(halves, move |halves| async move {
         let (to_agent, mut from_agent) = halves?;

@@ -18,8 +18,8 @@ use tracing::{debug, warn};
 
 use super::{config::Config, directories::Directories};
 
-/// The third octets of the /20 pools in 169.254.0.0/16 (RFC 3927). Cloud metadata services and node-local resolvers use the
-/// blocks that are left out.
+/// The third octets of the candidate /20 pools in 169.254.0.0/16 (RFC 3927). The other blocks are avoided because cloud
+/// metadata services and node-local resolvers use them.
 const LINK_LOCAL: [u8; 10] = [64, 80, 96, 112, 128, 144, 176, 192, 208, 224];
 
 /// The number of /16 pools in 100.64.0.0/10 (RFC 6598), which releases up to 0.2.0 use.
@@ -35,7 +35,7 @@ struct Host {
     blocked: Vec<Ipv4Net>,
 }
 
-/// Returns the configured pool, or else the automatic pool, which is stored so that it survives a reboot. Must be called before the
+/// Returns the configured pool, or else selects one and saves it so that it survives a reboot. This must be called before the
 /// daemon creates its directories.
 pub(crate) fn select(dirs: &Directories, config: &Config) -> Result<Ipv4Net> {
     let is_new = !dirs.data.join("agent").exists();
@@ -52,7 +52,7 @@ pub(crate) fn select(dirs: &Directories, config: &Config) -> Result<Ipv4Net> {
     let stored = fs::read_to_string(&path)
         .ok()
         .and_then(|text| text.parse().ok());
-    // Firewall rules of an upgraded host may name the old range.
+    // An upgraded host keeps the range of the earlier release, because its firewall rules may refer to that range.
     let previous = stored.or_else(|| (!is_new).then(|| legacy(&dirs.instance)));
     let pool = choose(&dirs.instance, previous, &host, claim);
     if let Some(previous) =
@@ -62,7 +62,7 @@ pub(crate) fn select(dirs: &Directories, config: &Config) -> Result<Ipv4Net> {
     }
     if stored != Some(pool) {
         match store(&path, pool) {
-            // An existing node must start on a full disk, because its API is needed to free space.
+            // An existing node must be able to start on a full disk, because its API is needed to free space.
             Err(error) if !is_new => warn!(%error, "failed to save the uplink pool"),
             result => result.with_context(|| format!("failed to write {}", path.display()))?,
         }
@@ -70,7 +70,8 @@ pub(crate) fn select(dirs: &Directories, config: &Config) -> Result<Ipv4Net> {
     Ok(pool)
 }
 
-/// Flushes the record: without it, the node would look like an upgraded one after a power cut.
+/// Saves the pool and flushes it to disk. If a power cut lost the file, the node would be mistaken for one that was upgraded
+/// from an earlier release.
 fn store(path: &Path, pool: Ipv4Net) -> io::Result<()> {
     fs::write(path, pool.to_string())?;
     let mut ancestors = path.ancestors().take(3);
@@ -113,7 +114,8 @@ fn claim(pool: Ipv4Net) -> bool {
     socket.is_ok_and(|socket| CLAIM.set(socket).is_ok())
 }
 
-/// Keeps the pool that is in use unless the firewall drops it. Otherwise returns the first free one, starting with `previous`.
+/// Keeps the pool that is in use unless the firewall drops its traffic. Otherwise it returns the first free pool, trying
+/// `previous` first.
 fn choose(
     instance: &str,
     previous: Option<Ipv4Net>,

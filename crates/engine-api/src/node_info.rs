@@ -8,7 +8,7 @@ use shoal_types::spec::GenericResource;
 /// The machine and the settings of its daemon.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeInfo {
-    /// Identifies the data root.
+    /// An ID that identifies the daemon's data root.
     pub id: String,
     pub hostname: String,
     pub kernel_version: String,
@@ -35,7 +35,8 @@ pub struct NodeInfo {
     pub default_runtime: String,
     /// Other OCI runtimes that containers may name, with their programs.
     pub runtimes: BTreeMap<String, String>,
-    /// Hosts and networks such as `10.0.0.0/8` whose registries need no certificate, in addition to loopback.
+    /// The registries that need no valid certificate, as hosts or as networks such as `10.0.0.0/8`. Loopback addresses are
+    /// always included.
     pub insecure_registries: Vec<String>,
     /// Base URLs that are tried before Docker Hub.
     pub registry_mirrors: Vec<String>,
@@ -43,7 +44,7 @@ pub struct NodeInfo {
     pub proxies: [String; 3],
     /// The configured pools for local networks.
     pub address_pools: Vec<AddressPool>,
-    /// The default profile: a path, `unconfined`, or `builtin` if empty.
+    /// The default seccomp profile: a path, `unconfined` or `builtin`. An empty string means `builtin`.
     pub seccomp_profile: String,
     pub no_new_privileges: bool,
     /// Containers share the host's cgroup namespace by default.

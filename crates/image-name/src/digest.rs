@@ -16,7 +16,7 @@ const SHORT_HEX: usize = 12;
 pub enum ParseDigestError {
     #[error("invalid digest {0:?}: expected \"sha256:\" and 64 characters of 0-9 and a-f")]
     Malformed(String),
-    /// OCI registers sha512 too; no registry is known to serve it.
+    /// The algorithm is not sha256. OCI also defines sha512, but no registry is known to use it.
     #[error("unsupported digest algorithm in {0:?}: only sha256 can be verified")]
     Algorithm(String),
 }
@@ -93,7 +93,7 @@ impl fmt::Debug for Digest {
     }
 }
 
-/// The id of an image: the digest of its configuration document, byte for byte.
+/// The ID of an image, which is the digest of the exact bytes of its configuration document.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ImageId(pub Digest);

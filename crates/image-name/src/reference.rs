@@ -48,7 +48,7 @@ pub struct Reference {
 }
 
 impl Reference {
-    /// Parses and normalises; adds no tag.
+    /// Parses and normalises a reference. It does not add a default tag.
     pub fn parse(text: &str) -> Result<Self, ParseReferenceError> {
         let (rest, digest) = match text.split_once('@') {
             Some((rest, digest)) => (
@@ -57,7 +57,7 @@ impl Reference {
             ),
             None => (text, None),
         };
-        // A colon after the last slash starts a tag; one before it belongs to the domain's port.
+        // A colon after the last slash starts a tag. A colon before that slash starts the domain's port.
         let after_slash = rest.rfind('/').map_or(0, |at| at + 1);
         let (name, tag) = match rest[after_slash..].find(':') {
             Some(colon) => {
@@ -212,7 +212,7 @@ pub fn familiar_key(key: &str) -> String {
 
 fn split_domain(name: &str) -> (String, String) {
     let (domain, path) = match name.split_once('/') {
-        // Docker's rule: the first component is a domain if it could not be a path component.
+        // As in Docker, the first component is a domain if it is `localhost`, or contains a dot, a colon or an uppercase letter.
         Some((first, rest))
             if first.contains(['.', ':'])
                 || first == "localhost"
@@ -266,7 +266,7 @@ fn is_path(path: &str) -> bool {
     path.split('/').all(is_path_component)
 }
 
-/// `[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*`
+/// Whether `component` matches `[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*`.
 fn is_path_component(component: &str) -> bool {
     let word = |b: u8| b.is_ascii_digit() || b.is_ascii_lowercase();
     let bytes = component.as_bytes();

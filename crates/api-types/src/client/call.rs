@@ -64,12 +64,12 @@ impl Client {
     /// Starts a call whose response body is read and discarded. Each segment of the path is escaped.
     pub(super) fn call(&self, method: Method, segments: &[&str]) -> Call<()> {
         let resource = segments.first().copied().unwrap_or_default();
-        // Only some resources allow a slash in a name. For the others, it would select another route instead of reporting a
-        // missing object.
+        // Only the names of containers and images may contain a slash. In any other name the slash is escaped, because it would
+        // otherwise select a different route instead of reporting a missing object.
         let has_slashes = matches!(resource, "containers" | "distribution" | "images");
         let mut path = String::new();
         for segment in segments {
-            // `inspect` shows container names with a leading slash.
+            // Accept a container name with a leading slash, because `inspect` shows names that way.
             let name = segment.strip_prefix('/');
             let name = name.filter(|name| resource == "containers" && !name.is_empty());
             path.push('/');
@@ -98,7 +98,7 @@ type Body = UnsyncBoxBody<Bytes, io::Error>;
 #[must_use = "a call is only sent when it is awaited"]
 pub struct Call<T> {
     request: Request,
-    /// A function pointer, so that each decoder is compiled once, in this crate.
+    /// Decodes the response. This is a function pointer so that each decoder is compiled only once, in this crate.
     read: fn(Response) -> BoxFuture<'static, Result<T>>,
 }
 
@@ -202,7 +202,7 @@ struct Request {
     client: Client,
     method: Method,
     path: String,
-    /// With an empty name, the path of an object would address the whole collection.
+    /// Whether a path segment is empty. If an object's name is empty, its path would address the whole collection.
     has_empty_segment: bool,
     query: String,
     body: Body,
@@ -223,7 +223,7 @@ impl Request {
         format!("/v{API_VERSION}{}{}", self.path, self.query)
     }
 
-    /// Boxes [`Self::send`], which would otherwise be compiled into every caller.
+    /// Boxes the future of [`Self::send`], so that its code is not compiled into every caller.
     fn start(self) -> BoxFuture<'static, Result<Response>> {
         self.send().boxed()
     }

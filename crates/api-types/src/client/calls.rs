@@ -113,7 +113,7 @@ impl Client {
 
 /// Services and tasks.
 impl Client {
-    /// With `status`, each service includes its task counts.
+    /// Lists services. If `status` is true, each service includes its task counts.
     pub fn services(&self, filters: &Filters, status: bool) -> Call<Vec<wire::Service>> {
         self.get(&["services"])
             .filters(filters)
@@ -121,7 +121,7 @@ impl Client {
             .decode()
     }
 
-    /// With `defaults`, unset fields have their default values.
+    /// Inspects a service. If `defaults` is true, unset fields are filled with their default values.
     pub fn service(&self, service: &str, defaults: bool) -> Call<wire::Service> {
         self.get(&["services", service])
             .flag("insertDefaults", defaults)
@@ -341,14 +341,14 @@ impl Client {
             .lines()
     }
 
-    /// `source` is a URL, or `-` for an archive that is attached with [`Call::tar`].
+    /// Imports an image from `source`, which is a URL, or `-` for an archive that is attached with [`Call::tar`].
     pub fn import_image(&self, source: &str) -> Call<JsonStream<wire::Progress>> {
         self.post(&["images", "create"])
             .query("fromSrc", source)
             .lines()
     }
 
-    /// Attach the archive with [`Call::tar`].
+    /// Loads images from an archive. Attach the archive with [`Call::tar`].
     pub fn load_images(&self) -> Call<JsonStream<wire::Progress>> {
         self.post(&["images", "load"]).lines()
     }

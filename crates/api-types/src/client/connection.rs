@@ -56,7 +56,7 @@ impl AsyncWrite for Connection {
     }
 }
 
-/// Returns `done` if the error only indicates that the peer has closed the connection.
+/// Returns `Ok(done)` if the error only means that the peer has closed the connection.
 fn closed<T>(error: io::Error, done: T) -> io::Result<T> {
     match error.kind() {
         io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset => Ok(done),
@@ -109,7 +109,7 @@ pub type HijackedWriter = WriteHalf<TokioIo<Upgraded>>;
 
 pub(super) async fn connect_tcp(address: &str) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(address).await?;
-    // Requests are small, and each one waits for its response.
+    // Disable Nagle's algorithm, because requests are small and the client waits for each response.
     stream.set_nodelay(true)?;
     Ok(stream)
 }

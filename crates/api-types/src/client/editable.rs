@@ -1,4 +1,4 @@
-//! Read-modify-write of an object without losing the fields that this client does not know.
+//! Updates an object without losing the fields that this client does not know.
 
 use std::ops::{Deref, DerefMut};
 
@@ -9,8 +9,8 @@ use crate::wire::json::{self, ReadError};
 
 /// A service, node or swarm that was fetched for an update. Modify its `spec`, then pass it to the client's update method.
 ///
-/// The update sends the spec as it was received, with only the modifications applied. A newer daemon or dockerd therefore gets
-/// all of its unknown fields back.
+/// The update sends the spec as it was received, with only the modifications applied. This preserves the fields that a newer
+/// daemon or dockerd sent and that this client does not know.
 #[derive(Debug, Clone)]
 pub struct Editable<T> {
     object: T,
@@ -71,7 +71,7 @@ fn merge(received: &Value, before: &Value, after: &Value) -> Value {
             }
             merged.into()
         }
-        // An item keeps its unknown fields when it moves, but not when it is replaced.
+        // An array item keeps its unknown fields if it only moved. A modified item loses them.
         (Value::Array(received), Value::Array(before), Value::Array(after)) => {
             let mut unused: Vec<_> = before.iter().zip(received).collect();
             let item = |new| match unused.iter().position(|(old, _)| *old == new) {

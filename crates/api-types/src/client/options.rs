@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-/// The filters of a request. An object must match one value of every key.
+/// The filters of a request. For every key, an object must match at least one of the values.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Filters(BTreeMap<String, BTreeSet<String>>);
 
@@ -52,7 +52,8 @@ pub struct LogOptions {
     pub follow: bool,
     /// Prefixes each line with its time.
     pub timestamps: bool,
-    /// Prefixes each line with `key=value,key=value `. For services and tasks, these include the node, service and task IDs.
+    /// Prefixes each line with its attributes, as `key=value,key=value `. For services and tasks, the attributes include the
+    /// node, service and task IDs.
     pub details: bool,
     /// A Unix time with an optional fraction, or empty for no limit.
     pub since: String,
@@ -71,7 +72,7 @@ pub struct EventOptions {
     pub until: String,
 }
 
-/// Secrets and configs have the same calls and types.
+/// Selects secrets or configs, which share the same calls and types.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DataKind {
     Secret,

@@ -120,7 +120,7 @@ impl<T> Stream for JsonStream<T> {
     }
 }
 
-/// The logs of a container, task or service. Output of a terminal has no frames and is returned as standard output.
+/// The logs of a container, task or service. Terminal output is not split into frames, and is returned as standard output.
 #[derive(Debug)]
 pub struct LogFrames {
     bytes: ByteStream,
@@ -173,7 +173,7 @@ impl Stream for LogFrames {
     }
 }
 
-/// A wait that the daemon has registered, so it cannot miss the container's exit.
+/// A pending wait for a container to exit. The daemon has already registered the wait, so the exit cannot be missed.
 #[derive(Debug)]
 pub struct PendingExit(pub(super) Response);
 

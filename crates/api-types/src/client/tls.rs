@@ -16,7 +16,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use super::connection::connect_tcp;
 
-/// PEM files. Without a client certificate, the client does not authenticate itself.
+/// The PEM files for a TLS connection. Without a client certificate, the client does not authenticate itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsFiles {
     /// The CA that signed the daemon's certificate.
@@ -26,7 +26,7 @@ pub struct TlsFiles {
 }
 
 impl TlsFiles {
-    /// `ca.pem`, `cert.pem` and `key.pem` of a directory.
+    /// Uses the files `ca.pem`, `cert.pem` and `key.pem` in `directory`.
     pub fn in_directory(directory: &Path) -> Self {
         Self {
             ca: directory.join("ca.pem"),

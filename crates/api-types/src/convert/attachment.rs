@@ -18,7 +18,7 @@ pub trait Resolve {
     }
 }
 
-/// The endpoint options that dockerd itself interprets, each with the feature that it requires. All other options of a service
+/// The endpoint options that dockerd itself interprets, each with a hint for the user. All other endpoint options of a service
 /// are ignored.
 const READ_BY_DOCKER: [(&str, &str); 2] = [
     (

@@ -1,15 +1,15 @@
 //! The difference between a service spec as the client sent it and as the API would show it.
 //!
-//! The stored spec does not distinguish an omitted option from one set to its default. Declarative clients compare the
-//! spec that they read with the one that they sent, and update the service if the two differ. So the difference is stored
-//! in an extension field, and applied whenever the spec is shown.
+//! The stored spec does not distinguish an omitted option from one set to its default. Declarative clients compare the spec
+//! that they read with the one that they sent, and update the service if the two differ. To avoid such updates, the difference
+//! is stored in an extension field and applied whenever the spec is shown.
 
 use serde_json::{Map, Value};
 use shoal_types::spec::ServiceSpec;
 
 use crate::wire;
 
-/// Fields that Docker shows even if the client omitted them. Its CLI cannot show a service without `Placement`.
+/// Fields that Docker shows even if the client omitted them. Docker's CLI cannot display a service that lacks `Placement`.
 const ALWAYS_SHOWN: &[&str] = &[
     "Condition",
     "FailureAction",
@@ -36,7 +36,7 @@ pub(super) fn compute(shown: wire::ServiceSpec, mut sent: wire::ServiceSpec) -> 
     if !task.networks.is_empty() {
         sent.networks.clear();
     }
-    // A failed rollback always pauses, and is shown that way.
+    // A failed rollback always pauses, so its failure action is shown as `pause` even if the client sent `rollback`.
     let rollback = sent.rollback_config.as_mut();
     if let Some(rollback) = rollback.filter(|config| config.failure_action == "rollback") {
         "pause".clone_into(&mut rollback.failure_action);

@@ -105,7 +105,8 @@ fn privileges(privileges: wire::Privileges) -> Result<Privileges> {
     let windows = "credential specs are for Windows containers";
     let credentials = privileges.credential_spec.unwrap_or_default();
     only_empty(&credentials, &field("CredentialSpec"), windows)?;
-    // `SELinuxContext` is kept for inspect and has no effect, as with a dockerd without `--selinux-enabled`.
+    // `SELinuxContext` is stored only so that `inspect` can show it. It has no effect, as in a dockerd that runs without
+    // `--selinux-enabled`.
     let seccomp = privileges.seccomp.unwrap_or_default();
     if !seccomp.profile.is_empty() && seccomp.mode != "custom" {
         return Err(SpecError::invalid(

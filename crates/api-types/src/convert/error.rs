@@ -4,7 +4,8 @@ use shoal_types::spec::LogDriverError;
 
 use crate::wire::ErrorCode;
 
-/// Why a spec was refused. The message is Docker's if Docker has one, followed by the field.
+/// The reason why a spec was refused. The message uses Docker's wording if Docker has the same error, and ends with the path of
+/// the field.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SpecError {
     #[error("{}", with_field(message, field))]
@@ -35,7 +36,7 @@ impl SpecError {
         }
     }
 
-    /// Sets a specific code on an invalid value.
+    /// Replaces the error code if this error reports an invalid value. Other errors are returned unchanged.
     #[must_use]
     pub fn with_code(mut self, specific: ErrorCode) -> Self {
         if let Self::Invalid { code, .. } = &mut self {
@@ -62,7 +63,7 @@ impl SpecError {
         field
     }
 
-    /// Reports a log driver or option that does not exist, or a bad value of an option.
+    /// Creates the error for an unknown log driver, an unknown log option or an invalid option value.
     pub fn log_driver(field: impl Into<String>, error: &LogDriverError) -> Self {
         let invalid = Self::invalid(field, error.to_string());
         match error {

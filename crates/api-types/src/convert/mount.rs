@@ -11,7 +11,7 @@ use super::{
 };
 use crate::wire;
 
-/// `base` is the path of the field that contains the mount.
+/// Converts a mount. `base` is the path of the field that contains the mount.
 pub fn mount(base: &str, mut mount: wire::Mount) -> Result<Mount> {
     if mount.kind.is_empty() {
         // An empty type means `bind`, which is the zero value of SwarmKit's enum.
@@ -29,7 +29,7 @@ pub fn mount(base: &str, mut mount: wire::Mount) -> Result<Mount> {
         };
         return Err(SpecError::invalid(field("Target"), message));
     }
-    // "default", "consistent", "cached" and "delegated" all mean the same on Linux, as in Docker.
+    // The mount's consistency is ignored, as in Docker, because all of its values mean the same on Linux.
     let foreign = |given: bool, name: &str| {
         if given {
             let message = format!("must not be set for a mount of type {:?}", mount.kind);
@@ -89,7 +89,7 @@ fn bind(source: String, options: wire::BindOptions, base: &str) -> Result<MountK
             message,
         ));
     }
-    // Read-only binds are always recursive, so `ReadOnlyForceRecursive` needs no field.
+    // Read-only bind mounts are always recursive, so `ReadOnlyForceRecursive` does not need to be stored.
     only_empty(
         &options.read_only_non_recursive,
         &field("BindOptions.ReadOnlyNonRecursive"),

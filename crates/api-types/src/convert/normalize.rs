@@ -24,8 +24,7 @@ impl Resolve for NoNetworks {
 
 /// Normalizes a spec, so that equivalent specs are equal. Networks, secrets and configs are left unchanged.
 ///
-/// Fails if every cluster would reject the spec. Returns `None` if it needs a feature that this
-/// build lacks.
+/// Fails if every cluster would reject the spec. Returns `None` if the spec needs a feature that this version of Shoal lacks.
 pub fn kept_spec(spec: &wire::ServiceSpec) -> Result<Option<wire::ServiceSpec>, SpecError> {
     let mut spec = spec.clone();
     let networks = take(&mut spec.task_template.networks);

@@ -28,7 +28,7 @@ use crate::wire;
 const MIN_NANO_CPUS: i64 = 1_000_000;
 const MIN_MEMORY_BYTES: i64 = 4 << 20;
 
-/// An empty name stays empty: the caller chooses one.
+/// Converts a service spec. An empty name stays empty, so that the caller can choose one.
 pub fn service_spec(
     spec: wire::ServiceSpec,
     registry_auth: Option<String>,
@@ -169,7 +169,7 @@ fn swap(bytes: Option<i64>, swappiness: Option<i64>, limits: &Resources) -> Resu
         let message = format!("invalid amount of swap {less}: Must be -1 (unlimited) or more");
         return Err(SpecError::invalid(FIELD, message));
     }
-    // Docker's -1 means the kernel's default.
+    // In Docker, -1 selects the kernel's default.
     let swappiness = swappiness.filter(|swappiness| *swappiness != -1);
     let number = |value| match u8::try_from(value) {
         Ok(value @ 0..=100) => Ok(value),
@@ -208,7 +208,7 @@ fn limits(limit: &wire::Limit) -> Result<Resources> {
     Ok(Resources {
         nano_cpus: nano_cpus(limit.nano_cpus, FIELD)?,
         memory_bytes: memory(limit.memory_bytes, FIELD)?,
-        // Docker's -1 also means no limit.
+        // In Docker, both 0 and -1 mean that there is no limit.
         pids: u64::try_from(limit.pids).unwrap_or(0),
         generic: Vec::new(),
     })
@@ -402,7 +402,7 @@ fn endpoint_spec(spec: wire::EndpointSpec) -> Result<EndpointSpec> {
                 "EndpointSpec: port published with ingress mode can't be used with dnsrr mode",
             ));
         }
-        // A duplicate port is an error, unless the number is assigned automatically.
+        // A published port may appear only once. Port 0 may repeat, because it requests an automatically assigned port.
         if port.published != 0 && !taken.insert((port.protocol, port.published)) {
             return Err(SpecError::invalid(
                 field,

@@ -17,8 +17,8 @@ use super::{
 };
 use crate::wire;
 
-/// `prefix` returns the prefix length of a network, which Docker appends to virtual IPs. With `defaults`, omitted fields are
-/// shown with their effective values.
+/// Converts a stored service. `prefix` returns the prefix length of a network, which Docker appends to virtual IPs. If
+/// `defaults` is true, omitted fields are shown with their effective values.
 pub fn service(
     service: &Service,
     defaults: bool,
@@ -267,7 +267,7 @@ fn restart_policy(policy: &RestartPolicy, defaults: bool) -> Option<wire::Restar
     })
 }
 
-/// Always present, even if empty, because the docker CLI relies on it.
+/// Converts the placement. It is included even if it is empty, because the docker CLI relies on it.
 fn placement(placement: &shoal_types::spec::Placement) -> wire::Placement {
     wire::Placement {
         constraints: placement.constraints.clone(),
@@ -314,7 +314,7 @@ fn container_spec(spec: &ContainerSpec, defaults: bool) -> wire::ContainerSpec {
             .filter(|grace| defaults || *grace != 10_000_000_000),
         healthcheck: spec.health.as_ref().map(health_check),
         hosts: spec.hosts.clone(),
-        // Docker writes it even if it is empty.
+        // Docker includes `DNSConfig` even if it is empty.
         dns_config: Some(wire::DnsConfig {
             nameservers: spec.dns.nameservers.clone(),
             search: spec.dns.search.clone(),

@@ -16,7 +16,7 @@ pub const CERTIFICATE_LIFE: Duration = Duration::from_hours(90 * 24);
 /// snapshot.
 const SNAPSHOT_INTERVAL: u64 = 10_000;
 
-/// Docker's default.
+/// Docker's default for the number of log entries that are kept for slow followers.
 const SLOW_FOLLOWERS: u64 = 500;
 
 pub fn swarm_spec(cluster: &Cluster) -> wire::SwarmSpec {
@@ -52,7 +52,7 @@ pub fn snapshots(raft: &wire::Raft) -> SnapshotSettings {
     }
 }
 
-/// SwarmKit's prefix (`manager/encryption`).
+/// The prefix of an unlock key, as in SwarmKit (`manager/encryption`).
 const UNLOCK_KEY: &str = "SWMKEY-1-";
 
 pub fn unlock_key(key: &UnlockKey) -> String {

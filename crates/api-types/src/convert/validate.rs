@@ -129,7 +129,8 @@ fn runnable(spec: &ContainerSpec) -> Result<()> {
     Ok(())
 }
 
-/// A NUL byte would truncate a string for the kernel, and a line break would add a line to `/etc/hosts` or `/etc/passwd`.
+/// Refuses unsafe characters in strings. The kernel would truncate a string at a NUL byte, and a line break would add a line to
+/// `/etc/hosts` or `/etc/passwd`.
 fn texts(spec: &ContainerSpec) -> Result<()> {
     let one = |text: &String| vec![text.clone()];
     let mounts = spec.mounts.iter();
@@ -267,7 +268,7 @@ fn is_namespaced(key: &str) -> bool {
             || kernel.iter().any(|start| key.starts_with(start)))
 }
 
-/// A volume name may contain templates. An empty name means an anonymous volume.
+/// Whether `name` is a valid volume name. It may contain templates, and an empty name means an anonymous volume.
 fn is_volume(name: &str) -> bool {
     let mut bytes = name.bytes();
     name.is_empty()

@@ -10,7 +10,7 @@ thread_local! {
 /// Labels and options.
 pub type Map = BTreeMap<String, String>;
 
-/// Go's `omitempty`.
+/// Whether Go's `omitempty` would omit this value.
 pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     !KEEPS_EMPTY.get() && *value == T::default()
 }

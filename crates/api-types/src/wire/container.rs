@@ -9,7 +9,7 @@ use super::{
     time::Time,
 };
 
-/// The same structure as an image's own config.
+/// A container's config, which has the same structure as an image's config.
 pub type ContainerConfig = ImageConfig;
 
 object! {
@@ -89,7 +89,7 @@ object! {
         path: String = "Path";
         args: Vec<String> = "Args";
         state: ContainerState = "State";
-        /// Id of the image; its name is in `config`.
+        /// The ID of the image. The image's name is in `config`.
         image: String = "Image";
         resolv_conf_path: String = "ResolvConfPath";
         hostname_path: String = "HostnamePath";

@@ -1,14 +1,14 @@
 //! The fixed phrases in Docker's error messages.
 //!
-//! Docker's clients match these phrases, so they are part of its protocol: the daemon writes them as dockerd does, and
-//! the commands read them from either daemon. Everything else is decided by [`ErrorCode`](super::ErrorCode).
+//! Docker's clients match these phrases, so they are part of the protocol. The daemon writes them as dockerd does, and Shoal's
+//! commands recognize them from either daemon. All other errors are identified by their [`ErrorCode`](super::ErrorCode).
 
 const RPC_CODE: &str = "rpc error: code = ";
 const RPC_DESCRIPTION: &str = " desc = ";
 const START_PREFIX: &str = "unable to start container process: ";
 const START_SUFFIX: &str = ": unknown";
 
-/// Formats a manager's error as dockerd passes on the gRPC errors of SwarmKit.
+/// Formats a manager's error in the way that dockerd formats SwarmKit's gRPC errors.
 pub fn rpc_error(grpc_code: &str, reason: &str) -> String {
     format!("{RPC_CODE}{grpc_code}{RPC_DESCRIPTION}{reason}")
 }
@@ -24,7 +24,7 @@ pub fn start_error(reason: &str) -> String {
     )
 }
 
-/// Removes the wrappers of [`rpc_error`] and [`start_error`], and runc's mention of its configuration file.
+/// Removes the text that [`rpc_error`] and [`start_error`] add to a message, and runc's mention of its configuration file.
 pub fn reason(message: &str) -> String {
     let rpc = message.strip_prefix(RPC_CODE);
     let rpc = rpc.and_then(|rest| rest.split_once(RPC_DESCRIPTION));
@@ -36,12 +36,12 @@ pub fn reason(message: &str) -> String {
     .replace(" set in config.json", "")
 }
 
-/// Whether `message` reports a missing image. For daemons that send no error code.
+/// Whether `message` reports a missing image. Use this for daemons that send no error code.
 pub fn is_missing_image(message: &str) -> bool {
     message.starts_with("No such image")
 }
 
-/// Whether `message` reports an update of an outdated version. For daemons that send no error code.
+/// Whether `message` reports that an update was based on an outdated version. Use this for daemons that send no error code.
 pub fn is_out_of_sequence(message: &str) -> bool {
     message.contains("update out of sequence")
 }

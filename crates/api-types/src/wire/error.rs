@@ -21,7 +21,7 @@ pub struct ErrorBody {
     pub object: Option<ObjectRef>,
 }
 
-/// An object, as the request named it.
+/// The kind of an object, and the name or ID that the request used for it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObjectRef {
     /// `container`, `service`, …
@@ -60,13 +60,13 @@ pub enum ErrorCode {
     OutOfSequence,
     RateLimited,
 
-    /// A code of a newer release.
+    /// A code that this release does not know, sent by a newer one.
     #[serde(other)]
     Unknown,
 }
 
 impl From<StatusCode> for ErrorCode {
-    /// The general code, for an error that has no specific one.
+    /// Returns the general code for an HTTP status. It is used for errors that have no specific code.
     fn from(status: StatusCode) -> Self {
         match status {
             StatusCode::UNAUTHORIZED => Self::Unauthorized,

@@ -4,7 +4,7 @@ use super::common::{Map, object};
 
 object! {
     Event {
-        /// Before API 1.52, for containers and images only; the same as `action`.
+        /// The same as `action`. It is sent only before API 1.52, and only for containers and images.
         status: String = "status" omitempty;
         id: String = "id" omitempty;
         /// The image.

@@ -3,7 +3,7 @@
 use super::{common::object, time::Time};
 
 object! {
-    /// In the header `X-Docker-Container-Path-Stat`.
+    /// Information about a file, sent in the `X-Docker-Container-Path-Stat` header.
     PathStat {
         name: String = "name";
         size: i64 = "size";

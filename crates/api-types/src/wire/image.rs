@@ -19,7 +19,7 @@ object! {
         parent_id: String = "ParentId";
         repo_digests: Vec<String> = "RepoDigests";
         repo_tags: Vec<String> = "RepoTags";
-        /// -1: not computed.
+        /// The value is -1 if the size was not computed.
         shared_size: i64 = "SharedSize";
         size: i64 = "Size";
         /// The same as `size`, for clients of API versions before 1.44.
@@ -71,12 +71,12 @@ object! {
         on_build: Option<Vec<String>> = "OnBuild";
         labels: Option<Map> = "Labels";
         stop_signal: String = "StopSignal" omitempty;
-        /// Seconds; only containers have it.
+        /// The timeout in seconds. This field is set for containers, but not for images.
         stop_timeout: Option<i64> = "StopTimeout" omitempty;
         shell: Vec<String> = "Shell" omitempty;
     }
 
-    /// `{}`.
+    /// An empty JSON object, `{}`.
     Empty {}
 
     DriverData {
@@ -102,7 +102,7 @@ object! {
         tags: Option<Vec<String>> = "Tags";
     }
 
-    /// `POST /auth`.
+    /// The response to `POST /auth`.
     LoggedIn {
         status: String = "Status";
         identity_token: String = "IdentityToken";
@@ -197,7 +197,7 @@ object! {
 }
 
 impl Progress {
-    /// The last object of a stream that failed after the response headers were sent.
+    /// Creates the error object that ends a stream if the operation fails after the response headers were sent.
     pub fn failure(message: impl Into<String>) -> Self {
         let message = shoal_types::text::without_error_numbers(&message.into());
         Self {

@@ -8,7 +8,7 @@ use serde::{
 use serde_json::Value;
 pub use shoal_go_json::{Document, ReadError, from_value};
 
-/// Reads a body that holds at most one document.
+/// Deserializes a body that contains at most one JSON document.
 pub fn from_slice<T: DeserializeOwned>(body: &[u8]) -> Result<T, ReadError> {
     document(body)?.read()
 }
@@ -21,7 +21,7 @@ pub fn document(body: &[u8]) -> Result<Document, ReadError> {
     Document::parse(body)
 }
 
-/// Returns a body with its nulls and keys as they were sent.
+/// Parses a body, and preserves its nulls and keys as they were sent.
 pub fn parse(body: &[u8]) -> Result<Value, ReadError> {
     Ok(document(body)?.to_value())
 }
@@ -82,7 +82,7 @@ pub(super) fn null_if_empty<T: Serialize + Default + PartialEq, S: serde::Serial
     value.serialize(serializer)
 }
 
-/// A float as Go writes it: whole numbers without a fraction.
+/// Writes a float as Go does, which omits the fraction of a whole number.
 #[expect(
     clippy::trivially_copy_pass_by_ref,
     reason = "the signature is serde's"
@@ -100,7 +100,7 @@ pub(super) fn go_float<S: serde::Serializer>(
     }
 }
 
-/// Binary data as Go's `[]byte`: base64 with padding, `null` or absent when empty.
+/// Encodes binary data like Go's `[]byte`, as base64 with padding. Empty data is `null` or absent.
 pub(super) mod base64_bytes {
     use base64::{DecodeError, Engine, engine::general_purpose::STANDARD};
     use serde::{Deserialize, Deserializer, Serializer, de};

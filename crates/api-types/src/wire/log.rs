@@ -1,5 +1,5 @@
-//! Multiplexed output: a byte for the stream, three zero bytes, a big-endian length, then the payload
-//! (moby `api/pkg/stdcopy`).
+//! The format of multiplexed output (moby `api/pkg/stdcopy`). Each frame has one byte that identifies the stream, three zero
+//! bytes, a big-endian length, and then the payload.
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -20,7 +20,7 @@ pub struct LogFrame {
     pub payload: Bytes,
 }
 
-/// The bytes are not multiplexed output.
+/// The error returned when the bytes are not valid multiplexed output.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     #[error("unknown output stream {0}")]
@@ -33,7 +33,7 @@ pub enum FrameError {
 
 const HEADER: usize = 8;
 
-/// Writers split longer lines into several frames.
+/// The maximum size of a frame. Writers split longer lines into several frames.
 const MAX_FRAME: u32 = 16 << 20;
 
 impl LogStream {

@@ -1,12 +1,11 @@
 //! Docker's JSON, as Go's `api/types` write and read it.
 //!
-//! Every name is spelled out, because Docker mixes `ID`, `Id` and `IDs`. A field marked `omitempty`
-//! is left out when it is empty, as in Go; all others are always present. Reading goes through
-//! [`json::from_slice`], which accepts what Go accepts: keys in any case, `null` for any field,
-//! unknown fields.
+//! Every JSON name is spelled out, because Docker mixes `ID`, `Id` and `IDs`. A field marked `omitempty` is left out when it is
+//! empty, as in Go; all others are always present. Reading goes through [`json::from_slice`], which, like Go, accepts keys in
+//! any case, `null` for any field, and unknown fields.
 //!
-//! Numbers that Go has as `int64` are `i64` here, so that a negative one is answered with Docker's own
-//! message instead of a parse error. Durations are nanoseconds.
+//! Go's `int64` fields are `i64` here, so that a negative value is rejected with Docker's own message instead of a parse error.
+//! Durations are in nanoseconds.
 
 mod common;
 mod container;

@@ -27,12 +27,12 @@ object! {
         ingress: bool = "Ingress";
         config_from: ConfigReference = "ConfigFrom";
         config_only: bool = "ConfigOnly";
-        /// By container id; `null` in lists.
+        /// The containers, keyed by ID. This is `null` when networks are listed.
         containers: Option<BTreeMap<String, NetworkContainer>> = "Containers";
         options: Option<Map> = "Options";
         labels: Option<Map> = "Labels";
         peers: Vec<NetworkPeer> = "Peers" omitempty;
-        /// By name; only with `verbose=true`.
+        /// The services, keyed by name. They are included only with `verbose=true`.
         services: BTreeMap<String, NetworkServiceInfo> = "Services" omitempty;
     }
 
@@ -82,7 +82,7 @@ object! {
 
     NetworkCreate {
         name: String = "Name";
-        /// Before API 1.44; names are always unique here.
+        /// Sent by clients before API 1.44. It has no effect, because network names are always unique in Shoal.
         check_duplicate: bool = "CheckDuplicate" omitempty;
         driver: String = "Driver";
         scope: String = "Scope";

@@ -30,12 +30,12 @@ object! {
         mode: ServiceMode = "Mode";
         update_config: Option<UpdateConfig> = "UpdateConfig" omitempty;
         rollback_config: Option<UpdateConfig> = "RollbackConfig" omitempty;
-        /// Before API 1.25; the same as `TaskTemplate.Networks`.
+        /// The same as `TaskTemplate.Networks`. Clients used this field before API 1.25.
         networks: Vec<NetworkAttachmentConfig> = "Networks" omitempty;
         endpoint_spec: Option<EndpointSpec> = "EndpointSpec" omitempty;
     }
 
-    /// Exactly one is set; none means `Replicated` with one replica.
+    /// The mode of a service. At most one field is set. If none is set, the mode is `Replicated` with one replica.
     ServiceMode {
         replicated: Option<Replicated> = "Replicated" omitempty;
         global: Option<Global> = "Global" omitempty;
@@ -47,7 +47,7 @@ object! {
         replicas: Option<u64> = "Replicas" omitempty;
     }
 
-    /// `{}`.
+    /// The global mode, which has no options.
     Global {}
 
     ReplicatedJob {
@@ -137,7 +137,7 @@ object! {
 
     VirtualIp {
         network_id: String = "NetworkID" omitempty;
-        /// With the network's prefix length: `10.0.0.2/24`. Prometheus requires this form.
+        /// The address with the network's prefix length, such as `10.0.0.2/24`. Prometheus requires this form.
         addr: String = "Addr" omitempty;
     }
 
@@ -186,7 +186,7 @@ object! {
         generic_resources: Vec<GenericResource> = "GenericResources" omitempty;
     }
 
-    /// Exactly one is set.
+    /// A generic resource. Exactly one field is set.
     GenericResource {
         named: Option<NamedResource> = "NamedResourceSpec" omitempty;
         discrete: Option<DiscreteResource> = "DiscreteResourceSpec" omitempty;
@@ -239,7 +239,7 @@ object! {
         driver_opts: Map = "DriverOpts" omitempty;
     }
 
-    /// A driver by name, for logs, volumes and networks.
+    /// The name and options of a log, volume or network driver.
     DriverConfig {
         name: String = "Name" omitempty;
         options: Map = "Options" omitempty;
@@ -327,7 +327,7 @@ object! {
         options: Vec<String> = "Options" omitempty;
     }
 
-    /// A secret or config that is mounted as a file. Only the id and name of that kind are set.
+    /// A secret or config that is mounted as a file. Either the secret's ID and name are set, or the config's.
     FileReference {
         file: Option<File> = "File" omitempty;
         runtime: Option<serde_json::Value> = "Runtime" omitempty;

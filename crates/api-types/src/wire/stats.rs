@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{common::object, time::Time};
 
 object! {
-    /// `GET /containers/{id}/stats`, each second.
+    /// One sample of `GET /containers/{id}/stats`, which sends a sample every second.
     Stats {
         name: String = "name" omitempty;
         id: String = "id" omitempty;
@@ -21,7 +21,7 @@ object! {
         cpu_stats: CpuStats = "cpu_stats";
         precpu_stats: CpuStats = "precpu_stats";
         memory_stats: MemoryStats = "memory_stats";
-        /// By interface.
+        /// The statistics of each network interface, keyed by its name.
         networks: BTreeMap<String, NetworkStats> = "networks" omitempty;
     }
 

@@ -7,8 +7,8 @@ use super::{
     time::Time,
 };
 
-/// The text that stands in for the join tokens in local mode. Docker's client prints tokens unchanged, so this is the only way
-/// to show it an explanation.
+/// The text that replaces the join tokens in local mode. Docker's client prints tokens unchanged, so this is the only way to
+/// show its users an explanation.
 pub const NO_JOIN_TOKEN: &str =
     "<none: start the daemon without --local to let nodes join, see shoal swarm join-token worker>";
 
@@ -127,7 +127,7 @@ object! {
     DeployedService {
         /// `None` for a new service.
         id: Option<String> = "ID";
-        /// Refers to secrets and configs by name.
+        /// The service's spec, which refers to secrets and configs by name.
         spec: super::service::ServiceSpec = "Spec";
     }
 

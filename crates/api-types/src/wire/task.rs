@@ -16,7 +16,7 @@ object! {
         labels: Map = "Labels";
         spec: TaskSpec = "Spec";
         service_id: String = "ServiceID" omitempty;
-        /// Starts at 1. It is 0, and omitted, for tasks of global services.
+        /// The slot number, starting at 1. For tasks of global services, it is 0 and omitted.
         slot: u64 = "Slot" omitempty;
         node_id: String = "NodeID" omitempty;
         status: TaskStatus = "Status";
@@ -53,7 +53,7 @@ object! {
         addresses: Vec<String> = "Addresses" omitempty;
     }
 
-    /// A network inside a task. Docker gives it a different shape than [`super::NetworkInspect`].
+    /// A network as it appears in a task. Docker uses different fields here than in [`super::NetworkInspect`].
     SwarmNetwork {
         id: String = "ID";
         version: Version = "Version";

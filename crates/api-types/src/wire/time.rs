@@ -8,7 +8,7 @@ use shoal_types::Timestamp;
 /// How Go writes a `time.Time` that was never set.
 const ZERO: &str = "0001-01-01T00:00:00Z";
 
-/// RFC 3339 with up to nine digits of fraction; `None` is Go's zero time, the year 1.
+/// A time in RFC 3339 format, with up to nine fractional digits. `None` is Go's zero time, which is in the year 1.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Time(pub Option<Timestamp>);
 
@@ -27,7 +27,7 @@ impl Time {
 }
 
 impl From<Timestamp> for Time {
-    /// The epoch stands for "never" in stored objects.
+    /// Converts the epoch to the zero time, because stored objects use the epoch to mean "never".
     fn from(at: Timestamp) -> Self {
         Self(Some(at).filter(|at| *at != Timestamp::EPOCH))
     }

@@ -5,8 +5,8 @@ use serde_json::Value;
 
 use super::common::KEEPS_EMPTY;
 
-/// Adds the omitted fields to `document`, the inspect response for an object below `/PATH`. Returns `None` if it is not such
-/// an object.
+/// Adds the omitted fields to the inspect response `document`. `path` names the kind of object, such as `containers`. Returns
+/// `None` if the document is not an object of that kind.
 pub fn whole(path: &str, document: &str) -> Option<Value> {
     let typed = match path {
         "containers" => typed::<super::container::ContainerInspect>,

@@ -1,4 +1,4 @@
-//! Parse errors, in BuildKit's wording where it has one.
+//! Dockerfile parse errors. They use BuildKit's wording if BuildKit has the same error.
 
 use std::fmt;
 
@@ -44,10 +44,10 @@ impl std::error::Error for ParseError {}
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum InstructionError {
-    /// The name, and a hint.
+    /// An unknown instruction, with its name and a hint.
     #[error("unknown instruction: {0}{1}")]
     Unknown(String, String),
-    /// The instruction, and the rule for its arguments.
+    /// Invalid arguments, with the instruction's name and the rule that the arguments break.
     #[error("{0} {1}")]
     Arguments(String, &'static str),
     #[error(
@@ -57,7 +57,7 @@ pub(crate) enum InstructionError {
     #[error("Syntax error - can't find = in {0:?}. Must be of the form: name=value")]
     MissingEquals(String),
 
-    /// The name, and a hint.
+    /// An unknown flag, with its name and a hint.
     #[error("unknown flag: --{0}{1}")]
     UnknownFlag(String, String),
     #[error("expecting boolean value for flag --{0}, not: {1}")]
@@ -86,7 +86,7 @@ pub(crate) enum InstructionError {
 
     #[error("Chaining ONBUILD via `ONBUILD ONBUILD` isn't allowed")]
     ChainedTrigger,
-    /// The trigger's own parse error.
+    /// The instruction after `ONBUILD` failed to parse.
     #[error("{0}")]
     Trigger(String),
 

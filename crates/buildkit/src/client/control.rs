@@ -25,7 +25,7 @@ impl Builder {
         self.0.unary(protocol::SOLVE, request).await
     }
 
-    /// Returns the progress of a build as `StatusResponse`s, which end with the build.
+    /// Returns the progress of a build as a stream of `StatusResponse` messages. The stream ends when the build ends.
     pub async fn status(&self, reference: &str) -> Result<Messages, Status> {
         let reference = reference.to_owned();
         self.0

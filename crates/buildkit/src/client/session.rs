@@ -1,5 +1,5 @@
-//! Serves a session (moby/buildkit:session): the directories, secrets, logins, SSH agents and archives that a build can request
-//! from its client, and the receiver of its output.
+//! Serves a session (moby/buildkit:session). Through the session, a build requests directories, secrets, logins, SSH agents and
+//! archives from its client, and sends its output to the client.
 
 use std::{collections::HashMap, io, path::PathBuf, sync::Arc};
 
@@ -28,7 +28,8 @@ pub type Receiver = Box<dyn FnOnce(UnixStream) -> BoxFuture<'static, io::Result<
 /// The part of a directory that a build requests.
 #[derive(Debug, Default)]
 pub struct Selection {
-    /// Paths and patterns, including their descendants and link targets. Empty selects everything.
+    /// The requested paths and patterns. Each one also selects its descendants and link targets. An empty list selects
+    /// everything.
     pub paths: Vec<String>,
     /// The lines of a `.dockerignore`.
     pub ignored: Vec<String>,
@@ -48,7 +49,7 @@ pub struct Session {
     pub secrets: HashMap<String, Vec<u8>>,
     /// The sockets of SSH agents, by the ID that a Dockerfile uses.
     pub agents: HashMap<String, PathBuf>,
-    /// Each archive can be read once.
+    /// The archives that the build can request. Each can be read only once.
     pub archives: Mutex<HashMap<String, UnixStream>>,
     pub output: Mutex<Option<Receiver>>,
 }
@@ -58,7 +59,7 @@ impl Session {
     pub async fn serve(self, transport: impl Transport) {
         let session = Arc::new(self);
         let handler = move |request| session.clone().handle(request);
-        // If the connection breaks, the build fails with an error that names the missing input.
+        // Ignore connection errors, because the build then fails with its own error that names the missing input.
         let _ = grpc::serve(transport, METADATA_MAX, handler).await;
     }
 
@@ -79,7 +80,7 @@ impl Session {
                 let open = open.ok_or_else(|| Status::not_found(format!("no directory {name}")))?;
                 let files = open(&name, selection).map_err(Status::not_found)?;
                 let (call, response) = Call::accept(messages);
-                // An error is sent to the daemon, and fails the build.
+                // If the transfer fails, the error is sent to the daemon, which fails the build.
                 tokio::spawn(directory::send(call, files));
                 response
             }

@@ -15,15 +15,15 @@ use super::{
 use crate::grpc::Status;
 
 pub(super) struct BuildClient {
-    /// `None` if the context is uploaded or remote and the client opened no session.
+    /// The client's session. It is `None` if the client opened no session because the context is uploaded or remote.
     pub(super) session: Option<Arc<Session>>,
-    /// Other sessions, by the name of a directory that they provide to several builds.
+    /// Other sessions that provide a directory to several builds, keyed by the directory's name.
     pub(super) shared_sessions: HashMap<String, Arc<Session>>,
     pub(super) images: ImageStore,
     pub(super) progress: Arc<Progress>,
     /// The client's directory name for each named context.
     pub(super) named_contexts: HashMap<String, String>,
-    /// The context, if it is not a directory of the client.
+    /// The files of the context, if it was uploaded or downloaded instead of being read from a client directory.
     pub(super) remote: Option<Arc<Tree>>,
     /// The client provides the Dockerfile even if the context is remote.
     pub(super) has_local_dockerfile: bool,

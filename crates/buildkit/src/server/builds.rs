@@ -45,7 +45,7 @@ impl Drop for FinishOnDrop {
         build.contexts.lock().clear();
         build.results.lock().clear();
         build.progress.finish();
-        // A client may request the progress of a build that has finished.
+        // Keep the build for a while, because a client may request its progress after it has finished.
         tokio::spawn(async move {
             time::sleep(CALL_TIMEOUT).await;
             drop(build);
@@ -76,7 +76,7 @@ impl Build {
         self.results.lock().push(Arc::new(built));
     }
 
-    /// Returns the ID by which the client refers to the context.
+    /// Stores a fetched context, and returns the ID by which the client refers to it.
     pub(super) fn add_context(&self, files: Tree) -> String {
         let mut contexts = self.contexts.lock();
         contexts.push(Arc::new(files));
@@ -91,7 +91,7 @@ impl Build {
         self.gateway_result.send_replace(Some(result));
     }
 
-    /// Waits for the result of a client that drives the frontend itself.
+    /// Waits for the result from a client that calls the frontend itself, through the gateway API.
     pub(super) async fn gateway_result(&self) -> ReturnRequest {
         let mut result = self.gateway_result.subscribe();
         let found = result.wait_for(Option::is_some).await;
@@ -102,12 +102,12 @@ impl Build {
     }
 }
 
-/// Builds by the reference that their client chose. A build exists as long as a call holds it.
+/// The builds, keyed by the reference that their client chose. A build exists as long as a call holds it.
 #[derive(Clone, Default)]
 pub(super) struct Builds(Arc<Mutex<HashMap<String, Weak<Build>>>>);
 
 impl Builds {
-    /// Finds a result of any running build: one build can use another's result as a context.
+    /// Finds a result among all running builds, because one build can use another's result as a context.
     pub(super) fn result(&self, id: &str) -> Option<Arc<Built>> {
         let all: Vec<_> = self.0.lock().values().filter_map(Weak::upgrade).collect();
         all.iter().find_map(|build| {

@@ -44,7 +44,7 @@ pub(super) async fn prune(server: &Server, request: PruneRequest) -> Result<Resp
     )))
 }
 
-/// `min_age` is in nanoseconds; 0 matches any age.
+/// Parses the filters of a request. `min_age` is in nanoseconds, and 0 matches any age.
 fn parse_filter(filters: &[String], min_age: i64) -> Result<CacheFilter, Status> {
     let age = Some(Duration::from_nanos(unsigned(min_age))).filter(|age| !age.is_zero());
     let mut filter = CacheFilter {

@@ -17,12 +17,14 @@ use crate::messages::Stat;
 const TTL: Duration = Duration::from_mins(10);
 /// The maximum number of directories in the cache.
 const ENTRIES_MAX: usize = 16;
-/// The maximum number of files in the cache, at about 500 bytes of memory each. The newest
-/// directory may exceed it.
+/// The maximum number of files in the cache. Each file takes about 500 bytes of memory. The newest directory may exceed this
+/// limit.
 const FILES_MAX: usize = 50_000;
-/// Each transfer with changes adds a spool file. After this many, the client sends everything again and the old files are freed.
+/// The maximum number of spool files for one directory. Each transfer with changes adds one. At the limit, the client sends
+/// everything again and the old files are freed.
 const GENERATIONS_MAX: u32 = 16;
-/// A file modified less than this many nanoseconds before it was listed may change again within the same timestamp.
+/// The minimum age of a file, in nanoseconds, for its timestamp to be trusted. A newer file could change again without getting
+/// a new timestamp.
 const MIN_AGE: u128 = 2_000_000_000;
 const SECOND: i64 = 1_000_000_000;
 
@@ -35,7 +37,7 @@ pub(super) struct CachedContext {
     generation: u32,
 }
 
-/// A hash of a file's path and metadata, with a key that clients do not know.
+/// A hash of a file's path and metadata. The hash key is secret from clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Stamp(u64);
 
@@ -48,7 +50,8 @@ impl Stamp {
             .unwrap_or_default()
             .as_nanos();
         let age = now.saturating_sub(u128::try_from(stat.modified).unwrap_or(u128::MAX));
-        // Do not trust a whole-second timestamp, because archives and tools set the same one for every version of a file.
+        // Do not trust a timestamp without fractional seconds, because archives and tools may set the same timestamp on every
+        // version of a file.
         let is_certain = stat.version != 0 || stat.modified % SECOND != 0 && age > MIN_AGE;
         let metadata = (
             &stat.path,
@@ -90,10 +93,10 @@ impl CachedContext {
     }
 }
 
-/// Oldest first.
+/// The cached directories with their keys, oldest first.
 type Entries = Vec<(String, Arc<CachedContext>)>;
 
-/// Directories by a key that identifies the client, the directory and the selected paths.
+/// The cached directories. Each key identifies the client, the directory and the selected paths.
 #[derive(Clone, Default)]
 pub(super) struct ContextCache(Arc<Mutex<Entries>>);
 
@@ -108,7 +111,7 @@ impl ContextCache {
         let mut all = self.0.lock();
         let previous = all.iter().position(|(other, _)| *other == name);
         if let Some(previous) = previous.map(|at| all.remove(at)) {
-            // Freeing many files is slow, and the build need not wait for it.
+            // Drop the old entry on another thread, because freeing many files is slow and the build need not wait for it.
             tokio::task::spawn_blocking(move || drop(previous));
         }
         all.push((name, cached.clone()));

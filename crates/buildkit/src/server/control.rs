@@ -18,7 +18,8 @@ use crate::{
     },
 };
 
-/// The worker has no `snapshotter` label, so clients themselves reject features that need containerd's image store.
+/// Describes the builder's worker. The `snapshotter` label is omitted, so that clients themselves reject features that need
+/// containerd's image store.
 pub(super) async fn workers(server: &Server) -> ListWorkersResponse {
     let mut labels = HashMap::new();
     if let Ok(bridge) = server.engine.networks().bridge().await {
@@ -50,7 +51,7 @@ pub(super) fn info() -> InfoResponse {
 pub(super) async fn solve(server: &Server, request: SolveRequest) -> Result<SolveResponse, Status> {
     let build = server.builds.get(&request.reference);
     let request = Arc::new(request);
-    // Start the build even if the request will be rejected, because the `Status` call waits for it.
+    // Mark the build as started before validating the request, because the `Status` call waits for the start.
     let _finish = build.start(request.clone());
     check_supported(&request)?;
     let options = request

@@ -58,7 +58,7 @@ pub(super) async fn export(
     result: BuildResult,
 ) -> Result<SolveResponse, Status> {
     let mut response = SolveResponse::default();
-    // The result of a check, for clients that do not call the frontend themselves.
+    // Pass on the result of a Dockerfile check, for clients that do not call the frontend themselves.
     for (key, value) in result.metadata {
         if matches!(key.as_str(), "result.txt" | "result.statuscode") {
             let value = String::from_utf8_lossy(&value).into_owned();
@@ -74,7 +74,7 @@ pub(super) async fn export(
         progress.start(&warning).finish(Ok(()))?;
     }
     let id = result.reference.unwrap_or_default().id;
-    // A check or a query for capabilities has no image.
+    // A Dockerfile check or a query for capabilities produces no image.
     if id.is_empty() {
         return Ok(response);
     }
@@ -145,7 +145,7 @@ async fn send_tar(built: Arc<Built>, call: Call) -> Result<(), Status> {
     let sent = send::archive(call, reader).await;
     let packed = packing.await;
     let packed = packed.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
-    // If sending fails, packing fails too, so the first error is the cause.
+    // Report a send error first, because it also causes packing to fail.
     sent?;
     packed.map_err(failed("archive the built files"))
 }

@@ -34,7 +34,7 @@ use crate::{
 
 /// The scheme of an LLB source that refers to the result of a build.
 const RESULT: &str = "shoal-result://";
-/// The frontend capabilities to advertise. Without `return`, clients end a build by an older method and hang.
+/// The frontend capabilities to advertise. Without `return`, clients use an older method to end a build, and then hang.
 const FRONTEND_CAPABILITIES: [&str; 6] = [
     "readfile",
     "statfile",
@@ -117,7 +117,7 @@ pub(super) async fn solve(
     };
     let name = options.dockerfile;
     let (text, ignored) = load_dockerfile(&client, &name).await?;
-    // Apply the ignore file only now, because it may exclude itself and the Dockerfile.
+    // Apply the ignore file only after loading the Dockerfile, because it may exclude both itself and the Dockerfile.
     if needs_filter && let Some(files) = client.remote.take() {
         client.remote = Some(match Arc::try_unwrap(files) {
             Ok(files) => {
@@ -165,7 +165,7 @@ pub(super) async fn solve(
 
 /// Parses and checks the options, and resolves the contexts that are results of other builds.
 fn parse_options(server: &Server, request: &FrontendRequest) -> Result<Options, Status> {
-    // With `BUILDKIT_SYNTAX`, clients name the frontend's image instead.
+    // If `BUILDKIT_SYNTAX` is set, clients identify the frontend by its image instead of by its name.
     let image = request.options.get("source");
     if request.frontend != protocol::DOCKERFILE_FRONTEND
         && !image.is_some_and(|image| is_own_syntax(image))
@@ -193,7 +193,7 @@ fn parse_options(server: &Server, request: &FrontendRequest) -> Result<Options, 
     Ok(options)
 }
 
-/// Loads a context that is not a directory of the client. Also returns whether `.dockerignore` applies to it.
+/// Loads a context that is uploaded or remote. Also returns whether `.dockerignore` applies to it.
 async fn load_remote(
     server: &Server,
     build: &Build,

@@ -1,6 +1,7 @@
-//! The daemon's end of the protocol: `Control` for a build as a whole, and the `LLBBridge` gateway for its frontend.
+//! The daemon's end of the protocol. The `Control` service manages whole builds, and the `LLBBridge` gateway runs the frontend.
 //!
-//! There is no LLB solver. The only frontend is the one for Dockerfiles, and it calls [`shoal_build`] directly.
+//! Shoal has no solver for LLB, BuildKit's build graph format. The only frontend is the one for Dockerfiles, and it calls
+//! [`shoal_build`] directly.
 
 mod build_client;
 mod builds;

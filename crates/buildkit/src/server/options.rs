@@ -1,7 +1,7 @@
 //! Parses the options of BuildKit's Dockerfile frontend.
 //!
-//! Clients add options from release to release. BuildKit ignores unknown ones, and Shoal warns about them. Clients list the
-//! features that must not be ignored in `frontend.caps`.
+//! New client releases add options. BuildKit ignores unknown options, and Shoal warns about them. If a feature must not be
+//! ignored, the client lists it in `frontend.caps`.
 
 use std::collections::HashMap;
 
@@ -24,13 +24,13 @@ pub(super) struct Options {
     pub(super) request: Request,
     /// The name of the Dockerfile in its directory.
     pub(super) dockerfile: String,
-    /// The client's directory name for each named context that is a directory.
+    /// Maps each named context that is a directory to the client's name for that directory.
     pub(super) directories: HashMap<String, String>,
-    /// The client's input name for each named context that is the result of another build.
+    /// Maps each named context that is the result of another build to the client's name for that input.
     pub(super) inputs: HashMap<String, String>,
     /// Check the Dockerfile instead of building it.
     pub(super) is_lint: bool,
-    /// The IDs of other sessions, by the name of the directory that they provide.
+    /// The IDs of other sessions, keyed by the name of the directory that each provides.
     pub(super) sessions: HashMap<String, String>,
     /// The URL of a remote context, or empty.
     pub(super) remote: String,
@@ -83,7 +83,8 @@ impl Options {
                     parsed.inputs.insert(name, input.to_owned());
                     continue;
                 } else if is_subrequest && value.starts_with("target:") {
-                    // For a check, bake does not build the target; only the name is needed.
+                    // When `buildx bake` only checks a Dockerfile, it does not build the target, so only the context's name is
+                    // needed.
                     Context::Client
                 } else {
                     let context = Context::parse(value);
@@ -162,7 +163,7 @@ impl Options {
     }
 }
 
-/// Returns the images among the cache imports. Other cache types are treated as misses.
+/// Returns the images among the cache imports. Imports of other types are treated as cache misses.
 fn cache_images(json: &str) -> Vec<String> {
     let all: Vec<serde_json::Value> = serde_json::from_str(json).unwrap_or_default();
     let images = all.iter().filter(|cache| cache["Type"] == "registry");

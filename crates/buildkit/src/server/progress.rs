@@ -35,7 +35,7 @@ pub(super) struct Progress {
     /// The build's reference, which makes the digests of its steps unique.
     build: String,
     internal: AtomicU32,
-    /// The digest of the step that loaded the Dockerfile, and the Dockerfile.
+    /// The digest of the step that loaded the Dockerfile, together with the Dockerfile's source.
     definition: OnceLock<(String, SourceInfo)>,
 }
 
@@ -217,14 +217,16 @@ impl Progress {
         });
     }
 
-    /// Clients show a warning only with a step that has started, so it is attached to the step that loaded the Dockerfile.
+    /// Sends a warning. It is attached to the step that loaded the Dockerfile, because clients only show the warnings of steps
+    /// that have started.
     fn send_warning(&self, warning: VertexWarning) {
         let (vertex, source) = match self.definition.get() {
             Some((digest, source)) => (digest.clone(), Some(source.clone())),
             None => (self.digest("warning", 0), None),
         };
         self.send(StatusResponse {
-            // BuildKit's plain output prints a finished step again, with its warnings, only if the step has new output.
+            // Send an empty log entry. BuildKit's plain output reprints a finished step with its warnings only if the step has
+            // new output.
             logs: vec![VertexLog {
                 vertex: vertex.clone(),
                 timestamp: Some(Timestamp::now()),

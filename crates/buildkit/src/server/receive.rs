@@ -22,7 +22,7 @@ use crate::{
 const OPEN_MAX: usize = 256;
 /// Writes are batched up to this many bytes: waking the writer thread costs more than most writes.
 const BATCH: usize = 256 << 10;
-/// The bytes that a write counts towards a batch, in addition to its data.
+/// The fixed number of bytes that each write adds to the size of a batch, in addition to its data.
 const WRITE_OVERHEAD: usize = 1 << 10;
 /// The maximum number of batches queued for the writer.
 const QUEUE_LENGTH: usize = 4;
@@ -63,7 +63,7 @@ pub(super) async fn receive(
     drop(writes);
     let written = writing.await;
     let written = written.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
-    // If the writer has failed, its error is the cause of any other.
+    // Report the writer's error first, because it also causes the transfer to fail.
     let bundle = written
         .map_err(|error| Status::invalid(format!("failed to store the client's files: {error}")))?;
     Ok((Tree::bundle(bundle), listing?))
@@ -100,7 +100,7 @@ async fn transfer(
             sender.send(requests.freeze()).await.map_err(|_| gone())?;
         }
         if is_listed && open == 0 {
-            // If the writer has failed, it returns the cause.
+            // Ignore a send error. It means that the writer has failed, and the writer returns its own error.
             let _ = writes.send(batch).await;
             let finish = encode(&Packet::of(Packet::FINISH, 0));
             sender.send(finish).await.map_err(|_| gone())?;
@@ -164,7 +164,7 @@ async fn transfer(
         }
         bytes = 0;
         if writes.send(std::mem::take(&mut batch)).await.is_err() {
-            // The writer has failed, and returns the cause.
+            // The writer has failed, and will return its own error.
             return Ok(listing);
         }
     }

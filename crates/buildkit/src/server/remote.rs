@@ -1,4 +1,4 @@
-//! Lets a client read files of a remote context. buildx looks there for policies and `bake` files.
+//! Lets a client read the files of a remote context. buildx uses this to look for policies and `bake` files.
 
 use std::sync::Arc;
 
@@ -40,7 +40,8 @@ pub(super) async fn solve(
     })
 }
 
-/// Returns the URL of a graph that consists of a source, optionally a step that unpacks it, and the terminal operation.
+/// Returns the source URL of an LLB graph. The graph must consist of a source, an optional step that unpacks it, and the
+/// terminal operation.
 fn url_of(graph: &Definition) -> Option<String> {
     let ([first, _] | [first, _, _]) = &graph.operations[..] else {
         return None;

@@ -30,7 +30,7 @@ impl Directory for Files {
     fn list(&self, each: &mut dyn FnMut(Stat) -> io::Result<()>) -> io::Result<()> {
         let (tree, mut first) = (&self.0, HashMap::new());
         let children = |directory: &[u8]| -> io::Result<Vec<Vec<u8>>> {
-            // Reversed, because the stack pops the last name first.
+            // Push the names in reverse order, so that the stack pops them in sorted order.
             let names = tree.names(directory)?.into_iter().rev();
             let paths = names.map(|name| match directory {
                 b"" => name,

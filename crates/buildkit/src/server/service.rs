@@ -33,7 +33,8 @@ impl Server {
         }
     }
 
-    /// Makes a client's session available to builds until the client closes it. `headers` are those that opened the session.
+    /// Makes a client's session available to builds until the client closes it. `headers` are the headers of the request that
+    /// opened the session.
     pub async fn attach_session(self, headers: HeaderMap, transport: impl Transport) {
         let id = metadata::get(&headers, protocol::SESSION_ID);
         let shared_key = metadata::get(&headers, protocol::SHARED_KEY);
@@ -55,8 +56,8 @@ impl Server {
         let build = self.builds.get(&request.reference);
         let (server, progress) = (self.clone(), build.progress.clone());
         let solving = Box::pin(maybe_done(async move {
-            // The select is biased so that `solve` is polled at least once. Otherwise dropping it would not end the progress
-            // stream.
+            // The select is biased so that `solve` is polled at least once. If `solve` were dropped without being polled, the
+            // progress stream would never end.
             tokio::select! {
                 biased;
                 result = control::solve(&server, request) => result,
@@ -118,7 +119,7 @@ impl Server {
             protocol::GATEWAY_READ_FILE => {
                 respond(&remote::read(&build(), &messages.one().await?)?)
             }
-            // Results are built eagerly.
+            // There is nothing to evaluate, because each result is already built when it is returned.
             protocol::GATEWAY_EVALUATE => respond(&Empty {}),
             method => return Err(Status::unsupported(method)),
         })
@@ -131,7 +132,7 @@ impl Server {
         tokio::spawn(self.attach_session(headers, session));
         tokio::spawn(async move {
             let _ = messages.copy_to(&mut writer).await;
-            // Ends the session and thus the response, which the client waits for.
+            // Closing the writer ends the session. That ends the response, which the client is waiting for.
             let _ = writer.shutdown().await;
         });
         respond_stream(chunks(reader))

@@ -127,8 +127,8 @@ impl Session {
     }
 }
 
-/// Sends all data of `reader` as `BytesMessage`s, then ends the outgoing direction. Stops without
-/// an error if the peer stops reading, because its response reports the cause.
+/// Sends all data of `reader` as `BytesMessage`s, then ends the outgoing stream. If the peer stops reading, this stops without
+/// an error, because the peer's response reports the cause.
 pub(super) async fn send_all(
     reader: impl AsyncRead + Unpin,
     sender: mpsc::Sender<bytes::Bytes>,
@@ -175,7 +175,7 @@ impl Credentials for Session {
     fn forward_agent(&self, id: &str, program: UnixStream) -> BoxFuture<'static, ()> {
         let (channel, mut metadata) = (self.channel.clone(), HeaderMap::new());
         put(&mut metadata, protocol::AGENT_ID, &[id]);
-        // On any error the program sees its connection close.
+        // Errors are not reported. The program that uses the SSH agent only sees its connection close.
         async move {
             if let Ok(mut call) = channel.call(protocol::FORWARD_AGENT, metadata).await {
                 let (reader, writer) = program.into_split();

@@ -15,7 +15,7 @@ pub const UPLOAD_PREFIX: &str = "upload-request";
 /// build.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Contexts by build reference. `None` while the upload is in progress.
+/// The uploaded contexts, keyed by build reference. A value is `None` while its upload is in progress.
 type Contexts = HashMap<String, Option<Arc<Tree>>>;
 
 #[derive(Clone, Default)]
@@ -42,7 +42,7 @@ impl Uploads {
         Ok(())
     }
 
-    /// Waits for the context of a build and removes it.
+    /// Waits for the uploaded context of a build, then removes and returns it.
     pub(super) async fn take(&self, reference: &str) -> Result<Arc<Tree>, Status> {
         let missing = || Status::unknown("the client did not upload a build context");
         let mut all = self.0.subscribe();
@@ -60,7 +60,7 @@ impl Uploads {
     }
 }
 
-/// Removes an upload that was interrupted, or that no build took.
+/// Removes an upload that was interrupted, or that no build used.
 struct RemoveOnDrop(Uploads, String);
 
 impl Drop for RemoveOnDrop {

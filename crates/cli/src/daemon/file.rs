@@ -21,7 +21,7 @@ pub(super) fn keys(text: &str) -> Result<Map<String, Value>> {
     Ok(keys)
 }
 
-/// Returns one flag value for each item of `value`. An empty string or a zero yields none, as dockerd treats them as unset.
+/// Returns one flag value for each item of `value`. Empty strings and zeros are skipped, because dockerd treats them as unset.
 pub(super) fn flag_values(form: Form, value: &Value) -> Result<Vec<String>> {
     Ok(match (form, value) {
         (Form::Bool, Value::Bool(on)) => vec![on.to_string()],

@@ -70,7 +70,7 @@ pub(super) const SUPPORTED: &[(&str, &str, Form)] = &[
     ("uplink-pool", "uplink-pool", Form::Text),
 ];
 
-/// The flags whose keys a running daemon applies on SIGHUP.
+/// The flags whose settings a running daemon reloads from `daemon.json` on SIGHUP.
 pub(super) const RELOADABLE: &[&str] = &[
     "add-runtime",
     "debug",

@@ -20,14 +20,14 @@ use super::{
     keys::{RELOADABLE, SUPPORTED, UNSUPPORTED, Unsupported},
 };
 
-/// Values by the long name of their flag.
+/// The values of the flags, keyed by each flag's long name.
 type Values = BTreeMap<String, Vec<OsString>>;
 
 /// The flags that the command line of `shoal daemon` sets.
 #[derive(Debug, Clone)]
 pub(crate) struct DaemonFlags(Values);
 
-/// The settings from both sources.
+/// The settings from both the command line and the configuration file.
 #[derive(Debug)]
 pub(super) struct Merged {
     pub(super) args: DaemonArgs,
@@ -128,7 +128,7 @@ impl DaemonFlags {
             let flag = if let Some((_, flag, form)) = SUPPORTED.iter().find(|known| known.0 == key)
             {
                 let mut words = file::flag_values(*form, &value).with_context(|| key.clone())?;
-                // An empty list turns CDI off.
+                // An empty list of directories disables the Container Device Interface (CDI).
                 if words.is_empty() && key == "cdi-spec-dirs" {
                     words.push(String::new());
                 }
@@ -151,7 +151,7 @@ impl DaemonFlags {
                 conflicts.push(format!("{key} (--{flag})"));
             }
         }
-        // Both messages start as dockerd's do.
+        // The next two error messages begin with the same words as dockerd's.
         ensure!(
             unknown.is_empty(),
             "the following directives don't match any configuration option: {}",
@@ -168,8 +168,8 @@ impl DaemonFlags {
 }
 
 impl Merged {
-    /// Returns the settings of a running daemon after it has read `new`: a key that needs a restart keeps its value and is
-    /// named in a warning.
+    /// Returns the settings that apply after a running daemon reloads `new`. A setting that requires a restart keeps its old
+    /// value and causes a warning.
     pub(super) fn reloaded(&self, new: Self) -> Result<Self> {
         let Self {
             mut warnings,

@@ -42,7 +42,7 @@ pub(super) fn pool(text: &str) -> Result<Pool, BadValue> {
         return Ok(Pool::V6(base.to_owned()));
     }
     let base = subnet(base)?;
-    // dockerd uses a base that is smaller than one network as a single network.
+    // If the base range is smaller than the requested network size, use the whole range as one network, as dockerd does.
     let size = size.max(base.prefix());
     check_prefix(text, size)?;
     Ok(Pool::V4(AddressPool { base, size }))
@@ -95,7 +95,7 @@ pub(super) fn uplink_pool(text: &str) -> Result<Ipv4Net, BadValue> {
     Err(BadValue::new(message))
 }
 
-/// 0 means the default.
+/// Parses an MTU. A value of 0 selects the default.
 pub(super) fn mtu(text: &str) -> Result<u16, BadValue> {
     let mtu = text.parse().ok().filter(|mtu| *mtu == 0 || *mtu >= 68);
     mtu.ok_or_else(|| BadValue::new(format!("invalid MTU {text:?}: expected 68 to 65535")))

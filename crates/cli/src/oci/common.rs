@@ -12,7 +12,8 @@ pub(super) fn cli_error(error: BundleError) -> CliError {
     CliError::message(error.to_string())
 }
 
-/// Selects the receiver of the terminal: the `--console-socket`, or this process unless it detaches.
+/// Selects where to send the container's terminal: to the `--console-socket` if there is one, or else to this process unless it
+/// detaches.
 pub(super) fn console(socket: Option<PathBuf>, detach: bool) -> Console {
     match socket {
         Some(path) => Console::Socket(path),

@@ -66,7 +66,7 @@ fn relay(process: &SpawnedProcess, signals: &SignalFd) -> io::Result<u8> {
             forward(process, number, terminal);
         }
         if output && let Some(fd) = output_open {
-            // The last process that had the terminal open has closed it.
+            // The output ends when the last process that has the terminal open closes it.
             output_open = output_open.filter(|_| copy(fd, &mut io::stdout(), false));
         }
         if input && let Some(fd) = input_open {
@@ -90,7 +90,7 @@ fn forward(process: &SpawnedProcess, number: i32, terminal: Option<BorrowedFd<'_
         nix::libc::SIGCHLD => {}
         nix::libc::SIGWINCH if terminal.is_some() => terminal.into_iter().for_each(copy_size),
         _ => {
-            // The process may have just exited.
+            // Ignore errors, because the process may have just exited.
             let signal = shoal_runtime::signal(number);
             let _ = signal.map(|signal| pidfd_send_signal(&process.pidfd, signal));
         }

@@ -20,7 +20,7 @@ pub(super) fn write(file: &Path, format: LogFormat, level: &str, message: &str) 
         now.round(Unit::Second).unwrap_or(now),
     );
     let mut file = OpenOptions::new().create(true).append(true).open(file)?;
-    // A single write, because other processes append to the same file.
+    // Write the line in a single call, because other processes append to the same file.
     file.write_all(line.as_bytes())
 }
 

@@ -1,7 +1,7 @@
-//! `shoal oci`: a container runtime in place of runc or crun, without a daemon.
+//! `shoal oci`: a container runtime that can replace runc or crun, and needs no daemon.
 //!
-//! Arguments, output, logs and exit codes match runc's, because containerd and podman depend on them. The container
-//! operations are in `shoal_runtime::oci`.
+//! Arguments, output, logs and exit codes match runc's, because containerd and podman depend on them. The container operations
+//! are in `shoal_runtime::oci`.
 
 mod args;
 mod common;
@@ -49,11 +49,12 @@ pub(crate) fn expand_program_name(words: &mut Vec<OsString>) {
     }
 }
 
-/// Runs `shoal oci` with `words`. Returns `None` if they ask for help.
+/// Runs `shoal oci` with the arguments `words`. Returns `None` if they ask for help.
 ///
-/// This bypasses the complete command line, which takes longer to build than a container takes to start.
+/// This avoids building the parser for all commands, which takes longer than starting a container.
 pub(crate) fn run_directly(words: &[OsString]) -> Option<ExitCode> {
-    // Call this before parsing, because it may re-execute the program. `dispatch` calls it again and reports any failure.
+    // Call `protect_program` before parsing, because it may re-execute the program. `dispatch` calls it again and reports any
+    // failure.
     if words
         .iter()
         .any(|word| ["create", "run", "exec"].iter().any(|known| word == known))
@@ -177,7 +178,7 @@ fn dispatch(global: &Global, command: OciCommand) -> Result {
     }
 }
 
-/// Logs warnings. They go to standard error only without a log file, because the container shares that stream.
+/// Logs warnings. They go to standard error only if there is no log file, because the container shares that stream.
 fn warn(global: &Global, warnings: &[String]) {
     for warning in warnings {
         match &global.log {
@@ -224,7 +225,7 @@ fn run_container(global: &Global, containers: &Containers, args: &RunArgs) -> Re
     };
     if !args.keep {
         let removed = containers.delete(id, true);
-        // The container's result takes precedence over a failed removal.
+        // If both the container and its removal fail, report the container's error.
         ended?;
         return removed.map_err(cli_error);
     }

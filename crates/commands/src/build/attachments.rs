@@ -32,7 +32,7 @@ pub(super) struct LocalDirectories {
 }
 
 impl LocalDirectories {
-    /// Identifies these directories on this machine, so that the daemon can cache their files.
+    /// Returns a key that identifies these directories on this machine, so that the daemon can cache their files.
     pub(super) fn key(&self) -> String {
         let paths = self.on_disk.values().map(|path| path.canonicalize().ok());
         let paths: Vec<_> = paths.collect();
@@ -49,7 +49,7 @@ impl LocalDirectories {
             let root = root.ok_or_else(|| {
                 io::Error::other(format!("the build requested an unknown directory: {name}"))
             })?;
-            // Unlike other files of a context, the ignore file may be a link to outside the directory.
+            // Unlike other files in a context, the ignore file may be a link that points outside the directory.
             if selection.paths == [IGNORE_FILE] && selection.ignored.is_empty() {
                 let mut list = MemoryFiles::default();
                 list.read(IGNORE_FILE, &root.join(IGNORE_FILE))
@@ -82,7 +82,7 @@ pub(super) fn logins(config: Config) -> Logins {
     })
 }
 
-/// `--secret id=NAME[,src=FILE|,env=VARIABLE]`.
+/// Parses `--secret id=NAME[,src=FILE|,env=VARIABLE]`, and reads the secret.
 pub(super) fn secret(text: &str) -> Result<(String, Vec<u8>)> {
     let invalid = |problem: &str| CliError::Usage(format!("invalid secret {text:?}: {problem}"));
     let (mut id, mut file, mut variable, mut kind) = ("", "", "", "");
@@ -103,7 +103,7 @@ pub(super) fn secret(text: &str) -> Result<(String, Vec<u8>)> {
         (variable, file) = (file, "");
     }
     if file.is_empty() && variable.is_empty() {
-        // As in Docker: the variable of that name if it is set, otherwise the file.
+        // As in Docker, use the environment variable named `id` if it is set, and otherwise the file named `id`.
         if std::env::var_os(id).is_some() {
             variable = id;
         } else {
@@ -120,7 +120,7 @@ pub(super) fn secret(text: &str) -> Result<(String, Vec<u8>)> {
     Ok((id.to_owned(), data))
 }
 
-/// `--ssh default` or `--ssh NAME=SOCKET`.
+/// Parses `--ssh default` or `--ssh NAME=SOCKET`.
 pub(super) fn agent(text: &str) -> Result<(String, PathBuf)> {
     let (id, path) = text.split_once('=').unwrap_or((text, ""));
     let path = match path {
@@ -142,7 +142,8 @@ pub(super) fn agent(text: &str) -> Result<(String, PathBuf)> {
     Ok((id.to_owned(), path))
 }
 
-/// Parses `--build-context NAME=VALUE` into the name, the value for the daemon, and the local directory if it is one.
+/// Parses `--build-context NAME=VALUE`. Returns the name, the value to send to the daemon, and the path if the value is a local
+/// directory.
 pub(super) fn context(text: &str) -> Result<(String, String, Option<PathBuf>)> {
     let invalid = |problem: &str| {
         CliError::Usage(format!(

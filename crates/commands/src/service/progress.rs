@@ -50,7 +50,7 @@ pub(super) struct Progress {
     /// Whether `desired` can still grow, because the orchestrator has not considered every node yet.
     pub(super) may_grow: bool,
     pub(super) is_job: bool,
-    /// Why the first task that should be running is not.
+    /// The reason why a task that should be running is not running. Only the first such task is reported.
     pub(super) obstacle: Option<Obstacle>,
     /// The IDs of all tasks that failed, or that exited although they should keep running.
     pub(super) failures: Vec<String>,
@@ -74,7 +74,7 @@ impl Progress {
         self.given_up.len() as u64
     }
 
-    /// Counts one slot or node. `task` is its current task, and `others` are all of its tasks.
+    /// Adds one slot or node to the counts. `task` is its current task, and `others` are all of its tasks.
     fn count<'a>(&mut self, task: &Task, others: impl Iterator<Item = &'a Task>) {
         let error = task_error(&task.status.err);
         let last = if self.is_job { COMPLETE } else { RUNNING };
@@ -147,7 +147,7 @@ fn rank(state: &str) -> u64 {
         .map_or(0, |key| key as u64 + 1)
 }
 
-/// `tasks` are the tasks with the current spec, and `active` the nodes that are not down.
+/// Computes the progress. `tasks` are the tasks with the current spec, and `active` holds the nodes that are not down.
 pub(super) fn view(
     service: &Service,
     tasks: &[Task],
@@ -208,8 +208,9 @@ fn overall(running: u64, desired: u64, rollback: bool) -> Line {
     )
 }
 
-/// Returns a task's error, or its state and a progress bar, or `None` if it has ended. A replacement that is not running yet
-/// shows the error of the `failed` task before it, so that the reason for a crash loop stays visible.
+/// Returns a line with a task's error, or with its state and a progress bar. Returns `None` if the task has ended. If the task
+/// replaces the `failed` task and is not running yet, the line shows the earlier error, so that the reason for a crash loop
+/// stays visible.
 fn task_line(name: String, task: &Task, total: u64, failed: Option<&Task>) -> Option<Line> {
     let mut error = task.status.err.as_str();
     if error.is_empty() && state(task) < RUNNING {
@@ -287,7 +288,7 @@ fn global(tasks: &[Task], active: &BTreeSet<String>, rollback: bool) -> Progress
         if active.contains(node) {
             view.count(task, of_node(node));
         } else if desired_state(task) <= RUNNING {
-            // Count the node, because it may come back.
+            // The node is down, but it still counts because it may come back.
             view.desired += 1;
         }
     }

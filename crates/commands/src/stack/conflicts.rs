@@ -1,4 +1,4 @@
-//! Detects changes that a deployment cannot make, before it changes anything.
+//! Detects, before a deployment starts, the changes that it would be unable to make.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use shoal_types::spec::NetworkSpec;
 
 use super::{desired::Desired, plan::Existing};
 
-/// Returns the reasons why the cluster would refuse parts of the stack. `all` are all services of the cluster.
+/// Returns the reasons why the cluster would refuse parts of the stack. `all` holds every service in the cluster.
 pub(super) fn find(desired: &Desired, existing: &Existing, all: &[Service]) -> Vec<String> {
     let mut found = Vec::new();
     for config in &desired.configs {
@@ -90,7 +90,7 @@ fn user_options(mut options: Map) -> Map {
     options
 }
 
-/// Identifies the mode. A spec without a mode is replicated.
+/// Returns a value for comparing the modes of services. A spec without a mode counts as replicated.
 fn mode(spec: &ServiceSpec) -> [bool; 3] {
     let mode = &spec.mode;
     [

@@ -85,7 +85,7 @@ impl DesiredService {
 }
 
 impl Desired {
-    /// Fails with all errors of all objects.
+    /// Builds the desired objects. On failure, it reports the errors of all objects together.
     pub(super) fn of(loaded: &mut Loaded, stack: &Stack<'_>) -> Result<Self> {
         let mut desired = Self::default();
         (desired.networks, desired.external) = stack.networks(&loaded.project);
@@ -108,7 +108,7 @@ impl Desired {
             );
             match stack.service(name, service, &project) {
                 Ok(spec) => {
-                    // Check this here: the cluster would refuse it only after creating the earlier services.
+                    // Check this now, because the cluster would refuse it only after the earlier services were created.
                     if errors.0.is_empty()
                         && let Err(error) = kept_spec(&spec)
                     {
@@ -181,7 +181,7 @@ pub(super) fn field_path<'a>(section: &'a str, name: &'a str, field: &'a str) ->
     [section, name].into_iter().chain(parts).collect()
 }
 
-/// Maps the API field that an error names to the key of a service in the Compose file.
+/// Maps the API field named in an error to the corresponding service key in the Compose file.
 pub(super) fn key_of(field: &str) -> &'static str {
     const KEYS: [(&str, &str); 15] = [
         ("Labels", "deploy.labels"),
@@ -355,7 +355,7 @@ fn objects(loaded: &mut Loaded, stack: &Stack<'_>, kind: DataKind) -> Vec<Secret
     converted
 }
 
-/// A secret or config needs exactly one source of content.
+/// Checks that a secret or config has exactly one source of content.
 fn check_source(object: &FileObject) -> Result {
     let sources = [
         ("file", !object.file.is_empty()),

@@ -10,7 +10,7 @@ use crate::{
     session::refusal,
 };
 
-/// After this time, the removal of a network explains why it is waiting.
+/// If removing a network takes longer than this, the command explains why it is waiting.
 const SLOW: Duration = Duration::from_secs(2);
 
 /// The name and the ID of an object.

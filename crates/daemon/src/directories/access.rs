@@ -18,7 +18,8 @@ const PRIVATE: u32 = 0o700;
 /// Lets everybody reach an entry by name, but not list the directory.
 const SEARCHABLE: u32 = 0o711;
 
-/// Corrects the modes of both roots and their entries. `public` are the files that other users must reach, if they lie in a root.
+/// Corrects the permissions of the data root, the exec root and their entries. `public` lists the files that other users must
+/// still be able to reach.
 pub(crate) fn restrict(data: &Path, exec: &Path, public: &[PathBuf]) -> Result<(), DirectoryError> {
     let public: Vec<PathBuf> = public.iter().map(|path| resolved(path)).collect();
     let roots = [resolved(data), resolved(exec)];
@@ -52,7 +53,7 @@ fn restrict_root(
     change_mode(root, |mode| root_mode(mode, is_shared, is_needed))
 }
 
-/// A root that also holds files of other programs keeps its mode.
+/// Returns the mode that a root directory should have. A root that also holds files of other programs keeps its mode.
 fn root_mode(mode: u32, is_shared: bool, is_needed: bool) -> u32 {
     match (is_shared, is_needed) {
         (true, _) => mode,

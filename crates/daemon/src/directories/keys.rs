@@ -1,7 +1,7 @@
 //! The node's certificate and the manager's keys, which autolock encrypts on disk.
 //!
 //! The unlock key encrypts the Raft key, which encrypts the node's private key. Changing the unlock key therefore replaces a
-//! single file, and after a crash either the old or the new key opens everything.
+//! single file, so after a crash, either the old or the new unlock key can decrypt everything.
 
 use std::path::PathBuf;
 
@@ -61,14 +61,14 @@ impl Directories {
                 self.write_credentials(credentials, seal)
             })
         };
-        // The private key is encrypted before the Raft key is, and decrypted after it.
+        // The order matters. The node's private key is encrypted before the Raft key, and decrypted after the Raft key.
         if unlock_key.is_some() {
             save_credentials(Some(&key.seal(NODE_KEY_CONTEXT)))?;
         }
         let path = self.raft_key_path();
         let seal = unlock_key.map(|key| Seal::new(key.0));
         let saved = key.save(&path, seal.as_ref());
-        // The file may have been replaced even if its flush failed.
+        // Check which key is now on disk, because the file may have been replaced even if flushing it failed.
         let is_open = DataKey::load(&path).is_ok();
         if is_open == unlock_key.is_none() && DataKey::load_sealed(&path, seal.as_ref()).is_ok() {
             self.set_unlock_key(unlock_key);
@@ -119,7 +119,8 @@ impl Directories {
         key.map_err(|source| DirectoryError::Key { path, source })
     }
 
-    /// Loads the node's certificate and private key. They are saved before the membership record.
+    /// Loads the node's certificate and private key. They exist whenever the membership record exists, because they are saved
+    /// first.
     pub(crate) fn credentials(&self) -> Result<Credentials, DirectoryError> {
         let path = self.certificates();
         let loaded = match Credentials::load(&path) {
@@ -136,7 +137,7 @@ impl Directories {
         }
     }
 
-    /// Saves the credentials durably, encrypted if the manager's keys are.
+    /// Saves the credentials durably. They are encrypted if the manager's keys are encrypted.
     pub(crate) fn save_credentials(&self, credentials: &Credentials) -> Result<(), DirectoryError> {
         let key = self
             .unlock_key()

@@ -1,4 +1,4 @@
-//! The files that a daemon keeps in its two roots, and how to read the ones that identify it.
+//! The layout of a daemon's data root and exec root, and functions that read the files that identify the daemon.
 
 use std::{
     ffi::OsString,
@@ -11,10 +11,11 @@ use serde::{Deserialize, Serialize};
 
 use super::error::DirectoryError;
 
-/// The length of an instance name: enough to tell daemons on one host apart, and short enough for interface names.
+/// The length of an instance name. It is long enough to distinguish the daemons on one host, and short enough to fit in
+/// interface names.
 pub(crate) const INSTANCE_LEN: usize = 6;
 
-/// The prefix of the instance name in the name of the containers' parent cgroup.
+/// The containers' parent cgroup is named with this prefix followed by the instance name.
 pub(super) const INSTANCE_PREFIX: &str = "shoal-";
 
 /// The entries that a daemon creates in its data root, and that `purge` removes. All others belong to the operator.
@@ -50,7 +51,7 @@ pub(super) const IN_EXEC_ROOT: [&str; 12] = [
 /// The file that names the owner of an exec root.
 pub(super) const MARK: &str = "owner";
 
-/// The file in a data root that holds the path of the last exec root.
+/// The file in a data root that holds the path of the exec root that the daemon last used.
 pub(super) const LAST_EXEC_ROOT: &str = "exec-root";
 
 /// The contents of [`MARK`].
@@ -58,7 +59,7 @@ pub(super) const LAST_EXEC_ROOT: &str = "exec-root";
 pub(super) struct Mark {
     pub(super) instance: String,
     pub(super) data_root: PathBuf,
-    /// The boot id (random(4)) at the daemon's start. No container survives from another boot.
+    /// The kernel's boot ID (random(4)) when the daemon started. If the ID has changed since, none of its containers still run.
     pub(super) boot: String,
 }
 

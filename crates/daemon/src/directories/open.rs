@@ -1,4 +1,4 @@
-//! Opens a daemon's two roots, and locks them against other daemons.
+//! Opens a daemon's data root and exec root, and locks them against other daemons.
 
 use std::{
     fs::{self, File},
@@ -36,7 +36,7 @@ const STOPPING_POLL: Duration = Duration::from_millis(10);
 pub(crate) struct Directories {
     pub(crate) data: PathBuf,
     pub(crate) exec: PathBuf,
-    /// The name in this daemon's kernel objects. It never changes for a data root.
+    /// The name that identifies this daemon's kernel objects, such as cgroups and interfaces. It never changes for a data root.
     pub(crate) instance: String,
     /// The key that encrypts the manager's keys on disk. `None` without autolock.
     pub(super) unlock_key: RwLock<Option<UnlockKey>>,
@@ -46,7 +46,7 @@ pub(crate) struct Directories {
 }
 
 impl Directories {
-    /// Creates and locks the roots. Fails without a change if they belong to another daemon.
+    /// Creates and locks the roots. If they belong to another daemon, this fails without changing anything.
     pub(crate) fn open(data: &Path, exec: &Path) -> Result<Self, DirectoryError> {
         Self::take(Roots::check(data, exec, Purpose::Start)?)
     }
@@ -84,7 +84,7 @@ impl Directories {
 
     /// Makes the next daemon wait for this one to exit, instead of failing.
     pub(crate) fn mark_stopping(&self) {
-        // If this fails, the next daemon fails to start and has to be started again.
+        // Ignore errors. At worst, the next daemon fails to start and has to be started again.
         let _ = write_holder(&self.lock, STOPPING);
     }
 
@@ -118,7 +118,7 @@ fn lock(path: &Path) -> Result<Flock<File>, DirectoryError> {
             }
             Err((mut file, nix::errno::Errno::EWOULDBLOCK)) => {
                 let mut holder = String::new();
-                // The contents only affect the error message and whether to wait.
+                // Ignore read errors, because the contents only affect the error message and whether to wait.
                 let _ = file.read_to_string(&mut holder);
                 if holder.ends_with(STOPPING) && Instant::now() < deadline {
                     std::thread::sleep(STOPPING_POLL);

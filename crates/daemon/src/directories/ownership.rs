@@ -1,7 +1,7 @@
-//! Checks that the two roots do not belong to another daemon, before anything in them is created or removed.
+//! Checks that the data root and the exec root do not belong to another daemon, before anything in them is created or removed.
 //!
-//! A mistyped path could otherwise kill another daemon's containers. Ownership is claimed by the mark file in an exec root,
-//! and by every running supervisor, whose exec root may have been emptied.
+//! A mistyped path could otherwise kill another daemon's containers. The owner is identified by the mark file in an exec root.
+//! Running supervisors are checked too, because the exec root may have been emptied.
 
 use std::{
     fs::{self, File},
@@ -28,7 +28,8 @@ use super::{
     },
 };
 
-/// A socket path may have 107 bytes (unix(7)), and the sockets in an exec root add 16.
+/// The maximum length of the exec root's path. A socket path is limited to 107 bytes (unix(7)), and the sockets in an exec root
+/// need 16 of them.
 const LONGEST_EXEC_ROOT: usize = 91;
 
 /// A daemon's two roots, checked but not yet created or locked.
@@ -53,11 +54,11 @@ struct Claim {
     instance: String,
     data: PathBuf,
     exec: PathBuf,
-    /// `data` is the data root being checked.
+    /// Whether this claim's `data` is the data root being checked.
     same_data: bool,
-    /// `exec` is the exec root being checked.
+    /// Whether this claim's `exec` is the exec root being checked.
     same_exec: bool,
-    /// `data` still exists and has this instance name.
+    /// Whether this claim's `data` still exists and has the claim's instance name.
     data_exists: bool,
 }
 
@@ -80,7 +81,7 @@ impl Roots {
             check_new_data_root(&data)?;
         }
         let is_marked = is_exec_root(&exec);
-        // The daemon's own exec root may have been emptied.
+        // The daemon's own exec root has no mark file if it was emptied, so also check the path saved in the data root.
         let was_own = last_exec_root(&data).is_some_and(|last| is_same(&last, &exec));
         if !is_marked && !was_own {
             check_new_exec_root(&exec)?;
@@ -118,8 +119,8 @@ fn decide(
                     data: claim.data.clone(),
                 });
             }
-            // Starting a copy of a data root with the original's exec root counts as a move. Purging a copy must not remove the
-            // original's containers.
+            // Starting a daemon on a copy of a data root, with the original exec root, is treated as moving the data root.
+            // Purging a copy is refused, because it would remove the original's containers.
             (true, same_exec)
                 if !claim.same_data
                     && claim.data_exists
@@ -136,7 +137,8 @@ fn decide(
                     exec: claim.exec.clone(),
                 });
             }
-            // Reuse the old instance name even if the data root was emptied, because the running containers are found by it.
+            // Reuse the old instance name even if the data root was emptied, because that name is needed to find the running
+            // containers.
             (true, true) => resumed = resumed.or_else(|| Some(claim.instance.clone())),
         }
     }
@@ -188,7 +190,7 @@ fn of_supervisor(supervisor: &RunningSupervisor, data: &Path, exec: &Path) -> Op
     })
 }
 
-/// Writes the exec root's mark, and locks it until the returned file is dropped.
+/// Writes the mark file that names the exec root's owner, and locks it until the returned file is dropped.
 pub(super) fn mark(
     exec: &Path,
     data: &Path,
@@ -211,7 +213,7 @@ pub(super) fn mark(
     };
     let mark = Mark {
         instance: instance.to_owned(),
-        // JSON needs UTF-8, and the path is only compared and displayed.
+        // A lossy conversion is fine here. JSON requires UTF-8, and the path is only compared and displayed.
         data_root: data.to_string_lossy().into_owned().into(),
         boot: boot_id(),
     };

@@ -1,4 +1,4 @@
-//! Removes a daemon's files from its two roots.
+//! Removes a daemon's files from its data root and exec root.
 
 use std::{
     fs, io,
@@ -14,7 +14,7 @@ use super::{
     layout::{IN_DATA_ROOT, IN_EXEC_ROOT, real},
 };
 
-/// Lists the mounts below the daemon's entries, whose contents a purge would delete.
+/// Lists the file systems that are mounted below the daemon's entries. A purge would delete their contents.
 pub(crate) fn foreign_mounts(data: &Path, exec: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for (root, names) in [(data, &IN_DATA_ROOT[..]), (exec, &IN_EXEC_ROOT[..])] {
@@ -25,12 +25,13 @@ pub(crate) fn foreign_mounts(data: &Path, exec: &Path) -> io::Result<Vec<PathBuf
     Ok(found)
 }
 
-/// Removes the daemon's entries, and each root that is then empty. Returns the remaining roots with their foreign entries.
+/// Removes the daemon's entries, and each root that is then empty. Returns the remaining roots, each with the entries that the
+/// daemon did not create.
 pub(crate) fn remove(
     data: &Path,
     exec: &Path,
 ) -> Result<Vec<(PathBuf, Vec<String>)>, DirectoryError> {
-    // In reverse order, so that the files that identify the owner go last.
+    // Remove the entries in reverse order, so that the files that identify the owner are removed last.
     for name in IN_EXEC_ROOT.iter().rev() {
         remove_entry(&exec.join(name))?;
     }
@@ -42,7 +43,7 @@ pub(crate) fn remove(
     }
     let mut left = Vec::new();
     let mut roots = [data, exec];
-    // One root may be inside the other.
+    // Process the deeper root first, because one root may be inside the other.
     roots.sort_by_key(|root| std::cmp::Reverse(real(root).components().count()));
     for root in roots {
         let entries = fs::read_dir(root).into_iter().flatten().flatten();
@@ -69,7 +70,7 @@ fn remove_entry(path: &Path) -> Result<(), DirectoryError> {
     removed_or_mounted(path, result)
 }
 
-/// An empty directory that is a mount point stays, because the operator mounted it.
+/// Converts the result of a removal. It is not an error if an empty mount point remains, because the operator mounted it.
 fn removed_or_mounted(path: &Path, result: io::Result<()>) -> Result<(), DirectoryError> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::ResourceBusy => Ok(()),

@@ -33,7 +33,7 @@ pub(super) fn absolute(flag: &'static str, path: &Path) -> Result<PathBuf, Direc
     }
 }
 
-/// One root may be inside the other, but not inside one of the daemon's own entries.
+/// Checks that the roots do not overlap. One root may be inside the other, but not inside an entry that the daemon creates.
 pub(super) fn check_apart(data: &Path, exec: &Path) -> Result<(), DirectoryError> {
     let refuse = |reason| Err(DirectoryError::unusable("--exec-root", exec, reason));
     if is_same(data, exec) {
@@ -55,8 +55,8 @@ pub(super) fn is_exec_root(path: &Path) -> bool {
     read_mark(path).is_some() || path.join("supervisor.lock").is_file()
 }
 
-/// A new data root may hold foreign files, but not under the daemon's own names, where `purge` would delete them. A partly
-/// restored data root is accepted.
+/// Checks a data root that has no instance name yet. It may contain unrelated files, but not under the names that the daemon
+/// uses, because `purge` would delete them. A partly restored data root is accepted.
 pub(super) fn check_new_data_root(data: &Path) -> Result<(), DirectoryError> {
     let reason = if is_exec_root(data) {
         "it is the --exec-root of a daemon"
@@ -79,7 +79,7 @@ pub(super) fn check_new_data_root(data: &Path) -> Result<(), DirectoryError> {
     Err(DirectoryError::unusable("--data-root", data, reason))
 }
 
-/// Like [`check_new_data_root`], for an exec root without a mark.
+/// Like [`check_new_data_root`], but for an exec root that has no mark file.
 pub(super) fn check_new_exec_root(exec: &Path) -> Result<(), DirectoryError> {
     let reason = if is_data_root(exec) {
         "it is the --data-root of a daemon"
@@ -88,7 +88,7 @@ pub(super) fn check_new_exec_root(exec: &Path) -> Result<(), DirectoryError> {
         .any(|name| exec.join(name).is_dir())
         || fs::metadata(exec.join(MARK)).is_ok_and(|data| data.len() > 0)
         || has_foreign(exec, "containers", is_object_id)
-        // `ip netns` keeps the host's namespaces in `/run/netns`.
+        // This rejects `/run`, where `ip netns` keeps the host's namespaces in `netns`.
         || has_foreign(exec, "netns", is_object_id)
         || has_foreign(exec, "warm", |entry| entry.starts_with("warm-"))
         || DOCKER_ENTRIES.iter().any(|name| exec.join(name).exists())
@@ -116,7 +116,8 @@ fn has_foreign(root: &Path, name: &str, own: impl Fn(&str) -> bool) -> bool {
         .any(|entry| !entry.file_name().to_str().is_some_and(&own))
 }
 
-/// Rejects a path inside one of another daemon's entries or, with `anywhere`, inside any part of its roots.
+/// Rejects a path that is inside an entry created by another daemon. If `anywhere` is true, it rejects any path inside that
+/// daemon's roots.
 pub(super) fn check_outside(
     flag: &'static str,
     path: &Path,

@@ -7,7 +7,7 @@ use tokio::time;
 
 use super::{connector::Connector, error::MemberError, state::Member};
 
-/// How often, and at which interval, a state that lags behind the log is checked again.
+/// The number of attempts, and the interval between them, when waiting for the local state to catch up with the Raft log.
 const CATCH_UP: (u32, Duration) = (50, Duration::from_millis(20));
 
 impl Member {
@@ -21,7 +21,7 @@ impl Member {
             if !self.autolock_differs(&control.local_state()) {
                 return Ok(());
             }
-            // A stale state may hold an older key, or none.
+            // Wait until the state has caught up, because a stale state may hold an older unlock key or none.
             if control.is_caught_up()
                 && let Some(cluster) = control.local_state().cluster()
             {
@@ -34,7 +34,7 @@ impl Member {
         Ok(())
     }
 
-    /// Waits until the swarm's unlock key differs from the one on disk. Never returns without a running manager.
+    /// Waits until the swarm's unlock key differs from the one in use on disk. If no manager is running, this never returns.
     pub(super) async fn autolock_changed(&self) {
         if let Some(manager) = self.manager() {
             let mut states = manager.control().watch();

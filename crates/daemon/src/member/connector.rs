@@ -32,15 +32,15 @@ pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a request waits for a leader to be elected.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(15);
 const ELECTION_POLL: Duration = Duration::from_millis(200);
-/// The timeout for the shutdown notice. It is short so that it does not delay the exit; a leader that misses the notice detects
-/// the missing heartbeats.
+/// The timeout for notifying the leader of a shutdown. It is short so that it does not delay the exit. If the notification is
+/// lost, the leader notices the missing heartbeats instead.
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
 const FAREWELL_REDIRECTS: usize = 3;
-/// The withdrawal of a failed join is retried for this long, with this backoff.
+/// How long, and with what backoff, the node keeps asking the leader to forget a failed join.
 const WITHDRAW_TIMEOUT: Duration = Duration::from_hours(1);
 const WITHDRAW_BACKOFF: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
-/// The number of refusals after which a withdrawal is abandoned. A refusal is ambiguous: another membership change may be in
-/// progress, or the node may be removed already.
+/// The number of refusals after which the node stops asking the leader to forget a failed join. A refusal is ambiguous, because
+/// another membership change may be in progress, or the node may be removed already.
 const WITHDRAW_REFUSALS: u32 = 5;
 
 /// Opens connections with the node's current certificate.
@@ -178,7 +178,8 @@ pub(super) fn renew_request() -> (NodeKey, RenewRequest) {
     (key, RenewRequest { signing_request })
 }
 
-/// The leader's result, or a redirect from a manager that does not lead, with the leader if it knows one.
+/// A manager's reply. `Ok` holds the leader's result. `Err` means that the manager is not the leader, and holds the leader if
+/// the manager knows it.
 type Reply<T> = Result<Result<T, MemberError>, Option<ManagerPeer>>;
 
 pub(super) fn member_reply(answer: MemberAnswer) -> Reply<()> {

@@ -30,7 +30,7 @@ pub(crate) enum MemberError {
     Dial(#[from] dial::DialError),
     #[error(transparent)]
     Ask(#[from] shoal_transport::cluster::AskError),
-    /// The leader's reason.
+    /// The leader refused the request for this reason.
     #[error("{0}")]
     Refused(String),
     #[error("this node cannot reach a swarm leader")]
@@ -63,7 +63,8 @@ impl MemberError {
         }
     }
 
-    /// Whether the operator needs the API to fix the error: to set another address, leave the swarm, or free disk space.
+    /// Whether the API must stay available so that the operator can fix the error, for example by setting another address,
+    /// leaving the swarm or freeing disk space.
     pub(super) fn needs_api(&self) -> bool {
         let is_disk_full = std::iter::successors(self.source(), |&error| error.source())
             .filter_map(|error| error.downcast_ref::<io::Error>())

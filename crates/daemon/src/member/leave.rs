@@ -19,7 +19,8 @@ const LEAVE_GROUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a demoted manager may take to leave the group and get a worker's certificate.
 const DEMOTION_TIMEOUT: Duration = Duration::from_secs(10);
 const DEMOTION_POLL: Duration = Duration::from_millis(50);
-/// A group that has just changed may briefly have no leader, so the role is requested this many times.
+/// The number of attempts to confirm a demotion. Several are needed because a Raft group may briefly have no leader after a
+/// change.
 const ROLE_ATTEMPTS: u32 = 3;
 const ROLE_RETRY: Duration = Duration::from_millis(500);
 

@@ -82,7 +82,7 @@ impl LocalManager {
         self.manager.shutdown().await;
         for task in self.tasks {
             task.abort();
-            // The only error is the abort.
+            // The task was aborted, so the error is expected.
             let _ = task.await;
         }
     }

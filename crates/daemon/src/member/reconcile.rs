@@ -15,7 +15,8 @@ use super::{
     state::Member,
 };
 
-/// The interval between rounds. It is short, so that agents learn a leader's new address before they are marked as down.
+/// The interval between reconciliation rounds. It is short, so that agents learn a leader's new address before they are marked
+/// as down.
 const INTERVAL: Duration = Duration::from_secs(2);
 
 impl Member {
@@ -32,13 +33,13 @@ impl Member {
         *self.reconciler.lock() = Some(tokio::spawn(run.instrument(span)));
     }
 
-    /// Takes up the role that the node was admitted with.
+    /// Completes a join by assuming the role that the leader assigned to this node.
     pub(crate) async fn complete_join(&self) -> Result<(), MemberError> {
         let connector = self.connector.as_ref().ok_or(MemberError::Local)?;
         Reconciler::new(self, connector).round(true).await
     }
 
-    /// With `--local`, the autolock setting is all that can change.
+    /// Applies each change of the autolock setting. With `--local`, nothing else needs to be reconciled.
     async fn follow_autolock(&self) {
         loop {
             if let Err(error) = self.sync_autolock().await {
@@ -76,7 +77,7 @@ impl<'a> Reconciler<'a> {
     async fn run(mut self) {
         let member = self.member;
         let mut sets = member.parts.agent.watch_assignments();
-        // The current set may have been loaded from disk.
+        // Ignore the current assignments, because they may have been loaded from disk instead of sent by a manager.
         sets.mark_unchanged();
         loop {
             if let Ok(addr) = member.record().data_addr() {
@@ -127,7 +128,8 @@ impl<'a> Reconciler<'a> {
             match step {
                 Step::Finish => return Ok(()),
                 Step::Fail => return failure,
-                // These may wait long for a leader, and must not block `--force-new-cluster` meanwhile.
+                // Release the lock for these steps. They may wait a long time for a leader, and must not block
+                // `--force-new-cluster`.
                 Step::ProbeRemoval
                 | Step::RenewCertificate
                 | Step::SyncAutolock
@@ -218,11 +220,11 @@ async fn create_manager(member: &Member) -> Result<(LocalManager, MemberRequest)
         return Err(MemberError::InMemory);
     }
     let addr = member.record().advertised()?.to_string();
-    // Any state from an earlier time as a manager belongs to another Raft id.
+    // If this node was a manager before, erase that Raft state, because it belongs to a different Raft ID.
     member.parts.dirs.erase_raft()?;
     let raft = RaftId(rand::random_range(2..=u64::MAX >> 1));
     let local = member.open_manager(raft, false).await?;
-    // Once the id is saved, a missing store counts as lost data.
+    // Save the Raft ID only after the store exists, because a saved ID without a store is treated as data loss.
     if let Err(error) = member.update(|record| record.raft = Some(raft.0)) {
         local.shutdown().await;
         return Err(error);
@@ -230,7 +232,7 @@ async fn create_manager(member: &Member) -> Result<(LocalManager, MemberRequest)
     Ok((local, MemberRequest::Add { raft, addr }))
 }
 
-/// Notifies the leader if the swarm has another address for this manager than the one it advertises now.
+/// Notifies the leader if this manager's advertised address differs from the one that the swarm has stored.
 async fn update_address(member: &Member, connector: &Connector) -> Result<(), MemberError> {
     let (Some(manager), Ok(addr)) = (member.manager(), member.record().advertised()) else {
         return Ok(());

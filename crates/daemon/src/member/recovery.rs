@@ -20,7 +20,7 @@ use crate::{
 };
 
 impl Member {
-    /// Makes this node the only manager of the swarm, with the state that it has. Tasks keep running.
+    /// Makes this node the only manager of the swarm, using its local copy of the state. Tasks keep running.
     pub(crate) async fn force_new_cluster(&self, given: Addresses) -> Result<Manager, MemberError> {
         let _transition = self.transition.lock().await;
         let record = self.record();
@@ -100,8 +100,8 @@ impl Member {
     }
 }
 
-/// Fills the addresses that were not given with the previous ones, unless the data root was restored on a machine that does
-/// not have them.
+/// Uses the previous address for each one that was not given. It skips addresses that this machine does not have, which happens
+/// if the data root was restored on another machine.
 fn with_previous(given: Addresses, previous: &MemberRecord) -> Addresses {
     let is_local = |addr: &str| {
         let resolved = address::resolve("--advertise-addr", addr, CLUSTER_PORT, []);
@@ -114,7 +114,7 @@ fn with_previous(given: Addresses, previous: &MemberRecord) -> Addresses {
             given
         }
     };
-    // Clients always send a listen address, so the default counts as not given.
+    // Clients always send a listen address, so treat the default address as unset.
     let is_default = given.listen == Some(DEFAULT_LISTEN);
     let listen = previous.listen;
     let listen = listen.filter(|addr| is_default && advertise::is_local(addr.ip()));

@@ -44,7 +44,7 @@ pub(crate) struct Parts {
 pub(crate) struct Member {
     pub(super) parts: Parts,
     record: RwLock<MemberRecord>,
-    /// `None` with `--local`.
+    /// The connector to the managers, or `None` if the daemon runs with `--local`.
     pub(crate) connector: Option<Connector>,
     pub(super) local: RwLock<Option<LocalManager>>,
     /// Held while the manager is opened or closed, so that two tasks never open it at once.
@@ -131,12 +131,12 @@ impl Member {
         // Cancel-safe: no request has been sent yet.
         tokio::select! {
             stream = tls.connect(&leader.addr, Some(leader.node), Purpose::Api) => Ok(Some(stream?)),
-            // A connection to a dead host would hang until its timeout.
+            // Stop connecting when the leader changes, because a connection to a dead host would hang until it times out.
             () = manager.no_longer(&known) => Err(MemberError::NoLeader),
         }
     }
 
-    /// Points the agent's session at the managers, including the `local` one.
+    /// Connects the agent's session to the managers, including this node's own manager, `local`.
     pub(super) fn connect_agent(&self, local: Option<Dialer>) {
         let remote = self.connector.as_ref().map(|remote| remote.dialer.clone());
         let dialer = match (local, remote) {
@@ -182,8 +182,8 @@ impl Member {
         Ok(())
     }
 
-    /// Starts the manager under its stored Raft id, unless another machine runs it: two copies of one voter could elect
-    /// two leaders.
+    /// Starts the manager with its stored Raft ID. Fails if another machine already uses that ID, because two copies of one
+    /// voter could elect two leaders.
     pub(crate) async fn resume_manager(&self) -> Result<Manager, MemberError> {
         let raft = self.record().raft().ok_or(MemberError::NoManager)?;
         if let Some(addr) = self.find_duplicate(raft).await {
@@ -215,7 +215,7 @@ impl Member {
         None
     }
 
-    /// Opens the Raft store and the cluster port. `alone` drops all other members from the stored group.
+    /// Opens the Raft store and the cluster port. If `alone` is true, all other members are removed from the stored Raft group.
     pub(super) async fn open_manager(
         &self,
         raft: RaftId,
@@ -223,7 +223,7 @@ impl Member {
     ) -> Result<LocalManager, MemberError> {
         let (record, dirs) = (self.record(), &self.parts.dirs);
         let tls = self.connector.as_ref().map(|connector| &connector.tls);
-        // The Raft id is saved only after the store exists.
+        // The Raft ID is saved only after the store is created, so a saved ID means that the store must exist.
         let has_state = dirs
             .record()?
             .is_some_and(|saved| saved.raft() == Some(raft));
@@ -270,7 +270,7 @@ impl Member {
         self.connector.is_some() && self.manager().is_none_or(|manager| manager.has_others())
     }
 
-    /// Notifies the leader why this node's heartbeats are about to stop.
+    /// Tells the leader why this node's heartbeats are about to stop.
     pub(crate) async fn send_farewell(&self, farewell: Farewell) {
         if let Some(connector) = &self.connector
             && self.has_other_managers()
@@ -289,7 +289,7 @@ impl Member {
         let reconciler = self.reconciler.lock().take();
         if let Some(reconciler) = reconciler {
             reconciler.abort();
-            // The only error is the abort.
+            // The task was aborted, so the error is expected.
             let _ = reconciler.await;
         }
         self.close_manager().await;

@@ -1,6 +1,7 @@
 //! Requests this node's admission from the managers of an existing swarm.
 //!
-//! A join that no manager answers is saved until it completes or is cancelled, so a machine may boot before its managers.
+//! If no manager answers, the join request is saved until it completes or is cancelled. This allows a machine to boot before
+//! its managers.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -101,7 +102,8 @@ impl JoinParams {
         let (_advertised, data_addr) = self.addresses.resolve(remotes)?;
         let started = Instant::now();
         loop {
-            // A new id each time, because a leader may have accepted the previous one and died before it answered.
+            // Use a new node ID for each attempt, because a leader may have accepted the previous ID and died before it
+            // answered.
             let node = NodeId::from_random(rand::random());
             let key = NodeKey::generate();
             let request = JoinRequest {
@@ -129,7 +131,7 @@ impl JoinParams {
         }
     }
 
-    /// Asks each manager once. An error comes with the time for which it is worth retrying.
+    /// Asks each manager once. On failure, it also returns how long the caller should keep retrying.
     async fn ask_each(&self, request: &JoinRequest) -> Result<Accepted, (JoinError, Duration)> {
         let refused = |reason| (JoinError::Refused(reason), Duration::ZERO);
         let mut failures = Vec::new();

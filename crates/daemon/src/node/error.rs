@@ -1,4 +1,5 @@
-//! The errors of `swarm init`, `swarm join` and `swarm leave`. Capitalised messages are Docker's, and clients match them.
+//! The errors of `swarm init`, `swarm join` and `swarm leave`. The capitalised messages are copied from Docker, because clients
+//! match their text.
 
 use crate::{address::AddressError, directories::DirectoryError, member::MemberError};
 
@@ -34,7 +35,7 @@ pub(crate) enum JoinError {
     Address(#[from] AddressError),
     #[error("{0}")]
     Refused(String),
-    /// A retry would not help: the clocks differ, or the address is not a manager's.
+    /// The join failed, and a retry would not help. For example, the clocks differ or the address does not belong to a manager.
     #[error("no manager of the swarm could be reached: {0}")]
     Failed(String),
     /// A retry may help, because the managers may be starting.
@@ -64,7 +65,7 @@ pub(crate) enum LeaveError {
     Directory(#[from] DirectoryError),
 }
 
-/// Describes the effect on a swarm of `managers` if one of them leaves.
+/// Describes what happens if one manager leaves a swarm that has `managers` managers.
 fn consequence(managers: usize) -> String {
     match managers {
         0 | 1 => "Removing the last manager erases all current state of the swarm.".to_owned(),

@@ -90,7 +90,7 @@ impl Node {
         Ok(member)
     }
 
-    /// Continues the swarm with this manager alone, after the permanent loss of the quorum.
+    /// Restarts the swarm with this node as its only manager, after the quorum is permanently lost.
     pub(crate) async fn force_new_cluster(
         &self,
         addresses: Addresses,
@@ -103,7 +103,7 @@ impl Node {
     }
 }
 
-/// Waits until the node can be scheduled and the swarm has its current address.
+/// Waits until tasks can be scheduled on the node and the swarm has stored the node's current address.
 async fn wait_ready(manager: &Manager, node: NodeId) {
     let mut states = manager.control().watch();
     let ready = states.wait_for(|state| {

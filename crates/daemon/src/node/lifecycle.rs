@@ -22,12 +22,12 @@ use crate::{
     record::MemberRecord,
 };
 
-/// How long a daemon outside a swarm delays its API while it removes the tasks of an earlier membership.
+/// How long a daemon that is not in a swarm waits for leftover tasks to be removed before it serves the API.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(15);
 const SYSTEMD_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Node {
-    /// Restores the stored membership. Without one, removes leftover tasks and resumes a pending join.
+    /// Restores the stored membership. If there is none, it removes leftover tasks and resumes a pending join.
     pub(crate) async fn open(
         dirs: Directories,
         agent: Agent,
@@ -47,7 +47,7 @@ impl Node {
             } else {
                 node.restore(record).await?;
             }
-            // The previous daemon may have been killed just after its join completed.
+            // Erase the saved join request. It remains if the previous daemon was killed just after its join completed.
             JoinParams::erase(dirs)?;
         } else {
             if !agent.assignments().tasks.is_empty() {
@@ -141,7 +141,7 @@ impl Node {
 
 /// Whether the whole host is shutting down with its containers, and not just the daemon.
 pub(crate) async fn is_host_shutting_down() -> bool {
-    // The check of sd_booted(3).
+    // Detect systemd in the same way as sd_booted(3).
     if !Path::new("/run/systemd/system").exists() {
         // When pid 1 of a container exits, all its other processes are killed.
         return std::process::id() == 1;

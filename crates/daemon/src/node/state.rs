@@ -78,7 +78,7 @@ impl Node {
         error.clone().unwrap_or_default()
     }
 
-    /// Publishes the membership and starts its reconcile loop, or clears it.
+    /// Sets the membership and starts its reconcile loop. `None` clears the membership.
     pub(super) fn set_member(&self, member: Option<Arc<Member>>) {
         if let Some(member) = &member {
             member.spawn_reconciler();

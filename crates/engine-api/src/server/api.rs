@@ -17,13 +17,13 @@ pub struct Api {
 }
 
 impl Api {
-    /// The API for clients. Requests about the cluster are forwarded to the leader.
+    /// Creates the API for clients. Requests about the cluster are forwarded to the leader.
     pub fn new(backend: Backend) -> Self {
         Self::for_origin(&backend, Origin::Client)
     }
 
-    /// The API for requests that other managers forward. If a request needs the leader and this node is not the leader, it has
-    /// no effect and fails with 503 and the header `X-Shoal-Not-Leader: 1`.
+    /// Creates the API for requests that other managers forward. If a request needs the leader and this node is not the leader,
+    /// the request has no effect and fails with 503 and the header `X-Shoal-Not-Leader: 1`.
     pub fn for_managers(backend: Backend) -> Self {
         Self::for_origin(&backend, Origin::Manager)
     }

@@ -48,12 +48,13 @@ impl Backend {
         }
     }
 
-    /// Returns the engine, unless the node only simulates tasks and so has no containers or local networks.
+    /// Returns the engine. Returns `None` if the node only simulates tasks, because it then has no containers or local
+    /// networks.
     pub(crate) fn real_engine(&self) -> Option<Engine> {
         (!self.engine.is_in_memory()).then(|| self.engine.clone())
     }
 
-    /// Like [`Self::real_engine`], for requests that fail without it.
+    /// Like [`Self::real_engine`], but returns an error instead of `None`.
     pub(crate) fn require_real_engine(&self) -> ApiResult<Engine> {
         self.real_engine()
             .ok_or_else(|| ApiError::not_yet("running containers on this node"))

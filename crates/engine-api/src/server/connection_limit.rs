@@ -12,7 +12,7 @@ use rustix::process::{Resource, getrlimit};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// The most open connections of one listener. The limit is lower if the process may open few files.
+/// The maximum number of open connections for one listener. A lower limit applies if the process has a low limit on open files.
 const CONNECTIONS_MAX: usize = 1024;
 
 /// One connection.
@@ -48,7 +48,8 @@ pub(super) struct Request(Arc<Connection>);
 impl Request {
     /// Keeps the request active until the response's body ends.
     pub(super) fn until_answered(self, response: Response<Body>) -> Response<Body> {
-        // The closure owns the guard. Unlike `map_frame`, `map_err` preserves the body's length.
+        // The closure owns the guard, so the guard lives as long as the body. Use `map_err` because, unlike `map_frame`, it
+        // preserves the body's length.
         let hold = move |error: axum::Error| {
             let _request = &self;
             error
@@ -85,7 +86,7 @@ impl Connections {
     /// Registers a connection. Above the limit, closes the connection that has been idle longest, if any is idle.
     pub(super) fn register(&mut self) -> Arc<Connection> {
         if self.all.len() >= self.limit {
-            // Closed connections are referenced only from this list.
+            // Remove the closed connections. A connection is closed if this list holds the only reference to it.
             self.all.retain(|connection| {
                 Arc::strong_count(connection) > 1 && !connection.close.is_cancelled()
             });

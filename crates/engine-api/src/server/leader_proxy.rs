@@ -34,7 +34,7 @@ use super::{
 };
 use crate::swarm::{BoxDuplex, ControlError, Forward, SwarmError};
 
-/// A response header: this manager is not the leader, and the request had no effect.
+/// The response header that reports that this manager is not the leader and that the request had no effect.
 const NOT_LEADER: HeaderName = HeaderName::from_static("x-shoal-not-leader");
 
 /// How long a request is retried. An election takes a second unless the vote is split.
@@ -59,7 +59,7 @@ pub(crate) struct LeaderRequest {
 
 enum Attempt {
     Done(ApiResult<Response>),
-    /// The request had no effect. The error is returned if this was the last attempt.
+    /// The request had no effect and can be retried. If no attempts remain, the client gets this error.
     Retry(ApiError),
 }
 
@@ -161,7 +161,7 @@ impl LeaderRequest {
         let was_sent = Arc::new(AtomicBool::new(false));
         let flag = was_sent.clone();
         let stream = InspectWriter::new(leader, move |_| flag.store(true, Ordering::Release));
-        // After a failure the connection has been dropped, so nothing more is sent.
+        // When this closure runs, the connection has been dropped, so no more bytes can be sent.
         let failed = |error: &(dyn Error + 'static)| {
             tracing::debug!(error, "failed to get a response from the leader");
             if self.parts.method.is_safe() || !was_sent.load(Ordering::Acquire) {
@@ -184,7 +184,7 @@ impl LeaderRequest {
         if !is_short(response.body()) {
             return Attempt::Done(Ok(response));
         }
-        // Buffering the body turns a truncated response into a failed attempt.
+        // Buffer the body, so that a truncated response is detected as a failed attempt.
         let (head, body) = response.into_parts();
         match body.collect().await {
             Ok(body) => Attempt::Done(Ok(Response::from_parts(head, body.to_bytes().into()))),
@@ -193,7 +193,7 @@ impl LeaderRequest {
     }
 }
 
-/// Serves a cluster request that another manager has forwarded. Sets [`NOT_LEADER`] if that manager should retry.
+/// Serves a cluster request that another manager has forwarded. Sets [`NOT_LEADER`] if the sender should retry.
 pub(super) async fn serve_forwarded(
     backend: &Backend,
     handler: &Handler,

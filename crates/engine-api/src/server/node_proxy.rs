@@ -44,7 +44,7 @@ pub(super) async fn locate(backend: &Backend, reference: &str) -> Option<Locatio
         |c: shoal_engine::Snapshot| c.name() == reference || c.id().as_str() == reference;
     let is_here = backend.engine.inspect(location.container.as_str()).await.is_ok()
         || backend.engine.inspect(reference).await.is_ok_and(is_exact)
-        // The task may still refer to a container that a user has removed.
+        // Serve the request here if the task is on this node, even if a user has removed its container.
         || matches!(backend.membership.swarm(), SwarmState::Active(swarm) if swarm.node == location.node);
     (!is_here).then_some(location)
 }
@@ -154,7 +154,7 @@ pub(super) async fn forward(
     }
 }
 
-/// Returns the node to which a manager asks the leader to forward a request.
+/// Returns the node that the leader should forward this request to, if the sending manager named one.
 pub(super) fn target(headers: &HeaderMap) -> Option<NodeId> {
     headers.get(ON_NODE)?.to_str().ok()?.parse().ok()
 }

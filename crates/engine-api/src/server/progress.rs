@@ -1,6 +1,7 @@
 //! A channel that carries the progress of an image operation to a client that may be slow.
 //!
-//! Sending never blocks. A byte count replaces an unread count for the same item, so memory use is bounded.
+//! Sending never blocks. A new byte count for an item replaces the previous one if that is still unread, so memory use is
+//! bounded.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -40,7 +41,7 @@ fn channel() -> (impl Fn(Progress) + Send + Sync, ProgressReceiver) {
             }
             queue.push_back(line);
         }
-        // A full channel already holds a wake-up.
+        // If the channel is full, a wake-up is already pending.
         let _ = waker.try_send(());
     };
     (send, ProgressReceiver { unread, wake })

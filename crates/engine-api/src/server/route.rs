@@ -20,7 +20,7 @@ pub(super) enum Scope {
     Volume,
     /// The leader. Without a quorum, any manager serves reads from its own copy of the state.
     Cluster,
-    /// The leader, even for reads: only the leader is connected to the agents.
+    /// The leader, even for reads, because only the leader is connected to the agents.
     Leader,
     /// The receiving node runs this handler. It can forward the request to the leader's handler through the
     /// [`LeaderRequest`](super::leader_proxy::LeaderRequest) request extension.

@@ -152,9 +152,10 @@ async fn serve_manager(backend: &Backend, route: &Route, request: Request) -> Ap
     })
 }
 
-/// Returns the other node that has the container or exec process named by `{id}`.
+/// Returns the remote node that has the container or exec process named by `{id}`.
 ///
-/// A container's name is replaced with its ID: `SERVICE.SLOT` names another container once the task is replaced.
+/// This replaces a container's name in the request with its ID, because `SERVICE.SLOT` refers to a different container once the
+/// task is replaced.
 async fn locate(backend: &Backend, route: &Route, request: &mut Request) -> Option<NodeId> {
     let position = route.path.split('/').position(|part| part == "{id}")?;
     let mut segments: Vec<&str> = request.uri().path().split('/').collect();
@@ -194,7 +195,8 @@ async fn not_found(method: Method, uri: Uri) -> ApiError {
     }
 }
 
-/// Returns the name in a container path if it contains a slash. It is usually an image name given by mistake.
+/// Returns the container name from a request path if the name contains a slash. Such a name is usually an image name given by
+/// mistake.
 fn container_name_with_slash<'a>(method: &Method, path: &'a str) -> Option<&'a str> {
     const VERBS: &str = "archive attach changes exec export json kill logs pause rename restart start stats stop top unpause update wait";
     let rest = path.strip_prefix("/containers/")?;

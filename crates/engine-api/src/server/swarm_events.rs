@@ -79,7 +79,7 @@ fn name_of(node: &Node) -> &str {
     }
 }
 
-/// Returns one event each for the old and the new leader, unless it has left the swarm.
+/// Returns one event for the old leader and one for the new leader. A node that has left the swarm gets no event.
 pub(super) fn leader_changed(
     state: &shoal_manager::State,
     before: &NodeId,

@@ -35,7 +35,7 @@ pub(super) async fn take_over(upgraded: Upgraded) -> BoxDuplex {
     };
     match downcast::<TokioIo<FirstLine<TcpStream>>>(upgraded) {
         Ok(parts) => direct(parts).await,
-        // A forwarded or TLS connection.
+        // The connection is forwarded or uses TLS, so its socket cannot be accessed directly.
         Err(upgraded) => Box::new(TokioIo::new(upgraded)),
     }
 }
@@ -61,7 +61,7 @@ fn keep_alive(socket: &impl AsFd) {
     let _ = setsockopt(socket, sockopt::TcpKeepInterval, &IDLE_SECONDS);
 }
 
-/// Returns a stream that yields `early`, the bytes that were already read from `stream`, first.
+/// Returns a stream that first yields `early`, the bytes that were already read, and then continues with `stream`.
 fn with_prefix(
     early: Bytes,
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
@@ -85,7 +85,8 @@ async fn wait_until_read(stream: &impl AsFd) {
     }
 }
 
-/// Returns how much sent data the peer has not read (unix(7)) or acknowledged (tcp(7)), in bytes of kernel memory.
+/// Returns the amount of sent data that the peer has not yet read (unix(7)) or acknowledged (tcp(7)), in bytes of kernel
+/// memory.
 #[allow(unsafe_code, reason = "no crate has this ioctl")]
 fn unread(socket: &impl AsFd) -> io::Result<libc::c_int> {
     let mut bytes = 0;

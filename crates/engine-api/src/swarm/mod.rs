@@ -1,6 +1,6 @@
-//! The swarm as the API sees it: the node's membership, and the managers' control interface.
+//! The API's interfaces to the swarm: the node's membership, and the managers' control interface.
 //!
-//! Both are traits of boxed futures, so that the server has one type and tests can replace the cluster.
+//! Both are traits that return boxed futures, so that the server needs no type parameters and tests can replace the cluster.
 
 mod control;
 mod manager;
@@ -50,7 +50,7 @@ pub enum SwarmError {
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// Another of these errors, with a specific code for clients.
+    /// Wraps another variant, and adds a specific error code for clients.
     #[error("{error}")]
     Coded { code: ErrorCode, error: Box<Self> },
 }
@@ -92,11 +92,11 @@ pub trait Membership: Send + Sync + 'static {
     /// Leaves the swarm and deletes its state. A manager needs `force`.
     fn leave(&self, force: bool) -> BoxFuture<'_, Result<()>>;
 
-    /// Returns where this manager sends a cluster request. [`SwarmError::Unavailable`] means that the leader is unknown or
-    /// unreachable, and the caller retries.
+    /// Returns where this manager should send a cluster request. [`SwarmError::Unavailable`] means that the leader is unknown
+    /// or unreachable, and that the caller should retry.
     fn forward(&self) -> BoxFuture<'_, Result<Forward>>;
 
-    /// Connects to the container API of another node. Only the leader can.
+    /// Connects to the container API of another node. This works only on the leader.
     fn containers_of(&self, node: NodeId) -> BoxFuture<'_, Result<BoxDuplex>>;
 
     /// Returns the cluster networks that are assigned to this node.
@@ -105,6 +105,6 @@ pub trait Membership: Send + Sync + 'static {
     /// Streams the output of a task from the node that runs or ran it.
     fn task_logs(&self, task: TaskId, options: LogOptions) -> BoxFuture<'_, Result<LogRecords>>;
 
-    /// Compares the node with its assignments.
+    /// Compares the node's actual state with the state that the managers assigned to it.
     fn doctor(&self) -> BoxFuture<'_, wire::Diagnosis>;
 }

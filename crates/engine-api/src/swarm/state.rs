@@ -35,11 +35,12 @@ pub struct ActiveSwarm {
     pub control: Option<Arc<dyn Control>>,
     /// The leader, if it is known.
     pub leader: Option<NodeId>,
-    /// A current problem: a worker reaches no manager, or a manager has no quorum.
+    /// The current problem, if any. For example, a worker cannot reach any manager, or a manager has no quorum.
     pub trouble: Option<String>,
     /// Managers, with their addresses (`host:port`).
     pub managers: Vec<(NodeId, String)>,
-    /// The reachability of managers; empty except on the leader. An unlisted manager counts as reachable unless its node is down.
+    /// Whether each manager is reachable. Only the leader fills this map. A manager that is not listed counts as reachable
+    /// unless its node is down.
     pub reachability: BTreeMap<NodeId, bool>,
     /// The swarm's root certificate in PEM; empty in local mode.
     pub trust_root: String,
@@ -74,7 +75,7 @@ impl fmt::Debug for Tokens {
 /// A request to create a swarm with this node as its first manager.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InitRequest {
-    /// Address or interface, with a port; `None`: 0.0.0.0:2377.
+    /// The address or interface to listen on, with a port. `None` selects 0.0.0.0:2377.
     pub listen: Option<String>,
     /// Address or interface, with an optional port. If empty, it is chosen from the machine's routes.
     pub advertise: String,
@@ -84,14 +85,14 @@ pub struct InitRequest {
     pub data_path_port: u16,
     pub force_new_cluster: bool,
     pub availability: Availability,
-    /// Empty: 10.0.0.0/8.
+    /// The address pools for networks. An empty list selects 10.0.0.0/8.
     pub address_pools: Vec<Ipv4Net>,
     /// The prefix length of networks allocated from the pools.
     pub subnet_prefix: u8,
     pub task_history_limit: i64,
     /// The lifetime of node certificates; at least an hour.
     pub certificate_life: Duration,
-    /// Scales the timeout after which a silent node is marked down. Docker's default is five seconds.
+    /// The heartbeat period, which determines how soon a silent node is marked down. Docker's default is five seconds.
     pub heartbeat_period: Duration,
     pub snapshots: SnapshotSettings,
     /// Managers need the unlock key after a restart.
@@ -102,7 +103,7 @@ pub struct InitRequest {
 /// A request to join an existing swarm.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinRequest {
-    /// Address or interface, with a port; `None`: 0.0.0.0:2377.
+    /// The address or interface to listen on, with a port. `None` selects 0.0.0.0:2377.
     pub listen: Option<String>,
     /// Address or interface, with an optional port. If empty, the manager uses the node's source address.
     pub advertise: String,

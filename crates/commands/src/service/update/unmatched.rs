@@ -63,7 +63,8 @@ pub(super) fn is_same_port(a: &PortConfig, b: &PortConfig) -> bool {
     a.target_port == b.target_port && a.protocol_and_mode() == b.protocol_and_mode()
 }
 
-/// Users often give the published port instead of the target port, so the warning suggests the right flag.
+/// Returns warnings for unmatched `--publish-rm` values. Users often give the published port instead of the target port, so the
+/// warning suggests the correct flag.
 fn unmatched_ports(args: &UpdateArgs, ports: &[PortConfig]) -> Vec<String> {
     let removed = args.publish_rm.iter().flat_map(|ports| &ports.0);
     let unmatched = removed.filter(|removed| !ports.iter().any(|port| is_same_port(removed, port)));

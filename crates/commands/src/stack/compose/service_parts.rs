@@ -77,7 +77,7 @@ fn cluster_options(node: &Node) -> Result<Option<Map>, Faults> {
     driver_options(node).map(Some)
 }
 
-/// A list whose elements a later file overrides by key. A merged list is sorted by key.
+/// A list in which a later Compose file overrides the elements that have the same key. A merged list is sorted by key.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Keyed<T>(pub(crate) Vec<T>);
 
@@ -118,7 +118,7 @@ impl<T: Element> Field for Keyed<T> {
 }
 
 impl Element for Port {
-    /// Docker only uses the published port as the key, and so loses one of `53/tcp` and `53/udp`.
+    /// The key includes the protocol. Docker uses only the published port, and so loses one of `53/tcp` and `53/udp`.
     type Key = (u32, u32, String);
 
     fn key(&self) -> Self::Key {
@@ -146,7 +146,7 @@ impl Element for Port {
         Ok(ports.into_iter().map(port).collect())
     }
 
-    /// `published` may be a range, which `docker compose config` writes for a range in the short syntax.
+    /// Parses the long syntax. `published` may be a range, because `docker compose config` writes ranges that way.
     fn long(node: &Node) -> Result<Vec<Self>, Faults> {
         let Some((first, last)) = node.get("published").and_then(range_of) else {
             return Ok(vec![Self::read(node)?]);
@@ -191,7 +191,7 @@ impl Element for Mount {
         self.target.clone()
     }
 
-    /// `[SOURCE:]TARGET[:OPTIONS]`. As in Docker, a single letter before a colon is a Windows drive.
+    /// Parses `[SOURCE:]TARGET[:OPTIONS]`. As in Docker, a single letter before a colon is a Windows drive.
     fn short(node: &Node) -> Result<Vec<Self>, Faults> {
         let text = String::read(node).map_err(|_| node.fault("must be a string or mapping"))?;
         let bad = |why: &str| node.fault(format!("invalid spec: {text}: {why}"));
@@ -311,7 +311,7 @@ impl Field for Attachments {
     }
 }
 
-/// Soft and hard limit; a single number is both.
+/// The soft and the hard limit. A single number sets both.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Ulimit {
     pub(crate) soft: i64,

@@ -22,7 +22,7 @@ const LONGEST_LINE: usize = 1024 * 1024;
 pub(super) struct Format {
     pub(super) timestamps: bool,
     pub(super) details: bool,
-    /// With a terminal there is one stream and no frames.
+    /// Whether the container has a terminal. Terminal output is a single stream without frames.
     pub(super) tty: bool,
 }
 
@@ -99,8 +99,8 @@ pub(super) fn encode(line: Result<Line>, format: Format) -> Bytes {
                 OutputStream::Stderr => LogStream::Stderr,
             };
             let mut payload = String::new();
-            // Clients read the task and node from every frame of a service log, so each piece of a long line is sent as its own
-            // line. In container logs the pieces are joined.
+            // In a service log, each piece of a long line is sent as its own line, because clients read the task and node from
+            // every frame. In a container log, the pieces are joined.
             let stands_alone = format.details && !origin.is_empty();
             let begins = stands_alone || !is_rest;
             let end: &[u8] = if stands_alone && is_cut(&record) {
@@ -134,7 +134,7 @@ pub(super) fn encode(line: Result<Line>, format: Format) -> Bytes {
     }
 }
 
-/// RFC 3339 with exactly nine digits, so that columns line up.
+/// Formats a time in RFC 3339 with exactly nine fractional digits, so that columns line up.
 fn fixed_time(at: Timestamp) -> String {
     format!("{:.9}", shoal_engine::clock::to_jiff(at))
 }

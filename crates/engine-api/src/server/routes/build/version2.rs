@@ -30,7 +30,7 @@ use crate::server::{
 /// The value of `remote` when the context is a directory of the session.
 const FROM_SESSION: &str = "client-session";
 
-/// Runs a build, or receives the context of one.
+/// Runs a build, or receives the uploaded context for a build.
 pub(super) async fn build(server: &Server, query: &Query, body: Body) -> ApiResult<Response> {
     if let Some((UPLOAD_PREFIX, reference)) = query.text("buildid").split_once(':') {
         server.upload(reference, reader(body)).await?;

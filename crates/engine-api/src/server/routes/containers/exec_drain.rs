@@ -10,10 +10,10 @@ use tokio_util::io::StreamReader;
 
 use crate::server::hijack::PIECE;
 
-/// How long to wait for more output. Time spent waiting for a slow client does not count, so it loses nothing.
+/// How long to wait for more output. Time spent waiting for a slow client does not count, so a slow client loses no output.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// The maximum amount of output to read after the exit. It exceeds a pipe's capacity, so any further output comes from other
-/// processes.
+/// The maximum amount of output to read after the process exits. This is more than a pipe can hold, so any further output must
+/// come from other processes.
 const DRAIN_LIMIT: usize = 4 << 20;
 
 /// Reads `output` until it ends, or until shortly after `ended` completes.

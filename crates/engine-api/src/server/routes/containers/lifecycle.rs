@@ -68,7 +68,8 @@ pub(crate) async fn create(
         new.uts_of.as_mut(),
     ];
     for other in joined.into_iter().flatten() {
-        // Creation resolves the names of standalone containers only.
+        // Replace the name of a task's container with its ID, because the engine resolves only the names of standalone
+        // containers here.
         if let Ok(found) = engine.inspect(other).await
             && found.is_managed
         {
@@ -85,7 +86,7 @@ pub(crate) async fn create(
     let id = engine.create(new).await.map_err(|error| {
         let is_missing_image = matches!(error, EngineError::NoImage(_));
         let mut error = ApiError::from(error);
-        // Clients respond to any 404 here by pulling the image.
+        // Return 404 only for a missing image, because clients respond to any 404 here by pulling the image.
         if error.status == StatusCode::NOT_FOUND && !is_missing_image {
             error.status = StatusCode::BAD_REQUEST;
         }
@@ -272,7 +273,7 @@ pub(crate) async fn update(
         .restart
         .is_some_and(|policy| policy != RestartPolicy::No)
     {
-        // Only the orchestrator restarts tasks.
+        // A task's container cannot have a restart policy, because only the orchestrator restarts tasks.
         backend.require_standalone(&id).await?;
     }
     let command = Command::Update(Box::new(update));
@@ -281,7 +282,7 @@ pub(crate) async fn update(
     Ok(Json(wire::ContainerUpdated { warnings }))
 }
 
-/// Whether `update` can change this field of `HostConfig`. Like Docker, it ignores the others.
+/// Whether `update` can change this field of `HostConfig`. Other fields are ignored, as in Docker.
 fn is_updatable(field: &str) -> bool {
     let prefixes = ["Blkio", "Cpu", "Memory"];
     prefixes.iter().any(|prefix| field.starts_with(prefix))
@@ -300,7 +301,8 @@ pub(super) fn is_zero_value(value: &serde_json::Value) -> bool {
     }
 }
 
-/// Sends the response headers immediately, because clients wait for them before they start the container.
+/// Waits for a container. The response headers are sent immediately, because clients wait for them before they start the
+/// container.
 pub(crate) async fn wait(
     backend: Backend,
     Path(id): Path<String>,
@@ -348,7 +350,7 @@ pub(crate) async fn prune(
     Ok(Json(pruned))
 }
 
-/// Runs the host's `ps` and keeps the container's processes.
+/// Lists the container's processes by running the host's `ps` and filtering its output.
 pub(crate) async fn top(
     backend: Backend,
     Path(id): Path<String>,

@@ -19,7 +19,7 @@ pub(super) fn ports(container: &Snapshot) -> Vec<PortSummary> {
         if desired.blueprint.network == NetworkMode::Host || observed.status == Status::Exited {
             return ports;
         }
-        // The routing mesh publishes these for the service.
+        // List these ports as unbound, because the routing mesh publishes them for the service.
         ports.extend(
             desired
                 .ports

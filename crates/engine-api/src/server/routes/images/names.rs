@@ -92,7 +92,7 @@ pub(super) fn platform(query: &Query) -> ApiResult<Option<Platform>> {
     if text.is_empty() {
         return Ok(None);
     }
-    // Newer routes send a JSON object.
+    // Newer endpoints receive the platform as a JSON object instead of a string.
     let parts = wire::json::from_slice::<wire::OciPlatform>(text.as_bytes())
         .ok()
         .map(|platform| {

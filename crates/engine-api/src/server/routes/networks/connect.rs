@@ -79,7 +79,7 @@ pub(crate) async fn locate(backend: &Backend, endpoint: &mut NetworkRequest) -> 
         return Err(ApiError::not_found("network", &endpoint.network));
     }
     endpoint.scope = Scope::Swarm;
-    // A worker does not know every network. It asks the managers when the container starts.
+    // A worker does not know every network, so it asks the managers later, when the container starts.
     let Some(control) = backend.membership.control() else {
         return Ok(());
     };
@@ -89,7 +89,7 @@ pub(crate) async fn locate(backend: &Backend, endpoint: &mut NetworkRequest) -> 
     let network = match find::network(&state, &endpoint.network) {
         Ok(network) => network,
         Err(error) if is_newest => return Err(error),
-        // A follower may not have applied the creation yet.
+        // This manager may be a follower that has not applied the network's creation yet.
         Err(_) => return Ok(()),
     };
     if !network.spec.attachable {

@@ -1,4 +1,5 @@
-//! The part of a network request that the receiving node serves: its local networks, and its containers on the swarm's networks.
+//! Serves the part of a network request that concerns the receiving node: its local networks, and its containers that are
+//! attached to swarm networks.
 
 use std::sync::Arc;
 
@@ -43,7 +44,7 @@ pub(crate) async fn list(
     };
     let add_local = |mut all: Vec<wire::NetworkInspect>| async {
         let filter = ListFilter::parse(&query)?;
-        // The local `bridge` replaces the swarm's: two networks would make the name ambiguous.
+        // List the local `bridge` instead of the swarm's, because two networks with that name would be ambiguous.
         all.retain(|network| network.name != BRIDGE);
         engine.network(BRIDGE).await?;
         let networks = engine.networks();
@@ -79,8 +80,8 @@ pub(crate) async fn inspect(
         return Ok(Json(add_members(view(&backend, &network)).await?).into_response());
     }
     let response = amend(&leader, add_members).await?;
-    // A client that creates a service looks up its networks in the swarm scope. If only this node has such a network, the
-    // swarm gets an overlay network of the same name.
+    // A client that creates a service first looks up the service's networks in the swarm scope. If such a network exists only
+    // locally on this node, create an overlay network with the same name in the swarm.
     if response.status() == StatusCode::NOT_FOUND
         && leader.method() == Method::GET
         && query.text("scope") == "swarm"
@@ -155,7 +156,8 @@ pub(crate) async fn remove(
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// Removes the local networks that no container uses, running or not. On a manager, the leader prunes the swarm's networks first.
+/// Removes the local networks that no running or stopped container uses. On a manager, the leader prunes the swarm's networks
+/// first.
 pub(crate) async fn prune(
     backend: Backend,
     Extension(leader): Extension<LeaderRequest>,

@@ -234,7 +234,8 @@ pub(super) fn removal_timeout(state: &Cluster) -> Duration {
     STOP_MARGIN.saturating_add(graces.max().unwrap_or_default())
 }
 
-/// Waits while only stopping tasks use the network. `stack rm` removes networks right after services, and does not retry.
+/// Waits as long as the network's only users are tasks that are stopping. This is needed because `stack rm` removes networks
+/// right after services, and does not retry.
 async fn wait_for_stopping_tasks(manager: &dyn Control, network: NetworkId) -> ApiResult<()> {
     let mut changes = manager.changes();
     let graces = |state: &Cluster| {
@@ -300,7 +301,7 @@ pub(crate) async fn prune(backend: Backend, query: Query) -> ApiResult<Json<wire
                 let deleted = pruned.deleted.get_or_insert_default();
                 deleted.push(network.spec.name.clone());
             }
-            // Removed or put to use concurrently.
+            // In the meantime, the network was removed or something started to use it.
             Err(
                 ControlError::NotFound { .. }
                 | ControlError::InUse { .. }

@@ -8,7 +8,7 @@ const LOW_SPACE: (u64, u64) = (20, 10 * GIB);
 
 /// Returns a warning if little space is left for images, volumes and logs.
 pub(crate) fn warning(data_root: &str) -> Option<String> {
-    // An unreadable data root causes clearer errors elsewhere.
+    // Ignore an unreadable data root here, because other operations report it more clearly.
     let disk = statvfs(data_root).ok()?;
     let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
     low_space_warning(

@@ -1,5 +1,5 @@
-//! The containers of build steps. They have no record, are not listed, and are removed when their handle is dropped. If the daemon
-//! is killed, the next one removes them.
+//! Runs the containers of build steps. These containers have no record, are not listed, and are removed when their handle is
+//! dropped. If the daemon is killed, it removes them when it starts again.
 
 use std::{fs::File, io, path::PathBuf};
 
@@ -28,7 +28,7 @@ use crate::{
     network::model::Member,
 };
 
-/// The most output that is read at once.
+/// The maximum number of output bytes to read at once.
 const CHUNK_SIZE: usize = 64 << 10;
 
 /// A command that runs once on top of an image's layers.
@@ -115,7 +115,7 @@ impl Drop for Guard {
                 let error = error.into_text();
                 warn!(container.id = %id, error, "failed to remove the container of a build step");
             }
-            // A later sweep removes anything that is left.
+            // If the removal failed, a later `Engine::sweep` cleans up the container.
             engine.inner.creating.lock().remove(&id);
         });
     }
@@ -232,11 +232,11 @@ impl Engine {
 struct Worker<'a> {
     container: Container,
     blueprint: &'a Blueprint,
-    /// Taken when the container is created.
+    /// The request to create the container. It is `None` once it has been used.
     request: Option<CreateRequest>,
     endpoints: &'a [Endpoint],
     output: StepOutput<'a>,
-    /// Keeps its initial error if the container disappears.
+    /// The result of the step. It starts as an error, which is returned if the container disappears without an exit status.
     result: Result<ExitStatus, EngineError>,
 }
 

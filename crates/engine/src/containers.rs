@@ -1,4 +1,5 @@
-//! Finds, lists and commands the node's containers, whether they are standalone or managed.
+//! Finds and lists the node's containers, and runs commands on them. This covers both standalone containers and managed ones,
+//! such as the containers of swarm tasks.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -25,7 +26,7 @@ pub enum Selection {
     Active,
 }
 
-/// Keeps a managed container in the table until it is dropped.
+/// A guard that removes a managed container from the container table when it is dropped.
 pub struct Registration {
     engine: Engine,
     id: ContainerId,
@@ -191,7 +192,7 @@ impl Engine {
             .filter(|(_, row)| matches!(row, Row::Managed(_)));
         let managed: Vec<ContainerId> = managed.map(|(id, _)| *id).take(2).collect();
         let states = match managed[..] {
-            // Simulated tasks have no containers to show.
+            // A node with a fake runtime only simulates its tasks, so it has no containers to list.
             _ if self.is_in_memory() => Ok(Vec::new()),
             [] => Ok(Vec::new()),
             [id] => self.runtime().state(id.as_str()).await.map(Vec::from_iter),

@@ -37,7 +37,7 @@ pub trait Workload: Send {
 
     fn container(&mut self) -> &mut Container;
 
-    /// Reads the desired state for the next pass. Returns `true` for a new goal, which gets a new set of attempts.
+    /// Reads the desired state for the next pass. Returns `true` if the goal has changed, which resets the failure count.
     fn refresh(&mut self) -> bool {
         false
     }
@@ -87,7 +87,7 @@ pub struct Observation {
     /// `None` if the container does not exist.
     pub phase: Option<Phase>,
     pub paused: bool,
-    /// The latest health, which outlasts the exit. `None` without a health check.
+    /// The latest health status, which is kept after the container exits. It is `None` if there is no health check.
     pub health: Option<Health>,
     /// An exit for which no `die` event was emitted yet.
     pub new_exit: Option<ExitStatus>,
@@ -137,7 +137,7 @@ pub enum Step<A> {
     },
 }
 
-/// A graceful stop. Repeating an equal request neither sends the signal again nor extends the timeout.
+/// A request to stop the container gracefully. Repeating the same request does not resend the signal or extend the timeout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stop {
     /// `None` if the signal was already sent.
@@ -162,13 +162,13 @@ pub enum Flow {
 pub enum Recovery {
     /// Back off, then decide again.
     Retry,
-    /// The workload recorded the failure and moved on. Decide again at once, with a new set of attempts.
+    /// The workload has recorded the failure. Reset the failure count, and decide again without a delay.
     Reset,
     /// End the lifecycle.
     Abort,
 }
 
-/// Runs a workload until an action returns [`Flow::Done`] or a failure [`Recovery::Abort`].
+/// Runs a workload until an action returns [`Flow::Done`], or until the workload answers a failure with [`Recovery::Abort`].
 pub async fn drive<W: Workload>(workload: &mut W) {
     let mut driver = Driver {
         workload,
@@ -210,9 +210,9 @@ impl<W: Workload> Driver<'_, W> {
         self.observe(observed, last).await?;
         let plan = self.workload.decide(observed);
         let is_stopping = matches!(plan.step, Step::Stop(_));
-        // A probe would freeze with a paused container.
+        // Suspend health checks while the container is paused, because the check's process would be frozen too.
         self.update_health(observed, plan.probe && !observed.paused && !is_stopping);
-        // A commit resumes a paused container without waking its driver.
+        // Poll while the container is paused, because `docker commit` resumes it without waking this driver.
         let mut poll = observed.paused && self.health.is_some();
         if plan.maintain {
             poll |= !self.maintain(observed).await;
@@ -272,7 +272,7 @@ impl<W: Workload> Driver<'_, W> {
         };
         self.workload.set_health(&health);
         let status = health.status;
-        // The first status is assumed, not measured, so it has no event.
+        // The initial health status is assumed rather than measured, so no event is emitted for it.
         let previous = self.health.replace(health);
         if previous.is_some_and(|previous| previous.status != status) {
             let events = &self.workload.container().events;
@@ -326,7 +326,7 @@ impl<W: Workload> Driver<'_, W> {
         self.workload.settled(observed);
         let exited = self.workload.container().exited();
         let exited = async {
-            // The next inspection reports the error, if it persists.
+            // The error can be ignored here. If it persists, the next inspection of the container reports it.
             if exited.await.is_err() {
                 time::sleep(BACKOFF).await;
             }
@@ -337,7 +337,7 @@ impl<W: Workload> Driver<'_, W> {
                 None => pending().await,
             }
         };
-        // Every branch is cancel-safe, and the next pass looks at all of them.
+        // Every branch is cancel-safe. The next pass checks all of these conditions, whichever branch completes.
         tokio::select! {
             () = exited, if observed.running().is_some() => {}
             () = probed => {}

@@ -1,4 +1,4 @@
-//! The engine handle and its shared state. Most of its methods are in the modules that they concern.
+//! The engine handle and its shared state. Most `Engine` methods are defined in other modules, grouped by topic.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -22,7 +22,7 @@ use crate::{
     volumes::{Volumes, mounted::Mounted},
 };
 
-/// The node's engine. Clones are handles to the same one.
+/// A handle to the node's container engine. Clones refer to the same engine.
 #[derive(Clone)]
 pub struct Engine {
     pub(crate) inner: Arc<Inner>,
@@ -38,7 +38,7 @@ pub(crate) struct Inner {
     pub(crate) reserved: Mutex<BTreeSet<String>>,
     /// Containers that have no record yet, and build steps.
     pub(crate) creating: Mutex<BTreeSet<ContainerId>>,
-    /// Containers whose records cannot be read. They are kept.
+    /// The containers whose records cannot be read. Their data is never removed automatically.
     pub(crate) damaged: BTreeSet<ContainerId>,
     pub(crate) workers: Mutex<JoinSet<()>>,
     pub(crate) execs: Execs,
@@ -73,7 +73,7 @@ impl Engine {
         &self.inner.tools.volumes
     }
 
-    /// Returns the volumes that have a file system of their own mounted.
+    /// Returns the volumes on which a separate file system is currently mounted.
     pub fn mounted_volumes(&self) -> &Mounted {
         &self.inner.tools.mounted
     }
@@ -114,7 +114,8 @@ impl Engine {
         &self.inner.networks
     }
 
-    /// Whether the runtime is fake. Such a node is a load generator for managers: it runs tasks, but no programs.
+    /// Returns whether the runtime is fake. A node with a fake runtime simulates tasks without running programs, and is used to
+    /// load test managers.
     pub fn is_in_memory(&self) -> bool {
         self.inner.tools.runtime.is_fake()
     }

@@ -67,7 +67,8 @@ impl Engine {
             let entry = self.inner.containers().get(&id).cloned();
             ImageUser {
                 container: id.to_string(),
-                // Managed containers count as users only while they are active.
+                // A managed container has no entry. It is listed as a user of the image only while active, so it counts as
+                // running.
                 is_running: entry.is_none_or(|entry| entry.observed().status.is_active()),
             }
         };

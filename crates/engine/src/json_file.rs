@@ -10,7 +10,7 @@ use std::{
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-/// The latest version of records. A record is written in the oldest version that can hold it.
+/// The latest version of the record format. Each record is written in the oldest version that can represent it.
 const VERSION: u32 = 2;
 
 #[derive(Debug, thiserror::Error)]
@@ -76,14 +76,14 @@ pub(crate) fn write_as<T: Serialize>(
     let temporary = path.with_extension("new");
     let write = || {
         let mut open = fs::File::options();
-        // The environment may contain passwords.
+        // Only the owner may read the file, because a container's environment may contain passwords.
         open.write(true).create(true).truncate(true).mode(0o600);
         let mut file = open.open(&temporary)?;
         file.write_all(&bytes)?;
         if flush {
             file.sync_data()?;
         } else if renameat_with(CWD, &temporary, CWD, path, RenameFlags::EXCHANGE).is_ok() {
-            // Avoids a rename over an existing file, which makes ext4 flush at once.
+            // The files were swapped, so delete the old one. Renaming over an existing file would make ext4 flush immediately.
             return fs::remove_file(&temporary);
         }
         fs::rename(&temporary, path)

@@ -14,10 +14,10 @@ use crate::{
     standalone::{Desired, Observed, RestartPolicy},
 };
 
-/// The owner of one managed container.
+/// The component that controls one managed container.
 ///
-/// The engine calls the owner only when a request needs the container, so a task that nobody inspects costs one table row.
-/// It holds none of its locks during a call.
+/// The engine calls the owner only when a request needs the container, so a task that nobody inspects costs only one table row.
+/// The engine holds no locks during these calls.
 pub trait Owner: Send + Sync {
     /// Describes the container in the form of a standalone container's record. Returns `None` if it cannot be created.
     fn describe(&self) -> Option<Desired>;
@@ -40,9 +40,9 @@ pub trait Owner: Send + Sync {
 /// The progress of a managed container, which determines the resources that it still needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
-    /// It runs or will run. It needs its images, and its volumes mounted.
+    /// The container is running or will run. It needs its images, and its volumes must stay mounted.
     Active,
-    /// It will not run again. Its volumes cannot be removed yet.
+    /// The container will not run again, but its volumes cannot be removed yet.
     Ended,
     Removed,
 }
@@ -76,7 +76,7 @@ pub enum Command {
 /// The condition that [`crate::Engine::wait_for`] waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WaitFor {
-    /// The container is not running, even if it never ran.
+    /// The container is not running. This includes a container that has never run.
     NotRunning,
     /// The next exit.
     NextExit,

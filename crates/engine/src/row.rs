@@ -1,4 +1,4 @@
-//! The rows of the container table, and queries for the two kinds.
+//! The rows of the container table, and queries for standalone and managed containers.
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ impl Table<Row> {
         self.rows().map(|(id, row)| (id, row.clone())).collect()
     }
 
-    /// Copies the rows that match. Only managed containers are found by the stem of their name.
+    /// Copies the rows that match `reference`. Only managed containers can match by stem (the name without its last component).
     pub(crate) fn candidates(&self, reference: &str, key: Key) -> Vec<(ContainerId, Row)> {
         let rows = self.matching(reference, key).into_iter();
         let rows = rows.filter(|(_, row)| key != Key::Stem || row.entry().is_none());

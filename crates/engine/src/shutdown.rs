@@ -37,7 +37,7 @@ impl Engine {
         running.map(|entry| ending(entry.desired())).collect()
     }
 
-    /// Stops containers concurrently. Their workers must be shut down first, or they would restart them.
+    /// Stops containers concurrently. Shut down their workers first, because a worker would restart its container.
     pub async fn end(&self, endings: Vec<Ending>) {
         if endings.is_empty() {
             return;
@@ -49,7 +49,7 @@ impl Engine {
         let runtime = self.runtime();
         let ended = endings.into_iter().map(async |ending| {
             let id = ending.id.as_str();
-            // If the signal fails, the wait and the kill below still apply.
+            // Ignore a failure to send the signal, because the container is killed after the grace period anyway.
             let _ = runtime.signal(id, ending.signal).await;
             if time::timeout(ending.grace, runtime.wait(id)).await.is_err()
                 && let Err(error) = runtime.kill(id).await

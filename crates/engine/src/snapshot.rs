@@ -23,7 +23,8 @@ pub struct Snapshot {
     pub observed: Arc<Observed>,
     /// `None` if the image has been removed.
     pub image: Option<Arc<Image>>,
-    /// The container has an [`Owner`](crate::Owner) instead of a record.
+    /// Whether the container is controlled by an [`Owner`](crate::Owner), as a swarm task's container is. It then has no stored
+    /// record.
     pub is_managed: bool,
     pub hostname: String,
     pub log: LogDriver,
@@ -131,7 +132,7 @@ impl Snapshot {
         or_default(&self.spec().stop_signal, self.image_config().stop_signal())
     }
 
-    /// Returns the subject of events that involve neither networks nor volumes.
+    /// Returns the description of the container for events that involve neither networks nor volumes.
     pub fn subject(&self) -> Subject {
         Subject {
             id: self.id(),

@@ -1,4 +1,5 @@
-//! Runs work outside of the calling task. It completes even if the caller is cancelled, and a panic is passed on to the caller.
+//! Runs work outside of the calling task. The work completes even if the caller is cancelled, and a panic propagates to the
+//! caller.
 
 use std::panic::resume_unwind;
 

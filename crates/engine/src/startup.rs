@@ -35,7 +35,7 @@ use crate::{
 pub struct EngineConfig {
     /// The directory for records that survive a reboot.
     pub dir: PathBuf,
-    /// The directory for records that do not.
+    /// The directory for records that are discarded at a reboot.
     pub volatile: PathBuf,
     pub volumes: Volumes,
     pub images: ImageStore,
@@ -119,7 +119,7 @@ impl Engine {
             volume_request: Mutex::default(),
             volume_transfer: Mutex::default(),
         });
-        // All existing addresses are reserved before any worker allocates one.
+        // Reserve the addresses of all existing containers before any worker can allocate a new one.
         let adopt = |(desired, run)| inner.adopt(desired, run);
         let entries: Vec<_> = whole.into_iter().map(adopt).collect();
         for entry in entries {
@@ -169,13 +169,14 @@ impl Inner {
                 );
             }
         }
-        // If the daemon was killed during a start, the record's start count may be behind the run's.
+        // If the daemon was killed during a start, the run may have been saved with a newer start count than the record.
         desired.goal.starts = desired.goal.starts.max(run.start);
         if desired.auto_remove && desired.goal.starts == 0 {
-            // The client of `run --rm` lost its connection before the start. Docker removes such containers, too.
+            // This `--rm` container was never started, and its client has lost the connection. Remove the container, as Docker
+            // does.
             desired.goal.state = GoalState::Gone { volumes: true };
         }
-        // Repeat this step, because the daemon may have been killed before it while creating the container.
+        // Release the container's anonymous volumes again, in case the daemon was killed before it did so during creation.
         if !desired.auto_remove {
             self.disown_volumes(&desired);
         }

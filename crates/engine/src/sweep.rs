@@ -11,7 +11,7 @@ impl Engine {
     /// Removes every container and anonymous volume that has no record and is not in `assigned`. Returns `false` if anything
     /// failed.
     pub async fn sweep(&self, assigned: &BTreeSet<ContainerId>) -> bool {
-        // Evaluate this just before each removal, because containers may be created concurrently.
+        // The check must run just before each removal, because containers may be created concurrently.
         let is_wanted = {
             let (inner, assigned) = (self.inner.clone(), assigned.clone());
             move |id: &ContainerId| {
@@ -22,7 +22,7 @@ impl Engine {
             }
         };
         let tools = &self.inner.tools;
-        // After a reboot, only the layers and logs of containers remain.
+        // Also list leftover layers and logs, because they are all that remains of a container after a reboot.
         let found = async {
             let ids = tools.runtime.list().await?.into_iter().map(|c| c.id);
             let mut ids: Vec<String> = ids.collect();

@@ -16,7 +16,7 @@ pub(crate) enum Key {
 }
 
 impl Key {
-    /// Docker's order of precedence.
+    /// All keys, in the order in which Docker tries them.
     pub(crate) const ALL: [Self; 4] = [Self::Id, Self::Name, Self::Stem, Self::IdPrefix];
 }
 

@@ -25,7 +25,7 @@ pub(crate) struct Tools {
     pub mounted: Arc<Mounted>,
     pub events: Events,
     pub hostname: String,
-    /// `search` line of the node's resolv.conf.
+    /// The search domains from the node's `resolv.conf`.
     pub search: Vec<String>,
     /// The default log driver.
     pub log: LogDriver,

@@ -42,7 +42,8 @@ pub enum AssembleError {
     Index(#[from] IndexError),
 }
 
-/// One build's access to the store. The layers that it uses stay until it is dropped, even if their images are removed.
+/// A build's handle to the image store. Layers that the build uses are kept until the handle is dropped, even if their images
+/// are removed.
 pub struct BuildStore {
     images: ImageStore,
     operation: Arc<Operation>,
@@ -69,7 +70,7 @@ impl Drop for Scratch {
 }
 
 impl ImageStore {
-    /// Must be called inside a Tokio runtime.
+    /// Returns a handle to the store for one build. This must be called inside a Tokio runtime.
     pub fn build_store(&self) -> BuildStore {
         BuildStore {
             images: self.clone(),
@@ -142,7 +143,7 @@ impl BuildStore {
         self.images.inner.catalog().image(id)
     }
 
-    /// Pins layers. Leading layers that the previous call already pinned are skipped.
+    /// Protects layers from deletion during this build. Leading layers that the previous call already protected are skipped.
     fn pin(&self, layers: &[Digest]) {
         let mut last = self.last_pinned.lock();
         let shared = last.iter().zip(layers).take_while(|(a, b)| a == b).count();
@@ -161,14 +162,15 @@ impl BuildStore {
         self.hold(id)
     }
 
-    /// Waits until no other stage or build works on the step of this key.
+    /// Locks the step with this key, waiting until no other stage or build is working on it.
     pub async fn claim(&self, key: &str) -> tokio::sync::OwnedMutexGuard<()> {
         let locks = &self.images.inner.layer_locks;
         locks.acquire(&Digest::of(key.as_bytes())).await
     }
 
-    /// Caches a step. Its layers are `below`, plus the OCI layer archive that `write` produces unless that is empty. Keys with
-    /// the same prefix before the slash are versions of one step, and share their unchanged files.
+    /// Adds a step to the cache. The step's layers are `below`, followed by the OCI layer archive that `write` produces, unless
+    /// that archive is empty. Keys that are equal up to the slash name versions of the same step, and these versions share
+    /// unchanged files.
     pub async fn keep(
         &self,
         key: &str,
@@ -215,7 +217,7 @@ impl BuildStore {
         Ok(self.images.get(id.as_str())?)
     }
 
-    /// Pins and returns the full layer with which the latest version of a step shares its files.
+    /// Returns the base layer that holds the shared files of a step's latest version, and protects that layer from deletion.
     fn base_for(&self, key: &str) -> Option<Arc<LayerRecord>> {
         let family = format!("{STEP_PREFIX}{}/", key.split_once('/')?.0);
         let catalog = self.images.inner.catalog();
@@ -242,7 +244,7 @@ impl BuildStore {
         });
         let tags: Vec<String> = tags.collect::<Result<_, _>>()?;
         let operation = self.operation.clone();
-        // The image has no name at first, so a prune would remove it.
+        // Block removals until the image is tagged, because a prune would remove an untagged image.
         let no_removal = self.images.inner.leases.block_removals().await;
         self.images
             .blocking(move |inner| {

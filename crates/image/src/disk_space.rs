@@ -42,7 +42,7 @@ impl SpaceGuard {
         }
     }
 
-    /// Must be called before `bytes` are written to `file`.
+    /// Checks that there is enough free space. Call this before writing `bytes` bytes to `file`.
     pub(crate) fn before(&mut self, file: &File, bytes: u64) -> io::Result<()> {
         if bytes <= self.unchecked {
             self.unchecked -= bytes;

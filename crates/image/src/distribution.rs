@@ -68,8 +68,8 @@ impl ImageStore {
                 None | Some("") => HUB,
                 Some(host) => host,
             };
-            // A host without a dot is parsed as a Docker Hub namespace. The appended path is only a
-            // placeholder.
+            // Parse the host as part of an image reference with a placeholder path. A host without a dot is parsed as a Docker
+            // Hub namespace, and is rejected below.
             let reference = Reference::parse(&format!("{domain}/login"))?;
             if !matches!(domain, HUB | HUB_LEGACY) && reference.domain() != domain {
                 return Err(ResolveError::Server(domain.to_owned()));

@@ -7,7 +7,7 @@ use crate::{
     words::abbreviated,
 };
 
-/// The prefix of a named context that is an image.
+/// The prefix that marks a named build context as an image.
 pub const IMAGE_SCHEME: &str = "docker-image://";
 
 /// The number of lines that an excerpt shows before and after the marked ones.
@@ -37,7 +37,7 @@ pub fn excerpt<'a>(name: &str, text: impl Iterator<Item = (u32, &'a str)>, lines
     out + RULER + "\n"
 }
 
-/// The name of a context is not a valid image reference.
+/// The error returned when the name of a build context is not a valid image reference.
 #[derive(Debug, thiserror::Error)]
 #[error("invalid context name {0}: {1}")]
 pub struct ContextNameError(String, ParseReferenceError);
@@ -59,7 +59,7 @@ pub fn is_http(text: &str) -> bool {
     text.starts_with("http://") || text.starts_with("https://")
 }
 
-/// `URL[#REFERENCE[:DIRECTORY]]`.
+/// A git URL of the form `URL[#REFERENCE[:DIRECTORY]]`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GitUrl<'a> {
     pub url: &'a str,

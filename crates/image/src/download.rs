@@ -38,12 +38,12 @@ pub enum DownloadError {
 /// A downloaded file.
 #[derive(Debug)]
 pub struct Download {
-    /// Positioned at the start.
+    /// The downloaded data. The file position is at the start.
     pub content: File,
     pub digest: Digest,
     /// The last segment of the URL's path, which may be empty.
     pub name: String,
-    /// Seconds since the epoch, if the server reports them.
+    /// The modification time in seconds since the epoch, if the server reports it.
     pub modified: Option<i64>,
 }
 
@@ -85,7 +85,7 @@ impl ImageStore {
     }
 }
 
-/// The file name for one part of a URL's path.
+/// Decodes one segment of a URL's path into a file name.
 fn decoded(text: &str) -> String {
     String::from_utf8_lossy(&percent_decode(text.as_bytes())).replace(['/', '\0'], "_")
 }

@@ -26,7 +26,7 @@ pub(crate) struct Document {
     pub(crate) raw: Bytes,
 }
 
-/// The content to export. Each document comes after those that it references.
+/// The content to export. Each manifest or index comes after the documents that it references.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Plan {
     pub(crate) blobs: Vec<Descriptor>,
@@ -69,7 +69,7 @@ impl Document {
 }
 
 impl LocalContent {
-    /// Collects and pins the content of an image. Blocks.
+    /// Collects the content of an image and protects it from deletion. This function blocks.
     pub(crate) fn of(
         inner: &Inner,
         catalog: &Catalog,
@@ -88,7 +88,8 @@ impl LocalContent {
         let mut documents = BTreeMap::new();
         for digest in &image.record.manifests {
             pins.add(digest);
-            // This list also contains the layers of other platforms, so large blobs are skipped.
+            // The list of manifests also contains the layers of other platforms, so skip blobs that are too large to be a
+            // manifest.
             let length = std::fs::metadata(inner.blobs.path(digest)).map(|file| file.len());
             if length.is_ok_and(|length| length <= MANIFEST_MAX) {
                 let raw = Bytes::from(inner.blobs.read(digest)?);
@@ -193,8 +194,8 @@ fn oci_manifest(config: &Descriptor, layers: &[Descriptor]) -> Bytes {
     build(config, &layers.iter().map(convert).collect::<Vec<_>>()).into()
 }
 
-/// Rebuilds a manifest that has mixed media types, as release 0.2.0 stored on push. Any other manifest is returned unchanged,
-/// so that the image keeps its digest.
+/// Rebuilds a manifest that mixes OCI and Docker media types. Release 0.2.0 stored such manifests when it pushed an image. Any
+/// other manifest is returned unchanged, so that the image keeps its digest.
 fn repaired(raw: &Bytes) -> Bytes {
     match links(raw).unwrap_or_default().blobs.split_first() {
         Some((config, layers)) if build(config, layers) == *raw => oci_manifest(config, layers),

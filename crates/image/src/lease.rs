@@ -16,12 +16,12 @@ type Holders = Arc<Mutex<BTreeMap<(ImageId, String), usize>>>;
 /// The leases of a store.
 #[derive(Default)]
 pub(crate) struct Leases {
-    /// Held exclusively by a removal, from its check for users until its change is visible.
+    /// A removal holds this lock exclusively, from checking that the image is unused until the removal is visible.
     removal: Arc<RwLock<()>>,
     holders: Holders,
 }
 
-/// An image that counts as used by a running container until this value is dropped.
+/// A guard that makes an image count as used by a running container until the guard is dropped.
 #[must_use = "the image can be removed as soon as the lease is dropped"]
 pub struct Lease {
     image: Arc<Image>,
@@ -30,7 +30,7 @@ pub struct Lease {
 }
 
 impl Leases {
-    /// Waits for a running removal, and keeps others from starting.
+    /// Waits for any removal in progress, and blocks new removals until the returned guard is dropped.
     pub(crate) async fn block_removals(&self) -> OwnedRwLockReadGuard<()> {
         Arc::clone(&self.removal).read_owned().await
     }
@@ -40,7 +40,7 @@ impl Leases {
         Arc::clone(&self.removal).write_owned().await
     }
 
-    /// Leases the image that `find` returns. No removal runs between the two steps.
+    /// Leases the image that `find` returns. No image can be removed between the lookup and the lease.
     pub(crate) async fn acquire<E>(
         &self,
         container: &str,

@@ -31,7 +31,7 @@ const DOWNLOADS: usize = 3;
 /// The settings of a store.
 #[derive(Debug, Clone)]
 pub struct ImageConfig {
-    /// Everything is below this directory, which must be on one filesystem that has xattrs.
+    /// The store's root directory. It must be on a single filesystem that supports extended attributes.
     pub root: PathBuf,
     pub limits: UnpackLimits,
     pub registry: RegistryConfig,
@@ -105,7 +105,7 @@ impl ImageStore {
         let mut catalog = Catalog::default();
         let mut changes = vec![Change::SetNextLayer(contents.next_layer)];
         changes.extend(contents.layers.into_iter().map(|mut layer| {
-            // Older releases stored the opaque flag only on the directory.
+            // Older releases did not store the opaque flag in the index, so also read it from the layer's directory.
             layer.opaque |= unpack::hides_all(&layers_dir.join(&layer.short));
             Change::PutLayer(layer)
         }));
@@ -130,8 +130,8 @@ impl ImageStore {
             changes.push(Change::SetDigest(key, id));
         }
         catalog.apply(changes);
-        // This also updates the format of an older store. The daemon must start on a full disk, so a failure is left
-        // to the next write.
+        // This write also upgrades the format of an older store. The daemon must start even on a full disk, so after a failure
+        // the next write tries again.
         if let Err(error) = index.write(&catalog, lost) {
             let error = &error as &dyn std::error::Error;
             tracing::warn!(error, "failed to update the image index");

@@ -35,7 +35,7 @@ const ARCHITECTURES: [&str; 15] = [
 pub enum ParsePlatformError {
     #[error("invalid platform {0:?}: expected os[/arch[/variant]], such as linux/amd64")]
     Form(String),
-    /// Docker's message, followed by a hint.
+    /// This is Docker's message, followed by a hint.
     #[error(
         "{0:?}: unknown operating system or architecture: invalid argument; use a platform such as linux/amd64 or linux/arm64"
     )]
@@ -54,7 +54,7 @@ impl Platform {
         }
     }
 
-    /// Returns the platform with Go's names, whichever aliases the manifest used.
+    /// Returns the platform with aliases replaced by the names that Go uses, such as `amd64` for `x86_64`.
     fn normalised(&self) -> Self {
         let (architecture, variant) = (
             self.architecture.to_ascii_lowercase(),

@@ -1,5 +1,5 @@
-//! The manager's pure decision functions, for a simulation with its own clock, log and network. This is not a stable
-//! interface.
+//! Exposes the manager's pure decision functions to the simulation, which supplies its own clock, log and network. This is not
+//! a stable interface.
 
 use shoal_raft_store::State;
 use shoal_types::{ServiceId, spec::ServiceSpec};

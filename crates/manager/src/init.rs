@@ -21,7 +21,7 @@ use crate::{
     },
 };
 
-/// The subnet of the network for tasks that specify none. It is that of Docker's bridge.
+/// The subnet of the default network, which is used by tasks that specify no network. Docker's bridge uses the same subnet.
 const BRIDGE_SUBNET: &str = "172.17.0.0/16";
 
 /// Name of the network that published ports go through.
@@ -71,11 +71,11 @@ impl Founding {
 pub struct InitOptions {
     /// The cluster's settings. The ingress network gets the first subnet of its pools.
     pub cluster: Cluster,
-    /// The description of this node, the cluster's first.
+    /// The description of this node, which is the first node of the cluster.
     pub description: NodeDescription,
     /// This node's advertised address; empty in local mode.
     pub addr: String,
-    /// `host:port` of its cluster listener; empty in local mode.
+    /// The `host:port` address of this node's cluster port. It is empty in local mode.
     pub manager_addr: String,
     pub availability: Availability,
     /// The subnet of the default bridge network.
@@ -132,7 +132,7 @@ pub(crate) fn first_changes(
         Change::CreateCluster(Box::new(options.cluster)),
         Change::CreateNode(Box::new(node)),
     ];
-    // Each network is allocated on the state that results from the changes so far.
+    // Each network's allocation takes the preceding changes into account.
     let spec = |name: &str, driver: &str, subnet: Option<Ipv4Net>| NetworkSpec {
         name: name.to_owned(),
         driver: driver.to_owned(),

@@ -7,7 +7,8 @@ pub struct View {
     pub force: bool,
     /// The node's manager is running.
     pub is_manager: bool,
-    /// The step that has just ended. Its outcome does not matter: a node can leave while no manager is reachable.
+    /// The step that has just ended. Its outcome is ignored, because a node must be able to leave even if no manager is
+    /// reachable.
     pub previous: Option<Step>,
 }
 
@@ -15,7 +16,7 @@ pub struct View {
 pub enum Step {
     /// Ask the leader for this node's role. If the node was just demoted, wait for its manager to stop.
     AwaitDemotion,
-    /// Fail the command, because a manager needs `--force`.
+    /// Fail the command, because a manager can leave only with `--force`.
     Refuse,
     /// Notify the leader, so that it reschedules the node's tasks without waiting for a timeout.
     Announce,
@@ -23,7 +24,7 @@ pub enum Step {
     LeaveGroup,
     /// Stop the manager, the session and all tasks.
     Stop,
-    /// Notify the leader again: a session that opened after the first notice has cancelled it.
+    /// Notify the leader again, because a session that opened after the first notice would have cancelled that notice.
     AnnounceAgain,
     /// Delete the node's certificate and swarm state.
     Erase,

@@ -14,17 +14,17 @@ use std::time::Duration;
 
 use shoal_types::spec::Role;
 
-/// A manager that is missing from the list of managers for this long asks the leader whether it was removed.
+/// If a manager is missing from the list of managers for this long, it asks the leader whether it was removed.
 const PROBE_AFTER: Duration = Duration::from_secs(1);
-/// A manager that is missing from the list for this long belongs to a Raft group that no longer exists.
+/// If a manager is missing from the list of managers for this long, it assumes that its Raft group no longer exists.
 const RESET_AFTER: Duration = Duration::from_secs(20);
-/// How often a request to join the Raft group is repeated at once when its response is lost.
+/// How many times a request to join the Raft group is retried immediately if its response is lost.
 const JOIN_RETRIES: u8 = 3;
 
 /// The input of [`decide`].
 #[derive(Debug, Clone, Copy)]
 pub struct View {
-    /// This is the round of `swarm join`. If it fails, the node leaves the swarm again.
+    /// Whether this round runs as part of `swarm join`. If such a round fails, the node leaves the swarm again.
     pub is_joining: bool,
     pub certificate_role: Role,
     /// The certificate has reached its renewal time.
@@ -42,12 +42,13 @@ pub struct View {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ManagerState {
     Stopped,
-    /// Running, but no leader has confirmed that it is in the Raft group.
+    /// The manager is running, but no leader has confirmed that it is in the Raft group.
     Unconfirmed,
     Running,
 }
 
-/// The role that managers have assigned to this node since the daemon started. A saved role may be stale, so it is not used.
+/// The role that the managers have assigned to this node since the daemon started. A role saved on disk may be stale, so it is
+/// not used.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Assignment {
     role: Option<Role>,
@@ -56,9 +57,11 @@ pub struct Assignment {
 }
 
 impl Assignment {
-    /// Records an assignment set. `is_listed` is whether the set names this node among the managers.
+    /// Records the role from an assignment set that a manager sent. `is_listed` is whether the set lists this node as a
+    /// manager.
     pub fn observe(&mut self, role: Role, is_listed: bool, manager: ManagerState, now: Duration) {
-        // A demoted manager keeps running while it is listed, because its removal from the group may need its vote.
+        // A demoted manager keeps running while it is still listed as a manager, because removing it from the Raft group may
+        // need its vote.
         self.role = Some(if is_listed { Role::Manager } else { role });
         let is_missing = !is_listed && manager == ManagerState::Running;
         self.unlisted_since = is_missing.then(|| self.unlisted_since.unwrap_or(now));
@@ -82,17 +85,17 @@ pub enum Step {
     RenewCertificate,
     /// Lock or unlock the manager's keys on disk, according to the swarm's autolock setting.
     SyncAutolock,
-    /// Start the manager from its stored state, which may be the last copy.
+    /// Start the manager from its stored state, which may be the only remaining copy of the swarm's state.
     ResumeManager,
     /// Create an empty Raft store under a new id and open the cluster port, without serving this node's API yet.
     CreateManager,
     /// Ask the leader to add the created manager to the Raft group.
     JoinGroup { retries: u8 },
-    /// Put the created manager into service.
+    /// Start serving requests with the newly created manager.
     StartManager { is_confirmed: bool },
-    /// Repeat the request of an unconfirmed manager to join the Raft group.
+    /// Ask again to join the Raft group, because no leader has confirmed this manager's membership.
     ConfirmGroup,
-    /// Ask the leader to forget this node. The created manager stays open, because the removal may need its vote.
+    /// Ask the leader to forget this node. The newly created manager keeps running, because the removal may need its vote.
     Withdraw,
     /// Close the created manager and delete its state.
     DiscardManager,
@@ -136,7 +139,8 @@ pub fn decide(view: &View) -> Step {
         (Step::JoinGroup { retries }, ResponseLost) if retries < JOIN_RETRIES => Step::JoinGroup {
             retries: retries + 1,
         },
-        // Without a response the group may already depend on this manager's vote, so its state must be kept.
+        // The join may have succeeded even without a response. Keep this manager's state, because the group may already need
+        // its vote.
         (Step::JoinGroup { .. }, outcome @ (Done | ResponseLost | NoLeader)) => {
             Step::StartManager {
                 is_confirmed: outcome == Done,
@@ -174,7 +178,8 @@ fn certificate_step(view: &View) -> Step {
     }
 }
 
-/// The manager follows the certificate, because other managers accept it only with a manager's certificate.
+/// Returns the step that makes the manager match the role in the node's certificate. The certificate decides, because other
+/// managers accept only a node that has a manager certificate.
 fn manager_step(view: &View) -> Step {
     match (view.certificate_role, view.manager) {
         (Role::Manager, ManagerState::Stopped) if view.has_raft_id => Step::ResumeManager,

@@ -36,7 +36,8 @@ use crate::{
     sys,
 };
 
-/// The interface's name. If several nodes share the host, the name is `DEVICE_APART` and the underlay is a private namespace.
+/// The name of the WireGuard interface. If several nodes share one host, `DEVICE_APART` is used instead, and the encrypted
+/// packets travel through a private namespace.
 const DEVICE: &str = "shoal-wg";
 const DEVICE_APART: &str = "shoal-wg-apart";
 /// The size of the WireGuard and UDP headers, without the IP header.
@@ -225,7 +226,8 @@ impl EncryptedTunnel {
         if link.is_none() {
             found.push("the WireGuard interface is missing".to_owned());
             if let Some(underlay) = underlay {
-                // An existing interface uses the other underlay namespace. Delete it to free the port.
+                // If an interface with the other name exists, it uses a different underlay namespace. Delete it to free the UDP
+                // port.
                 delete_links(&mut inside.route)?;
                 let mut batch = Batch::default();
                 batch.add_wireguard(name, inside.namespace.as_fd());

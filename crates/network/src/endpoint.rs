@@ -14,13 +14,15 @@ use crate::{
     },
 };
 
-/// The upper bound for interface numbers. Rule priorities are derived from them, and must stay below the kernel's limit.
+/// The upper bound for interface numbers. Routing rule priorities are derived from these numbers, and must stay below the
+/// kernel's limit.
 pub(crate) const NUMBERS: u32 = 10_000;
 /// The address of the embedded DNS server, as in Docker.
 pub(crate) const NAME_SERVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
-/// The MAC address of the network's end of every veth pair. The links are point to point, so they can share one address.
+/// The MAC address of the gateway end of every veth pair. Each pair is a point-to-point link, so all pairs can use the same
+/// address.
 pub(crate) const GATEWAY_MAC: Mac = [0x02, 0x53, 0x48, 0x4f, 0x41, 0x4c];
-/// The name prefix of the network's end of a veth pair. The container's address follows in hexadecimal.
+/// The name prefix for the gateway end of a veth pair. The rest of the name is the container's address in hexadecimal.
 pub(crate) const INTERFACE_PREFIX: &str = "v";
 /// The index of the loopback interface in every namespace.
 const LOOPBACK: u32 = 1;
@@ -40,7 +42,8 @@ pub(crate) struct Attachment<'a> {
 }
 
 impl<'a> Attachment<'a> {
-    /// Creates the configuration for one network. Call [`assign_default_routes`] on all of them to assign the default route and DNS.
+    /// Creates the configuration for one network. Afterwards, pass all of the container's attachments to
+    /// [`assign_default_routes`], which chooses the networks for the default route and DNS.
     pub(crate) fn new(endpoint: &'a Endpoint, mac: Mac, state: &Arc<NetworkState>) -> Self {
         Self {
             endpoint,
@@ -67,8 +70,8 @@ impl<'a> Attachment<'a> {
             self.use_gateway(&mut batch, interface, place);
         }
         if self.has_names {
-            // This route is more specific than 127.0.0.0/8, so it wins although the address looks local. A program in the
-            // container can still bind port 53 on all addresses.
+            // This route is more specific than 127.0.0.0/8, so DNS queries go to the gateway although the address is a loopback
+            // address. A program in the container can still bind port 53 on all addresses.
             let to = Route::new(Net::host(NAME_SERVER), interface).via(self.way.0.gateway);
             batch.add_route(to.source(self.endpoint.addr).table(TABLE_LOCAL));
         }
@@ -94,8 +97,8 @@ impl<'a> Attachment<'a> {
         }
         let table = table(number);
         if self.is_main {
-            // Delete the source rule from when this was a secondary network. Its routing table can stay, because nothing refers
-            // to it.
+            // Delete the source routing rule that was added while this was a secondary network. The rule's routing table can
+            // stay, because nothing else refers to it.
             batch.delete_source_rule(addr, table);
             return;
         }
@@ -183,8 +186,8 @@ impl ContainerRoutes {
         self.places(addr)
             .map(move |Addressing { addr, gateway, .. }| {
                 let route = Route::new(Net::host(addr), interface);
-                // With host access, the gateway address belongs to the host, so the kernel uses the uplink's address as the
-                // source.
+                // If the host can access the network, the host owns the gateway address. The route then sets no source address,
+                // and the kernel uses the uplink's address.
                 let is_of_host = if addr.is_ipv4() { access } else { access6 };
                 if is_of_host {
                     route

@@ -1,5 +1,5 @@
-//! The agent's pure decisions, for the simulation, which supplies its own time, kernel and network. This is not a stable
-//! interface.
+//! Exposes the agent's pure decision functions to the simulation, which supplies its own time, kernel and network. This is not
+//! a stable interface.
 
 pub use crate::{
     network::{Nodes, desired, gone},

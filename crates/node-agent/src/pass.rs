@@ -23,9 +23,9 @@ use shoal_types::{
 
 use crate::{network, restart};
 
-/// The pause before networks that failed are applied again.
+/// The delay before retrying a network configuration that failed.
 const NETWORK_RETRY: Duration = Duration::from_millis(500);
-/// The pause before published ports that are in use are tried again.
+/// The delay before retrying to reserve published ports that were in use.
 const PORT_RETRY: Duration = Duration::from_secs(1);
 
 /// The input of [`pass`].
@@ -41,7 +41,7 @@ pub struct View<'a> {
     /// The published ports that the last [`Effect::ReservePorts`] found in use.
     pub taken_ports: &'a BTreeMap<HostPort, PortUser>,
     pub workers: BTreeMap<TaskId, WorkerView>,
-    /// The saved final statuses of tasks. Only those without a worker are read.
+    /// The saved final statuses of tasks. They are used only for tasks that have no worker.
     pub ended: &'a BTreeMap<TaskId, TaskStatus>,
     /// The bound ports of each task that publishes ports in host mode.
     pub host_ports: &'a BTreeMap<TaskId, Vec<PortConfig>>,
@@ -51,26 +51,26 @@ pub struct View<'a> {
 pub struct WorkerView {
     /// The task as the worker last saw it.
     pub task: Arc<Task>,
-    /// The desired state that the worker was last sent. `None` once the task was retired.
+    /// The desired state that was last sent to the worker. It is `None` once the task is no longer assigned to this node.
     pub desired: Option<Desired>,
     pub state: TaskState,
-    /// The state for load balancing, which also depends on the container's health.
+    /// The task state that load balancing uses. It also takes the container's health into account.
     pub reachable: TaskState,
 }
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum Effect {
-    /// Write the set to disk.
+    /// Write the assignment set to disk.
     Save(Arc<Assignments>),
-    /// Reserve these published ports and release all others. Fails if any is in use. This is the last effect of its pass,
-    /// and the next pass must follow at once.
+    /// Reserve these published ports and release all others. This fails if any of the ports is in use. It is always the last
+    /// effect of a pass, and the next pass must run immediately.
     ReservePorts(BTreeSet<HostPort>),
     /// Apply the networks. `problems` explain which nodes are unreachable.
     ApplyNetworks {
         networks: Vec<NetworkState>,
         problems: Vec<String>,
     },
-    /// Pass on the set's overlay addresses for standalone containers.
+    /// Give the engine the overlay network addresses that the assignment set holds for standalone containers.
     AttachContainers(Arc<Assignments>),
     /// Tell the worker that its task is no longer assigned.
     Retire(TaskId),
@@ -78,13 +78,13 @@ pub enum Effect {
     Update(Arc<Task>),
     /// Start a worker with this initial status.
     Start(Arc<Task>, Box<TaskStatus>),
-    /// Find out which volumes an earlier agent left mounted.
+    /// Find out which volumes were left mounted before the agent restarted.
     ScanMounts,
     /// Unmount the volumes that are no longer in use.
     ReleaseVolumes,
-    /// Report the current status of these tasks, which an earlier agent failed to deliver.
+    /// Report the current status of these tasks, because it was not delivered before the agent restarted.
     Report(Vec<TaskId>),
-    /// Remove the containers and records of tasks that are not in the set.
+    /// Remove the containers and records of tasks that are not in the assignment set.
     Sweep(Arc<Assignments>),
     /// Tell the manager that this generation is applied.
     Acknowledge(Generation),
@@ -137,7 +137,8 @@ pub fn pass(view: &View) -> Vec<Effect> {
     effects
 }
 
-/// Retires, updates and starts workers. Returns the tasks whose local state is ahead of the set's.
+/// Adds the effects that retire, update and start workers. Returns the tasks whose local state is newer than their state in
+/// `set`.
 fn assign_tasks(view: &View, set: &Assignments, effects: &mut Vec<Effect>) -> Vec<TaskId> {
     let assigned: BTreeSet<TaskId> = set.tasks.iter().map(|task| task.id).collect();
     for (id, worker) in &view.workers {
@@ -182,17 +183,17 @@ fn initial_status(view: &View, task: &Task) -> TaskStatus {
 /// The results of earlier passes since the agent started.
 #[derive(Debug, Default)]
 pub struct Progress {
-    /// The set that was read from disk at the start.
+    /// The assignment set that was read from disk when the agent started.
     loaded: Option<Arc<Assignments>>,
-    /// The machine was rebooted, so `loaded` is held back until a manager answers.
+    /// Whether the tasks in `loaded` must wait for a manager to answer, because the machine was rebooted.
     is_held: bool,
-    /// Replaces `loaded` if no manager answered after a reboot.
+    /// The assignment set that is used instead of `loaded` if no manager answered after a reboot.
     offline: Option<Arc<Assignments>>,
     saved: Option<Arc<Assignments>>,
-    /// The ports of the last reservation, unless it must be repeated.
+    /// The ports that were last reserved, or `None` if the reservation must be repeated.
     reserved: Option<BTreeSet<HostPort>>,
     has_taken_ports: bool,
-    /// The networks in the kernel, unless they must be applied again.
+    /// The networks that were last applied to the kernel, or `None` if they must be applied again.
     networks: Option<Vec<NetworkState>>,
     has_failed_networks: bool,
     has_scanned_mounts: bool,
@@ -201,7 +202,8 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// `loaded` is the saved set, and `was_rebooted` is whether it was saved before the last boot.
+    /// Creates the initial state. `loaded` is the saved assignment set, and `was_rebooted` is whether the machine has rebooted
+    /// since that set was saved.
     pub fn new(loaded: Option<Arc<Assignments>>, was_rebooted: bool) -> Self {
         Self {
             saved: loaded.clone(),

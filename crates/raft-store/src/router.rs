@@ -158,7 +158,7 @@ impl Peers for Port {
 
     fn is_gone<'a>(&'a self, peer: &'a Peer) -> BoxFuture<'a, bool> {
         let refused = self.router.member(peer).is_err();
-        // A refusal cannot cross a cut link, so the peer does not appear to have exited.
+        // If the link is cut, a "connection refused" reply cannot arrive, so the peer does not appear to have exited.
         let cut = |from, to| self.router.is_cut(from, to);
         let heard = !cut(self.from, peer.id) && !cut(peer.id, self.from);
         Box::pin(std::future::ready(refused && heard))

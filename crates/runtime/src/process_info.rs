@@ -14,7 +14,7 @@ pub(crate) fn start_time(pid: u32) -> Option<u64> {
     stat_field(pid, 22)
 }
 
-/// The parent of a process (field 4).
+/// Returns the PID of a process's parent (field 4 of `proc_pid_stat(5)`).
 pub(crate) fn parent(pid: u32) -> Option<u32> {
     stat_field(pid, 4)
 }

@@ -6,9 +6,9 @@ use shoal_types::object::{AnyNamed, Cluster, Network, Node, Service, Task};
 
 macro_rules! object_change {
     ($($constructor:ident => $variant:ident($object:ty)),+ $(,)?) => {
-        /// An object before and after a commit: created (no `before`), updated, or removed (no `after`).
+        /// An object before and after a commit. A created object has no `before`, and a removed object has no `after`.
         ///
-        /// Watchers receive these, and the inverse ones undo a rejected command.
+        /// Watchers receive these changes. A rejected command is undone by applying the inverse of each change.
         #[derive(Debug, Clone, PartialEq)]
         pub enum ObjectChange {
             $($variant { before: Option<$object>, after: Option<$object> }),+

@@ -58,7 +58,7 @@ pub enum Rejection {
     Predefined { kind: Kind, id: String },
     #[error("vxlan id {vni} belongs to network {other}")]
     VniTaken { vni: u32, other: String },
-    /// Docker's message.
+    /// The message is the same as Docker's.
     #[error("ingress network ({id}) is already present")]
     IngressExists { id: NetworkId },
     #[error(
@@ -105,7 +105,7 @@ impl Rejection {
     }
 }
 
-/// Rejects a change that names another version of an object than the current one.
+/// Rejects a change that expects a different version of an object than its current version.
 pub(crate) fn check_version(
     kind: Kind,
     id: impl ToString,

@@ -71,7 +71,7 @@ macro_rules! extensions {
 extensions! {
     /// Extension fields of a [`Cluster`](crate::object::Cluster).
     pub struct ClusterExtensions {
-        /// The highest level that a write has needed. Nodes below it cannot join or connect.
+        /// The highest feature level that any write has required. Nodes that do not support it cannot join or connect.
         1 => feature_level: FeatureLevel, level EXTENSIONS;
         /// The volume policy of services that set none; `None` selects `prefer`.
         2 => volume_policy: Option<VolumePolicy>, level DATA;
@@ -80,8 +80,8 @@ extensions! {
     /// Extension fields of a [`Node`](crate::object::Node).
     pub struct NodeExtensions {}
 
-    /// Extension fields of a [`NodeDescription`](crate::object::NodeDescription). Every format can hold them, so their
-    /// level is always `BASE`.
+    /// Extension fields of a [`NodeDescription`](crate::object::NodeDescription). Every storage format can encode these fields,
+    /// so their feature level is always `BASE`.
     pub struct NodeDescriptionExtensions {
         /// The node's public key in encrypted networks; `None` if its kernel has no WireGuard.
         1 => tunnel_key: Option<TunnelKey>, level BASE;
@@ -101,7 +101,8 @@ extensions! {
 
     /// Extension fields of a [`ServiceSpec`](crate::spec::ServiceSpec).
     pub struct ServiceSpecExtensions {
-        /// A JSON patch that turns the API's form of this spec into the form that the client sent.
+        /// A JSON patch that restores the spec exactly as the client sent it. It applies to the API representation of this
+        /// spec.
         1 => client_diff: Option<String>, level BASE;
         /// `None` selects the cluster's policy.
         2 => volume_policy: Option<VolumePolicy>, level DATA;

@@ -10,7 +10,7 @@ use crate::{
     events::{Event, EventKind, Subject},
 };
 
-/// The event source of one container.
+/// Emits the events of one container.
 pub struct Reporter {
     /// The description of the container in its events.
     pub subject: Arc<Subject>,
@@ -18,9 +18,9 @@ pub struct Reporter {
     sender: Option<mpsc::Sender<Event>>,
     is_inspected: bool,
     is_created: bool,
-    /// The `connect` and `mount` events were emitted.
+    /// Whether the `connect` and `mount` events have been emitted.
     is_connected: bool,
-    /// Set between the `start` and `die` events.
+    /// The time at which the container started. It is set only between the `start` and `die` events.
     started_at: Option<jiff::Timestamp>,
 }
 
@@ -47,8 +47,8 @@ impl Reporter {
         }
     }
 
-    /// Returns the exit in `phase` if its `die` event is still due. The first call assumes that the previous daemon emitted the
-    /// events that led to `phase`.
+    /// Returns the exit status in `phase` if no `die` event has been emitted for it yet. The first call assumes that all
+    /// earlier events were emitted before the daemon restarted.
     pub(crate) fn new_exit(&mut self, phase: Option<&Phase>) -> Option<ExitStatus> {
         if !mem::replace(&mut self.is_inspected, true) {
             self.is_created |= phase.is_some();

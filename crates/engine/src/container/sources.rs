@@ -44,7 +44,8 @@ pub(super) fn provide(
                         );
                     }
                     if volume.no_copy && found.options.is_empty() {
-                        // Recover from an interrupted copy into the volume. Mounts that populate the volume do this themselves.
+                        // An earlier copy of image files into the volume may have been interrupted, so recover from it. A mount
+                        // that copies files into the volume does its own recovery.
                         let recovered = shoal_runtime::recover_population(&found.mountpoint);
                         recovered.map_err(StepError::transient)?;
                     }

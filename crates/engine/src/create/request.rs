@@ -16,16 +16,16 @@ use crate::{
 /// A request to create a container. References to containers, networks and volumes are unresolved.
 #[derive(Debug, Clone)]
 pub struct NewContainer {
-    /// Empty generates a name.
+    /// The container's name. If it is empty, a name is generated.
     pub name: String,
     /// The container's spec, without its mounts, which are in `mounts`.
     pub spec: ContainerSpec,
     pub entrypoint: Entrypoint,
     pub mounts: Vec<NewMount>,
-    /// Targets that get an anonymous volume unless something else is mounted there.
+    /// Paths in the container that get an anonymous volume, unless something else is mounted there.
     pub volumes: Vec<PathBuf>,
     pub volumes_from: Vec<VolumesFrom>,
-    /// The driver of volumes that do not name one. Empty selects `local`.
+    /// The driver for volumes that do not specify one. An empty string means `local`.
     pub volume_driver: String,
     pub host: HostOptions,
     /// The containers whose PID, IPC and UTS namespaces are joined.
@@ -54,15 +54,15 @@ pub enum Entrypoint {
     /// The image's entrypoint applies unless the spec has a command.
     #[default]
     Inherited,
-    /// `[]`: no entrypoint. The image's `Cmd` still applies.
+    /// The client sent `[]`, which clears the entrypoint. The image's `Cmd` still applies.
     Empty,
-    /// `[""]`: no entrypoint, and no `Cmd` from the image.
+    /// The client sent `[""]`, which clears both the entrypoint and the image's `Cmd`.
     Reset,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NetworkChoice {
-    /// An empty list selects `bridge`.
+    /// The container has its own network namespace and joins these networks. An empty list means the `bridge` network.
     Own(Vec<NetworkRequest>),
     Host,
     None,
@@ -72,9 +72,9 @@ pub enum NetworkChoice {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NetworkRequest {
     pub network: String,
-    /// The managers resolve the ID or name of a swarm network.
+    /// Whether this is a local or a swarm network. The ID or name of a swarm network is resolved by the managers.
     pub scope: Scope,
-    /// No such network exists yet. The start looks it up again.
+    /// Whether the network does not exist yet. If so, it is looked up again when the container starts.
     pub is_missing: bool,
     /// The endpoint settings as the client sent them, for `inspect`.
     pub request: serde_json::Value,
@@ -90,7 +90,7 @@ pub struct NetworkRequest {
 }
 
 impl NetworkRequest {
-    /// Swarm networks support only IPv4.
+    /// Checks that the request is valid for the network. Swarm networks support only IPv4.
     pub(crate) fn check(&self) -> Result<(), NetworkError> {
         match self.addr6.filter(|_| self.scope == Scope::Swarm) {
             None => Ok(()),
@@ -109,12 +109,12 @@ pub struct NewMount {
     pub read_only: bool,
 }
 
-/// Borrows the mounts of another container.
+/// A request to use the mounts of another container (`--volumes-from`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumesFrom {
     pub container: String,
     /// Makes all borrowed mounts read-only. A read-only mount never becomes writable.
     pub read_only: bool,
-    /// The mounts of a container that the engine has no record of.
+    /// The other container's mounts, for the case that the engine has no record from which to read them.
     pub mounts: Option<Vec<MountPoint>>,
 }

@@ -26,9 +26,9 @@ pub(super) struct Exec {
     pub(super) state: ExecState,
     pub(super) subject: Arc<Subject>,
     pub(super) running: Option<Arc<RunningExec>>,
-    /// A client has read the exit code.
+    /// Whether a client has read the exit code.
     pub(super) is_reported: bool,
-    /// The container was removed. The exec only remains for its client to read the exit code.
+    /// Whether the container has been removed. The exec instance is then kept only so that its client can read the exit code.
     pub(super) is_orphan: bool,
 }
 

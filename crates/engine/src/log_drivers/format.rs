@@ -1,4 +1,4 @@
-//! Encodes log lines for each kind of server. No IO.
+//! Encodes log lines for each kind of log server. This module performs no I/O.
 
 mod fluentd;
 mod gelf;

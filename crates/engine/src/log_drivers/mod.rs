@@ -32,7 +32,8 @@ use self::{format::Batch, link::Connection, origin::Origin};
 use crate::json_file::{self, RecordError};
 
 const JOURNAL: &str = "/run/systemd/journal/socket";
-/// The maximum lines per read and bytes per send. A slow connection must be able to send a batch within the timeout.
+/// The maximum number of lines to read, and of bytes to send, at once. A batch must be small enough to cross a slow connection
+/// within the timeout.
 const BATCH_LINES: usize = 256;
 const BATCH_BYTES: usize = 64 << 10;
 /// The timeout for a server's response.
@@ -43,7 +44,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(15);
 const WARN_INTERVAL: Duration = Duration::from_mins(1);
 /// The interval at which a container's position is saved.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
-/// How long removing a container waits for its last lines, and how long they are retried afterwards.
+/// How long the removal of a container waits for its last lines to be sent, and how long sending continues in the background.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 const LINGER_TIMEOUT: Duration = Duration::from_mins(1);
 
@@ -67,7 +68,7 @@ struct Control {
 /// The status of a forwarding job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Progress {
-    /// All output of this many starts was sent.
+    /// All output has been sent. The value is the number of container starts that this covers.
     Done(u64),
     Busy,
     /// The server cannot be reached.
@@ -134,7 +135,7 @@ impl Forwarding {
             state.sent = before.sent;
             state.origin.created = before.origin.created;
             if state == before {
-                // The job may still be sending lines of the previous run.
+                // The settings are unchanged, so keep the existing job. It may still be sending lines from the previous run.
                 return Ok(());
             }
         }
@@ -264,13 +265,13 @@ impl Inner {
 /// Selects the lines after the timestamp `sent`.
 fn after(sent: Option<Timestamp>, now: Timestamp) -> LogOptions {
     let next = |sent: Timestamp| sent.saturating_add(SignedDuration::from_nanos(1)).ok();
-    // If the clock was set back, a new run's lines are older than `sent`.
+    // If the clock was set back, new lines have timestamps before `sent`. In that case, start shortly before the current time.
     let before_now = || now.saturating_sub(SignedDuration::from_secs(2)).ok();
     let since = sent.and_then(|sent| if sent > now { before_now() } else { next(sent) });
     LogOptions {
         follow: true,
         since,
-        // Searches from the end instead of reading the whole log.
+        // Setting `tail` makes the reader search from the end instead of reading the whole log.
         tail: since.map(|_| usize::MAX),
         stdout: true,
         stderr: true,

@@ -30,7 +30,7 @@ pub(crate) struct Origin {
     pub(crate) chosen: BTreeMap<String, String>,
 }
 
-/// The facts about a container that log options can select.
+/// The properties of a container that log options can refer to.
 #[derive(Debug, Clone, Copy)]
 pub struct LogSource<'a> {
     pub id: &'a str,
@@ -39,19 +39,19 @@ pub struct LogSource<'a> {
     pub image_id: &'a str,
     pub command: &'a [String],
     pub labels: &'a BTreeMap<String, String>,
-    /// `NAME=VALUE`.
+    /// The environment variables, each in the form `NAME=VALUE`.
     pub env: &'a [String],
 }
 
 impl LogSource<'_> {
-    /// The `attrs` of `json-file` entries, and the errors of options that were skipped. Earlier releases accepted any value of
-    /// these options, so an invalid one must not keep a container from starting.
+    /// Returns the `attrs` field for `json-file` log entries, and an error for each invalid option that was skipped. Earlier
+    /// releases did not validate these options, so an invalid value must not prevent a container from starting.
     pub fn attributes(&self, driver: &LogDriver) -> (BTreeMap<String, String>, Vec<String>) {
         let (mut attributes, mut errors) = (BTreeMap::new(), Vec::new());
         if !matches!(driver.name.as_str(), "" | "json-file") {
             return (attributes, errors);
         }
-        // A later option wins.
+        // If two options set the same attribute, the later option in this list takes precedence.
         for option in ["labels", "labels-regex", "env", "env-regex", "tag"] {
             let Some(value) = driver.options.get(option).filter(|value| !value.is_empty()) else {
                 continue;

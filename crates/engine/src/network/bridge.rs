@@ -13,8 +13,8 @@ use super::{
 use crate::{json_file, standalone::Run};
 
 impl Networks {
-    /// Applies the daemon's settings to the stored default network. The network keeps its ID, and keeps its addresses while any
-    /// container in `running` is attached. `of_host` lists the subnets that the host has routes to.
+    /// Applies the daemon's settings to the stored default network. The network's ID never changes, and its addresses do not
+    /// change while a container in `running` is attached. `of_host` lists the subnets that the host has routes to.
     pub(crate) fn configure_bridge<'a>(
         &self,
         running: impl Iterator<Item = &'a Run>,

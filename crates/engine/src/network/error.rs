@@ -8,7 +8,7 @@ use crate::json_file::RecordError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum NetworkError {
-    /// This message and the following ones are Docker's.
+    /// This message and the following ones are the same as Docker's.
     #[error("network with name {0} already exists")]
     Exists(String),
     #[error("network {0} not found")]

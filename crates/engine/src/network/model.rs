@@ -17,7 +17,7 @@ pub const BRIDGE: &str = "bridge";
 /// A network that exists only on this node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LocalNetwork {
-    /// 64 hexadecimal digits.
+    /// The network's ID, which has 64 hexadecimal digits.
     pub id: String,
     pub name: String,
     pub created: Timestamp,
@@ -59,11 +59,11 @@ pub struct NewNetwork {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
     pub container: ContainerId,
-    /// The requested address at first, then the allocated one.
+    /// The container's IPv6 address. This holds the requested address until one has been allocated.
     pub addr6: Option<Ipv6Addr>,
     /// The container's DNS names in the network.
     pub names: Vec<String>,
-    /// The published ports. Only one of a container's networks has them.
+    /// The published ports. If a container is in several networks, they are set for only one of those networks.
     pub ports: Vec<PortBinding>,
 }
 

@@ -11,7 +11,8 @@ pub enum Scope {
 }
 
 impl Scope {
-    /// Infers the scope where only an ID was kept: in the names of kernel objects, and in the records of release 0.2.0.
+    /// Infers a network's scope from the form of its ID. This is needed where the scope was not stored: in the names of kernel
+    /// objects, and in records written by release 0.2.0.
     ///
     /// The ID of a local network is 32 random bytes in hexadecimal.
     pub(crate) fn infer(id: &str) -> Self {

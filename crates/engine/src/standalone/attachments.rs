@@ -1,4 +1,4 @@
-//! Compares the networks that a container should be in with those that its run is attached to.
+//! Compares the networks that a container should be in with the networks that it is currently attached to.
 
 use std::{
     cmp::Reverse,
@@ -21,7 +21,7 @@ impl Run {
     }
 }
 
-/// Returns the networks that the run is not attached to yet.
+/// Returns the desired networks that the container is not attached to yet.
 pub(crate) fn missing<'a>(desired: &'a Desired, run: &Run) -> Vec<&'a Membership> {
     let all = desired.networks.iter();
     all.filter(|membership| run.attachment(membership).is_none())
@@ -57,7 +57,7 @@ fn asked_for<'a>(desired: &'a Desired, attachment: &Attachment) -> Option<&'a Me
     own.find(|membership| membership.number == attachment.number)
 }
 
-/// Sorts the attachments by their preference for the default route.
+/// Sorts the attachments so that the best candidate for the default route comes first.
 fn ranked<'a>(desired: &Desired, run: &'a Run) -> Vec<&'a Attachment> {
     let mut attachments: Vec<&Attachment> = run.attachments.iter().collect();
     attachments.sort_by_key(|attachment| {
@@ -106,7 +106,8 @@ pub(crate) fn member(desired: &Desired, run: &Run, network: &str) -> Member {
     }
 }
 
-/// Builds the request to the managers, for `addr` or else the address that the user specified.
+/// Builds the request that asks the managers for an address in a swarm network. It asks for `addr` if given, and otherwise for
+/// the address that the user specified.
 pub(crate) fn address_request(
     desired: &Desired,
     membership: &Membership,

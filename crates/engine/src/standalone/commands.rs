@@ -84,7 +84,7 @@ impl Engine {
         }
     }
 
-    /// Stops a container. The signal and timeout default to its own; a negative timeout waits forever.
+    /// Stops a container. The signal and timeout default to the container's settings. A negative timeout means no time limit.
     pub(crate) async fn stop(
         &self,
         entry: Arc<Entry>,
@@ -112,7 +112,7 @@ impl Engine {
     ) -> Result<(), EngineError> {
         let signal = signal.as_deref().map(number).transpose()?;
         let engine = self.clone();
-        // Runs to completion even if the client disconnects.
+        // The restart runs to completion even if the client disconnects.
         let restart = async move {
             entry.restarting.store(true, Ordering::Release);
             let begun = async {
@@ -126,7 +126,8 @@ impl Engine {
                         desired.goal = Goal::new(stopped, desired.goal.starts, boot);
                     }
                 };
-                // On a full disk this fails before the container is stopped, since it could not be started again.
+                // Save the record first. On a full disk, the restart then fails before it stops a container that it could not
+                // start again.
                 engine.inner.change(&entry, prepare).await?;
                 entry.until(|observed| !observed.status.is_active()).await?;
                 engine.begin(&entry).await
@@ -160,7 +161,7 @@ impl Engine {
             self.inner
                 .set_goal(&entry, GoalState::Stopped { signal, grace })
         };
-        // A signal of 0 in the goal tells the worker that this function sends the signal.
+        // Setting the goal's signal to 0 tells the worker not to send a signal, because this function sends it.
         let mut stored = if is_stop {
             stop_with(Some(0)).await
         } else {
@@ -170,7 +171,8 @@ impl Engine {
         match self.inner.send_signal(&entry, signal).await {
             Ok(()) => self.inner.emit(&entry, signalled),
             Err(OperationError::NotFound(_) | OperationError::State(_)) => {
-                // The container is between two runs. The worker signals a run that was already starting.
+                // The container is between two runs, so there is no process to signal. If the next run is already starting, the
+                // worker sends the signal to it.
                 if is_stop {
                     stored = stop_with(Some(number)).await;
                 } else if entry.desired().restart == RestartPolicy::No {
@@ -275,13 +277,13 @@ impl Engine {
         }
         self.inner.execs.forget_ended(entry.id);
         let gone = GoalState::Gone { volumes };
-        // The removal is complete when this returns, so its goal need not be stored.
+        // Ignore a failure to save the goal, because this function waits until the removal is complete.
         let _ = self.inner.set_goal(&entry, gone).await;
         entry.until(|observed| observed.is_gone).await
     }
 
-    /// If the program has exited, waits until the worker reports that. A client that has read the last output or the exit code
-    /// may be ahead of the worker.
+    /// If the container's program has exited, waits until the worker has noticed. A client can learn of the exit before the
+    /// worker does, by reading the last output or the exit code.
     async fn await_exit_report(&self, entry: &Entry) {
         let runs = |observed: &Arc<Observed>| observed.status == Status::Running;
         if !runs(&entry.observed()) {
@@ -293,7 +295,7 @@ impl Engine {
         {
             let mut observed = entry.observed.subscribe();
             let reported = observed.wait_for(|observed| !runs(observed));
-            // The restart policy may already have started the container again.
+            // Limit the wait, because the restart policy may already have started the container again.
             let _ = time::timeout(EXIT_REPORT_TIMEOUT, reported).await;
         }
     }
@@ -343,7 +345,7 @@ impl Engine {
             *desired = update.apply(desired.clone());
         });
         if let Err(error) = changed.await {
-            // A failed command changes nothing.
+            // Restore the previous limits, so that the failed command has no effect.
             if let Ok(resources) = make::resources_of(&entry.desired().blueprint) {
                 let _ = self.runtime().update(entry.id.as_str(), &resources).await;
             }
@@ -433,7 +435,7 @@ async fn ended(
             };
         }
         let is_over = match condition {
-            // An exit counts even if the container is about to be restarted.
+            // An exit satisfies this condition even if the container is about to be restarted.
             WaitFor::NotRunning => !now.status.is_active() || now.ends > ends,
             WaitFor::NextExit => now.ends > ends,
             WaitFor::Removed => false,
@@ -444,7 +446,7 @@ async fn ended(
         // Removal satisfies every condition.
         if now.is_gone || observed.changed().await.is_err() {
             if condition == WaitFor::Removed {
-                // The removal succeeded, even if the start had failed.
+                // The client waited for the removal, which succeeded, so do not report an earlier start error.
                 last.error.clear();
             }
             return last;

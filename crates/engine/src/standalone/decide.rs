@@ -20,12 +20,12 @@ pub(crate) struct View<'a> {
     pub auto_remove: bool,
     pub presence: Presence,
     pub run: &'a Run,
-    /// Clients see the container as running or restarting.
+    /// Whether clients currently see the container as running or restarting.
     pub is_active: bool,
     pub now: Timestamp,
 }
 
-/// The next step. Each is idempotent.
+/// The next step for a container. Every step is idempotent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
     Act(Action),

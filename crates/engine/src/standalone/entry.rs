@@ -16,7 +16,7 @@ pub(crate) struct Entry {
     pub(crate) observed: watch::Sender<Arc<Observed>>,
     /// Clients that attached before the container was created in the runtime.
     pub(crate) waiting: Mutex<Vec<(StreamRequest, oneshot::Sender<Streams>)>>,
-    /// Keeps standard input open until a client attaches to it.
+    /// The writer that keeps the container's standard input open until a client attaches to it.
     pub(crate) input: Mutex<Option<InputWriter>>,
     /// Wakes the worker after a change that it does not notice itself, such as a pause.
     pub(crate) wake: Notify,
@@ -24,11 +24,11 @@ pub(crate) struct Entry {
     pub(crate) files: Access,
     /// Held while the record is changed, on disk and in memory.
     pub(crate) changing: Mutex<()>,
-    /// `docker restart` is between its stop and its start.
+    /// Whether `docker restart` has stopped the container and has not started it again yet.
     pub(crate) restarting: AtomicBool,
-    /// The record on disk is older than `desired`; the worker writes it again.
+    /// Whether the record on disk is older than `desired`. If so, the worker retries the write.
     pub(crate) is_unsaved: AtomicBool,
-    /// The error of a step that keeps failing, sent after each further attempt.
+    /// Publishes the error of a step that keeps failing. The error is sent again after each failed retry.
     pub(crate) stuck: watch::Sender<String>,
 }
 
@@ -99,6 +99,6 @@ pub struct StreamRequest {
 pub struct Streams {
     /// Docker's multiplexed stream, or the raw bytes of a terminal. It ends when the container exits.
     pub output: Option<ContainerOutput>,
-    /// With `StdinOnce`, dropping it closes the container's standard input.
+    /// The container's standard input. With `StdinOnce`, dropping this writer closes the input.
     pub input: Option<InputWriter>,
 }

@@ -51,7 +51,7 @@ pub(crate) fn set_addresses(
         text.push(b'\n');
     }
     text.extend(addresses.iter().flat_map(line));
-    // Written in place, because the file is bind-mounted.
+    // Write the file in place, because the container's bind mount would not see a replacement file.
     fs::write(path, text)
 }
 
@@ -88,6 +88,6 @@ pub(crate) fn set_links(directory: &Path, links: &[LinkHost]) -> io::Result<()> 
     if text == before {
         return Ok(());
     }
-    // Written in place, because the file is bind-mounted.
+    // Write the file in place, because the container's bind mount would not see a replacement file.
     fs::write(path, text)
 }

@@ -48,10 +48,10 @@ pub struct Membership {
     pub network: String,
     #[serde(default)]
     pub lookup: Lookup,
-    /// `None` in the records of release 0.2.0. Read it with [`Membership::scope`].
+    /// The network's scope, which is `None` in records written by release 0.2.0. Use [`Membership::scope`] to read it.
     #[serde(default)]
     pub scope: Option<Scope>,
-    /// Distinguishes the container's networks, and never changes.
+    /// A number that identifies this network among the container's networks. It never changes.
     pub number: u32,
     /// The requested IPv4 address. If `None`, each start allocates one.
     #[serde(default)]
@@ -99,7 +99,7 @@ pub struct Goal {
     pub starts: u32,
     /// The boot id (random(4)) under which this goal was set.
     pub boot: String,
-    /// The restart policy requested this start after a reboot, so a failure is retried.
+    /// Whether the restart policy requested this start after a reboot. If so, a failed start is retried.
     #[serde(default)]
     pub by_boot: bool,
 }
@@ -142,9 +142,9 @@ impl GoalState {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Run {
-    /// The number of the requested start that this run belongs to.
+    /// The start request that this run belongs to, as counted by `Goal::starts`.
     pub start: u32,
-    /// The number of restarts by policy since that start.
+    /// The number of times that the restart policy has restarted the container since that start request.
     pub restarts: u32,
     /// The restart delay before this run, in milliseconds.
     pub pause_ms: u64,
@@ -207,7 +207,7 @@ impl Status {
 pub struct Observed {
     pub status: Status,
     pub run: Run,
-    /// The first process in the node's PID namespace, or 0 if the container is not running.
+    /// The PID of the container's first process in the node's PID namespace, or 0 if the container is not running.
     pub pid: u32,
     pub health: Option<Health>,
     /// The number of runs that have ended since the daemon started.
@@ -218,7 +218,7 @@ pub struct Observed {
     pub is_gone: bool,
 }
 
-/// The attachment of a run to one network.
+/// The connection of a running container to one network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attachment {
     /// The network's id.

@@ -26,7 +26,7 @@ use crate::json_file::{RecordError, failed, read, remove, sync_parent, write, wr
 /// The prefix of the files that mark containers which the engine paused for a commit.
 const HELD: &str = "held-";
 
-/// The extensions of the removal markers, without and with volumes.
+/// The file extensions that mark a pending removal. The second one also requests the removal of anonymous volumes.
 const GONE: [&str; 2] = ["gone", "gone-with-volumes"];
 
 /// The extension of the symbolic link that marks a container as stopped. The link's target holds the goal's start count and
@@ -36,9 +36,9 @@ const STOPPED: &str = "stopped";
 /// The directories that hold the records. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Records {
-    /// Survives a reboot.
+    /// The directory for records that survive a reboot.
     lasting: PathBuf,
-    /// Emptied by a reboot.
+    /// The directory that is emptied by a reboot.
     volatile: PathBuf,
 }
 
@@ -76,7 +76,7 @@ impl Records {
                 };
                 if path.extension().is_none_or(|kind| kind != "json") {
                     if !path.with_extension("json").exists() || !is_mark(&path) {
-                        // A leftover of an interrupted write or removal.
+                        // This file was left behind by an interrupted write or removal.
                         let _ = fs::remove_file(&path);
                     }
                     continue;
@@ -119,12 +119,13 @@ impl Records {
         if flushed {
             sync_parent(&path)?;
         }
-        // A marker that cannot be removed is harmless: it agrees with the record or belongs to an earlier start.
+        // Ignore a failure to remove the stop marker. A leftover marker either agrees with the record, or belongs to an earlier
+        // start and is ignored.
         let _ = fs::remove_file(path.with_extension(STOPPED));
         Ok(())
     }
 
-    /// Stores that the container is stopped, when there is no room for its record.
+    /// Marks the container as stopped on disk. This is used when the disk is too full to rewrite the record.
     pub(crate) fn store_stop(&self, desired: &Desired) -> Result<(), RecordError> {
         let mark = self.path(desired).with_extension(STOPPED);
         let target = PathBuf::from(format!("{} {}", desired.goal.starts, desired.goal.boot));
@@ -175,7 +176,8 @@ impl Records {
         let marks = [STOPPED, GONE[0], GONE[1]].map(|extension| record.with_extension(extension));
         let runs =
             [&self.lasting, &self.volatile].map(|root| run_path(root, &desired.blueprint.id));
-        // Remove the markers last. A record without its marker would restore the container after a crash.
+        // Remove the markers last. Otherwise, a crash could leave a record without its removal marker, and the container would
+        // reappear.
         for path in [record.clone()].into_iter().chain(runs).chain(marks) {
             remove(&path)?;
         }
@@ -228,7 +230,8 @@ fn run_path(root: &Path, id: &ContainerId) -> PathBuf {
     root.join("runs").join(format!("{id}.json"))
 }
 
-/// Version 2 has settings that release 0.2.0 would ignore; it refuses such a record instead.
+/// Returns the format version for a record. Records with settings that release 0.2.0 would silently ignore get version 2, which
+/// that release refuses to load.
 fn version_of(desired: &Desired) -> u32 {
     let host = &desired.blueprint.host;
     let mut networks = desired.networks.iter();

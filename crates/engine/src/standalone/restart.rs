@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use super::{Goal, GoalState, RestartPolicy, Run};
 
-/// The delay before the first restart. It doubles with each further one.
+/// The delay before the first restart. The delay doubles with each further restart.
 const FIRST_DELAY: Duration = Duration::from_millis(100);
 const MAX_DELAY: Duration = Duration::from_mins(1);
-/// A run of this length resets the delay.
+/// If a container runs for at least this long, its restart delay is reset.
 const STABLE_RUN: Duration = Duration::from_secs(10);
 
 /// Returns the delay before restarting a container that exited by itself, or `None` if it is not restarted.
@@ -45,7 +45,7 @@ pub(crate) fn goal_after_boot(
     let has_failed = run.start != goal.starts || run.end.as_ref().is_none_or(|end| end.code != 0);
     let again = match policy {
         RestartPolicy::No => false,
-        // This includes a container that the user stopped, if it was ever started.
+        // Start any container that has been started before, even if the user has stopped it.
         RestartPolicy::Always => goal.starts > 0,
         RestartPolicy::UnlessStopped => was_running,
         RestartPolicy::OnFailure { .. } => was_running && has_failed,

@@ -24,11 +24,12 @@ use crate::{
 /// When a change of a record takes effect.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Apply {
-    /// After it is saved, and not at all if saving fails.
+    /// The change takes effect after it is saved. If saving fails, the change is discarded.
     AfterStore,
-    /// Immediately, so that the worker begins a start while the record is being saved. If saving fails, the container is stopped.
+    /// The change takes effect immediately, so that the worker can start the container while the record is being saved. If
+    /// saving fails, the container is stopped.
     Ahead,
-    /// Even if saving fails.
+    /// The change takes effect even if saving fails.
     Always,
 }
 
@@ -43,7 +44,7 @@ fn edited(before: &Desired, edit: impl FnOnce(&mut Desired)) -> Desired {
 }
 
 impl Inner {
-    /// Returns the first process of a running container, in order to join its namespace.
+    /// Returns the PID of a running container's first process, so that another container can join its namespaces.
     pub(crate) async fn process_of(&self, id: ContainerId, what: &str) -> Result<u32, StepError> {
         let state = self.tools.runtime.state(id.as_str()).await;
         let state = state.map_err(StepError::transient)?;
@@ -59,7 +60,7 @@ impl Inner {
     pub(crate) fn etc_of(&self, id: ContainerId) -> EtcFiles {
         let entry = self.containers().get(&id).cloned();
         let Some(entry) = entry else {
-            // The container belongs to a task.
+            // The container is not a standalone one, so it belongs to a swarm task. Read its files from disk.
             return etc::files(&self.tools.runtime.places(id.as_str()).etc);
         };
         let (desired, observed) = (entry.desired(), entry.observed());
@@ -89,7 +90,7 @@ impl Inner {
         }
     }
 
-    /// Signals the first process. Resumes a paused container, which could not react otherwise.
+    /// Sends a signal to the container's first process. A paused container is resumed, so that it can handle the signal.
     pub(crate) async fn send_signal(
         &self,
         entry: &Entry,
@@ -125,7 +126,7 @@ impl Inner {
             let _guard = entry.changing.lock();
             if inner.containers().get(&entry.id).is_none() {
                 return match apply {
-                    // A removed container counts as stopped.
+                    // The container has been removed, so a request to stop or remove it has nothing left to do.
                     Apply::Always => Ok(entry.desired()),
                     _ => Err(EngineError::Failed(format!(
                         "No such container: {}",
@@ -170,8 +171,8 @@ impl Inner {
         blocking(change).await
     }
 
-    /// Sets a container's goal, even on a full disk: stopping and removing are how space is freed. An error means that the goal
-    /// is not stored yet.
+    /// Sets a container's goal. This works even on a full disk, because users stop and remove containers to free space. An
+    /// error means that the goal has not been saved yet.
     pub(crate) async fn set_goal(
         self: &Arc<Self>,
         entry: &Arc<Entry>,
@@ -180,7 +181,7 @@ impl Inner {
         self.set_goal_if(entry, state, |_| true).await
     }
 
-    /// Like [`Self::set_goal`], but only if the goal is still that of the start number `start`.
+    /// Like [`Self::set_goal`], but does nothing unless the current goal still belongs to the start request numbered `start`.
     pub(crate) async fn set_goal_of_start(
         self: &Arc<Self>,
         entry: &Arc<Entry>,
@@ -188,7 +189,7 @@ impl Inner {
         state: GoalState,
     ) {
         let condition = move |goal: &Goal| goal.starts == start && goal.state == GoalState::Running;
-        // No client waits for this, and the worker retries the write.
+        // Ignore a failed write, because no client waits for the result and the worker retries it.
         let _ = self.set_goal_if(entry, state, condition).await;
     }
 

@@ -49,7 +49,7 @@ pub(crate) struct Worker {
     run: Run,
     /// The run to return to if the creation in progress fails and is retried.
     previous_run: Option<Run>,
-    /// The run on disk is older than `run`.
+    /// Whether the copy on disk is older than `run`.
     is_run_unsaved: bool,
 }
 
@@ -120,7 +120,8 @@ impl Workload for Worker {
         Ok(Flow::Inspect)
     }
 
-    /// A final failure ends a start; other commands that wait for the container return the error.
+    /// Handles a failed step. A final failure aborts a start. Any other command that is waiting for the container returns the
+    /// error.
     async fn failed(&mut self, error: &str, is_final: bool) -> Recovery {
         let desired = self.desired.clone();
         if let Some(run) = self.previous_run.take().filter(|_| !is_final) {
@@ -129,7 +130,7 @@ impl Workload for Worker {
         }
         if is_final && desired.goal.state == GoalState::Running {
             if self.run.start != desired.goal.starts && self.entry.observed().pid == 0 {
-                // The start failed before it had a run.
+                // The start failed before a run was created, so create one in which to record the failure.
                 self.run = Run {
                     start: desired.goal.starts,
                     ..Run::default()
@@ -295,14 +296,14 @@ impl Worker {
             match self.engine.connect(&self.entry, waiting[index].0).await {
                 Ok(streams) => connected.push(streams),
                 Err(error) => {
-                    // The step is retried, perhaps with a new container.
+                    // Put the clients back in the queue, because this step will be retried, possibly with a new container.
                     self.entry.waiting.lock().append(&mut waiting);
                     return Err(error);
                 }
             }
         }
         for ((_, sender), streams) in waiting.into_iter().zip(connected) {
-            // The client may have gone.
+            // The client may have disconnected.
             let _ = sender.send(streams);
         }
         Ok(())

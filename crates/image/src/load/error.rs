@@ -7,7 +7,7 @@ use crate::{
     reference::ParseReferenceError, registry::ManifestError, unpack::TarError,
 };
 
-/// The maximum number of files in an archive. A hundred images of a hundred layers have 30,000.
+/// The maximum number of files in an archive. For comparison, 100 images with 100 layers each need 30,000 files.
 pub(super) const FILES_MAX: usize = 100_000;
 
 /// The archive could not be loaded. Images before the faulty one stay loaded.

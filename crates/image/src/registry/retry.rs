@@ -8,7 +8,7 @@ use http::{HeaderMap, StatusCode, header};
 pub(super) const ATTEMPTS: u32 = 5;
 const BACKOFF_FIRST: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
-/// The longest wait for a registry. A longer rate limit is reported as an error at once.
+/// The longest time to wait before a retry. If a registry asks for a longer wait, the request fails immediately.
 const WAIT_MAX: Duration = Duration::from_mins(1);
 
 /// How to handle a response.
@@ -22,7 +22,8 @@ pub(super) enum RetryAction {
     Wait(Duration),
 }
 
-/// Decides after `attempt` earlier attempts. `asked` is the server's `Retry-After`.
+/// Decides how to handle a response. `attempt` is the number of earlier attempts, and `asked` is the server's `Retry-After`
+/// delay.
 pub(super) fn next(status: StatusCode, asked: Option<Duration>, attempt: u32) -> RetryAction {
     let is_busy = status == StatusCode::TOO_MANY_REQUESTS;
     let is_temporary = status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED
@@ -35,14 +36,14 @@ pub(super) fn next(status: StatusCode, asked: Option<Duration>, attempt: u32) ->
     }
 }
 
-/// `Retry-After` in seconds or as a date (RFC 9110 §10.2.3).
+/// Parses the `Retry-After` header, which holds either a number of seconds or a date (RFC 9110 §10.2.3).
 pub(super) fn retry_after(headers: &HeaderMap, now: jiff::Timestamp) -> Option<Duration> {
     let text = headers.get(header::RETRY_AFTER)?.to_str().ok()?.trim();
     if let Ok(seconds) = text.parse() {
         return Some(Duration::from_secs(seconds));
     }
     let date = jiff::fmt::rfc2822::parse(text).ok()?.timestamp();
-    // A date that has passed means now.
+    // A date in the past means that no delay is needed.
     Some(Duration::try_from(date.duration_since(now)).unwrap_or_default())
 }
 

@@ -1,4 +1,4 @@
-//! The errors of reading and unpacking archives, and the limits that they report.
+//! Errors from reading and unpacking archives, and the size limits that these errors mention.
 
 use std::io;
 

@@ -24,14 +24,14 @@ pub struct Extent {
 /// One member, without its data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// As in the archive, not yet checked.
+    /// The path as it appears in the archive. It has not been validated.
     pub path: Vec<u8>,
     pub link: Vec<u8>,
     pub kind: Kind,
     pub mode: u32,
     pub uid: u32,
     pub gid: u32,
-    /// Seconds since the epoch and nanoseconds.
+    /// The modification time, as seconds since the epoch and nanoseconds.
     pub mtime: (i64, u32),
     pub device: (u32, u32),
     pub xattrs: Vec<(Vec<u8>, Vec<u8>)>,

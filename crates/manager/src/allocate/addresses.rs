@@ -23,7 +23,7 @@ use crate::IdMap;
 /// The default network, for tasks that have no other network and no ingress ports.
 pub(crate) const BRIDGE: &str = "bridge";
 
-/// Allocates addresses. It stores only where to continue searching; the state records which
+/// Allocates IP addresses. The allocator only remembers where to continue searching, because the cluster state records which
 /// addresses are in use.
 #[derive(Debug, Default)]
 pub(crate) struct Allocator {
@@ -145,8 +145,8 @@ impl Allocator {
         Ok(attachments)
     }
 
-    /// Returns the address of a standalone container on `node`: the requested one, else its
-    /// previous one, else a free one.
+    /// Returns an address for a standalone container on `node`. It prefers the requested address, then the container's previous
+    /// address, and then any free one.
     pub(crate) fn container(
         &mut self,
         state: &State,

@@ -1,4 +1,4 @@
-//! Creates a service together with its endpoint, if that needs no allocation.
+//! Builds the change that creates a service, including its endpoint when no address or port has to be allocated.
 
 use shoal_raft_store::Change;
 use shoal_types::{
@@ -9,8 +9,8 @@ use shoal_types::{
 
 use super::ports::publishes_ingress;
 
-/// Returns the change that creates a service. It includes the endpoint if that needs no allocation,
-/// which saves the leader a command.
+/// Returns the change that creates a service. If no address or port has to be allocated, the change includes the service's
+/// endpoint, so that the leader does not need a second command to add it.
 pub(crate) fn creation(id: ServiceId, spec: ServiceSpec) -> Change {
     let endpoint = obvious_endpoint(&spec).map(Box::new);
     let spec = Box::new(spec);

@@ -7,7 +7,8 @@ use shoal_types::{NetworkId, object::Cluster, spec::Ipv4Net};
 
 use super::error::AllocateError;
 
-/// Lower VXLAN ids are left to operators, and to a Docker swarm on the same machines, which starts at 4096.
+/// The first VXLAN id to allocate. Lower ids are left for operators and for a Docker swarm on the same machines, whose ids
+/// start at 4096.
 pub(super) const FIRST_VNI: u32 = 1 << 20;
 
 pub(crate) const LAST_VNI: u32 = (1 << 24) - 1;
@@ -46,7 +47,7 @@ pub(crate) fn free_subnet(
             let Some(candidate) = candidate else { break };
             match used.iter().find(|net| net.overlaps(candidate)) {
                 None => return Ok(candidate),
-                // Skip a larger network in one step.
+                // The candidate overlaps an existing network, so skip all candidates within that network at once.
                 Some(net) => index += (net.len() / size).max(1),
             }
         }

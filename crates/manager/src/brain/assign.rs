@@ -49,8 +49,8 @@ impl Brain {
         std::mem::take(&mut self.predecessors).restore(&mut self.index);
     }
 
-    /// Adds a new task. Its addresses are free: the allocator never returns an address twice in a pass, and a pass handles new
-    /// tasks last.
+    /// Adds a new task. Its addresses cannot conflict with others, because the allocator never returns an address twice in one
+    /// pass and new tasks are handled last.
     fn create(&mut self, draft: &mut Draft, task: Box<Task>) {
         let (id, service, is_waiting) = (task.id, task.service, is_waiting(&task));
         self.allocator.note_task(&task, draft.now);

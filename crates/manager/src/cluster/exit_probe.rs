@@ -13,14 +13,13 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before the next attempt after a connection was closed.
 const RETRY_DELAY: Duration = Duration::from_millis(2);
 
-/// Returns whether the host refuses connections to `addr` (`host:port`). A process that is being
-/// killed may lose its connections before its listener; until then, new connections are accepted
-/// and then closed.
+/// Returns whether the host refuses connections to `addr` (`host:port`). A process that is being killed may close its
+/// connections before its listener. During that time, new connections are accepted and then closed.
 pub(super) async fn has_exited(addr: &str) -> bool {
     let probe = async {
         loop {
             match TcpStream::connect(addr).await {
-                // A live manager waits for the client to send first.
+                // A live manager waits for the client to send first, so this read ends only if the connection is closed.
                 Ok(mut stream) => drop(stream.read_u8().await),
                 Err(error) => match error.kind() {
                     ErrorKind::ConnectionRefused => return true,

@@ -18,7 +18,7 @@ pub struct NoQuorum {
 pub struct Missing {
     pub node: NodeId,
     pub hostname: String,
-    /// `host:port` of its cluster listener.
+    /// The `host:port` address of the manager's cluster port.
     pub addr: String,
     pub why: String,
 }

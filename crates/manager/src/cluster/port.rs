@@ -15,11 +15,11 @@ use crate::{control::Claims, hub::Hub};
 pub(crate) struct Port {
     pub(crate) store: Store,
     pub(crate) hub: Arc<Hub>,
-    /// `None` in local mode.
+    /// The TLS configuration, or `None` in local mode.
     pub(crate) tls: Option<ClusterTls>,
     /// Former managers whose requests were refused, and when that was last logged.
     pub(crate) refused: Mutex<BTreeMap<NodeId, Instant>>,
-    /// Set while too few managers answer to elect a leader.
+    /// Describes the lost quorum while too few managers are reachable to elect a leader. Otherwise it holds `None`.
     pub(crate) quorum: watch::Sender<Option<Arc<NoQuorum>>>,
     pub(crate) claims: Claims,
 }
@@ -55,7 +55,7 @@ pub(crate) enum CallError {
     Raft(#[from] shoal_raft_store::AnswerError),
 }
 
-/// Returns whether the state lists the node as a manager. Its certificate may be outdated.
+/// Returns whether the cluster state lists the node as a manager. The role in the node's certificate may be outdated.
 pub(crate) fn is_manager(state: &State, node: &NodeId) -> bool {
     state
         .node(node)

@@ -12,7 +12,8 @@ use super::{
 };
 use crate::dispatch::{self, Caller, SessionEnd};
 
-/// A demoted node that does not know it yet calls several times a second, so its refusals are logged only this often.
+/// The minimum interval between log messages about a refused node. A node that has not yet learned of its demotion calls
+/// several times a second.
 const LOG_INTERVAL: Duration = Duration::from_mins(10);
 
 impl Port {
@@ -95,7 +96,7 @@ pub(crate) fn check_revoked(state: &State, incoming: &Incoming) -> Result<(), Ca
     };
     let revoked = state.cluster().is_some_and(|cluster| {
         let revoked = cluster.trust.revoked.iter();
-        // Certificates have a resolution of one second.
+        // Round the revocation time down, because certificate timestamps have a resolution of one second.
         let is_before = |at: Timestamp| issued.0 < at.0 - at.0.rem_euclid(1_000_000_000);
         revoked
             .filter(|revoked| revoked.node == identity.node)

@@ -13,7 +13,8 @@ use crate::allocate::Claim;
 pub(crate) struct Claims(Arc<Mutex<Vec<Claim>>>);
 
 impl Claims {
-    /// Calls `choose` with the existing claims, and claims its result. No claim is added or released meanwhile.
+    /// Calls `choose` with the existing claims, and reserves the subnet and VXLAN id that it returns. Other claims cannot
+    /// change during the call.
     pub(super) fn claim(
         &self,
         choose: impl FnOnce(&[Claim]) -> Result<Network, ControlError>,

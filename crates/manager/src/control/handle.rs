@@ -13,7 +13,7 @@ use crate::{cluster::no_quorum::NoQuorum, propose};
 #[derive(Clone)]
 pub struct Control {
     pub(crate) store: Store,
-    /// Set while too few managers are reachable to elect a leader.
+    /// Describes the lost quorum while too few managers are reachable to elect a leader. Otherwise it holds `None`.
     pub(crate) quorum: watch::Receiver<Option<Arc<NoQuorum>>>,
     pub(crate) claims: Claims,
 }
@@ -30,8 +30,8 @@ impl Control {
         with_cluster(state)
     }
 
-    /// Returns the state to validate a write against. The leader skips the round trip that confirms its leadership: if
-    /// it has lost it, the write fails anyway, and `apply` checks the preconditions again.
+    /// Returns the state against which a write is validated. The leader returns its local state without confirming its
+    /// leadership. This is safe because a former leader's write fails anyway, and `apply` checks the preconditions again.
     pub async fn basis(&self) -> Result<Arc<State>, ControlError> {
         if !self.store.leadership().borrow().is_leader() {
             return self.state().await;
@@ -44,8 +44,8 @@ impl Control {
         self.store.state()
     }
 
-    /// Returns whether the local state includes everything that this manager had before it started. This needs a
-    /// leader.
+    /// Returns whether this manager has applied all log entries that it had stored before it started. It can only do so once
+    /// there is a leader.
     pub fn is_caught_up(&self) -> bool {
         self.store.is_caught_up()
     }
@@ -97,7 +97,7 @@ impl Control {
     async fn quorum_lost(&self) {
         let mut quorum = self.quorum.clone();
         if quorum.wait_for(Option::is_some).await.is_err() {
-            // The manager is stopping, which the store reports itself.
+            // The manager is stopping. The store reports that error, so this future never completes.
             std::future::pending::<()>().await;
         }
     }

@@ -37,7 +37,7 @@ impl Control {
     pub async fn remove_named(&self, object: AnyNamed) -> Result<Applied, ControlError> {
         let change = Change::remove_named(object.kind(), object.id());
         self.send(vec![change]).await.map_err(|error| match error {
-            // Docker's message.
+            // This message is the same as Docker's.
             ProposeError::Rejected(Rejection::InUse { kind, id, user, .. }) => {
                 let message = format!("{kind} {id} is in use by the following service: {user}");
                 ControlError::InUse { kind, message }

@@ -17,11 +17,11 @@ use super::{
 };
 use crate::allocate::{self, Claim};
 
-/// How often to choose again when the chosen subnet or VXLAN id has been taken meanwhile.
+/// The maximum number of attempts to choose a subnet and VXLAN id, which another network may take concurrently.
 const ATTEMPTS: usize = 16;
 
-/// The first release. It cannot read [`Change::RemoveIngress`], and would not encrypt the traffic of encrypted networks. It
-/// reports no feature level, so its version identifies it.
+/// The version of the first release. That release cannot read [`Change::RemoveIngress`] and does not support encrypted
+/// networks. It reports no feature level, so its nodes are recognized by their version.
 const FIRST_RELEASE: &str = "0.1.0";
 
 impl Control {
@@ -38,7 +38,7 @@ impl Control {
             let changes = vec![Change::CreateNetwork(Box::new(network))];
             match self.send(changes).await {
                 Ok(_applied) => return Ok(id),
-                // A previous leader has just allocated the same subnet or id.
+                // A previous leader has just given the same subnet or VXLAN id to another network, so choose again.
                 Err(ProposeError::Rejected(Rejection::SubnetOverlap { .. })) if chosen => {}
                 Err(ProposeError::Rejected(Rejection::VniTaken { .. })) => {}
                 Err(error) => return Err(error.into()),

@@ -79,7 +79,7 @@ impl Control {
             let node = state.node(&id);
             node.is_none_or(|node| node.manager.is_none())
         };
-        // Both waits also end when the store shuts down, which the following proposal reports.
+        // Both waits also end when the store shuts down. The next proposal then returns that error.
         let left = async { drop(states.wait_for(has_left).await) };
         let lost = async { drop(leadership.wait_for(|now| !now.is_leader()).await) };
         tokio::select! {

@@ -1,4 +1,5 @@
-//! The in-memory state that the leader's loop shares with the agents' sessions. None of it outlives a term.
+//! The in-memory state that the leader's loop shares with the agents' sessions. It is discarded when this manager loses
+//! leadership.
 
 mod reports;
 mod session;
@@ -61,7 +62,8 @@ impl Hub {
         self.tickets.request(&session, open).await
     }
 
-    /// Returns the assignments of `node` in `state` or a newer state. All nodes' sets share their networks.
+    /// Returns the assignments of `node`, computed from `state` or a newer state. The network data in them is shared between
+    /// all nodes' assignments.
     pub(crate) fn assignments(&self, state: &Arc<State>, node: NodeId) -> Assignments {
         let mut shared = self.shared.lock();
         let state = shared.newest(state);

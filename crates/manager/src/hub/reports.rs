@@ -26,7 +26,7 @@ pub(crate) struct Report {
 impl Reports {
     pub(crate) fn add_statuses(&self, session: &Arc<Session>, new: Vec<(TaskId, TaskStatus)>) {
         let mut statuses = self.statuses.lock();
-        // Checked under the lock, so that no report survives the end of a term.
+        // Check this while holding the lock, so that no report is added after this manager's leadership has ended.
         if session.ended.is_cancelled() {
             return;
         }

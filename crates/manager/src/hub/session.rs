@@ -7,13 +7,13 @@ use shoal_types::{Generation, NodeId, TaskId, TaskState, wire::Open};
 use tokio::{sync::Notify, time::Instant};
 use tokio_util::sync::CancellationToken;
 
-/// One agent's session. A newer session of the same node ends it.
+/// The session of one agent. It ends when the same node opens a newer session.
 pub(crate) struct Session {
     pub(crate) id: u64,
     pub(crate) node: NodeId,
     /// The agent's address; `None` for the agent in this process.
     pub(crate) addr: Option<String>,
-    /// The node was down when the session started, so no other node sends traffic to its tasks.
+    /// Whether the node was down when the session started. If so, no other node is sending traffic to its tasks.
     pub(crate) was_down: bool,
     pub(crate) ended: CancellationToken,
     /// Notified when the outbox has something to send.
@@ -38,10 +38,10 @@ pub(crate) struct Outbox {
     pub(crate) probe: bool,
 }
 
-/// The generations of an agent's assignments.
+/// Tracks which generations (versions) of its assignments an agent has been sent and has applied.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
-    /// The newest generation that was examined for changes to send.
+    /// The newest generation that has been checked for changes that the agent needs.
     pub(super) examined: Generation,
     pub(super) sent: Generation,
     pub(super) applied: Generation,

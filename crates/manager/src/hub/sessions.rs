@@ -28,9 +28,10 @@ use crate::{
     liveness::{Liveness, LivenessConfig},
 };
 
-/// The time to read the last messages and the end of a session that its agent has closed.
+/// How long to wait for the remaining messages and the end of a session that the agent has already closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
-/// The timeout of a probe. It is shorter than the connect timeout of the new agent, which waits for the result.
+/// How long an existing session has to answer a probe. This is shorter than the connect timeout, because the newly connecting
+/// agent waits for the result.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The sessions of the current term, at most one per node.
@@ -38,7 +39,7 @@ pub(crate) struct Sessions {
     clock: Clock,
     /// The timeouts for Docker's default heartbeat period.
     config: LivenessConfig,
-    /// Whether this manager is in a term of leadership. Sessions open only during one.
+    /// Whether this manager is the leader. Sessions can be opened only while it is.
     leading: watch::Sender<bool>,
     by_node: Mutex<HashMap<NodeId, Arc<Session>>>,
     next_id: AtomicU64,
@@ -63,7 +64,7 @@ impl Sessions {
         }
     }
 
-    /// Starts to accept sessions, with no memory of earlier heartbeats.
+    /// Starts accepting sessions, and discards all earlier heartbeat data.
     pub(super) fn start(&self) {
         *self.liveness.lock() = Liveness::new(self.config, self.clock.steady());
         self.leading.send_replace(true);
@@ -94,17 +95,17 @@ impl Sessions {
         u32::try_from(self.by_node.lock().len()).unwrap_or(u32::MAX)
     }
 
-    /// Returns the session of another live agent with the identity of `node`.
+    /// Returns the session of another live agent that uses the identity of `node`.
     ///
-    /// An agent reconnects only after it has given up its previous session. So a session that still answers belongs to
-    /// another machine. One that has missed two heartbeats of `period` is dead, and is not probed.
+    /// An agent reconnects only after it has abandoned its previous session, so a session that still answers must belong to
+    /// another machine. A session that has been silent for twice the heartbeat `period` is considered dead and is not probed.
     pub(crate) async fn duplicate(&self, node: NodeId, period: Duration) -> Option<Arc<Session>> {
         let session = self.get(node)?;
         // The agent in this process sends no heartbeats.
         if session.addr.is_some() && session.heard_at.lock().elapsed() > 2 * period {
             return None;
         }
-        // If the other machine has dropped the connection, this write resets it.
+        // Send a first probe. If the other machine has dropped the connection, it answers with a reset, which ends the session.
         session.enqueue(|outbox| outbox.probe = true);
         tokio::select! {
             () = session.ended.cancelled() => return None,
@@ -119,7 +120,7 @@ impl Sessions {
         }
     }
 
-    /// Opens a session for `node` and ends its previous one. Returns `None` if the term is over.
+    /// Opens a session for `node` and ends its previous one. Returns `None` if this manager is no longer the leader.
     pub(crate) fn open(
         &self,
         node: NodeId,
@@ -129,7 +130,8 @@ impl Sessions {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let session = Arc::new(Session::new(id, node, addr.clone(), was_down));
         let mut sessions = self.by_node.lock();
-        // `stop` clears the flag before it takes this lock, so no session survives it.
+        // `stop` clears `leading` before it takes this lock, so checking the flag here ensures that no session is added after
+        // `stop`.
         if !*self.leading.borrow() {
             return None;
         }
@@ -218,7 +220,7 @@ impl Sessions {
         }
     }
 
-    /// Returns the changes of node statuses that are due, and the time at which to decide again.
+    /// Returns the node status changes that are due now, and the time at which this method should be called again.
     pub(crate) fn decide_liveness(&self, state: &State) -> (Vec<Change>, Option<Timestamp>) {
         let (now, wall) = (self.clock.steady(), clock::now());
         let mut liveness = self.liveness.lock();

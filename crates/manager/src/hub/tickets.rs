@@ -1,4 +1,5 @@
-//! Streams from agents. Workers do not listen, so the leader sends a ticket and the agent connects with it.
+//! Lets the leader open streams to agents. Worker nodes accept no connections, so the leader sends the agent a ticket, and the
+//! agent connects back and presents it.
 
 use std::{collections::HashMap, time::Duration};
 

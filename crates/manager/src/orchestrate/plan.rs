@@ -38,7 +38,7 @@ pub(crate) enum Action {
 pub(crate) struct ServicePlan {
     pub(crate) actions: Vec<Action>,
     pub(crate) wake_at: Option<Timestamp>,
-    /// Not all slots fit in this plan, so plan again after applying it.
+    /// Whether the plan omits some slots because of its size limit. If so, plan again after applying it.
     pub(crate) unfinished: bool,
 }
 

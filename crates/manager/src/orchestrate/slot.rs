@@ -13,7 +13,7 @@ use super::{
     view::{ServiceView, ran},
 };
 
-/// A slot and its tasks, oldest first. A global service has one slot per node.
+/// A slot and its tasks, oldest first. A slot is the position of one replica, and a global service has one slot per node.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SlotTasks<'a> {
     pub(super) at: &'a TaskSlot,
@@ -63,8 +63,8 @@ impl<'a> SlotTasks<'a> {
             .filter(|task| !task.desired.wants_run() && !view.has_stopped(task))
     }
 
-    /// Returns the slot's last task if it has ended and the restart policy allows no replacement.
-    /// The slot counts as filled, and updates still apply to it.
+    /// Returns the slot's last task if it has ended and the restart policy allows no replacement. Such a slot counts as filled,
+    /// but service updates still apply to it.
     pub(super) fn finished(&self, view: &ServiceView<'_>) -> Option<&'a Arc<Task>> {
         if self.wanted().next().is_some() {
             return None;
@@ -81,7 +81,7 @@ impl<'a> SlotTasks<'a> {
 
     /// Returns whether the slot's task was created from a spec that differs from the service's.
     pub(super) fn is_dirty(&self, view: &ServiceView<'_>) -> bool {
-        // The common case, which needs no node lookups.
+        // Check the common case first, because it needs no node lookups.
         let current = view.service.spec_version;
         if self.tasks.iter().all(|task| task.spec_version == current) {
             return false;
@@ -105,7 +105,7 @@ pub(super) struct SlotSelection<'a> {
     pub(super) missing: Vec<TaskSlot>,
 }
 
-/// Returns whether the restart policy of the ended `task` calls for a successor.
+/// Returns whether the restart policy requires a replacement for `task`, which has ended.
 pub(super) fn should_restart(view: &ServiceView<'_>, task: &Task, slot: &SlotTasks<'_>) -> bool {
     let policy = &task.spec.restart;
     let allowed = match policy.condition {
@@ -116,15 +116,13 @@ pub(super) fn should_restart(view: &ServiceView<'_>, task: &Task, slot: &SlotTas
     if !allowed || policy.max_attempts == 0 {
         return allowed;
     }
-    // A task that ran for the whole window counts as a success and resets the attempts. (SwarmKit
-    // counts the attempts within the window, so it never reaches the limit if the delay is as long
-    // as the window.)
+    // A task that ran for the whole restart window counts as a success and resets the attempt count. SwarmKit instead counts
+    // the attempts within the window, so it never reaches the limit if the restart delay is as long as the window.
     let is_success = |t: &&Arc<Task>| {
         let has_run = t.status.state.is_terminal() && ran(view, t) >= policy.window;
         !policy.window.is_zero() && has_run
     };
-    // A task that replaced an ended one has a `not_before` time. The reaper keeps enough records
-    // for this count.
+    // Count the restarts, which are the tasks that have a `not_before` time. The reaper keeps enough old tasks for this count.
     let attempts = slot
         .tasks
         .iter()

@@ -17,9 +17,9 @@ pub(crate) struct ServiceView<'a> {
     pub(crate) service: &'a Service,
     pub(crate) tasks: Vec<Arc<Task>>,
     pub(crate) now: Timestamp,
-    /// The time since which no clock jump has been seen. Earlier timestamps may be unreliable.
+    /// The clock has not jumped since this time. Earlier timestamps may be unreliable.
     pub(crate) clock_stable_since: Timestamp,
-    /// The run time of each task that this leader saw end.
+    /// How long each task ran, for the tasks that ended while this manager was the leader.
     pub(crate) ran: &'a BTreeMap<TaskId, Duration>,
     /// The maximum number of slots to fill in one plan.
     pub(crate) max_new_tasks: usize,
@@ -123,8 +123,8 @@ pub(crate) fn keeps_tasks(node: &Node) -> bool {
     node.status.state != NodeState::Down && node.spec.availability != Availability::Drain
 }
 
-/// Returns an upper bound on the ended task's run time. If this leader did not see it end, that is
-/// its lifetime.
+/// Returns an upper bound on how long an ended task ran. If this leader did not observe the end, the task's whole lifetime is
+/// used.
 pub(super) fn ran(view: &ServiceView<'_>, task: &Task) -> Duration {
     if task.status.state == TaskState::Rejected {
         return Duration::ZERO;

@@ -1,9 +1,10 @@
 //! Places a group of tasks with identical requirements, one at a time.
 //!
-//! Without spread preferences, nodes that have no task of the service come straight from the index,
-//! emptiest first; only when these are used up are the others ranked, once for the group. With spread
-//! preferences the nodes are split into branches by label value, and each task goes down the branch
-//! with the fewest tasks of the service that can take it.
+//! Without spread preferences, nodes that have no task of the service are taken from the node index first, least loaded first.
+//! When none of those are left, the other nodes are ranked once for the whole group.
+//!
+//! With spread preferences, the nodes are split into branches by label value. Each task goes to the branch that has the fewest
+//! tasks of the service, among the branches that have room for it.
 
 use std::{
     cmp::Reverse,
@@ -22,7 +23,7 @@ use super::{
 
 pub(crate) struct Placer {
     request: Request,
-    /// Nodes on which this spec keeps failing.
+    /// The nodes on which tasks with this spec keep failing.
     failing: BTreeMap<NodeId, u64>,
     root: Branch,
     /// The reason why no node can take another task of the group. It is cached, because no resources are freed while a group is
@@ -34,7 +35,8 @@ enum Branch {
     /// All ready nodes, read from the index as needed.
     Whole {
         cursor: Option<(u64, NodeId)>,
-        /// The nodes that already run the service or keep failing it. They are ranked only after all other nodes are used.
+        /// The nodes that already run the service, or on which its tasks keep failing. They are ranked only after all other
+        /// nodes are used.
         rest: Option<BinaryHeap<Reverse<Rank>>>,
     },
     Leaf(BinaryHeap<Reverse<Rank>>),
@@ -69,8 +71,8 @@ impl Placer {
         }
     }
 
-    /// Chooses a node for `task`, which must have the group's requirements, and records the claim
-    /// in the index. The error is Swarm's message.
+    /// Chooses a node for `task`, and reserves the task's resources in the index. The task must have the group's requirements.
+    /// The error message is the same as Docker Swarm's.
     pub(crate) fn place(&mut self, index: &mut NodeIndex, task: &mut Task) -> Result<(), String> {
         if let Some(reason) = &self.exhausted {
             return Err(reason.clone());
@@ -228,7 +230,7 @@ fn ranked(
     nodes.into_iter().map(rank).collect()
 }
 
-/// Splits `nodes` by the values of the first label of `spread`, and each part by the rest.
+/// Splits `nodes` into branches by the first label in `spread`, and then splits each branch by the remaining labels.
 fn split(
     index: &NodeIndex,
     request: &Request,
@@ -257,7 +259,7 @@ fn split(
     Branch::Split(parts.into_iter().map(subtree).collect())
 }
 
-/// Returns the node's value for a spread descriptor. Only label descriptors distinguish nodes.
+/// Returns the node's value for a spread descriptor. A descriptor that does not name a label has the same value on all nodes.
 fn spread_value(node: &Node, descriptor: &str) -> String {
     let lower = descriptor.to_ascii_lowercase();
     let value = if lower.starts_with("node.labels.") {

@@ -16,14 +16,14 @@ const IFA_F_NODAD: u32 = 2;
 const IFA_F_NOPREFIXROUTE: u32 = 0x200;
 
 impl Batch {
-    /// Adds an address without a prefix route. The prefix is only shown to programs.
+    /// Adds an address without creating a route for its prefix. The prefix length is only informational.
     pub(crate) fn add_address(&mut self, index: u32, addr: impl Into<IpAddr>, prefix: u8) {
         let addr = addr.into();
         self.address(index, addr, addr, prefix);
     }
 
-    /// Adds the address that masquerading uses for packets to `peer`, regardless of the interface's other addresses. For
-    /// IPv6, the kernel picks the address most similar to the peer's.
+    /// Adds an address that masquerading will use as the source of packets to `peer`, even if the interface has other
+    /// addresses. For IPv6, the kernel picks the address that is most similar to the peer's.
     pub(crate) fn add_address_towards(&mut self, index: u32, addr: IpAddr, peer: IpAddr) {
         let peer = if addr.is_ipv4() { peer } else { addr };
         self.address(index, addr, peer, width(addr));

@@ -30,8 +30,8 @@ const IN6_ADDR_GEN_MODE_NONE: u8 = 1;
 
 pub(crate) type Mac = [u8; 6];
 
-/// Returns the MAC address of the interface with this IP address. It is locally administered, as in Docker, and both ends
-/// can compute it without ARP.
+/// Derives a locally administered MAC address from an IP address, as Docker does. Both ends of a link can compute it, so they
+/// need no ARP.
 pub(crate) fn mac_of(addr: Ipv4Addr) -> Mac {
     let [a, b, c, d] = addr.octets();
     [0x02, 0x42, a, b, c, d]
@@ -71,8 +71,9 @@ pub(crate) struct Vxlan {
 pub(crate) type End<'a> = (&'a str, Mac);
 
 impl Batch {
-    /// Creates a veth pair in one message. `here` is up in the socket's namespace, and `there` is created directly in the
-    /// namespace `peer`. Moving it there afterwards would take 34 ms instead of 0.6.
+    /// Creates a veth pair with one netlink message. The end `here` is created in the socket's namespace and brought up. The
+    /// end `there` is created directly in the namespace `peer`, which takes 0.6 ms, whereas moving it there later would take 34
+    /// ms.
     pub(crate) fn add_veth(
         &mut self,
         (name, mac): End<'_>,
@@ -88,7 +89,8 @@ impl Batch {
             .attr(1, &mac);
         self.nest(18, |b| {
             b.attr_str(1, "veth").nest(2, |b| {
-                // Bringing the peer up here fails with ENOTCONN, because the pair is not linked yet.
+                // Leave the peer down. Bringing it up in this message fails with `ENOTCONN`, because the two ends are not
+                // linked yet.
                 b.nest_with(1, &link(0, 0, 0), |b| {
                     b.attr_str(3, peer_name)
                         .attr_u32(4, mtu)
@@ -245,9 +247,9 @@ impl Socket {
         self.apply_ignoring(batch, &[Errno::ENODEV])
     }
 
-    /// Waits until an interface that was just brought up carries packets. A kernel worker sets up its queue some time after
-    /// the other end comes up, and packets are dropped until then. On kernel 6.8 and later, querying the interface forces
-    /// that work to finish.
+    /// Waits until an interface that was just brought up can carry packets. The kernel sets up the interface's queue
+    /// asynchronously after the other end comes up, and drops packets until then. On Linux 6.8 and later, querying the
+    /// interface forces that setup to finish.
     pub(crate) fn settle(&mut self, index: u32) -> Result<(), KernelError> {
         self.query(|batch| {
             let label = format!("interface {index}");
@@ -331,7 +333,7 @@ fn parse_vxlan(attrs: Attrs<'_>) -> Option<Vxlan> {
     })
 }
 
-/// The attribute of the address that a VXLAN interface sends from.
+/// Returns the netlink attribute type for the source address of a VXLAN interface.
 fn vxlan_local(local: IpAddr) -> u16 {
     if local.is_ipv4() { 4 } else { 17 }
 }

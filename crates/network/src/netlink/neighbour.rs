@@ -15,7 +15,7 @@ const RTM_GETNEIGH: u16 = 30;
 const AF_BRIDGE: u8 = 7;
 const NUD_NOARP: u16 = 0x40;
 const NUD_PERMANENT: u16 = 0x80;
-/// The entry is the interface's own, not that of a bridge above it.
+/// Marks an entry as belonging to the interface itself, rather than to a bridge that the interface is attached to.
 const NTF_SELF: u8 = 2;
 
 /// A VXLAN forwarding entry, which maps a MAC address to a peer.
@@ -86,7 +86,7 @@ impl Socket {
             .collect())
     }
 
-    /// Permanent neighbours: interface, address, hardware address.
+    /// Returns the interface index, IP address and MAC address of each permanent neighbour.
     pub(crate) fn neighbours(&mut self) -> Result<Vec<(u32, IpAddr, Mac)>, KernelError> {
         let answers = self.dump("list of neighbours", RTM_GETNEIGH, &[0; 12])?;
         Ok(answers

@@ -33,7 +33,7 @@ impl State {
             })?;
             self.networks.insert(id.to_owned(), network);
         }
-        // An unchanged state needs only this one comparison.
+        // If the state is unchanged, reuse the previous `Arc`, so that later comparisons only need to compare pointers.
         let last = self.networks[id].state.clone();
         let state = &last
             .clone()
@@ -52,9 +52,8 @@ impl State {
         };
         let network = self.networks.get_mut(id).expect("inserted above");
         if !departed.lost.is_empty() {
-            // Do this while the routes to lost backends still exist and silently drop packets. A
-            // client's retry then reaches another backend, instead of failing with "no route to
-            // host".
+            // Update the rules while the routes to the lost backends still exist and silently drop packets. A client's retry
+            // then reaches another backend, instead of failing with "no route to host".
             network
                 .apply_table(&self.config, state, &ports.network)
                 .map_err(failed("update the nftables rules"))?;
@@ -73,7 +72,7 @@ impl State {
         network
             .apply_table(&self.config, state, &ports.network)
             .map_err(failed("update the nftables rules"))?;
-        // The network is set up. Later failures are reported, but do not unpublish its ports.
+        // The network is now set up. Failures after this point are reported, but the network's ports stay published.
         for (addrs, which) in [
             (departed.ended, Connections::All),
             (departed.silent, Connections::Unanswered),
@@ -131,7 +130,7 @@ impl State {
         Ok(ports)
     }
 
-    /// Creates, finds or removes the network's uplink, and configures its host end.
+    /// Creates, finds or removes the network's uplink (its link to the host), and configures the host's end of it.
     pub(super) fn apply_uplink(
         &mut self,
         id: &str,

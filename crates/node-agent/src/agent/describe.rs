@@ -124,7 +124,7 @@ pub(super) fn observed(local: &LocalStatus, state: &ContainerState) -> Observed 
     }
 }
 
-/// The service's settings in the form of a container create request, with the fields that `update` has changed.
+/// Returns the service's settings in the form of a container create request, including any changes made by `docker update`.
 fn request(task: &Task, updated: &serde_json::Map<String, Value>) -> Value {
     let (spec, limits) = (&task.spec, &task.spec.limits);
     let mut host = json!({
@@ -155,7 +155,7 @@ fn expand(value: &mut Value, task: &Task, node: &NodeDescription) {
     }
 }
 
-/// Ports in host mode. Ports of the routing mesh belong to the service.
+/// Returns the ports that the task publishes in host mode. Routing mesh ports are omitted, because they belong to the service.
 fn port_bindings(task: &Task) -> BTreeMap<String, Vec<Value>> {
     let mut bindings = BTreeMap::<_, Vec<_>>::new();
     let ports = task.endpoint.ports.iter();

@@ -1,4 +1,4 @@
-//! The agent's loop: builds the view for [`pass`], and executes its effects.
+//! The agent's main loop. It collects the input for [`pass`], and executes the effects that the pass returns.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,7 +22,7 @@ use crate::{
     task::{container_id, mounts, ports},
 };
 
-/// The kernel is compared with the desired networks this often, even if nothing changes.
+/// The interval at which the kernel's network state is compared with the desired state, even if nothing has changed.
 const RESYNC: Duration = Duration::from_secs(15);
 /// How often the path MTU to other nodes is probed.
 const PATH_PROBE_INTERVAL: Duration = Duration::from_mins(1);
@@ -63,7 +63,8 @@ impl Inner {
                 (peers, probe_paths_at) = (set.peers.clone(), Instant::now());
             }
             let retry = progress.retry_after();
-            // Cancel-safe: watches and the join set lose nothing, and a full pass follows every arm.
+            // Every branch is cancel-safe: the watch channels and the join set lose no events, and a full pass runs after any
+            // branch.
             tokio::select! {
                 _ = assignments.changed() => {}
                 _ = changed.changed() => {}
@@ -162,7 +163,8 @@ impl Inner {
     }
 
     fn save(&self, set: &Assignments) -> bool {
-        // Use the local statuses, so that a running task stays reachable after a restart until its new worker has inspected it.
+        // Save this node's own task statuses. After the agent restarts, a running task then stays reachable until its new
+        // worker has inspected it.
         let set = {
             let tasks = self.tasks.lock();
             restart::with_own_statuses(set, |id| Some(tasks.get(id)?.local.lock().status.clone()))
@@ -182,7 +184,7 @@ impl Inner {
         false
     }
 
-    /// Records that the saved set is from this boot.
+    /// Records that the saved assignment set was written during the current boot.
     fn save_boot_id(&self) {
         if !self.has_saved_boot_id.swap(true, Ordering::Relaxed)
             && let Err(error) = self.saved.store_boot()
@@ -252,7 +254,8 @@ impl Inner {
         }
     }
 
-    /// Every volume counts as used while the agent stops, because its containers outlive their workers.
+    /// Returns whether a container uses the volume. While the agent is stopping, every volume counts as used, because
+    /// containers keep running after their workers stop.
     fn uses_volume(&self, name: &str) -> bool {
         self.engine.runs_with_volume(name) || self.stopping.is_cancelled()
     }
@@ -260,7 +263,7 @@ impl Inner {
     fn report(&self, ids: &[TaskId]) {
         let tasks = self.tasks.lock();
         for (id, entry) in ids.iter().filter_map(|id| tasks.get_key_value(id)) {
-            // The lock is held until the status is queued, so that it cannot overwrite a newer one.
+            // Hold the lock until the status is queued, so that this status cannot overwrite a newer one.
             let local = entry.local.lock();
             self.context.outbox.put(*id, local.status.clone());
         }

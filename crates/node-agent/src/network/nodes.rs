@@ -17,7 +17,7 @@ use shoal_types::{
 pub struct Nodes {
     /// This node's data address and port. `None` if there is no traffic between nodes.
     here: Option<(IpAddr, u16)>,
-    /// The other nodes whose address has the same IP version.
+    /// The other nodes whose data address has the same IP version as this node's.
     peers: BTreeMap<NodeId, IpAddr>,
     /// The peers that the managers consider down.
     down: BTreeSet<NodeId>,
@@ -25,12 +25,12 @@ pub struct Nodes {
     silent: BTreeSet<IpAddr>,
     /// The WireGuard keys of the peers. Empty if this node has no WireGuard.
     keys: BTreeMap<NodeId, TunnelKey>,
-    /// Explains which peers are unreachable.
+    /// Messages that explain why certain peers are unreachable.
     pub problems: Vec<String>,
 }
 
 impl Nodes {
-    /// `data_addr` is this node's data address.
+    /// Finds the peers in `assignments`. `data_addr` is the address that this node uses for container traffic.
     pub fn of(assignments: &Assignments, data_addr: Option<IpAddr>) -> Self {
         let mut nodes = Self::default();
         let port = assignments.data_path_port;
@@ -71,7 +71,7 @@ impl Nodes {
         nodes
     }
 
-    /// Adds the peers' keys for encrypted networks, if this node `can_encrypt`.
+    /// Adds the peers' keys for encrypted networks. `can_encrypt` is whether this node's kernel supports WireGuard.
     #[must_use]
     pub fn encrypting(mut self, assignments: &Assignments, can_encrypt: bool) -> Self {
         let mut networks = assignments.networks.iter();
@@ -102,7 +102,7 @@ impl Nodes {
         let port = self.here.map_or(0, |(_, port)| port);
         for (node, addr) in self.peers.iter().filter(|(_, addr)| silent.contains(addr)) {
             self.silent.insert(*addr);
-            // A node that is down is expected to be silent.
+            // A node that the managers consider down is not expected to answer probes.
             if self.down.contains(node) {
                 continue;
             }
@@ -119,8 +119,8 @@ impl Nodes {
         let is_reached = |node| !network.encrypted || self.keys.contains_key(node);
         let at = |node| self.peers.get(node).copied().filter(|_| is_reached(node));
         let remote = network.endpoints.iter();
-        // A node that left and rejoined reuses its address or key, so its current entry takes
-        // precedence.
+        // A node that left and rejoined the swarm has two entries with the same address or key. Prefer the entry that is not
+        // down.
         let (gone, living): (Vec<_>, Vec<_>) = self
             .keys
             .iter()
@@ -146,7 +146,7 @@ impl Nodes {
         })
     }
 
-    /// The network's addresses on nodes that do not answer.
+    /// Returns the addresses in `network` that belong to containers on unresponsive nodes.
     fn on_silent_nodes(&self, network: &NetworkAssignment) -> BTreeSet<Ipv4Addr> {
         if self.silent.is_empty() {
             return BTreeSet::new();

@@ -31,9 +31,9 @@ type AddressLookup = Box<dyn Fn(u64) -> Option<String> + Send + Sync>;
 #[derive(Clone)]
 pub(crate) struct Network {
     me: u64,
-    /// Empty until the group is known.
+    /// The function that looks up member addresses. It is unset until the Raft group is known.
     address_lookup: Arc<OnceLock<AddressLookup>>,
-    /// Provides the group number.
+    /// The log, from which the number that identifies the Raft group is read.
     wal: Wal,
     pub(super) peers: Arc<dyn Peers>,
     /// The timeout for a message with entries, which the peer must flush before it responds.
@@ -55,7 +55,7 @@ impl Network {
 
     /// Sets the function that looks up a member's address. Only the first call has an effect.
     pub(crate) fn follow(&self, find: impl Fn(u64) -> Option<String> + Send + Sync + 'static) {
-        // A second one would say the same.
+        // Ignore the error of a second call, which would set the same function.
         let _ = self.address_lookup.set(Box::new(find));
     }
 
@@ -118,7 +118,7 @@ pub(crate) struct Client {
     is_missed: bool,
 }
 
-/// Ignore the error of a second call, which would set the same function.
+/// The error for a request that received no response or an invalid one.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CallError {
     #[error("failed to encode a request to raft member {id}")]
@@ -179,8 +179,8 @@ impl Client {
         option: &RPCOption,
     ) -> Result<Response, CallError> {
         self.find_peer();
-        // openraft's timeout is one heartbeat interval. On a slow disk, that is too short for entries, which would be
-        // resent forever.
+        // The timeout that openraft passes is one heartbeat interval. A slow disk needs longer to store entries, so with that
+        // timeout they would be resent forever.
         let limit = match (&request, self.peer.lane) {
             (Request::Append(_), Lane::Log) => self.network.append_limit,
             _ => option.soft_ttl(),

@@ -64,8 +64,8 @@ impl RaftNetworkV2<TypeConfig> for Client {
             match self.line().await {
                 Ok(line) => Ok(pipeline::run(self, line, input)),
                 Err(error) => {
-                    // Delay the reconnect. openraft applies its own backoff only after a request is taken from its stream, so
-                    // it would otherwise retry in a busy loop.
+                    // Wait before reconnecting. Otherwise openraft would retry in a busy loop, because it backs off only after
+                    // a request has been taken from its stream.
                     sleep(RECONNECT_DELAY).await;
                     Err(error.into())
                 }

@@ -18,12 +18,12 @@ use crate::snapshot::SnapshotFile;
 pub struct Peer {
     /// The transport must verify that the responding member has this ID.
     pub id: RaftId,
-    /// As given to `Store::add_member`.
+    /// The member's address, as passed to `Store::add_member`.
     pub addr: String,
     pub lane: Lane,
 }
 
-/// A class of messages. One lane must not block another, so give each its own connection.
+/// A class of messages. The transport should use a separate connection for each lane, because one lane must not block another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Lane {
     Log,
@@ -72,8 +72,8 @@ pub trait Peers: Send + Sync + 'static {
     /// Returns whether the peer's process has definitely exited, which means that its host refuses connections.
     fn is_gone<'a>(&'a self, peer: &'a Peer) -> BoxFuture<'a, bool>;
 
-    /// Sends `request` and all of `body` to the peer's `Store::receive_snapshot`. There is no overall timeout; fail if the
-    /// peer accepts no data for `idle`.
+    /// Sends `request` and all of `body` to the peer's `Store::receive_snapshot`. The transfer has no overall timeout, but must
+    /// fail if the peer accepts no data for the duration `idle`.
     fn send_snapshot<'a>(
         &'a self,
         to: &'a Peer,
@@ -89,7 +89,8 @@ pub trait Line: Send {
     /// Sends a request, and waits if the peer is not reading. If this future is dropped early, nothing more can be sent.
     fn say(&mut self, request: Vec<u8>) -> BoxFuture<'_, Result<(), PeerError>>;
 
-    /// Receives the response to the oldest unanswered request, which must exist. This method is cancel safe.
+    /// Receives the response to the oldest unanswered request. Call this only while a request is unanswered. This method is
+    /// cancel safe.
     fn hear(&mut self) -> BoxFuture<'_, Result<Vec<u8>, PeerError>>;
 }
 

@@ -51,7 +51,8 @@ pub enum ProposeError {
     /// The store was shut down. Nothing changed.
     #[error("the store is shut down")]
     Stopped,
-    /// This member cannot write. Nothing changed, except if the log failed during this command.
+    /// This member cannot write to its disk. The command had no effect, unless the log failed while this command was being
+    /// written.
     #[error("failed to store the cluster state")]
     Storage(#[source] StorageError),
     /// The command exceeds the size limit. Nothing changed.

@@ -52,7 +52,7 @@ pub(super) struct Inner {
     pub(super) tuning: RaftTuning,
     pub(super) raft: Raft,
     pub(super) wal: Wal,
-    /// Index of the last entry that the log had when it was opened.
+    /// The index of the last log entry at the time when the store was opened.
     pub(super) found: Option<u64>,
     pub(super) snapshots: Snapshots,
     pub(super) shown: Arc<watch::Sender<Arc<State>>>,
@@ -61,7 +61,7 @@ pub(super) struct Inner {
     pub(super) leader_exit: LeaderExit,
     pub(super) in_flight: Semaphore,
     pub(super) changing_members: Mutex<()>,
-    /// The number of the last foreign group whose leader contacted this member, or zero.
+    /// The number that identifies the last other Raft group whose leader contacted this member, or zero if there was none.
     pub(super) rival: AtomicU64,
     pub(super) stopped: CancellationToken,
     pub(super) lock: DirLock,
@@ -72,7 +72,7 @@ impl Store {
         self.0.id
     }
 
-    /// Returns the number of this member's group, if it has one. `open_alone` creates a new number.
+    /// Returns the number that identifies this member's Raft group, if it is in one. `open_alone` generates a new number.
     pub fn group(&self) -> Option<u64> {
         self.0.wal.marks().group
     }
@@ -114,8 +114,8 @@ impl Store {
         }
     }
 
-    /// Returns whether the state includes every entry that was in the log when the store was opened. This requires a
-    /// leader.
+    /// Returns whether the state includes every entry that was in the log when the store was opened. Those entries can be
+    /// applied only once the group has a leader.
     pub fn is_caught_up(&self) -> bool {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();

@@ -36,7 +36,7 @@ use crate::{
 const CHANGES_PER_COMMIT: usize = 16;
 
 impl Store {
-    /// Opens a member that is, and stays, alone in its group.
+    /// Opens the store for a group that will only ever have this one member.
     pub fn open(config: StoreConfig) -> BoxFuture<'static, Result<Self, OpenError>> {
         Self::open_with_peers(config, Arc::new(NoPeers))
     }
@@ -50,12 +50,11 @@ impl Store {
         Box::pin(Self::open_as(config, peers, false))
     }
 
-    /// Opens a survivor of a group that has permanently lost its quorum, as the only member of a new group. It keeps its
+    /// Recovers from a permanent loss of quorum by opening this member as the only member of a new group. The member keeps its
     /// state and its whole log, becomes the leader immediately, and can add other members. The old members are ignored, and
     /// must rejoin with empty directories and new IDs. A member that is already alone is left unchanged.
     ///
-    /// Writes that this member had not received are lost, even if they were acknowledged. Choose the most up-to-date
-    /// member.
+    /// Writes that this member had not received are lost, even if they were acknowledged. Choose the most up-to-date member.
     pub fn open_alone(
         config: StoreConfig,
         peers: Arc<dyn Peers>,
@@ -110,8 +109,8 @@ impl Store {
             Some(node.addr.clone())
         });
         let (announced, leadership) = watch::channel(leadership::NO_LEADER);
-        // A shorter timeout would not help, because a new leader announces itself. It would only make all clients
-        // reconnect when this member is briefly short of CPU time.
+        // This timeout decides when a silent leader counts as lost. A shorter one would not speed up failover, because a new
+        // leader announces itself. It would only make all clients reconnect when this member is briefly short of CPU time.
         let timeout = 4 * tuning.election_max;
         let leader_exit = LeaderExit::default();
         tokio::spawn(leadership::follow(

@@ -13,7 +13,7 @@ pub(crate) struct WalConfig {
     /// The size of a segment, unless a single record needs more. Never increase it for an existing log, because a smaller
     /// segment is treated as truncated.
     pub(crate) segment_bytes: u64,
-    /// Whether the member has had a log before. If so, a missing log is an error.
+    /// Whether the member is known to have written a log before. If so, a missing log is an error.
     pub(crate) has_state: bool,
     pub(crate) keys: KeyRing,
     /// The size of the in-memory cache for the newest entries.

@@ -80,7 +80,7 @@ impl Unopened {
 }
 
 impl Wal {
-    /// Opens the log in the directory, which is created if need be. Blocks on the disk.
+    /// Opens the log, creating its directory if needed. This blocks on disk I/O.
     #[cfg(test)]
     pub(crate) fn open(config: WalConfig) -> Result<Self, DiskError> {
         Unopened::read(config)?.open()
@@ -128,8 +128,8 @@ impl Wal {
         Ok(true)
     }
 
-    /// Atomically appends the entry that makes this member the only one of a new group, votes for itself, and replaces the
-    /// group number.
+    /// Makes this member the only member of a new group. In one atomic write, it appends the membership entry, records a vote
+    /// for itself, and replaces the group number.
     pub(crate) fn leave_alone(
         &self,
         group: u64,
@@ -166,7 +166,7 @@ impl Wal {
         self.0.send(&mut tail, Op::Purge(upto))
     }
 
-    /// Records the commit index. It is written together with the next record, and does not wake the writer by itself.
+    /// Records the commit index. To avoid an extra disk write, the index is written together with the next record.
     pub(crate) fn save_committed(&self, committed: Point) -> io::Result<()> {
         let mut tail = self.usable()?;
         tail.marks.committed = Some(committed);
@@ -184,8 +184,8 @@ impl Wal {
         tail.last().or(tail.marks.purged)
     }
 
-    /// Returns the existing entries in `from..to`. If some are not cached, returns `Err` with a disk read for the caller to
-    /// run.
+    /// Returns the existing entries in `from..to`. If some of them are not cached, returns `Err` with a `DiskRead` that the
+    /// caller must run to get them.
     pub(crate) fn read(&self, from: u64, to: u64, max_bytes: usize) -> Result<Vec<Item>, DiskRead> {
         let found = self.0.shared.tail.lock().find(from, to, max_bytes);
         if found.iter().all(|entry| matches!(entry, Found::Memory(_))) {

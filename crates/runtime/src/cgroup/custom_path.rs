@@ -11,9 +11,10 @@ use super::host::CgroupHost;
 use crate::plan::{DeviceRule, Limits};
 
 impl CgroupHost {
-    /// Splits `path` into its parent and its last component. Returns the hierarchies below that parent, and the component.
+    /// Splits `path` into its parent and its last component. Returns a `CgroupHost` that creates groups below that parent, and
+    /// the last component.
     pub(crate) fn of_path(path: &str) -> Result<(Self, String), CgroupError> {
-        // Cached, because one command needs it several times and listing mounts is slow.
+        // Cache the hierarchies, because one command needs them several times and listing mounts is slow.
         static TREES: OnceLock<CgroupHost> = OnceLock::new();
         let path = path.trim_matches('/');
         let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
@@ -54,7 +55,8 @@ impl CgroupHost {
         Ok(())
     }
 
-    /// Enables the `hugetlb` controller down to the container's group on a cgroup v2 host. systemd does not delegate it.
+    /// On a cgroup v2 host, enables the `hugetlb` controller in the ancestors of the container's group. This is needed because
+    /// systemd does not delegate that controller.
     fn enable_huge_pages(&self) {
         let Some((root, _)) = self.v2.as_ref().filter(|_| self.v1.is_empty()) else {
             return;

@@ -57,8 +57,8 @@ impl CgroupHost {
         Ok(host)
     }
 
-    /// Finds the trees in `/proc/self/mountinfo`. The mount points count as the roots, so in a container or cgroup
-    /// namespace the groups are created below the visible root.
+    /// Finds the cgroup hierarchies in `/proc/self/mountinfo`. Each mount point is treated as the root of its hierarchy, so
+    /// inside a container or cgroup namespace, groups are created below the visible root.
     pub(crate) fn find(parent: &str) -> Result<Self, CgroupError> {
         let path = Path::new("/proc/self/mountinfo");
         let text = fs::read_to_string(path).map_err(failed("read", path))?;
@@ -84,7 +84,7 @@ impl CgroupHost {
         })
     }
 
-    /// Creates the parent v2 group of containers, and enables the required controllers down to it.
+    /// Creates the v2 parent group for containers, and enables the required controllers in that group and its ancestors.
     fn make_parent(&self, path: &Path) -> Result<(), CgroupError> {
         let Some((root, controllers)) = &self.v2 else {
             return Ok(());
@@ -172,9 +172,9 @@ impl CgroupHost {
         }
     }
 
-    /// Returns a container's current groups. An update of its limits may have created additional ones.
+    /// Looks up a container's groups again, because an update of its limits may have created more of them.
     pub(crate) fn again(&self, group: &Cgroup) -> Option<Cgroup> {
-        // The v2 group never changes.
+        // Only v1 groups can be added later, so there is nothing to look up on a host without cgroup v1.
         if self.v1.is_empty() {
             return None;
         }
@@ -305,8 +305,8 @@ impl CgroupHost {
         write::huge_pages(group, limits)
     }
 
-    /// Attaches a device program. Returns `false` if the kernel does not support them, so the v1
-    /// controller must be used.
+    /// Attaches an eBPF device filter to the group. Returns `false` if the kernel does not support such filters, in which case
+    /// the v1 `devices` controller must be used.
     fn attach_devices(&mut self, group: &Path, rules: &[DeviceRule]) -> Result<bool, CgroupError> {
         if !self.programs.contains_key(rules) {
             match bpf::load_device_program(&device::program(rules)) {
@@ -339,7 +339,7 @@ impl CgroupHost {
         ids
     }
 
-    /// Removes the parent groups; those that still hold a container stay.
+    /// Removes the parent groups, except those that still contain a container.
     pub(crate) fn remove_parent(&self) {
         let v2 = self.v2.as_ref().map(|(root, _)| root);
         for root in v2.into_iter().chain(self.v1.values()) {
@@ -354,14 +354,14 @@ fn make_dirs(path: &Path) -> Result<(), CgroupError> {
     fs::create_dir_all(path).map_err(failed("create", path))
 }
 
-/// Moves a group's processes into a leaf below it, so that it can delegate controllers. A container's init must do
-/// the same.
+/// Moves a group's processes into a child group, because a group that has processes cannot delegate controllers. An init system
+/// inside a container has to do the same.
 fn move_processes_to_leaf(group: &Path) -> Result<(), CgroupError> {
     let leaf = group.join("shoal-host");
     make_dir(&leaf)?;
     let file = leaf.join("cgroup.procs");
     for pid in pids(group) {
-        // Processes that have exited (ESRCH) and kernel threads (EINVAL) do not prevent delegation.
+        // Ignore errors, because exited processes (`ESRCH`) and kernel threads (`EINVAL`) do not prevent delegation.
         let _ = fs::write(&file, pid.as_raw_nonzero().to_string());
     }
     Ok(())

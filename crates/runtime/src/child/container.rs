@@ -25,10 +25,10 @@ pub(crate) fn run(
     descriptors: &Rlimit,
     relay: Option<OwnedFd>,
 ) -> ! {
-    // Inherited descriptors would keep the supervisor's sockets open after it exits.
+    // Close all other inherited descriptors, which would keep the supervisor's sockets open after the supervisor exits.
     let kept: Vec<BorrowedFd<'_>> = relay.iter().map(AsFd::as_fd).collect();
-    // In a shared pid namespace, other processes can see this one, and its memory is a copy of the
-    // supervisor's.
+    // This process's memory is a copy of the supervisor's. In a shared PID namespace, mark the process as not dumpable, so that
+    // other processes cannot read that memory.
     let hidden = if plan.namespaces.owns(libc::CLONE_NEWPID) {
         Ok(())
     } else {
@@ -106,8 +106,8 @@ pub(super) fn complete(
         Some(relay) => Some(terminal::make(relay.as_fd(), plan.process.terminal_size)?),
         None => None,
     };
-    // Use an anonymous pipe, because reopening a FIFO as /dev/stdin blocks if its writer is gone. The daemon opens its end
-    // through /proc before the container starts.
+    // Use an anonymous pipe, because reopening a FIFO as `/dev/stdin` blocks if the FIFO has no writer. The daemon opens the
+    // pipe's write end through `/proc` before the container starts.
     let once = (plan.process.input == Input::Once)
         .then(io::pipe)
         .transpose();
@@ -118,8 +118,8 @@ pub(super) fn complete(
     let [input, out, err] = match (&terminal, plan.process.input) {
         (Some(terminal), _) => [terminal; 3],
         (None, Input::Nothing) => [&pipes.null, out, err],
-        // A process that has a FIFO open read-write is its own writer and never sees end of file. The pipe's writer closes on
-        // exec.
+        // With `Open`, the process has the FIFO open for both reading and writing, so it never sees end of file. With `Once`,
+        // its copy of the pipe's write end is closed on exec.
         (None, Input::Open | Input::Once) => [own_input, out, err],
     };
     for file in [own_input, out, err] {
@@ -136,7 +136,8 @@ pub(super) fn complete(
     // faulted back in.
     memory::forget_program();
     let filter = plan.seccomp.as_ref();
-    // Drop privileges while waiting for the start, so that the start is faster. A failure is reported by the start.
+    // Drop privileges before the start request arrives, so that starting is faster. A failure is reported when the container is
+    // started.
     let confined = (deferred.is_none() && filter.is_none_or(|filter| filter.lets_wait))
         .then(|| confine(&plan.process, filter, &user, 0));
     (&pipes.start)

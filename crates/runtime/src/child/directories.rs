@@ -11,7 +11,7 @@ pub(super) struct RootDirectories {
     pub(super) layers: PathBuf,
     pub(super) upper: PathBuf,
     pub(super) work: PathBuf,
-    /// See [`ContainerPaths::trial`].
+    /// A marker that exists until the layer is known not to be mounted elsewhere. See [`ContainerPaths::trial`].
     pub(super) trial: PathBuf,
     /// The directory with the files of [`crate::EtcFiles`].
     pub(super) etc: PathBuf,

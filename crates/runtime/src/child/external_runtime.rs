@@ -1,9 +1,9 @@
-//! Runs a container with another OCI runtime, under a keeper process.
+//! Runs a container with another OCI runtime, under a helper process called the keeper.
 //!
-//! The supervisor treats the keeper like a container's first process: it reports readiness, waits for the start signal,
-//! and exits with the container's exit code. The keeper runs outside the container, in a mount namespace with the
-//! container's root and bind mounts, and calls the external runtime for the rest. It is a child subreaper, so the
-//! container's first process becomes its child.
+//! To the supervisor, the keeper looks like a container's first process: it reports readiness, waits for the start signal, and
+//! exits with the container's exit code. The keeper runs outside the container, in a mount namespace that has the container's
+//! root and bind mounts, and leaves the remaining setup to the external runtime. It is a child subreaper, so the container's
+//! first process becomes its child.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -65,7 +65,7 @@ pub(crate) fn keep(mut setup: KeeperSetup<'_>) -> ! {
     // Closing the FIFO tells the supervisor that the command has started.
     drop(report);
     let code = follow(first);
-    // Deleting the container also removes its cgroups and their OOM counter.
+    // Record an OOM kill now, because deleting the container also removes its cgroups and their OOM counter.
     if setup.cgroup.oom_killed() {
         let _ = fs::write(setup.paths.oom_killed(), "");
     }
@@ -125,7 +125,7 @@ fn begin(
         .read_exact(&mut [0])
         .context("wait for the start signal")?;
     runtime.start()?;
-    // Only the container's processes may keep its output open.
+    // Close this process's copies of the streams, so that the output ends when the container's processes exit.
     process::set_stdio(&pipes.null, &pipes.null, &pipes.null)
         .context("close the container's streams")?;
     Ok(first)
@@ -216,8 +216,8 @@ fn hand_over(console: &UnixListener, relay: BorrowedFd<'_>) -> std::io::Result<(
     fdpass::send(relay, &[0], &[master.as_fd()]).map(drop)
 }
 
-/// Removes the cgroups that the external runtime may have left in any hierarchy. The supervisor removes the keeper's
-/// own.
+/// Removes the cgroups that the external runtime may have left in any hierarchy. The keeper's cgroups are removed by the
+/// supervisor.
 fn remove_groups(group: &Path) {
     if let (Ok(host), Some(name)) = (CgroupHost::find(""), group.to_str()) {
         let all = Cgroup {
@@ -244,7 +244,8 @@ fn follow(first: Pid) -> i32 {
     }
 }
 
-/// The console socket, relative to the bundle because an absolute path may be too long for a socket.
+/// The path of the console socket. It is relative to the bundle directory, because an absolute path may be too long for a
+/// socket address.
 const CONSOLE: &str = "console";
 
 /// Calls the external runtime for one container.

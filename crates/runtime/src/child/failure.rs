@@ -19,7 +19,7 @@ pub(crate) struct ChildFailure {
     pub(crate) message: String,
     /// Docker's exit code for this failure: 127 if the command is not found, 126 if it is not executable, and 128 otherwise.
     pub(crate) exit_code: i32,
-    /// The request caused the failure, so a retry will probably fail too.
+    /// Whether the request itself caused the failure, in which case a retry will probably fail too.
     #[serde(default)]
     pub(crate) is_lasting: bool,
 }

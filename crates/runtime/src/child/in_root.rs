@@ -50,7 +50,7 @@ pub(super) fn open_with(
     flags: OFlags,
     resolve: ResolveFlags,
 ) -> io::Result<OwnedFd> {
-    // Bound the retries, because a file lease causes `EAGAIN` for as long as it is held.
+    // Limit the number of retries, because a file lease causes `EAGAIN` for as long as the lease is held.
     const ATTEMPTS: u32 = 10_000;
     for _ in 0..ATTEMPTS {
         match rustix::fs::openat2(root, path, flags | OFlags::CLOEXEC, Mode::empty(), resolve) {
@@ -92,8 +92,8 @@ pub(super) fn resolve(root: BorrowedFd<'_>, path: &str) -> io::Result<PathBuf> {
     Ok(Path::new("/").join(resolved))
 }
 
-/// Opens a result of [`resolve`], creating it and its parents if they are missing. It fails if a link has appeared in the
-/// path since, so a check of the path also holds for the descriptor.
+/// Opens a path returned by [`resolve`], creating it and its parents if they are missing. This fails if a symbolic link has
+/// appeared in the path in the meantime, so any check of the path also applies to the returned descriptor.
 pub(super) fn create(root: BorrowedFd<'_>, path: &Path, directory: bool) -> io::Result<OwnedFd> {
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_SYMLINKS;
     let open = || open_with(root, path, OFlags::PATH, resolve);

@@ -1,9 +1,10 @@
-//! A sandbox: a process with the setup that all containers share, created before a container is requested.
+//! Sandboxes speed up container creation. A sandbox is a process that performs the setup common to all containers before a
+//! container is requested.
 //!
-//! The process creates the standard mounts on a temporary root that exposes only the layers and the containers' state,
-//! and waits. When it receives a plan, it continues like [`super::container::run`] with the user's mounts, the host name and the
-//! resource limits. It also mounts the overlay, unless that is already mounted for the same layers. A sandbox is used
-//! once.
+//! The process creates the standard mounts on a temporary root that exposes only the layers and the containers' state, and then
+//! waits. When it receives a plan, it continues like [`super::container::run`] with the user's mounts, the host name and the
+//! resource limits. It also mounts the overlay, unless that is already mounted for the same layers. Each sandbox is used for
+//! only one container.
 
 use std::fs;
 use std::io::{self, Read, Seek, Write};
@@ -29,7 +30,7 @@ use crate::sys::{fdpass, process};
 /// The byte by which a sandbox reports that it is ready.
 pub(crate) const WARM: u8 = b'W';
 
-/// The paths of the host's directories and of the container's root, on the temporary root.
+/// The paths at which the host's directories and the container's root appear inside the sandbox's temporary root.
 const LAYERS: &str = "/layers";
 const STATES: &str = "/states";
 const BASE: &str = "/base";
@@ -38,7 +39,7 @@ const ROOT: &str = "/root";
 /// The inputs of a sandbox's process.
 pub(crate) struct SandboxSetup<'a> {
     pub(crate) shape: &'a Shape,
-    /// The layers that its container is expected to use.
+    /// The image layers that the future container is expected to use.
     pub(crate) lower: &'a [String],
     pub(crate) paths: &'a ContainerPaths,
     pub(crate) cgroup: &'a Cgroup,
@@ -48,8 +49,8 @@ pub(crate) struct SandboxSetup<'a> {
     pub(crate) host: OwnedFd,
     /// The file that holds the plan as JSON. It is complete when a byte arrives on `wake`.
     pub(crate) plan: fs::File,
-    /// The socket that wakes the sandbox. It also delivers the terminal relay's socket, if the container has a terminal. The
-    /// sandbox exits if it is closed.
+    /// The socket that wakes the sandbox. If the container has a terminal, the terminal relay's socket is passed over it. The
+    /// sandbox exits when this socket is closed.
     pub(crate) wake: UnixStream,
 }
 

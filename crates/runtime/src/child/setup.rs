@@ -25,7 +25,7 @@ pub(super) struct Pipes {
     pub(super) start: fs::File,
     pub(super) null: fs::File,
     pub(super) output: [fs::File; 2],
-    /// The container's input, opened read-write and read-only.
+    /// Two handles to the container's stdin FIFO: the first is read-write, and the second is read-only.
     pub(super) input: [fs::File; 2],
     /// The socket to the terminal relay, if there is a terminal.
     pub(super) relay: Option<OwnedFd>,
@@ -39,7 +39,7 @@ impl Pipes {
             open_fifo(&paths.fifo(Stream::Stdout)).context("open the stdout FIFO")?,
             open_fifo(&paths.fifo(Stream::Stderr)).context("open the stderr FIFO")?,
         ];
-        // The read-only end is opened second, because that blocks until there is a writer.
+        // Open the read-only handle second, because opening a FIFO read-only blocks until it has a writer.
         let input = [
             open_fifo(&paths.input()).context("open the stdin FIFO")?,
             fs::File::open(paths.input()).context("open the stdin FIFO")?,
@@ -146,7 +146,7 @@ pub(super) fn confine(
     }
     // As in runc, try to enter the working directory before switching users, because the new user may lack access.
     let is_in_cwd = enter_cwd(&process.cwd)?;
-    // Done before loading the filter, which may forbid it.
+    // Do this before loading the seccomp filter, which may forbid the system call.
     process::cloexec_from(3 + kept).context("set close-on-exec on file descriptors")?;
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(process.umask));
     if !process.no_new_privileges {
@@ -159,7 +159,7 @@ pub(super) fn confine(
     process::set_capabilities(process.capabilities).context("set capabilities")?;
     if !is_in_cwd {
         rustix::process::chdir(&process.cwd).map_err(|errno| {
-            // runc's wording.
+            // This message is the same as runc's.
             let action = format!("chdir to cwd ({:?}) set in config.json failed", process.cwd);
             ChildFailure::of_io(&action, &errno.into())
         })?;

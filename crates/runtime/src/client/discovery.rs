@@ -1,4 +1,4 @@
-//! Finds running supervisors without their sockets, which may have been deleted.
+//! Finds running supervisors without using their sockets, because the socket files may have been deleted.
 
 use std::ffi::OsString;
 use std::fs;
@@ -24,7 +24,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct RunningSupervisor {
     /// The supervisor's PID in this process's PID namespace.
     pub pid: u32,
-    /// This field and the next two match those of [`crate::RuntimeConfig`].
+    /// The directory for sockets, FIFOs and bundles. This field and the next two are as in [`crate::RuntimeConfig`].
     pub exec_root: PathBuf,
     /// The directory of writable layers and logs.
     pub state_root: PathBuf,
@@ -32,15 +32,15 @@ pub struct RunningSupervisor {
     pub cgroup_parent: String,
 }
 
-/// Lists the running supervisors. They are identified by their lock, because a container's process has the supervisor's command
-/// line until it calls `exec`.
+/// Lists the running supervisors. A supervisor is recognized by the lock that it holds. Its command line is not enough, because
+/// a container's process has the same command line until it calls `exec`.
 pub fn running_supervisors() -> io::Result<Vec<RunningSupervisor>> {
     let locks = match fs::read_to_string("/proc/locks") {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         other => other?,
     };
     let described = |pid: u32| {
-        // The process may have exited since.
+        // The process may have exited in the meantime.
         let words = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
         of_command_line(&words, pid)
     };
@@ -68,7 +68,7 @@ impl RunningSupervisor {
         is_found && lock_holder(&here.lock()) == Some(self.pid)
     }
 
-    /// Whether it has a listening socket, even if the socket file was deleted.
+    /// Returns whether the supervisor has a listening socket, even if the socket file was deleted.
     fn listens(&self) -> bool {
         let socket = Paths::of_exec_root(self.exec_root.clone()).socket();
         let sockets = fs::read(format!("/proc/{}/net/unix", self.pid)).unwrap_or_default();

@@ -66,7 +66,7 @@ impl FakeSupervisor {
                 }
             }
             Request::Netns { .. } => {
-                // A placeholder: the datapath of a fake runtime does not use it.
+                // Return a placeholder descriptor. With a fake runtime, the network code never uses it.
                 fds.extend(File::open("/dev/null").map(OwnedFd::from));
                 Reply::Descriptors
             }

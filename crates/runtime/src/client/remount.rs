@@ -14,7 +14,7 @@ use crate::state::Phase;
 use crate::sys::mount::{CLONE, MountAttributes, set_attributes};
 
 impl Runtime {
-    /// Remounts `file` in the running containers that have a deleted file of the same path mounted. Failures are
+    /// Mounts `file` again in each running container that still has an older, deleted version of it mounted. Failures are
     /// logged.
     pub async fn renew(&self, file: &Path) -> Result<(), OperationError> {
         for container in self.list().await? {

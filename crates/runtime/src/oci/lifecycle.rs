@@ -40,7 +40,8 @@ impl Containers {
             BundleStatus::Stopped => return refused("cannot start a container that has stopped"),
         }
         let what = "start the container";
-        // Non-blocking, because the container's process may just have been killed and would never open the FIFO.
+        // Open the FIFO without blocking, because the container's process may just have been killed and would never open the
+        // other end.
         let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let report = rustix::fs::open(state_dir.report(), flags, Mode::empty()).context(what)?;
         std::io::Write::write_all(&mut state_dir.open_start().context(what)?, &[0])
@@ -59,7 +60,7 @@ impl Containers {
         Ok(())
     }
 
-    /// Sends a signal to the container's first process, or to all.
+    /// Sends a signal to the container's first process, or to all of its processes if `all` is set.
     pub fn kill(&self, id: &str, signal: Signal, all: bool) -> Result<(), BundleError> {
         let (state_dir, record) = self.find(id)?;
         // In a shared pid namespace, the other processes do not exit with the first one.
@@ -85,7 +86,8 @@ impl Containers {
     /// one.
     pub fn delete(&self, id: &str, force: bool) -> Result<(), BundleError> {
         if force {
-            // The holder of the lock may be waiting for this container to exit.
+            // Kill the container before taking its lock, because the current holder of the lock may be waiting for the
+            // container to exit.
             match self.find(id) {
                 Ok((_, record)) => drop(record.groups()?.1.kill()),
                 Err(BundleError::Missing) => {}
@@ -131,7 +133,7 @@ impl Containers {
     /// Changes a container's limits. A limit that is `None` is left unchanged.
     pub fn update(&self, id: &str, resources: &LinuxResources) -> Result<(), BundleError> {
         let (state_dir, record, _lock) = self.lock(id)?;
-        // Callers send the container's whole `resources` section with each update.
+        // Callers send the whole `resources` section with each update, so ignore the device rules if they are unchanged.
         let (mut resources, devices) = (resources.clone(), plan::device_rules(resources)?);
         if record
             .devices
@@ -187,7 +189,7 @@ fn kill_all(group: &Cgroup, signal: Signal) -> Result<(), BundleError> {
         return Ok(group.kill()?);
     }
     for pid in group.processes() {
-        // The process may have exited since.
+        // The process may have exited in the meantime.
         if let Ok(pidfd) = open_process(pid) {
             let _ = pidfd_send_signal(pidfd, signal);
         }
@@ -216,7 +218,8 @@ pub(super) fn clear(record: &Record) -> Result<(), BundleError> {
     group.kill()?;
     if let Some(process) = record.process {
         if process.is_alive() {
-            // The process may have left its cgroups, or joined them after they were killed.
+            // Kill the process directly too, because it may have left its cgroups or joined them after their processes were
+            // killed.
             let killed =
                 open_process(process.pid).map(|pidfd| pidfd_send_signal(pidfd, Signal::KILL));
             drop(killed);

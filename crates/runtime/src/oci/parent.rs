@@ -153,7 +153,7 @@ pub(super) fn hand_over_streams(uid: u32) {
     }
 }
 
-/// A guard that makes new child processes start in other namespaces, until this process returns to its own.
+/// A guard that makes new child processes start in other namespaces, until this process switches back to its own namespaces.
 pub(super) struct NamespaceGuard {
     home: Vec<(CloneFlags, File)>,
 }
@@ -167,7 +167,7 @@ impl NamespaceGuard {
         let mut guard = Self { home: Vec::new() };
         for (flag, path) in joined.chain(pids) {
             let what = format_args!("join the namespace {}", path.display());
-            // Opening a FIFO must not block.
+            // Use `NONBLOCK`, so that the open cannot hang if the path is a FIFO.
             let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
             let namespace = rustix::fs::open(path, flags, Mode::empty()).context(what)?;
             if let Err(error) = guard.enter(flag, namespace.as_fd()) {
@@ -235,13 +235,13 @@ pub(super) fn set_limits(pid: u32, process: &ProcessPlan) -> Result<(), BundleEr
     };
     let path = format!("/proc/{pid}/oom_score_adj");
     match fs::write(&path, score.to_string()) {
-        // Lowering it needs `CAP_SYS_RESOURCE`, which a caller in a container may lack.
+        // Lowering the OOM score needs `CAP_SYS_RESOURCE`, which a caller inside a container may lack.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
         other => other.context(format_args!("write {path}")),
     }
 }
 
-/// Reads the child's next message: `true` for [`READY`], `false` if the parent must act first.
+/// Reads the child's next message. Returns `true` for [`READY`], and `false` if the child is waiting for the parent to act.
 pub(super) fn read_ready(socket: &mut File) -> Result<bool, BundleError> {
     let mut byte = [0];
     let what = "read from the container's process";

@@ -1,7 +1,7 @@
 //! Builds the OCI spec for a container that an external runtime runs.
 //!
-//! It is the engine's spec without Shoal's extensions. The root and the bind sources are already mounted in one directory, and
-//! the limits are set on the parent cgroup.
+//! The result is the engine's spec without Shoal's extensions. The root and the bind mount sources are already mounted in one
+//! directory, and the resource limits are set on the parent cgroup.
 
 use std::path::{Path, PathBuf};
 
@@ -69,7 +69,7 @@ impl ExternalRuntime {
                 .clone()
                 .any(|word| word.trim_start_matches('r') == kind)
         };
-        // The root's propagation mode limits that of every mount, so it must be at least as permissive.
+        // The root's propagation mode restricts all other mounts, so choose the most permissive mode that any mount uses.
         let propagation = match (spread("shared"), spread("slave")) {
             (true, _) => Some("rshared"),
             (_, true) => Some("rslave"),

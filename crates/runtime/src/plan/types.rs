@@ -1,4 +1,4 @@
-//! The types that a plan consists of.
+//! The types that make up a plan, which is the validated description of a container to create.
 
 use std::path::PathBuf;
 
@@ -30,7 +30,7 @@ pub(crate) struct Plan {
     pub(crate) sysctls: Vec<(String, String)>,
     #[serde(default)]
     pub(crate) hooks: Vec<HookPlan>,
-    /// The path of its cgroups, if they are not below the common parent.
+    /// The path of the container's cgroups, if they are not below the parent group that containers normally share.
     #[serde(default)]
     pub(crate) group: Option<String>,
     pub(crate) limits: Limits,
@@ -66,7 +66,7 @@ pub struct EtcFiles {
     pub resolv_conf: Vec<u8>,
 }
 
-/// How much of the container's output is kept, as Docker's `json-file` options.
+/// Controls how much of the container's output is kept, like the options of Docker's `json-file` driver.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LogConfig {
@@ -76,7 +76,7 @@ pub struct LogConfig {
     pub max_files: u32,
     /// Read and discard the output, like Docker's `none` driver.
     pub discard: bool,
-    /// Written with every entry, as `attrs`.
+    /// Attributes that are written to the `attrs` field of every log entry.
     pub attributes: std::collections::BTreeMap<String, String>,
 }
 
@@ -94,10 +94,10 @@ impl Default for LogConfig {
 /// The lifetime of a container's writable layer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Layer {
-    /// Discarded after a reboot; fsync does nothing.
+    /// The layer is discarded after a reboot, and `fsync` has no effect on it.
     #[default]
     Volatile,
-    /// Kept across exits, restarts and reboots until it is deleted.
+    /// The layer is kept across exits, restarts and reboots until it is deleted.
     Kept,
 }
 
@@ -107,7 +107,7 @@ pub enum Input {
     /// No input. The program reads `/dev/null`.
     #[default]
     Nothing,
-    /// The data written with [`crate::Runtime::input`]. The input never ends.
+    /// The program reads the data written with [`crate::Runtime::input`], and never sees end of file.
     Open,
     /// Like `Open`, but the input ends when the writer is dropped.
     Once,
@@ -115,7 +115,7 @@ pub enum Input {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Namespaces {
-    /// `CLONE_NEW*` flags for the clone. The cgroup namespace is created later, inside the cgroup.
+    /// The `CLONE_NEW*` flags to pass to `clone`. The cgroup namespace is created later, once the process is in its cgroup.
     pub(crate) clone_flags: u64,
     pub(crate) cgroup: bool,
     /// Existing namespaces that the process joins, each with its `CLONE_NEW*` flag.
@@ -325,13 +325,13 @@ pub(crate) enum DeviceKind {
 /// Resource limits in the units of the OCI spec. `None` keeps the kernel's default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Limits {
-    /// Bytes; -1 is unlimited. `swap` is memory and swap together.
+    /// The memory limit in bytes, or -1 for no limit. `swap` limits memory and swap together.
     pub(crate) memory: Option<i64>,
     pub(crate) memory_reservation: Option<i64>,
     pub(crate) swap: Option<i64>,
     pub(crate) swappiness: Option<u64>,
     pub(crate) disable_oom_killer: bool,
-    /// v1 shares, 2 to 262144.
+    /// The relative CPU weight as cgroup v1 shares, from 2 to 262144.
     pub(crate) cpu_shares: Option<u64>,
     /// Microseconds of CPU time in each period; -1 is unlimited.
     pub(crate) cpu_quota: Option<i64>,
@@ -342,15 +342,15 @@ pub(crate) struct Limits {
     pub(crate) cpu_idle: Option<i64>,
     pub(crate) cpuset_cpus: Option<String>,
     pub(crate) cpuset_mems: Option<String>,
-    /// Processes; -1 is unlimited.
+    /// The maximum number of processes, or -1 for no limit.
     pub(crate) pids: Option<i64>,
-    /// 10 to 1000.
+    /// The relative block I/O weight, from 10 to 1000.
     pub(crate) blkio_weight: Option<u16>,
     /// The weights of individual devices, by major and minor number.
     #[serde(default)]
     pub(crate) device_weights: Vec<(i64, i64, u16)>,
     pub(crate) throttles: Vec<Throttle>,
-    /// Limits in bytes by page size, such as `2MB`.
+    /// The huge page limits. Each has a page size, such as `2MB`, and a limit in bytes.
     #[serde(default)]
     pub(crate) huge_pages: Vec<(String, u64)>,
     /// Raw cgroup v2 settings: file names and their values.

@@ -41,13 +41,14 @@ pub(super) struct Rule {
 pub(super) struct Rules(pub(super) Vec<(Programs, Vec<Rule>)>);
 
 impl Rules {
-    /// Returns an empty rule set for the native architecture and, if given, the `older` one.
+    /// Returns an empty rule set for the native architecture and, if `older` is given, for that compatibility architecture.
     pub(super) fn none(older: Option<Programs>) -> Self {
         let all = [Programs::Own].into_iter().chain(older);
         Self(all.map(|programs| (programs, Vec::new())).collect())
     }
 
-    /// Adds a rule of a profile. As in runc, its conditions are alternatives if two of them test the same argument.
+    /// Adds a rule from a profile. As in runc, if two conditions test the same argument, the rule matches when any one
+    /// condition holds.
     pub(super) fn push_rule(
         &mut self,
         names: &[String],
@@ -156,6 +157,6 @@ pub(super) fn action(
     if action == LinuxSeccompAction::ScmpActNotify {
         return Err(SeccompError::Unsupported("syscalls.action SCMP_ACT_NOTIFY"));
     }
-    // The bits above the error number hold the action.
+    // Limit the error number to 16 bits, because the higher bits hold the action.
     Ok(Action(action.as_u32(errno.map(|errno| errno & 0xffff))))
 }

@@ -71,7 +71,7 @@ fn remove_etc(own: &ContainerPaths) -> Result<(), Failure> {
 }
 
 /// Prepares an existing writable layer for reuse. A volatile layer is never flushed to disk, so it is discarded after a reboot.
-/// Its work directory is always replaced, because the kernel refuses to mount it again.
+/// Its overlay work directory is always replaced, because the kernel refuses to mount a volatile work directory twice.
 fn renew_layer(own: &ContainerPaths, layer: Layer) -> Result<(), Failure> {
     let of_this_boot =
         || fs::read_to_string(own.boot()).is_ok_and(|boot| boot == process_info::boot_id());
@@ -81,7 +81,7 @@ fn renew_layer(own: &ContainerPaths, layer: Layer) -> Result<(), Failure> {
         ignore(NotFound, fs::remove_dir_all(&directory)).map_err(step("remove", &directory))?;
     }
     if layer == Layer::Kept {
-        // The container's process checks that the layer is not mounted elsewhere.
+        // This marker tells the container's process to check that the layer is not mounted elsewhere.
         ignore(AlreadyExists, mkdir(&own.trial(), 0o700)).map_err(step("create", &own.trial()))?;
     }
     Ok(())
@@ -103,9 +103,10 @@ pub(crate) fn with_layer<T>(
     done
 }
 
-/// Resets a state directory that came from a sandbox that has since exited, so that the container can be created directly.
+/// Resets a state directory that was prepared by a sandbox which has since exited, so that the container can be created without
+/// a sandbox.
 pub(super) fn renew_state(own: &ContainerPaths) -> Result<(), Failure> {
-    // Without this file, the layer's contents are discarded.
+    // Removing the boot file makes `renew_layer` discard the layer's contents.
     fs::remove_file(own.boot()).map_err(step("remove", &own.boot()))?;
     renew_layer(own, Layer::Volatile)?;
     make_directories(own)
@@ -119,8 +120,8 @@ fn make_directories(own: &ContainerPaths) -> Result<(), Failure> {
     fs::write(own.boot(), process_info::boot_id()).map_err(step("write", &own.boot()))
 }
 
-/// Writes the container's `/etc` files, which may be mounted already. The files are empty or missing. They are not truncated,
-/// because ext4 would then flush them on close (`auto_da_alloc`, ext4(5)).
+/// Writes the container's `/etc` files, which may already be mounted. Each file must be empty or missing, because this function
+/// does not truncate it. Truncating would make ext4 flush the file on close (`auto_da_alloc`, ext4(5)).
 pub(super) fn write_etc(plan: &Plan, own: &ContainerPaths) -> Result<(), Failure> {
     let etc = &plan.etc;
     for (name, content) in ETC
@@ -175,7 +176,8 @@ impl Drop for SandboxData {
 pub(super) fn make_bundle(own: &ContainerPaths) -> Result<(), Failure> {
     let parent = own.bundle.parent().filter(|parent| !parent.exists());
     if let Some(parent) = parent {
-        // The exec root was emptied. Recreate it, so that the next supervisor finds new containers.
+        // The exec root directory was emptied while the supervisor ran. Recreate its structure, so that the next supervisor
+        // finds new containers.
         make_private(parent).map_err(|error| Failure::Step(chain(&error)))?;
     }
     for directory in [&own.bundle, &own.rootfs()] {

@@ -28,9 +28,9 @@ pub(super) struct Sandbox {
     pub(super) report: OwnedFd,
     pub(super) plan: fs::File,
     pub(super) wake: UnixStream,
-    /// `None` once the container has taken it.
+    /// The prepared state directory, or `None` once a container has taken it.
     pub(super) data: Option<SandboxData>,
-    /// The layers of its overlay.
+    /// The image layers of the sandbox's overlay mount.
     pub(super) lower: Vec<String>,
     pub(super) ready: bool,
 }

@@ -14,7 +14,7 @@ use crate::protocol::Failure;
 use crate::sys::fdpass;
 use crate::sys::process::{self, Cloned, clone_child};
 
-/// Reads the confinement of the container's first process.
+/// Reads the saved settings that exec processes inherit from the container's first process.
 pub(super) fn confinement(own: &ContainerPaths) -> Result<Confinement, Failure> {
     let path = own.confinement();
     let text = fs::read(&path).map_err(|error| {
@@ -27,14 +27,15 @@ pub(super) fn confinement(own: &ContainerPaths) -> Result<Confinement, Failure> 
         .map_err(|error| Failure::Step(format!("failed to read {}: {error}", path.display())))
 }
 
-/// Clones a child into a v2 cgroup and into the pid namespace of a process or a namespace file. `flags` select its new
-/// namespaces.
+/// Clones a child process into a v2 cgroup and into an existing PID namespace, which is identified by a process or a namespace
+/// file. `flags` selects the new namespaces to create for the child.
 pub(super) fn clone_inside(
     pids_of: BorrowedFd<'_>,
     flags: u64,
     directory: Option<BorrowedFd<'_>>,
 ) -> Result<io::Result<Cloned>, Failure> {
-    // Joining a pid namespace affects only children. The supervisor returns to its own right after the clone.
+    // Joining a PID namespace affects only future children. The supervisor switches back to its own namespace right after the
+    // clone.
     let join = |of: BorrowedFd<'_>| setns(of, CloneFlags::CLONE_NEWPID).map_err(io::Error::from);
     let home = fs::File::open("/proc/self/ns/pid")
         .map_err(|error| failed("open the supervisor's pid namespace", error))?;

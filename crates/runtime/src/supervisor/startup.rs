@@ -27,7 +27,7 @@ pub(crate) const TRY_AGAIN: u8 = 75;
 /// The exit code when another supervisor already holds the lock of the exec root.
 pub(crate) const ALREADY_RUNNING: u8 = 76;
 
-/// The reports of the forked supervisor to its parent. Any other report is an error message.
+/// The messages that the forked supervisor sends to its parent. Any other text is an error message.
 const READY: &str = "ok";
 
 const LOCKED: &str = "locked";
@@ -85,8 +85,8 @@ fn daemonize(args: impl IntoIterator<Item = OsString>) -> Result<(), StartError>
     if args.first().is_some_and(|word| word == RESUME) {
         args.remove(0);
         let (paths, cgroup_parent) = parse(args.clone())?;
-        // The previous supervisor has normally done this already. Continue after a failure, because the containers need a
-        // supervisor.
+        // The previous supervisor has normally set up this protection already. Continue after a failure, because the running
+        // containers need a supervisor.
         if let Err(error) = protect::ensure() {
             note(&chain(&StartError::Protect(error)));
         }
@@ -96,8 +96,9 @@ fn daemonize(args: impl IntoIterator<Item = OsString>) -> Result<(), StartError>
         return Ok(());
     }
     let (paths, cgroup_parent) = parse(args.clone())?;
-    // Close inherited descriptors: they would stay open as long as the node runs, and another process may be waiting
-    // for a pipe to close. A resumed supervisor skips this: its predecessor did it, and its lock must stay open.
+    // Close inherited descriptors, because they would stay open as long as the node runs, and another process may be waiting
+    // for a pipe to close. A supervisor that resumes after an upgrade skips this step, because it must keep its inherited lock
+    // open.
     process::close_from(3).map_err(StartError::Daemonize)?;
     protect::ensure().map_err(StartError::Protect)?;
     let (reader, writer) = rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC)
@@ -175,7 +176,7 @@ fn start(paths: &Paths, cgroup_parent: &str, resumed: bool) -> Result<server::Se
     protect::restore_name();
     rustix::process::chdir("/").map_err(|errno| StartError::Daemonize(errno.into()))?;
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
-    // The API socket may be in the exec root, so other users may pass through it.
+    // The API socket may be in the exec root, so other users need permission to traverse the directory.
     make_directory(&paths.exec_root, 0o711)?;
     for directory in [
         &paths.state_root,
@@ -217,8 +218,8 @@ fn start(paths: &Paths, cgroup_parent: &str, resumed: bool) -> Result<server::Se
     Ok(server)
 }
 
-/// Takes a record lock (fcntl(2)). Unlike a flock, containers do not inherit it, so it is released when this process exits.
-/// Closing any descriptor of the file also releases it, so the returned file must stay open.
+/// Takes a POSIX record lock (fcntl(2)). Unlike an `flock` lock, it is not inherited by containers, so it is released when this
+/// process exits. Closing any descriptor of the file also releases the lock, so the returned file must stay open.
 fn lock(path: &Path) -> Result<fs::File, StartError> {
     let failed = at("lock", path);
     let file = fs::OpenOptions::new()

@@ -17,9 +17,9 @@ use crate::protocol::{Failure, Reply};
 use crate::state::{ExitStatus, Stream};
 use crate::sys::process;
 
-/// How long the daemon may take to report the status of a process that exited while no supervisor ran.
+/// How long to wait for the daemon to report the exit status of a process that exited while no supervisor was running.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long killed processes may take to exit after the first process.
+/// How long to wait for a container's remaining processes to die after its first process has exited.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the final output of an exited container may take to arrive.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -52,7 +52,8 @@ impl Server {
             let Some(container) = self.containers.get_mut(&key) else {
                 return;
             };
-            // After a failure the process exits, and its exit completes the waiting requests.
+            // Only success is handled here. A process that reported a failure exits, and the waiting requests are answered
+            // then.
             if container.stage == Stage::Starting && container.reported.is_empty() {
                 container.stage = Stage::Running;
                 let waiters = std::mem::take(&mut container.starting);
@@ -84,7 +85,8 @@ impl Server {
             if container.record.first.is_none()
                 && let Some(keeper) = &container.pidfd
             {
-                // The keeper's exit then reports that creation failed.
+                // Kill the keeper (the helper process for an external runtime). Its exit is then reported as a failure to
+                // create the container.
                 let _ = pidfd_send_signal(keeper, Signal::KILL);
                 return;
             }
@@ -122,7 +124,8 @@ impl Server {
         if let Some(code) = status {
             self.ended(key, code, None);
         } else {
-            // The pidfd would stay readable, so the timer polls for the status instead.
+            // The exit status is not available yet. Stop watching the pidfd, which would stay readable, and poll for the status
+            // on a timer.
             let _ = epoll::delete(&self.epoll, pidfd);
             container.lost_since.get_or_insert_with(Instant::now);
         }
@@ -135,7 +138,8 @@ impl Server {
             let Some(since) = container.lost_since else {
                 continue;
             };
-            // Checked first, because the kernel may have the status only after the process was reaped.
+            // Check whether the process was reaped before reading its status, because the kernel may provide the status only
+            // after reaping.
             let record = &container.record;
             let is_reaped = process_info::start_time(record.pid) != Some(record.start_time);
             match adopted_status(container) {
@@ -216,7 +220,8 @@ impl Server {
         };
         if container.record.shares_pids && container.cgroup.is_populated() {
             if ending.since.elapsed() < EXIT_TIMEOUT {
-                // Repeated, because without `cgroup.kill` a process may have forked while the others were killed.
+                // Kill the processes again, because without `cgroup.kill` a process may have forked while the others were being
+                // killed.
                 let _ = container.cgroup.kill();
                 return;
             }

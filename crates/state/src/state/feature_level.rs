@@ -1,4 +1,4 @@
-//! The cluster's feature level, which keeps data away from nodes that cannot handle it.
+//! The cluster's feature level, which prevents storing data that nodes with an older release cannot handle.
 
 use shoal_types::{NodeId, format::FeatureLevel, object::NodeDescription};
 
@@ -6,7 +6,7 @@ use super::State;
 use crate::{Change, Rejection};
 
 impl State {
-    /// Returns the highest feature level that a write has needed.
+    /// Returns the highest feature level that any write has required so far.
     pub fn feature_level(&self) -> FeatureLevel {
         let cluster = self.cluster();
         cluster.map_or(FeatureLevel::BASE, |c| c.extensions.feature_level)
@@ -14,7 +14,7 @@ impl State {
 
     /// Decides whether a command that needs `level` may be proposed, and returns the change to append to it, if any.
     ///
-    /// This must precede the proposal: an older manager cannot read such a command, not even to reject it.
+    /// Call this before proposing the command, because an older manager cannot decode such a command, even to reject it.
     pub fn admit(&self, level: FeatureLevel) -> Result<Option<Change>, Rejection> {
         if level <= self.feature_level() {
             return Ok(None);

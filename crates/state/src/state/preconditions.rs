@@ -1,4 +1,4 @@
-//! Preconditions that changes of several kinds of object share, or that the manager checks ahead of a proposal.
+//! Precondition checks that are shared by several kinds of change, or that the manager runs before it proposes a change.
 
 use std::{net::Ipv4Addr, sync::Arc};
 
@@ -12,8 +12,8 @@ use super::{AddressOwner, State};
 use crate::{Rejection, rejection::check_version};
 
 impl State {
-    /// Checks the preconditions of [`Change::CreateTask`](crate::Change::CreateTask), except that the id is new. That
-    /// check is the slowest in a large table, so only `apply` makes it.
+    /// Checks the preconditions of [`Change::CreateTask`](crate::Change::CreateTask), but not whether the task id is unused.
+    /// That lookup is slow in a large table, so only `apply` performs it.
     pub fn accepts(&self, task: &Task) -> Result<(), Rejection> {
         let service = self.service_at(task.service, task.spec_version)?;
         let active = service.extensions.runs.active();

@@ -26,7 +26,8 @@ pub enum StoredObject {
     Named(#[serde(serialize_with = "variant_since_6")] AnyNamed),
 }
 
-/// The released formats store an object as the change that creates it: no value before, and the object after.
+/// An object in the stored format. Existing releases store each object as the change that creates it, so the first element
+/// (before) is `None` and the second (after) is the object.
 type Entry<T> = (Option<()>, Option<T>);
 
 fn entry<T>(object: &Arc<T>) -> Entry<Arc<T>> {

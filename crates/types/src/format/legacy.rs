@@ -22,7 +22,8 @@ fn is_legacy() -> bool {
     CURRENT.get() < Format::Six
 }
 
-// Both types derive their fields' encoding as inherent functions (`remote = "Self"`), which these implementations wrap.
+// `ServiceSpec` and `NodeDescription` use `remote = "Self"`, so serde derives their encoding as inherent functions. The trait
+// implementations below wrap those functions.
 
 impl Serialize for ServiceSpec {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -54,7 +55,8 @@ impl Serialize for NodeDescription {
         }
         let mut description = self.clone();
         let mut extensions = std::mem::take(&mut description.extensions);
-        // Release 0.2.0 parses the first plugin of this type as the key, and has no key if that fails.
+        // The key must come first, because release 0.2.0 parses the first plugin of this type as the key. If parsing fails,
+        // that release treats the node as having no key.
         let key = extensions.tunnel_key.take().map(|key| key.to_string());
         let Fields(fields) = extensions.to_fields().map_err(ser::Error::custom)?;
         let fields = fields.iter().map(|(tag, json)| format!("{tag}={json}"));

@@ -59,7 +59,7 @@ pub trait NamedKind: Copy + Ord + Hash + fmt::Debug + Send + Sync + 'static {
     type Body: Clone + Eq + fmt::Debug + Serialize + DeserializeOwned + Send + Sync;
 
     fn erase(object: Arc<Named<Self>>) -> AnyNamed;
-    /// Returns `object` with its type, if it is of this kind.
+    /// Returns `object` as its concrete type, or `None` if it is of another kind.
     fn downcast(object: &AnyNamed) -> Option<&Arc<Named<Self>>>;
 }
 
@@ -69,7 +69,7 @@ impl<K: NamedKind> From<Named<K>> for AnyNamed {
     }
 }
 
-/// An invalid name or body. The message is Docker's, where Docker has one.
+/// The error for an invalid name or body. It uses Docker's message if Docker has the same error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct InvalidObject {
@@ -80,7 +80,7 @@ pub struct InvalidObject {
 
 macro_rules! named_kinds {
     ($($(#[$doc:meta])* $name:ident($body:ty): $word:literal, level $level:ident, check $check:path;)+) => {
-        /// The kind of a stored object. It is displayed as the word that users know.
+        /// The kind of a stored object. It is displayed with the name that users see, such as "service".
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
         pub enum Kind { Cluster, Node, Service, Task, Network, $($name),+ }
 
@@ -171,7 +171,7 @@ macro_rules! named_kinds {
     };
 }
 
-// The order is part of the stored format: only append.
+// The order of these kinds is part of the stored format, so add new kinds only at the end.
 named_kinds! {
     /// A secret. Its data is sent only to nodes that run a task which uses it.
     Secret(File): "secret", level BASE, check check_secret;

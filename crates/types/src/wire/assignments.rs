@@ -26,11 +26,11 @@ pub struct Assignments {
     /// The secrets and configs that the tasks use.
     pub secrets: Vec<Arc<Secret>>,
     pub configs: Vec<Arc<Config>>,
-    /// The node's role. If its certificate has another one, the node requests a new certificate.
+    /// The node's role. If the node's certificate has a different role, the node requests a new certificate.
     pub role: Role,
-    /// Every manager, by node.
+    /// All managers, sorted by node id.
     pub managers: Vec<ManagerPeer>,
-    /// The other nodes that have a data path address, by id.
+    /// The other nodes that have a data path address, sorted by node id.
     pub peers: Vec<DataPeer>,
     /// The UDP port of the data path; 0 in local mode.
     pub data_path_port: u16,
@@ -45,7 +45,7 @@ pub struct Assignments {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ManagerPeer {
     pub node: NodeId,
-    /// `host:port`.
+    /// The address in the form `host:port`.
     pub addr: String,
 }
 
@@ -75,11 +75,11 @@ pub struct NetworkAssignment {
     /// The MTU between nodes, if the user set one.
     #[serde(with = "format::since_2")]
     pub mtu: Option<u16>,
-    /// Traffic between nodes is encrypted, or dropped if that is impossible.
+    /// Whether traffic between nodes is encrypted. If encryption is required but impossible, the traffic is dropped.
     #[serde(with = "format::since_5")]
     pub encrypted: bool,
     pub services: Vec<NetworkService>,
-    /// Every container with an address here, by address.
+    /// All containers that have an address in this network, sorted by address.
     pub endpoints: Vec<NetworkEndpoint>,
 }
 
@@ -89,7 +89,7 @@ pub struct NetworkService {
     pub id: ServiceId,
     pub name: String,
     pub aliases: Vec<String>,
-    /// `None` for DNS round robin: the name resolves to the backends.
+    /// The service's virtual IP address. It is `None` with DNS round robin, where the service name resolves to the backends.
     pub virtual_ip: Option<Ipv4Addr>,
     /// Tasks that take new connections: running, healthy, and not about to stop.
     pub backends: Vec<Ipv4Addr>,

@@ -1,4 +1,4 @@
-//! The inputs of a create request other than the blueprint.
+//! The inputs that are needed to create a container, in addition to its own settings (the blueprint).
 
 use std::{
     fs, io,
@@ -44,11 +44,11 @@ impl ImageDefaults {
 #[derive(Debug, Clone, Default)]
 pub struct NodeContext {
     pub hostname: String,
-    /// `search` line of the node's resolv.conf.
+    /// The search domains from the node's `resolv.conf`.
     pub search: Vec<String>,
     /// The default log driver.
     pub log: LogDriver,
-    /// Read only for containers on the host network.
+    /// The node's name resolution files. They are loaded only for containers on the host network.
     pub files: NodeFiles,
     /// The mask of capabilities that the node can grant; `None` means all.
     pub capabilities: Option<u64>,
@@ -71,13 +71,13 @@ pub struct RunContext {
     pub variables: Vec<String>,
 }
 
-/// The first processes of the containers whose namespaces are joined.
+/// The namespaces that a container shares with other containers. Each is identified by the PID of its owner's first process.
 #[derive(Debug, Clone, Default)]
 pub struct Joins {
     pub pid: Option<u32>,
     pub ipc: Option<u32>,
     pub uts: Option<u32>,
-    /// Includes the `/etc` files of the namespace's owner.
+    /// The PID that identifies the network namespace, and the `/etc` files of the container that owns it.
     pub network: Option<(u32, EtcFiles)>,
 }
 

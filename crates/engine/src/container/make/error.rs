@@ -1,4 +1,4 @@
-//! The errors of translating a blueprint.
+//! Errors that occur when a container's settings (its blueprint) are translated into a create request.
 
 use std::path::PathBuf;
 
@@ -13,7 +13,7 @@ pub enum SpecError {
     NoCommand,
     #[error("unknown capability {name:?}: see capabilities(7) for the names")]
     Capability { name: String },
-    /// Docker's message.
+    /// The message is the same as Docker's.
     #[error("invalid signal: {name}")]
     StopSignal { name: String },
     #[error("unknown ulimit {name:?}: see getrlimit(2) for the names")]
@@ -24,12 +24,12 @@ pub enum SpecError {
     Log(#[from] LogDriverError),
     #[error("custom seccomp profile: {0}")]
     Seccomp(String),
-    /// Docker's message.
+    /// The message is the same as Docker's.
     #[error("error gathering device information while adding custom device \"{path}\": {reason}")]
     Device { path: String, reason: String },
     #[error("failed to join the network namespace: No such container: {name}")]
     NetworkOwnerMissing { name: String },
-    /// Clients match "non-shareable IPC".
+    /// Clients look for the text "non-shareable IPC" in this message.
     #[error(
         "failed to join the IPC namespace of container {id}: non-shareable IPC: create that container with --ipc shareable"
     )]

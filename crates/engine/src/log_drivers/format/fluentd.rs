@@ -38,7 +38,7 @@ fn write(
         let seconds = line.at.as_second();
         if precise {
             write_ext_meta(into, 8, EVENT_TIME)?;
-            // 32 bits last until the year 2106.
+            // The protocol stores seconds in 32 bits, which is enough until the year 2106.
             let seconds = u32::try_from(seconds).unwrap_or(u32::MAX);
             let nanos = u32::try_from(line.at.subsec_nanosecond()).unwrap_or(0);
             into.extend(seconds.to_be_bytes());

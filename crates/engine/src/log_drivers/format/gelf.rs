@@ -50,7 +50,7 @@ pub(super) fn message(origin: &Origin, hostname: &str, line: &LogLine) -> Vec<u8
     serde_json::to_vec(&fields).expect("strings and numbers serialize to JSON")
 }
 
-/// In a stream, a zero byte ends each message.
+/// Appends the zero byte that ends each message on a stream connection.
 pub(super) fn ended(mut message: Vec<u8>) -> Vec<u8> {
     message.push(0);
     message

@@ -1,4 +1,4 @@
-//! The syslog formats: RFC 3164, RFC 5424, and that of syslog(3) for the local socket.
+//! Encodes syslog messages as in RFC 3164 or RFC 5424, or in the format that syslog(3) uses for the local socket.
 
 use jiff::tz::TimeZone;
 use shoal_runtime::LogLine;

@@ -138,7 +138,7 @@ impl Worker {
     /// Whether an error of the datapath affects the published ports of this container.
     fn affects_ports(&self, error: &ApplyError) -> bool {
         let network = match error {
-            // Only the host's route to the containers' addresses is missing.
+            // These errors only prevent the host from routing directly to container addresses. Published ports still work.
             ApplyError::Refused {
                 reason: Refusal::SubnetInUse { .. } | Refusal::SubnetTaken { .. },
                 ..
@@ -168,7 +168,7 @@ impl Worker {
         }
         let joined: Vec<String> = joined.iter().map(|new| new.network.clone()).collect();
         if !was_attached {
-            // A previous daemon started the container, so reserve the addresses that it already has.
+            // The container was started before the daemon restarted, so reserve the addresses that it already has.
             for attachment in &self.run.attachments {
                 let taken = self.engine.keep_address(desired, &self.run, attachment);
                 taken.map_err(StepError::permanent)?;

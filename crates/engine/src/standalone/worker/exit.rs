@@ -15,12 +15,12 @@ use crate::{
 };
 
 impl Worker {
-    /// Fills in the container's defaults for the fields of [`GoalState::Stopped`].
+    /// Builds a stop request from the fields of [`GoalState::Stopped`], using the container's defaults for unset fields.
     pub(super) fn stop_request(&self, signal: Option<i32>, grace: Option<i64>) -> Stop {
         let spec = &self.desired.blueprint.spec;
         Stop {
             signal: match signal {
-                // `docker kill` has sent the signal.
+                // `docker kill` has already sent the signal.
                 Some(0) => None,
                 Some(number) => shoal_runtime::signal(number),
                 None => Some(stop_signal(&spec.stop_signal, self.image.as_deref())),
@@ -83,7 +83,7 @@ impl Worker {
         end.pause_ms = pause.map_or(0, |pause| u64::try_from(pause.as_millis()).unwrap_or(0));
     }
 
-    /// Ends a failed start. It is tried again only if the restart policy began it.
+    /// Records that a start has failed. The start is retried only if the restart policy requested it.
     pub(super) async fn fail_start(&mut self, desired: &Desired, error: &str, code: i32) {
         self.release_networks(desired).await;
         self.entry.waiting.lock().clear();
@@ -145,7 +145,7 @@ impl Worker {
         self.release_networks(desired).await;
         let files = self.entry.clone();
         let _files = files.files.acquire(Priority::Lifecycle).await;
-        // The `die` event precedes the `destroy` event.
+        // The `die` event must be emitted before the `destroy` event.
         if let (Some(Phase::Running(_)), _) = self.container.inspect().await? {
             let killed = self.engine.tools.runtime.kill(self.entry.id.as_str());
             killed.await.map_err(StepError::transient)?;

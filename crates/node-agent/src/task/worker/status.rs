@@ -90,7 +90,8 @@ impl Worker {
         if !state.is_terminal() {
             status.ports.clone_from(&self.local().status.ports);
         } else if let Err(error) = self.context.saved.store_end(&self.id, &status) {
-            // Saved before it is reported, so that a restarted agent does not run a task that was already replaced.
+            // The final status is saved before it is reported, so that a restarted agent does not run a task that was already
+            // replaced.
             let error = error_chain(&error);
             warn!(error, "failed to save that the task has ended");
         }

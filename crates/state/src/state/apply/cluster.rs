@@ -1,4 +1,4 @@
-//! Changes of the cluster object.
+//! Applies changes to the cluster object.
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ pub(super) fn update(
     let mut after = cluster.clone();
     after.id = before.id;
     after.meta = tx.updated(&before.meta);
-    // These change without a new version, so the writer's copy may be stale.
+    // Keep the stored revocations and feature level. They change without a new version, so the update may contain stale copies.
     after.trust.revoked.clone_from(&before.trust.revoked);
     after.extensions.feature_level = before.extensions.feature_level;
     tx.set(ObjectChange::cluster(Some(before), Some(Arc::new(after))));
@@ -43,7 +43,7 @@ pub(super) fn raise_feature_level(
     tx: &mut Transaction<'_>,
     level: FeatureLevel,
 ) -> Result<(), Rejection> {
-    // An older node may have joined since the command was proposed.
+    // Check the level again, because a node with an older release may have joined since the command was proposed.
     if tx.admit(level)?.is_some() {
         update_status(tx, |cluster| cluster.extensions.feature_level = level);
     }
@@ -61,7 +61,8 @@ pub(super) fn revoke(tx: &mut Transaction<'_>, node: NodeId) {
     });
 }
 
-/// Changes fields that users do not set. The version stays, so that a user's update does not fail.
+/// Updates fields that users do not set. The cluster's version is left unchanged, so that a user's concurrent update does not
+/// fail.
 fn update_status(tx: &mut Transaction<'_>, edit: impl FnOnce(&mut Cluster)) {
     if let Some(before) = tx.cluster().cloned() {
         let mut after = (*before).clone();

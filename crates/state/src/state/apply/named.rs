@@ -1,4 +1,4 @@
-//! Changes of named objects, such as secrets and configs.
+//! Applies changes to named objects, such as secrets and configs.
 
 use shoal_types::{
     Id, ObjectId, Version,

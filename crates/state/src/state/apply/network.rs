@@ -1,4 +1,4 @@
-//! Changes of networks.
+//! Applies changes to networks.
 
 use std::sync::Arc;
 

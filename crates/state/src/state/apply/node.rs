@@ -1,4 +1,4 @@
-//! Changes of nodes.
+//! Applies changes to nodes.
 
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ pub(super) fn set_manager(
     id: NodeId,
     manager: &Option<ManagerStatus>,
 ) -> Result<(), Rejection> {
-    // A demoted manager needs its certificate until it has left the Raft group.
+    // A demoted manager's certificate is revoked only here, because the node needs it until it has left the Raft group.
     let node = tx.existing_node(id)?;
     if manager.is_none() && node.manager.is_some() && node.spec.role == Role::Worker {
         cluster::revoke(tx, id);

@@ -1,4 +1,4 @@
-//! Changes of services.
+//! Applies changes to services.
 
 use std::{mem, sync::Arc};
 
@@ -63,11 +63,11 @@ pub(super) fn roll_back(
     check_version(Kind::Service, id, service.meta.version, version)?;
     let previous = service.previous.clone();
     let PreviousSpec { spec, version } = previous.ok_or(Rejection::NoPreviousSpec { id })?;
-    // Restoring the old spec version makes the tasks of the previous spec up to date again.
+    // Restore the old spec version too, so that tasks created from the previous spec count as up to date again.
     replace_spec(tx, service, *spec, version, Some(status.clone()))
 }
 
-/// Makes `spec` the service's spec, and the current spec the previous one.
+/// Replaces the service's spec with `spec`, and keeps the replaced spec as the previous one.
 fn replace_spec(
     tx: &mut Transaction<'_>,
     before: Arc<Service>,

@@ -1,4 +1,4 @@
-//! Changes of tasks.
+//! Applies changes to tasks.
 
 use std::sync::Arc;
 

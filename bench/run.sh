@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
 # Compares Shoal with crun, runc, dockerd and etcd, and prints a table. Needs root, Debian or Ubuntu, and rustup.
-#   bench/run.sh [--quick] [--only start|swarm|containers|images|network] [--json FILE] [--shoal PATH]
+#   bench/run.sh [--quick] [--only start|swarm|containers|images|network] [--json FILE] [--shoal PATH] [--baseline PATH]
 #   bench/run.sh --cluster [--quick] [--case CASE,…] [--json FILE] [--shoal PATH]
 # --cluster     runs the multi-node cases: failover, writes, services and traffic. Takes about 55 minutes.
 # --shoal PATH  measures that binary instead of the one built here.
-# Other arguments are passed to shoal-bench. A single-node run takes at most ten minutes (two with --quick) plus the build.
+# --baseline PATH  compares with that shoal binary instead of the other engines.
+# Other arguments are passed to shoal-bench. A single-node run takes about ten minutes (five with --quick) plus the build.
 # Nothing is installed: the peers are unpacked into a temporary directory, which is removed afterwards.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
@@ -24,6 +25,7 @@ while [ $# -gt 0 ]; do
     case $1 in
     --shoal) shoal=$(realpath "${2:?--shoal takes a path}"); shift 2 ;;
     --shoal=*) shoal=$(realpath "${1#*=}"); shift ;;
+    --baseline) arguments+=("$1" "$(realpath "${2:?--baseline takes a path}")"); shift 2 ;;
     --cluster) cluster=1; arguments+=("$1"); shift ;;
     --case) case=${2:?--case takes names}; arguments+=("$1" "$2"); shift 2 ;;
     --case=*) case=${1#*=}; arguments+=("$1"); shift ;;

@@ -52,6 +52,9 @@ struct Options {
     /// The `shoal` binary whose daemon is measured.
     #[arg(long)]
     shoal: Option<PathBuf>,
+    /// Compare with this other `shoal` binary instead of dockerd. Runs only the cases that use a daemon.
+    #[arg(long, conflicts_with = "cluster")]
+    baseline: Option<PathBuf>,
     /// Run only this group of cases.
     #[arg(long, value_enum)]
     only: Option<Part>,
@@ -64,7 +67,7 @@ struct Options {
     /// With --cluster: files whose contents are printed below the table.
     #[arg(long, requires = "cluster")]
     append: Vec<PathBuf>,
-    /// Fewer samples, up to 10 replicas, about two minutes.
+    /// Fewer samples, up to 10 replicas, about five minutes.
     #[arg(long)]
     quick: bool,
     /// Also write every sample to this file.
@@ -178,6 +181,24 @@ fn main() -> Result<ExitCode> {
 }
 
 impl Options {
+    fn wants(&self, part: Part) -> bool {
+        self.only.is_none_or(|only| only == part)
+    }
+
+    fn amounts(&self) -> &'static Amounts {
+        if self.quick { &QUICK } else { &FULL }
+    }
+
+    fn tools(&self) -> Tools {
+        Tools {
+            directory: self.tools.clone(),
+        }
+    }
+
+    fn shoal(&self) -> Result<&Path> {
+        self.shoal.as_deref().context("--shoal was not given")
+    }
+
     /// Returns the name of the benchmark's cgroups.
     fn cgroup(&self) -> Result<&str> {
         let name = self.work.file_name().and_then(|name| name.to_str());
@@ -190,6 +211,8 @@ async fn run(options: &Options) -> Result<ExitCode> {
     let mut report = Report::new(Machine::read());
     if options.cluster {
         several_nodes(options, &mut report).await?;
+    } else if let Some(baseline) = &options.baseline {
+        two_builds(options, baseline, &mut report).await?;
     } else {
         parts(options, &mut report).await?;
     }
@@ -206,18 +229,16 @@ async fn run(options: &Options) -> Result<ExitCode> {
 
 /// Runs the cases. A dockerd failure ends the run, because there is then no baseline; other failures become notes.
 async fn parts(options: &Options, report: &mut Report) -> Result<()> {
-    let wants = |part| options.only.is_none_or(|only| only == part);
+    let wants = |part| options.wants(part);
     if wants(Part::Network) {
         network(options, report).await;
     }
     if options.only == Some(Part::Network) {
         return Ok(());
     }
-    let amounts = if options.quick { &QUICK } else { &FULL };
+    let amounts = options.amounts();
     let cgroup = options.cgroup()?;
-    let tools = Tools {
-        directory: options.tools.clone(),
-    };
+    let tools = options.tools();
     let busybox = tools.find("busybox")?;
     let image = image::busybox_tar(&busybox)?;
 
@@ -228,26 +249,13 @@ async fn parts(options: &Options, report: &mut Report) -> Result<()> {
     let version = dockerd.version().await?;
     report.peers.push(format!("dockerd {version}"));
     let config = dockerd.container_config().await?;
-    let parts = Asked {
-        swarm: wants(Part::Swarm).then(|| plan(amounts, amounts.dockerd)),
-        containers: wants(Part::Containers)
-            .then(|| users_plan(amounts, &tools))
-            .transpose()?,
-        images: wants(Part::Images).then(|| images_plan(amounts, &tools)),
-    };
+    let parts = Asked::new(options, amounts.dockerd)?;
     let theirs = parts.of("dockerd", &mut dockerd, report).await;
     dockerd.end()?;
 
     if wants(Part::Swarm) || wants(Part::Containers) || wants(Part::Images) {
         eprintln!("bench: shoal daemon");
-        let parts = Asked {
-            swarm: wants(Part::Swarm).then(|| plan(amounts, amounts.shoal)),
-            containers: wants(Part::Containers)
-                .then(|| users_plan(amounts, &tools))
-                .transpose()?,
-            images: wants(Part::Images).then(|| images_plan(amounts, &tools)),
-        };
-        let ours = shoal(options, &parts, &image, report).await;
+        let ours = shoal(options, "shoal", options.shoal()?, &image, report).await;
         let ours = ours.unwrap_or_else(|error| {
             report.note(format!("shoal daemon: {error:#}"));
             Vec::new()
@@ -283,12 +291,10 @@ async fn network(options: &Options, report: &mut Report) {
 }
 
 async fn several_nodes(options: &Options, report: &mut Report) -> Result<()> {
-    let tools = Tools {
-        directory: options.tools.clone(),
-    };
+    let tools = options.tools();
     let plan = cluster::Plan {
         dir: options.work.clone(),
-        shoal: options.shoal.clone().context("--shoal was not given")?,
+        shoal: options.shoal()?.to_owned(),
         image: image::busybox_tar(&tools.find("busybox")?)?,
         cgroup: options.cgroup()?.to_owned(),
         cases: options.case.clone(),
@@ -303,19 +309,29 @@ async fn several_nodes(options: &Options, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// Runs Shoal's side of the cases that need a daemon.
+/// Compares two builds of Shoal in the cases that need a daemon.
+async fn two_builds(options: &Options, baseline: &Path, report: &mut Report) -> Result<()> {
+    let image = image::busybox_tar(&options.tools().find("busybox")?)?;
+    report.peers.push(baseline.display().to_string());
+    let theirs = shoal(options, "baseline", baseline, &image, report).await?;
+    let ours = shoal(options, "shoal", options.shoal()?, &image, report).await?;
+    report.compare("baseline", &ours, &theirs);
+    Ok(())
+}
+
+/// Runs the cases that need a daemon against the Shoal binary `program`.
 async fn shoal(
     options: &Options,
-    parts: &Asked,
+    name: &str,
+    program: &Path,
     image: &[u8],
     report: &mut Report,
 ) -> Result<Vec<Series>> {
-    let shoal = options.shoal.as_deref().context("--shoal was not given")?;
-    let dir = options.work.join("shoal");
-    let mut daemon = Daemon::shoal(&dir, shoal, image).await?;
-    let series = parts.of("shoal", &mut daemon, report).await;
+    let parts = Asked::new(options, options.amounts().shoal)?;
+    let mut daemon = Daemon::shoal(&options.work.join(name), program, image).await?;
+    let series = parts.of(name, &mut daemon, report).await;
     if let Err(error) = daemon.end() {
-        report.note(format!("shoal: purge: {error:#}"));
+        report.note(format!("{name}: purge: {error:#}"));
     }
     Ok(series)
 }
@@ -328,6 +344,19 @@ struct Asked {
 }
 
 impl Asked {
+    /// Plans the requested cases. `swarm_time` limits those of services.
+    fn new(options: &Options, swarm_time: Duration) -> Result<Self> {
+        let (amounts, tools) = (options.amounts(), options.tools());
+        let wants = |part| options.wants(part);
+        Ok(Self {
+            swarm: wants(Part::Swarm).then(|| plan(amounts, swarm_time)),
+            containers: wants(Part::Containers)
+                .then(|| users_plan(amounts, &tools))
+                .transpose()?,
+            images: wants(Part::Images).then(|| images_plan(amounts, &tools)),
+        })
+    }
+
     async fn of(&self, name: &str, daemon: &mut Daemon, report: &mut Report) -> Vec<Series> {
         let (mut all, mut failures) = (Vec::new(), Vec::new());
         if let Some(plan) = &self.swarm {
@@ -396,7 +425,7 @@ async fn start(
         limit: amounts.start,
         dir: options.work.join("start"),
         tools: tools.directory.clone(),
-        shoal: options.shoal.clone().context("--shoal was not given")?,
+        shoal: options.shoal()?.to_owned(),
         stamp: fs::canonicalize(&options.stamp)
             .with_context(|| format!("find {}", options.stamp.display()))?,
         busybox,

@@ -104,17 +104,20 @@ fn a_task_keeps_running_until_the_target_has_its_image() {
         "db",
     ]);
     let task = wait_started(&cluster, 1, 2);
-    let refused = manager.try_shoal(&["volume", "move", "data", "node3"]);
-    let error = refused.refusal("volume move");
-    assert!(error.contains("node3: failed to fetch image"), "{error}");
 
     manager.shoal(&["node", "update", "--availability", "pause", "node1"]);
     manager.shoal(&["node", "update", "--availability", "drain", "node2"]);
     let failures = || manager.log().matches("failed to fetch an image").count();
-    wait_for("the drain's first attempt", failures, |count| *count >= 2);
+    wait_for("the drain's first attempt", failures, |count| *count >= 1);
     assert_eq!(cluster.running(0, "db"), [task]);
     target.shoal(&["tag", "busybox", image]);
-    wait_started(&cluster, 2, 3);
+    let task = wait_started(&cluster, 2, 3);
+
+    manager.shoal(&["node", "update", "--availability", "active", "node1"]);
+    let refused = manager.try_shoal(&["volume", "move", "data", "node1"]);
+    let error = refused.refusal("volume move");
+    assert!(error.contains("node1: failed to fetch image"), "{error}");
+    assert_eq!(cluster.running(0, "db"), [task]);
 }
 
 #[test]

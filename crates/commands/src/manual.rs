@@ -201,9 +201,10 @@ mod tests {
             .find(|page| page.path == "shoal service create")
             .unwrap();
         assert!(
-            create
-                .flags
-                .contains(&("--replicas uint".to_owned(), "Number of tasks".to_owned())),
+            create.flags.contains(&(
+                "--replicas uint".to_owned(),
+                "Number of tasks to run".to_owned()
+            )),
             "{create:#?}"
         );
         assert!(!pages.iter().any(|page| page.path.ends_with("manual")));

@@ -133,7 +133,7 @@ fn who_has_a_port_or_a_volume_is_named() {
     wait_for(
         "the doctor to name the container",
         || try_shoal(&host, "doctor"),
-        |told| format!("{}{}", told.stdout, told.stderr).contains("container first has it"),
+        |told| format!("{}{}", told.stdout, told.stderr).contains("in use by container first"),
     );
     shoal(&host, "logs /first");
     contains_all(

@@ -50,7 +50,18 @@ impl VolumeQueue {
                 }
                 true
             }
-            ObjectChange::Task { .. } | ObjectChange::Network { .. } => false,
+            ObjectChange::Task { before, after } => {
+                // The end of a volume's last task may make its record obsolete.
+                if let Some(task) = before
+                    && !task.status.state.is_terminal()
+                    && after.as_ref().is_none_or(|t| t.status.state.is_terminal())
+                {
+                    let claims = task.extensions.volumes.iter();
+                    self.unsettled.extend(claims.map(|claim| claim.name.clone()));
+                }
+                false
+            }
+            ObjectChange::Network { .. } => false,
         }
     }
 }

@@ -63,12 +63,12 @@ pub enum Scenario {
 }
 
 impl Scenario {
-    fn of(seed: u64) -> Self {
-        match seed % 4 {
+    fn of(seed: u64, options: Options) -> Self {
+        options.scenario.unwrap_or(match seed % 4 {
             0 => Self::Released,
             1 => Self::Stateless,
             _ => Self::Stateful,
-        }
+        })
     }
 }
 
@@ -140,8 +140,11 @@ pub fn run(seed: u64, options: Options) -> Result<Summary, Box<Failure>> {
 fn run_once(seed: u64, options: Options) -> Result<Summary, Box<Failure>> {
     let mut shape = StdRng::seed_from_u64(seed ^ 0x0005_1a9e);
     let managers = [1, 3, 3, 3, 5][shape.random_range(0..5)];
+    // One seed with 30 hosts can take as long as a hundred small ones, so only one scenario has them.
+    let is_released = Scenario::of(seed, options) == Scenario::Released;
+    let most = if is_released { 30 } else { 14 };
     let hosts = match shape.random_range(0..40) {
-        0 => shape.random_range(12..=30),
+        0 => shape.random_range(12..=most),
         1..=6 => shape.random_range(6..=10),
         _ => shape.random_range(3..=5),
     };

@@ -216,7 +216,7 @@ impl World {
     /// A cluster of `managers` among `hosts` machines that has just been made.
     pub(crate) fn new(seed: u64, managers: usize, hosts: usize, options: Options) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
-        let scenario = options.scenario.unwrap_or_else(|| Scenario::of(seed));
+        let scenario = Scenario::of(seed, options);
         let level = match scenario {
             Scenario::Released => FeatureLevel::BASE,
             Scenario::Stateless | Scenario::Stateful => FeatureLevel::CURRENT,

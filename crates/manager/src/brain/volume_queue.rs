@@ -57,7 +57,8 @@ impl VolumeQueue {
                     && after.as_ref().is_none_or(|t| t.status.state.is_terminal())
                 {
                     let claims = task.extensions.volumes.iter();
-                    self.unsettled.extend(claims.map(|claim| claim.name.clone()));
+                    self.unsettled
+                        .extend(claims.map(|claim| claim.name.clone()));
                 }
                 false
             }

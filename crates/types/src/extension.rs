@@ -20,7 +20,10 @@ use crate::{
     NodeId, TunnelKey,
     format::{self, FeatureLevel},
     image::{CopyStatus, ImageRole},
-    object::volume::{VolumeClaim, VolumeCopy},
+    object::{
+        runs::Runs,
+        volume::{VolumeClaim, VolumeCopy},
+    },
     spec::volume_policy::VolumePolicy,
 };
 
@@ -96,7 +99,7 @@ extensions! {
     /// Extension fields of a [`Service`](crate::object::Service).
     pub struct ServiceExtensions {
         /// The runs of a scheduled job.
-        5 => runs: crate::object::Runs, level DATA;
+        5 => runs: Runs, level DATA;
     }
 
     /// Extension fields of a [`ServiceSpec`](crate::spec::ServiceSpec).

@@ -2,7 +2,7 @@
 
 mod meta;
 pub(crate) mod named;
-mod runs;
+pub(crate) mod runs;
 pub(crate) mod volume;
 
 use std::{

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::ManagerPeer;
+use super::assignments::ManagerPeer;
 use crate::NodeId;
 
 /// A node's request for an image. `image` is a reference with a digest.

@@ -196,7 +196,10 @@ pub(super) fn promote(
         plan.wake(task.not_before);
         return;
     }
-    let has_predecessor = slot.live(view).any(|t| t.desired == Desired::Running);
+    // A task that has lost its node keeps running until it is told to stop, which this same plan may do.
+    let has_predecessor = slot.wanted().any(|other| {
+        other.desired == Desired::Running && !(view.is_over(other) && view.has_stopped(other))
+    });
     if has_predecessor && update_order(view.state, view.service) == UpdateOrder::StopFirst {
         return;
     }

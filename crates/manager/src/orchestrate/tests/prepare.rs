@@ -29,6 +29,16 @@ fn the_old_task_stops_when_the_new_one_is_ready_however_long_the_pull_takes() {
 }
 
 #[test]
+fn a_successor_waits_for_a_predecessor_whose_node_is_drained_during_the_update() {
+    let mut scene = preparing(|_| {});
+    scene.drain(1);
+    assert_eq!(scene.step(20), [set(1, Desired::Shutdown)]);
+    assert_eq!(scene.decide().actions, [], "the old task is still stopping");
+    scene.status(1, TaskState::Shutdown);
+    assert_eq!(scene.decide().actions, [set(11, Desired::Running)]);
+}
+
+#[test]
 fn a_second_update_replaces_the_successor_and_keeps_the_running_task() {
     let mut scene = preparing(|_| {});
     scene.status(11, TaskState::Ready);

@@ -130,9 +130,9 @@ pub(super) fn copy_on(node: &Node, name: &str) -> Option<VolumeCopy> {
     node.description.extensions.volumes.get(name).copied()
 }
 
-/// Returns whether the volume has, or may have, local data on `home`.
-pub(super) fn exists_on(home: &Node, volume: &Volume) -> bool {
-    copy_on(home, &volume.name).map_or_else(|| volume.body.must_exist(), |copy| !copy.has_options)
+/// Returns whether the volume may have local data on `home`. A node's reports lag, so an unreported volume counts too.
+pub(super) fn is_local(home: &Node, volume: &Volume) -> bool {
+    copy_on(home, &volume.name).is_none_or(|copy| !copy.has_options)
 }
 
 pub(super) fn is_drained(node: &Node) -> bool {

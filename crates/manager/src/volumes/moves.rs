@@ -20,7 +20,7 @@ use shoal_types::{
 
 use super::{
     fence::{is_evicted, tasks_using},
-    group::{Group, User, copy_on, exists_on, is_drained, node_name},
+    group::{Group, User, copy_on, is_local, is_drained, node_name},
     mounts,
     transfers::moves,
 };
@@ -60,7 +60,7 @@ pub(crate) fn settle(state: &State, index: &NodeIndex, volume: &Volume, now: Tim
     let Some(home) = volume.body.home.and_then(|home| state.node(&home)) else {
         return Step::Nothing;
     };
-    if home.status.state == NodeState::Down || !group.must_leave(home) || !exists_on(home, volume) {
+    if home.status.state == NodeState::Down || !group.must_leave(home) || !is_local(home, volume) {
         return Step::Nothing;
     }
     let blocked = |reason: &str| Step::Blocked {
@@ -70,7 +70,7 @@ pub(crate) fn settle(state: &State, index: &NodeIndex, volume: &Volume, now: Tim
     if group.policy() == VolumePolicy::Stay {
         return blocked("its policy is stay");
     }
-    group.volumes.retain(|volume| exists_on(home, volume));
+    group.volumes.retain(|volume| is_local(home, volume));
     let failures = group.volumes.iter().filter_map(|v| v.body.failure.as_ref());
     let failure = failures.max_by_key(|failure| failure.at);
     if let Some(failure) = failure

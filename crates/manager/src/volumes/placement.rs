@@ -12,8 +12,8 @@ use shoal_types::{
 };
 
 use super::{
-    fence::{stopping_predecessor, tasks_using},
-    group::{claim_epoch, copy_on, exists_on, is_drained, node_name, users},
+    fence::stopping_predecessor,
+    group::{claim_epoch, copy_on, is_drained, node_name, users},
     mounts,
     moves::{Step, settle},
 };
@@ -424,13 +424,6 @@ impl Mounted<'_> {
         let is_for_others = is_shared && !self.request.suits(home);
         let wait =
             |detail: &str| Need::Wait(format!("{} {detail}", location(state, name, home.id)));
-        if !exists_on(home, volume) && !is_for_others {
-            let is_unused = tasks_using(state, home.id, name).next().is_none();
-            if is_unused && home.status.state == NodeState::Ready {
-                return self.unbound();
-            }
-            return wait("and may be in use");
-        }
         // A new service takes over the volume of a removed one, and the volume then moves for it.
         let is_new_user =
             users.is_empty() && !volume.body.users.contains_key(&self.task.service_name);
@@ -456,7 +449,7 @@ impl Mounted<'_> {
         };
         // The volume moves once the constraints of its other users have changed too.
         let has_used = volume.body.users.contains_key(&self.task.service_name);
-        if is_for_others && has_used && exists_on(home, volume) {
+        if is_for_others && has_used {
             return wait(&format!("with other services, and that node {problem}"));
         }
         // Services that are bound to different nodes may use one name for different data.

@@ -226,7 +226,11 @@ impl World {
         let source = self.reach(host, transfer.moving.from)?;
         let read = |volume: &TransferredVolume| {
             let is_busy = transfer.is_final() && self.writers(source, &volume.name) > 0;
-            let copy = self.hosts[source].disk.volumes.get_mut(&volume.name)?;
+            let copies = &mut self.hosts[source].disk.volumes;
+            if volume.first_use == FirstUse::Create {
+                copies.entry(volume.name.clone()).or_default().epoch = volume.epoch;
+            }
+            let copy = copies.get_mut(&volume.name)?;
             copy.is_untouched |= transfer.is_final();
             let is_current = volume.first_use != FirstUse::Refuse || copy.epoch == volume.epoch;
             let mut writes = copy.writes.clone();

@@ -130,6 +130,18 @@ fn a_drain_copies_while_the_task_runs_and_then_moves_it() {
 }
 
 #[test]
+fn a_volume_moves_even_if_its_home_has_reported_neither_it_nor_a_running_task() {
+    let mut world = World::new(3);
+    world.create_unreported(spec("db", 1, Follow, &["data"]));
+    assert!(!world.volume("data").has_data);
+    world.set_availability(1, Availability::Drain);
+    assert_eq!(world.reason("db"), "its volume data is moving to node-2");
+    assert_eq!(world.home("data"), 1);
+    world.finish_moves();
+    assert_eq!(world.running("db"), [2]);
+}
+
+#[test]
 fn the_target_needs_the_images_of_running_tasks_and_keeps_them_until_they_arrive() {
     let mut world = database(Follow);
     let mut idle = spec("idle", 1, Follow, &["data"]);

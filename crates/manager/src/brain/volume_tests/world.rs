@@ -80,16 +80,20 @@ impl World {
         }
     }
 
+    fn plan(&mut self) {
+        let plan = self
+            .brain
+            .decide(&self.state, Vec::new(), self.now, &mut self.rng);
+        for command in plan.commands {
+            self.commit(command.changes);
+        }
+    }
+
     /// Runs the leader and the agents until neither has work. Transfers do not progress.
     pub(super) fn settle(&mut self) {
         for _ in 0..100 {
             let version = self.state.version();
-            let plan = self
-                .brain
-                .decide(&self.state, Vec::new(), self.now, &mut self.rng);
-            for command in plan.commands {
-                self.commit(command.changes);
-            }
+            self.plan();
             let tasks: Vec<Arc<Task>> = self.state.tasks().cloned().collect();
             for task in tasks {
                 self.step(&task);
@@ -125,6 +129,10 @@ impl World {
                 }
             }
         }
+        self.report(task, state);
+    }
+
+    fn report(&mut self, task: &Task, state: TaskState) {
         self.commit(vec![Change::SetTaskStatus {
             id: task.id,
             reporter: task.node,
@@ -194,11 +202,23 @@ impl World {
         self.settle();
     }
 
-    pub(super) fn create(&mut self, spec: ServiceSpec) {
+    fn add_service(&mut self, spec: ServiceSpec) {
         self.services += 1;
         let (id, spec) = (testing::service_id(self.services), Box::new(spec));
         self.commit(vec![Change::CreateService { id, spec }]);
+    }
+
+    pub(super) fn create(&mut self, spec: ServiceSpec) {
+        self.add_service(spec);
         self.settle();
+    }
+
+    /// Creates a service whose first task fails before its node reports anything else.
+    pub(super) fn create_unreported(&mut self, spec: ServiceSpec) {
+        self.add_service(spec);
+        self.plan();
+        let task = Arc::clone(self.state.tasks().next().unwrap());
+        self.report(&task, TaskState::Failed);
     }
 
     pub(super) fn update(&mut self, name: &str, edit: impl FnOnce(&mut ServiceSpec)) {

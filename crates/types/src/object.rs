@@ -388,6 +388,12 @@ impl Task {
         }
     }
 
+    /// Returns whether the task's service allowed only one writer when the task was created.
+    pub fn is_single_writer(&self) -> bool {
+        let label = self.service_labels.get(ServiceSpec::WRITERS_LABEL);
+        label.is_some_and(|writers| writers == "one")
+    }
+
     /// Docker's name for the task and its container: `SERVICE.SLOT.ID`, or `SERVICE.NODE.ID`.
     pub fn name(&self) -> String {
         match &self.slot {

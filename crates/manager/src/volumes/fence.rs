@@ -6,7 +6,6 @@ use shoal_raft_store::State;
 use shoal_types::{
     Desired, NodeId,
     object::{NodeState, Service, Task, Volume},
-    spec::ServiceSpec,
 };
 
 use super::{group::node_name, mounts};
@@ -48,8 +47,7 @@ pub(crate) fn is_fenced(state: &State, task: &Task) -> bool {
     let is_single = |service: &Arc<Service>| service.spec.extensions.single_writer;
     // A removed service may be created again.
     let was_single = || {
-        let label = task.service_labels.get(ServiceSpec::WRITERS_LABEL);
-        label.is_some_and(|writers| writers == "one")
+        task.is_single_writer()
             || state
                 .service_named(&task.service_name)
                 .is_some_and(is_single)

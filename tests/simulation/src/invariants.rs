@@ -31,6 +31,7 @@ pub(crate) struct Witness {
     /// Tasks of which nobody can say whether they run: their node was given up or removed, or a manager
     /// ended them.
     doubtful: BTreeSet<TaskId>,
+    on_removed_nodes: BTreeSet<TaskId>,
     start_first: BTreeSet<ServiceId>,
     /// Who has each address, by what the changes say rather than by the state's own index.
     addresses: BTreeMap<(NetworkId, Ipv4Addr), String>,
@@ -46,6 +47,7 @@ impl Witness {
             last: state.version().0,
             state,
             doubtful: BTreeSet::new(),
+            on_removed_nodes: BTreeSet::new(),
             start_first: BTreeSet::new(),
             addresses: BTreeMap::new(),
             removed: Vec::new(),
@@ -59,6 +61,10 @@ impl Witness {
 
     pub(crate) fn doubts(&self, task: &TaskId) -> bool {
         self.doubtful.contains(task)
+    }
+
+    pub(crate) fn was_on_removed_node(&self, task: &TaskId) -> bool {
+        self.on_removed_nodes.contains(task)
     }
 
     /// Nobody can vouch any more for where these run.
@@ -139,8 +145,9 @@ impl Witness {
                 self.doubtful.extend(lost);
             }
             Change::RemoveNode { id } => {
-                let lost = self.state.tasks_on(*id).map(|task| task.id);
-                self.doubtful.extend(lost);
+                let lost: Vec<TaskId> = self.state.tasks_on(*id).map(|task| task.id).collect();
+                self.doubtful.extend(&lost);
+                self.on_removed_nodes.extend(lost);
                 self.removed.push(*id);
             }
             Change::SetTaskStatus {
@@ -151,7 +158,8 @@ impl Witness {
                 self.doubtful.insert(*id);
             }
             Change::CreateService { id, spec } | Change::CreateServiceWith { id, spec, .. }
-                if spec.update.order == UpdateOrder::StartFirst =>
+                if spec.update.order == UpdateOrder::StartFirst
+                    && !spec.extensions.single_writer =>
             {
                 self.start_first.insert(*id);
             }

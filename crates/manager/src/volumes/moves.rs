@@ -20,7 +20,7 @@ use shoal_types::{
 
 use super::{
     fence::{is_evicted, tasks_using},
-    group::{Group, User, copy_on, is_local, is_drained, node_name},
+    group::{Group, User, copy_on, is_drained, is_local, node_name},
     mounts,
     transfers::moves,
 };

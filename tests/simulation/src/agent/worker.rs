@@ -133,7 +133,7 @@ impl World {
                 if image == "missing" || !self.has_image(host, &task.spec) {
                     let err = "No such image: missing".to_owned();
                     self.enter(host, id, TaskState::Rejected, "preparing", err);
-                } else if !self.is_confirmed(host, id) && self.has_sent_volume(host, &task) {
+                } else if !self.is_confirmed(host, id) && self.needs_confirmation(host, &task) {
                     self.begin(host, id, Work::Pause, EFFECT_RETRY);
                     return;
                 } else if !self.claim_volumes(host, &task) {
@@ -205,14 +205,21 @@ impl World {
         self.check_place(task);
     }
 
-    /// Never more programs in one place than the order of updates allows, save those that nobody can
-    /// vouch for.
+    /// Checks that a slot runs no more programs than the update order allows. Programs on lost nodes do not count, but a single
+    /// writer counts until its node is removed.
     pub(super) fn check_place(&mut self, task: &Task) {
+        let counts = |id: &TaskId| {
+            if task.is_single_writer() {
+                !self.witness.was_on_removed_node(id)
+            } else {
+                !self.witness.doubts(id)
+            }
+        };
         let mut running = Vec::new();
         for (host, machine) in self.hosts.iter().enumerate() {
             for (id, program) in &machine.kernel.containers {
                 let here = program.service == task.service && program.slot == task.slot;
-                if here && program.phase == Phase::Running && !self.witness.doubts(id) {
+                if here && program.phase == Phase::Running && counts(id) {
                     running.push((host, *id));
                 }
             }

@@ -73,11 +73,17 @@ impl World {
     }
 }
 
-/// Turns a new service into a database, a scheduled job or a user of a built image.
+/// Turns a new service into a database, a scheduled job, a user of a built image or a single writer.
 pub(crate) fn specialize(spec: &mut ServiceSpec, rng: &mut StdRng) {
-    match rng.random_range(0..5) {
+    match rng.random_range(0..6) {
         0 => schedules::schedule(spec, rng),
         1 => images::rebuild(spec, rng),
+        2 => {
+            spec.mode = ServiceMode::Replicated { replicas: 1 };
+            spec.extensions.single_writer = true;
+            let label = ServiceSpec::WRITERS_LABEL.to_owned();
+            spec.labels.insert(label, "one".to_owned());
+        }
         _ => {
             let policies = [
                 VolumePolicy::Follow,

@@ -91,15 +91,12 @@ impl World {
         })
     }
 
-    /// Returns whether one of the task's volumes may have moved away, so that only a manager can let the task start.
-    pub(crate) fn has_sent_volume(&self, host: usize, task: &Task) -> bool {
+    /// Returns whether only a manager can let the task start: it is a single writer, or a volume may have moved away.
+    pub(crate) fn needs_confirmation(&self, host: usize, task: &Task) -> bool {
         let volumes = &self.hosts[host].disk.volumes;
         let mut claims = task.extensions.volumes.iter();
-        claims.any(|claim| {
-            volumes
-                .get(&claim.name)
-                .is_some_and(|copy| copy.is_untouched)
-        })
+        let is_sent = |name: &str| volumes.get(name).is_some_and(|copy| copy.is_untouched);
+        task.is_single_writer() || claims.any(|claim| is_sent(&claim.name))
     }
 
     /// Checks that a starting task has all earlier writes and is the only writer, unless its policy may give up data.

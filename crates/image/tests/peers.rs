@@ -11,7 +11,7 @@ use std::{
 use base64::Engine as _;
 use futures_util::future::BoxFuture;
 use shoal_image::{
-    Image, ImageStore, ProgressSink,
+    Digest, Image, ImageStore, ProgressSink,
     peer::{Access, FetchError, Peer, PeerServer, PeerStream},
 };
 use tokio::io::AsyncReadExt as _;
@@ -240,4 +240,21 @@ async fn a_private_image_is_served_only_for_credentials_that_the_registry_accept
     holder.auth = header("secret");
     let image = fetch(&target, &[&holder]).await.unwrap();
     assert_eq!(target.store.get(&reference).unwrap().id, image.id);
+}
+
+#[tokio::test]
+async fn an_uncompressed_layer_is_stored_as_it_was_sent() {
+    let registry = RealRegistry::start(false, false).await;
+    let plain = layer("data", 1000);
+    let config = image_config(&[&plain]);
+    let (digest, _) = registry
+        .push_image("app", "1", &config, std::slice::from_ref(&plain))
+        .await;
+    let hub = TestStore::new().await;
+    let mut holder = Holder::new(&hub, &format!("{}/app:1@{digest}", registry.host));
+    holder.auth = Some(String::new());
+    let target = TestStore::new().await;
+    fetch(&target, &[&holder]).await.unwrap();
+    let blobs = target.dir.path().join("blobs/sha256");
+    assert!(blobs.join(Digest::of(&plain).hex()).exists());
 }

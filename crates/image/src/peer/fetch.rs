@@ -1,26 +1,20 @@
 //! Fetches an image from other nodes, and verifies it.
 
-use std::{fs::File, io, sync::Arc};
+use std::{io, sync::Arc};
 
 use futures_util::future::{BoxFuture, try_join_all};
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _, BufWriter},
-    sync::OwnedMutexGuard,
-};
+use tokio::sync::OwnedMutexGuard;
 
 use super::{
     documents::{self, DOCUMENTS_MAX, Verified},
-    protocol::{
-        self, Answer, CHUNK_BYTES, PeerError, PeerStream, Position, Request, Stream, timed,
-    },
+    partial::Partial,
+    protocol::{self, Answer, CHUNK_BYTES, PeerError, PeerStream, Request, Stream, timed},
 };
 use crate::{
-    blobs::TemporaryPath,
     digest::Digest,
-    disk_space::SpaceGuard,
     hello,
     image::Image,
-    layers::{LayerError, add_archive},
+    layers::LayerError,
     progress::ProgressSink,
     record::{Names, RecordError, record_image},
     reference::Reference,
@@ -109,15 +103,6 @@ struct Fetch<'a> {
     peers: Vec<&'a dyn Peer>,
     operation: Arc<Operation>,
     progress: ProgressSink,
-}
-
-/// The received part of a compressed layer.
-struct Partial {
-    path: TemporaryPath,
-    file: BufWriter<tokio::fs::File>,
-    end: Position,
-    /// The index of the peer that sent the first byte.
-    origin: usize,
 }
 
 /// A failed attempt to get a layer.
@@ -282,45 +267,29 @@ impl Fetch<'_> {
         }
         let mut blob = match partial.take() {
             Some(known) if known.end == start => known,
-            _ if start.offset == 0 => self.new_partial(start, index).map_err(disk)?,
+            _ if start.offset == 0 => Partial::create(inner, start.blob, index).map_err(disk)?,
             _ => return Err(PeerError::Protocol.into()),
         };
-        let probe = File::open(blob.path.path()).map_err(disk)?;
-        let mut space = SpaceGuard::new(inner.limits.keep_free);
         let report = self
             .progress
             .counter(diff_id.short(), "Downloading", size, PROGRESS_STEP);
-        let mut chunk = vec![0; CHUNK_BYTES];
+        let mut chunk = Vec::with_capacity(CHUNK_BYTES);
         while blob.end.offset < size {
-            let left = usize::try_from(size - blob.end.offset).unwrap_or(usize::MAX);
-            let buffer = &mut chunk[..left.min(CHUNK_BYTES)];
-            let count = match timed(stream.read(buffer)).await {
-                Ok(count) if count > 0 => count,
-                ended => {
-                    *partial = Some(blob);
-                    let closed = PeerError::Io(io::ErrorKind::UnexpectedEof.into());
-                    return Err(ended.err().unwrap_or(closed).into());
-                }
-            };
-            space.before(&probe, count as u64).map_err(disk)?;
-            blob.file.write_all(&chunk[..count]).await.map_err(disk)?;
-            blob.end.offset += count as u64;
+            let wanted = (size - blob.end.offset).min(CHUNK_BYTES as u64);
+            let received = protocol::read_chunk(&mut stream, &mut chunk, wanted).await;
+            let appended = self.store.blocking(move |_| {
+                let result = blob.append(&chunk);
+                result.map(|()| (blob, chunk))
+            });
+            (blob, chunk) = appended.await.map_err(disk)?;
             report(blob.end.offset);
+            if let Err(error) = received {
+                *partial = Some(blob);
+                return Err(error.into());
+            }
         }
-        blob.file.flush().await.map_err(disk)?;
         self.progress.item(diff_id.short(), "Download complete");
         Ok(blob)
-    }
-
-    fn new_partial(&self, end: Position, origin: usize) -> io::Result<Partial> {
-        let path = self.store.inner.blobs.temporary_path("fetch");
-        let file = tokio::fs::File::from_std(File::create_new(path.path())?);
-        Ok(Partial {
-            path,
-            file: BufWriter::with_capacity(CHUNK_BYTES, file),
-            end,
-            origin,
-        })
     }
 
     /// Unpacks and records a complete blob, if its content matches `diff_id`.
@@ -333,7 +302,7 @@ impl Fetch<'_> {
         let permit = Arc::clone(&self.store.inner.unpackers)
             .acquire_owned()
             .await;
-        let (path, size) = (blob.path, blob.end.offset);
+        let size = blob.end.offset;
         let report = self
             .progress
             .counter(diff_id.short(), "Extracting", size, PROGRESS_STEP);
@@ -341,10 +310,9 @@ impl Fetch<'_> {
         let added = self.store.blocking(move |inner| {
             // Held until unpacking ends, even if the fetch is cancelled.
             let _held = (guard, permit);
-            let (name, pins) = (diff_id.as_str(), &operation.pins);
-            add_archive(inner, name, path, Some(&diff_id), pins, &report)
+            blob.store(inner, &diff_id, &operation.pins, &report)
         });
-        added.await.map(drop)
+        added.await
     }
 
     async fn record(&self, verified: Verified, key: String) -> Result<Arc<Image>, FetchError> {

@@ -6,6 +6,7 @@
 
 mod documents;
 mod fetch;
+mod partial;
 mod protocol;
 mod serve;
 

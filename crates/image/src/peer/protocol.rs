@@ -121,3 +121,19 @@ pub(super) async fn read(stream: &mut Stream, size: u64, limit: u64) -> Result<V
     timed(stream.read_exact(&mut bytes)).await?;
     Ok(bytes)
 }
+
+/// Replaces `chunk` with the next `size` bytes. After an error, it holds the bytes that have arrived.
+pub(super) async fn read_chunk(
+    stream: &mut Stream,
+    chunk: &mut Vec<u8>,
+    size: u64,
+) -> Result<(), PeerError> {
+    chunk.clear();
+    let mut rest = stream.take(size);
+    while rest.limit() > 0 {
+        if timed(rest.read_buf(chunk)).await? == 0 {
+            return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
+        }
+    }
+    Ok(())
+}

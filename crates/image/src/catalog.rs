@@ -50,6 +50,9 @@ pub(crate) struct LayerRecord {
     pub(crate) base: Option<Digest>,
     /// The stored archive, for push and save.
     pub(crate) blob: Descriptor,
+    /// The blob is missing or does not match its digest (see `damage`).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) damaged: bool,
 }
 
 /// A blob, as manifests describe it.
@@ -177,6 +180,11 @@ impl Catalog {
 
     pub(crate) fn layer(&self, diff_id: &Digest) -> Option<&Arc<LayerRecord>> {
         self.layers.get(diff_id)
+    }
+
+    /// Returns whether the layer is stored, and its blob is not known to be damaged.
+    pub(crate) fn has_intact_layer(&self, diff_id: &Digest) -> bool {
+        self.layer(diff_id).is_some_and(|layer| !layer.damaged)
     }
 
     pub(crate) fn layers(&self) -> impl Iterator<Item = &Arc<LayerRecord>> {

@@ -89,7 +89,7 @@ impl Inner {
     }
 
     /// Moves a layer into place and records it. If another operation recorded it first, that copy
-    /// is kept. Blocks.
+    /// is kept, and `blob` replaces only a damaged blob. Blocks.
     pub(crate) fn record_layer(
         &self,
         pending: PendingLayer,
@@ -100,10 +100,17 @@ impl Inner {
             unpacked,
             base,
         } = pending;
-        let mut renamed = None;
+        let (mut renamed, mut is_repair) = (None, false);
         let recorded = self.update(|catalog| {
-            if catalog.layer(&unpacked.diff_id).is_some() {
-                return Ok::<_, LayerError>((Vec::new(), ()));
+            if let Some(known) = catalog.layer(&unpacked.diff_id) {
+                is_repair = known.damaged;
+                let repaired = Change::PutLayer(LayerRecord {
+                    blob,
+                    damaged: false,
+                    ..LayerRecord::clone(known)
+                });
+                let changes = is_repair.then_some(repaired).into_iter().collect();
+                return Ok::<_, LayerError>((changes, ()));
             }
             let mut number = catalog.next_layer();
             // A layer whose record could not be written may still have its directory.
@@ -128,6 +135,7 @@ impl Inner {
                 implied: unpacked.implied,
                 base,
                 blob,
+                damaged: false,
             };
             Ok((
                 vec![Change::PutLayer(layer), Change::SetNextLayer(number + 1)],
@@ -138,6 +146,8 @@ impl Inner {
             Some(_) if recorded.is_ok() => directory.forget(),
             // Back at its temporary path, it is deleted with `directory`.
             Some(target) => drop(std::fs::rename(target, directory.path())),
+            // Deletes the damaged blob, which a stored manifest may still refer to.
+            None if is_repair => self.sweep(),
             None => {}
         }
         recorded

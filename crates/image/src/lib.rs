@@ -37,6 +37,7 @@ mod catalog;
 mod changes;
 mod commit;
 mod cover;
+mod damage;
 mod disk_space;
 mod distribution;
 pub mod dockerfile;

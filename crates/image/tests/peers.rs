@@ -2,10 +2,12 @@
 
 use std::{
     io,
+    path::PathBuf,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
 use base64::Engine as _;
@@ -94,17 +96,21 @@ async fn store_with(layers: &[Vec<u8>]) -> (TestStore, String) {
     (t, format!("app:1@{}", image.id))
 }
 
+fn large_blobs(t: &TestStore) -> Vec<PathBuf> {
+    let blobs = std::fs::read_dir(t.dir.path().join("blobs/sha256")).unwrap();
+    let paths = blobs.map(|entry| entry.unwrap().path());
+    paths
+        .filter(|path| path.metadata().unwrap().len() > 100_000)
+        .collect()
+}
+
 /// Changes one byte in the middle of each large blob.
 fn corrupt(t: &TestStore) {
-    let blobs = std::fs::read_dir(t.dir.path().join("blobs/sha256")).unwrap();
-    for entry in blobs {
-        let path = entry.unwrap().path();
+    for path in large_blobs(t) {
         let mut bytes = std::fs::read(&path).unwrap();
-        if bytes.len() > 100_000 {
-            let middle = bytes.len() / 2;
-            bytes[middle] ^= 0xff;
-            std::fs::write(path, bytes).unwrap();
-        }
+        let middle = bytes.len() / 2;
+        bytes[middle] ^= 0xff;
+        std::fs::write(path, bytes).unwrap();
     }
 }
 
@@ -156,6 +162,46 @@ async fn a_corrupt_blob_is_fetched_from_the_next_holder() {
         listing(&target.layer(&image, 0)),
         listing(&intact.layer(&original, 0))
     );
+}
+
+#[tokio::test]
+async fn a_holder_marks_a_corrupt_blob_and_repairs_it_by_fetching_or_loading() {
+    let layers = [layer("data", 500_000), layer("other", 50_000)];
+    let (holder, reference) = store_with(&layers).await;
+    let (intact, _) = store_with(&layers).await;
+    let image = holder.store.get(&reference).unwrap();
+    let source = Holder::new(&holder, &reference);
+    for loads in [false, true] {
+        corrupt(&holder);
+        let mut changes = holder.store.watch();
+        let target = TestStore::new().await;
+        fetch(&target, &[&source]).await.unwrap_err();
+        let marked = changes.wait_for(|()| holder.store.is_damaged(&image));
+        let marked = tokio::time::timeout(Duration::from_secs(30), marked).await;
+        drop(marked.unwrap().unwrap());
+
+        if loads {
+            load_layers(&holder, &layers, "app:1").await.unwrap();
+        } else {
+            let other = Holder::new(&intact, &reference);
+            fetch(&holder, &[&other]).await.unwrap();
+            assert!(other.sent() < 520_000, "{} bytes", other.sent());
+        }
+        assert!(!holder.store.is_damaged(&image));
+        fetch(&target, &[&source]).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_holder_marks_a_missing_blob() {
+    let (holder, reference) = store_with(&[layer("data", 500_000)]).await;
+    for path in large_blobs(&holder) {
+        std::fs::remove_file(path).unwrap();
+    }
+    let (source, target) = (Holder::new(&holder, &reference), TestStore::new().await);
+    fetch(&target, &[&source]).await.unwrap_err();
+    let image = holder.store.get(&reference).unwrap();
+    assert!(holder.store.is_damaged(&image));
 }
 
 #[tokio::test]

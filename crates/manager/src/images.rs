@@ -43,8 +43,14 @@ fn status(node: &Node, id: &str) -> Option<CopyStatus> {
     node.description.extensions.images.get(id).copied()
 }
 
+/// Returns whether `node` has the image. A damaged copy counts, because its other layers may be the last ones.
 fn holds(node: &Node, id: &str) -> bool {
-    status(node, id) == Some(CopyStatus::Present)
+    matches!(status(node, id), Some(CopyStatus::Present | CopyStatus::Damaged))
+}
+
+/// Returns whether `node` has an intact copy, or is expected to get one if it is asked to.
+pub(crate) fn is_usable(node: &Node, id: &str) -> bool {
+    matches!(status(node, id), None | Some(CopyStatus::Present))
 }
 
 /// Returns the origin to store in a new spec with the image `reference`, or `None` if that is not a cluster image.
@@ -83,8 +89,8 @@ pub fn is_copy_target(state: &State, node: NodeId, id: &str) -> bool {
 
 /// Returns the nodes that should have a copy of the cluster image `id`: managers first, then nodes that have it already.
 ///
-/// A node that failed to fetch the image keeps trying, but does not count. The result is empty while no live node has the
-/// image.
+/// A node that failed to fetch the image or has a damaged copy keeps trying, but does not count. The result is empty while no
+/// live node has the image.
 fn copy_targets(state: &State, id: &str) -> Vec<NodeId> {
     let live = state.nodes().filter(|n| n.status.state != NodeState::Down);
     let mut live: Vec<&Arc<Node>> = live.collect();
@@ -98,7 +104,7 @@ fn copy_targets(state: &State, id: &str) -> Vec<NodeId> {
     let (mut targets, mut copies) = (Vec::new(), 0);
     for node in live.into_iter().take(MAX_TARGETS) {
         targets.push(node.id);
-        copies += usize::from(status(node, id) != Some(CopyStatus::Failed));
+        copies += usize::from(is_usable(node, id));
         if copies == COPIES {
             break;
         }

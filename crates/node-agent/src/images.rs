@@ -65,16 +65,13 @@ impl ClusterImages {
         self.dialer.borrow().is_some() && peer::is_shareable(reference)
     }
 
-    /// Returns the image `reference`, which must include a digest, and fetches it from other nodes if needed. This node
-    /// contacts no registry. Dropping the future cancels the fetch.
+    /// Fetches the image `reference`, which must include a digest, from other nodes, or repairs it. This node contacts no
+    /// registry. Dropping the future cancels the fetch.
     pub(crate) async fn fetch(
         &self,
         reference: &str,
         progress: ProgressSink,
     ) -> Result<Arc<Image>, FetchError> {
-        if let Ok(image) = self.store.get(reference) {
-            return Ok(image);
-        }
         let sources = timeout(SOURCES_TIMEOUT, self.sources(reference)).await;
         let sources = sources.map_err(|_elapsed| FetchError::Timeout)??;
         if sources.is_empty() {
@@ -87,12 +84,13 @@ impl ClusterImages {
     /// Stores an image ahead of its task, from the sources that the task would use.
     pub(crate) async fn prefetch(&self, request: &ImageFetch) -> Result<(), FetchError> {
         let (name, quiet) = (request.image.as_str(), ProgressSink::default);
+        if self.store.get(name).is_ok() {
+            return Ok(());
+        }
         if request.is_cluster_image {
             return self.fetch(name, quiet()).await.map(drop);
         }
-        if self.store.get(name).is_ok()
-            || (self.can_pull(name) && self.fetch(name, quiet()).await.is_ok())
-        {
+        if self.can_pull(name) && self.fetch(name, quiet()).await.is_ok() {
             return Ok(());
         }
         let auth = RegistryAuth::from_header(request.registry_auth.as_deref().unwrap_or_default());

@@ -24,6 +24,8 @@ pub enum CopyStatus {
     Present,
     /// The node's last attempt to fetch the image failed.
     Failed,
+    /// The node has the image, but cannot send all of its layers until it has fetched them again.
+    Damaged,
 }
 
 /// Returns the digest of a reference of the form `name@digest`.

@@ -29,7 +29,7 @@ fn corrupt_layer(host: &Host) {
 }
 
 #[test]
-fn a_corrupt_layer_is_fetched_from_a_worker_instead() {
+fn a_corrupt_layer_is_fetched_from_a_worker_and_repaired() {
     let cluster = Cluster::formed(1, 3);
     let manager = cluster.host(0);
     load_busybox(manager);
@@ -58,6 +58,15 @@ fn a_corrupt_layer_is_fetched_from_a_worker_instead() {
     );
     let log = cluster.host(others[0]).log();
     assert!(log.contains("failed to fetch a layer from a node"), "{log}");
+
+    wait_for(
+        "the manager to repair its copy",
+        || manager.log(),
+        |log| log.contains("copied a cluster image"),
+    );
+    let archive = manager.path("repaired.tar");
+    manager.shoal(&["save", "--output", &archive, "busybox:1"]);
+    Host::local().shoal(&["load", "--input", &archive]);
 }
 
 #[test]

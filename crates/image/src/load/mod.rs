@@ -361,7 +361,7 @@ impl Loader<'_> {
     fn layer(&self, operation: &Operation, file: &str, diff_id: &Digest) -> Result<(), LoadError> {
         operation.pins.add(diff_id);
         let id = diff_id.short();
-        if self.inner.catalog().layer(diff_id).is_some() {
+        if self.inner.catalog().has_intact_layer(diff_id) {
             self.progress.item(id, "Layer already exists");
             return Ok(());
         }

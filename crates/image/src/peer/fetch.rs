@@ -72,8 +72,8 @@ pub fn is_shareable(reference: &str) -> bool {
 }
 
 impl ImageStore {
-    /// Fetches the image `reference`, which must include a digest, trying `peers` in order. Only missing layers are
-    /// transferred, and no tag is set. Dropping the future cancels the fetch.
+    /// Fetches the image `reference`, which must include a digest, trying `peers` in order. Only missing and damaged
+    /// layers are transferred, and no tag is set. Dropping the future cancels the fetch.
     pub fn fetch<'a>(
         &'a self,
         reference: &'a str,
@@ -188,7 +188,7 @@ impl Fetch<'_> {
         // Pin before the lookup, so that a sweep cannot delete the layer that is found.
         self.operation.pins.add(diff_id);
         let guard = Arc::new(inner.layer_locks.acquire(diff_id).await);
-        if inner.catalog().layer(diff_id).is_some() {
+        if inner.catalog().has_intact_layer(diff_id) {
             self.progress.item(diff_id.short(), "Already exists");
             return Ok(());
         }
@@ -238,7 +238,13 @@ impl Fetch<'_> {
                 }
                 // The damaged bytes may be another peer's, so this peer is asked for the whole layer.
                 Err(_) if origin != index => {}
-                Err(error) => return Err(Failure::Peer(error.into())),
+                Err(error) => {
+                    let diff_id = diff_id.clone();
+                    // If this request is lost, the next receiver of the layer repeats it.
+                    let check = Request::Check { diff_id };
+                    drop(self.request(self.peers[index], &check).await);
+                    return Err(Failure::Peer(error.into()));
+                }
             }
         }
     }

@@ -55,6 +55,10 @@ pub(super) enum Request {
         /// The part that the receiver already has.
         resume: Option<Position>,
     },
+    /// The layer failed verification, so the sender should check its blob.
+    Check {
+        diff_id: Digest,
+    },
 }
 
 /// An offset in a compressed layer.
@@ -79,6 +83,8 @@ pub(super) enum Answer {
         start: Position,
         size: u64,
     },
+    /// The check has started. Its result is not sent.
+    Checking,
 }
 
 /// Applies the idle timeout to one step of a transfer.

@@ -112,7 +112,21 @@ impl PeerServer {
                 let _permit = wait_for(self.shared.streams.acquire(), stream, || true).await?;
                 self.send_layer(&image, &diff_id, resume, stream).await
             }
+            Request::Check { diff_id } => {
+                protocol::send(stream, &Answer::Checking).await?;
+                let _permit = self.shared.streams.acquire().await;
+                if image.diff_ids().contains(&diff_id) {
+                    self.check(&diff_id).await;
+                }
+                Ok(())
+            }
         }
+    }
+
+    async fn check(&self, diff_id: &Digest) {
+        let diff_id = diff_id.clone();
+        let checked = self.store.blocking(move |inner| inner.check_layer(&diff_id));
+        checked.await;
     }
 
     /// Pulls the image, unless it is stored and the registry has accepted `auth` for it before. The pull of a stored
@@ -170,6 +184,9 @@ impl PeerServer {
             |error: io::Error| refused(format!("failed to read layer {diff_id}: {error}"));
         // The open file stays readable if the image is removed during the transfer.
         let file = tokio::fs::File::open(self.store.inner.blobs.path(&blob)).await;
+        if file.is_err() {
+            self.check(diff_id).await;
+        }
         let mut file = file.map_err(unreadable)?;
         let size = file.metadata().await.map_err(unreadable)?.len();
         let resume = resume.filter(|resume| resume.blob == blob && resume.offset <= size);
@@ -178,9 +195,13 @@ impl PeerServer {
         protocol::send(stream, &Answer::Layer { start, size }).await?;
         let mut chunk = vec![0; CHUNK_BYTES];
         loop {
-            match file.read(&mut chunk).await? {
-                0 => return Ok(()),
-                count => protocol::write(stream, &chunk[..count]).await?,
+            match file.read(&mut chunk).await {
+                Ok(0) => return Ok(()),
+                Ok(count) => protocol::write(stream, &chunk[..count]).await?,
+                Err(error) => {
+                    self.check(diff_id).await;
+                    return Err(error.into());
+                }
             }
         }
     }

@@ -11,7 +11,7 @@ use shoal_types::{
 };
 
 use crate::{
-    images::{holders, is_copy_target, rank},
+    images::{holders, is_copy_target, is_usable, rank},
     volumes::arrivals,
 };
 
@@ -66,8 +66,10 @@ pub(super) fn sources(
             nodes.extend(holders.iter().filter_map(|id| Some(&**state.node(id)?)));
             // The shuffle spreads the load. Nodes that are down are kept, so that an error names them.
             nodes.shuffle(rng);
-            nodes
-                .sort_by_key(|node| (node.status.state == NodeState::Down, node.manager.is_none()));
+            nodes.sort_by_key(|node| {
+                let is_down = node.status.state == NodeState::Down;
+                (is_down, !is_usable(node, digest), node.manager.is_none())
+            });
         }
         ImageGrant::Registry { .. } => nodes.extend(puller(state, caller, digest)),
     }

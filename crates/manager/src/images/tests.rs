@@ -86,6 +86,18 @@ fn the_origin_is_a_holder_before_it_reports_and_copies_start_afterwards() {
 }
 
 #[test]
+fn a_damaged_copy_is_fetched_again_and_does_not_count() {
+    let mut state = cluster(3, 4);
+    for n in 0..3 {
+        report(&mut state, node_id(n), CopyStatus::Present);
+    }
+    assert_eq!(copy_targets(&state, ID).len(), 3);
+    report(&mut state, node_id(1), CopyStatus::Damaged);
+    assert_eq!(copy_targets(&state, ID).len(), 4);
+    assert!(holders(&state, ID).contains(&node_id(1)));
+}
+
+#[test]
 fn nodes_keep_the_current_and_the_previous_image() {
     let mut state = cluster(1, 2);
     update(&mut state, spec("app:2", None));

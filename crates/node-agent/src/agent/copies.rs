@@ -51,11 +51,13 @@ impl Inner {
         true
     }
 
-    /// Returns the references of the images that this node should have a copy of, and does not have.
+    /// Returns the references of the images that this node should have a copy of, and has no intact copy of.
     fn missing_copies(&self) -> BTreeSet<String> {
         let (set, _) = self.context.newest();
+        let store = self.engine.images();
+        let is_intact = |name: &str| store.get(name).is_ok_and(|image| !store.is_damaged(&image));
         let missing = set.extensions.images.iter().filter(|(reference, role)| {
-            **role == ImageRole::Copy && self.engine.images().get(reference).is_err()
+            **role == ImageRole::Copy && !is_intact(reference.as_str())
         });
         missing.map(|(reference, _)| reference.clone()).collect()
     }

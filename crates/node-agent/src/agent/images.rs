@@ -32,12 +32,13 @@ impl Inner {
         self.engine.keep_images(references, has_set && from_manager);
         let copies = roles.iter().filter_map(|(reference, role)| {
             let id = digest_of(reference).filter(|_| *role >= ImageRole::Report)?;
-            let status = if self.engine.images().get(id).is_ok() {
-                CopyStatus::Present
-            } else if *role == ImageRole::Copy && self.failed_copies.borrow().contains(reference) {
-                CopyStatus::Failed
-            } else {
-                return None;
+            let store = self.engine.images();
+            let has_failed = self.failed_copies.borrow().contains(reference);
+            let status = match store.get(id) {
+                Ok(image) if store.is_damaged(&image) => CopyStatus::Damaged,
+                Ok(_) => CopyStatus::Present,
+                Err(_) if *role == ImageRole::Copy && has_failed => CopyStatus::Failed,
+                Err(_) => return None,
             };
             Some((id.to_owned(), status))
         });

@@ -18,7 +18,7 @@ pub struct Progress {
     pub current: Option<u64>,
     /// Total bytes, if the sender reported them.
     pub total: Option<u64>,
-    /// The line reports that the registry asked the client to wait.
+    /// The line reports why the operation is waiting.
     pub is_delay: bool,
 }
 
@@ -51,8 +51,8 @@ impl ProgressSink {
         self.send(Progress::new(None, status));
     }
 
-    pub(crate) fn delay(&self, host: &str, span: &str) {
-        let status = format!("{host} is busy and asks to wait for {span}");
+    /// Reports why the operation is waiting.
+    pub fn delay(&self, status: String) {
         self.send(Progress {
             is_delay: true,
             ..Progress::new(None, status)

@@ -46,6 +46,22 @@ pub(crate) enum FetchError {
     Pull(Box<PullError>),
 }
 
+impl FetchError {
+    /// Names the nodes that must answer for the fetch to succeed, or returns `None` if waiting would not help.
+    pub(crate) fn awaited_nodes(&self) -> Option<String> {
+        match self {
+            Self::Timeout | Self::Dial(_) | Self::Send(_) | Self::Receive(_) | Self::NoAnswer => {
+                Some("the leader".to_owned())
+            }
+            Self::Transfer(error) => {
+                let nodes = error.unreachable_peers();
+                (!nodes.is_empty()).then(|| nodes.join(", "))
+            }
+            Self::Refused { .. } | Self::NoSource | Self::Credentials | Self::Pull(_) => None,
+        }
+    }
+}
+
 /// The images of the other nodes. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct ClusterImages {

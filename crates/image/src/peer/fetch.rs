@@ -47,6 +47,22 @@ pub enum FetchError {
     Record(#[from] RecordError),
 }
 
+impl FetchError {
+    /// Returns the sorted names of the peers that could not be reached or stopped sending. A later fetch may succeed if there
+    /// are any.
+    pub fn unreachable_peers(&self) -> Vec<&str> {
+        let Self::Unavailable(failures) = self else {
+            return Vec::new();
+        };
+        let unreachable = failures
+            .iter()
+            .filter(|failure| matches!(failure.error, PeerError::Io(_) | PeerError::Timeout));
+        let mut names: Vec<&str> = unreachable.map(|failure| failure.peer.as_str()).collect();
+        names.sort_unstable();
+        names
+    }
+}
+
 /// The reason why one peer could not send its part.
 #[derive(Debug)]
 pub struct PeerFailure {

@@ -211,7 +211,9 @@ impl Exchange {
             }
             RetryAction::Wait(wait) => {
                 let host = self.endpoint.base.host_str().unwrap_or_default();
-                self.progress.delay(host, &retry::format_duration(wait));
+                let span = retry::format_duration(wait);
+                let status = format!("{host} is busy and asks to wait for {span}");
+                self.progress.delay(status);
                 tokio::time::sleep(wait).await;
                 true
             }

@@ -1,6 +1,6 @@
 //! Pulls a task's image and creates its container.
 
-use std::{net::Ipv4Addr, pin::pin, sync::Arc};
+use std::{net::Ipv4Addr, pin::pin, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use shoal_engine::{
@@ -26,6 +26,10 @@ use crate::task::{
     files::{self, FilesError},
     pull_progress::{FIRST_REPORT, PullProgress, REPORT_INTERVAL_MAX},
 };
+
+/// The delay before the holders of a cluster image are asked again doubles from the minimum to the maximum.
+const MIN_RETRY: Duration = Duration::from_millis(500);
+const MAX_RETRY: Duration = Duration::from_secs(8);
 
 impl Worker {
     /// Creates and attaches the container, then enters Ready. Cancelled if the task should no longer run.
@@ -101,7 +105,7 @@ impl Worker {
             .await
     }
 
-    /// Returns the task's image. The task's status reports the progress of a pull, and why the registry delays it.
+    /// Returns the task's image. The task's status reports the progress of a pull, and the reason for a delay.
     async fn image(&self, task: &Task) -> Result<Lease, StepError> {
         let (reason, mut reasons) = watch::channel(String::new());
         let summary = Arc::new(Mutex::new(PullProgress::default()));
@@ -144,7 +148,12 @@ impl Worker {
         let is_missing = self.context.engine.images().get(name).is_err();
         if is_missing && (is_cluster_image || images.can_pull(name)) {
             let began = Instant::now();
-            match images.fetch(name, progress.clone()).await {
+            let fetched = if is_cluster_image {
+                self.fetch_cluster_image(name, &progress).await
+            } else {
+                images.fetch(name, progress.clone()).await
+            };
+            match fetched {
                 Ok(image) => self.container.report_pull(name, &image, began),
                 Err(error) if is_cluster_image => {
                     let error = error_chain(&error);
@@ -169,6 +178,36 @@ impl Worker {
         }
         let auth = spec.registry_auth.as_deref();
         self.container.image(name, auth, progress).await
+    }
+
+    /// Fetches a cluster image. While a node that has it does not answer, the task waits and its status names the node.
+    async fn fetch_cluster_image(
+        &self,
+        name: &str,
+        progress: &ProgressSink,
+    ) -> Result<Arc<Image>, FetchError> {
+        let (mut delay, mut logged) = (MIN_RETRY, String::new());
+        loop {
+            let error = match self.context.images.fetch(name, progress.clone()).await {
+                Ok(image) => return Ok(image),
+                Err(error) => error,
+            };
+            let Some(nodes) = error.awaited_nodes() else {
+                return Err(error);
+            };
+            progress.delay(format!("waiting for the image: no answer from {nodes}"));
+            if nodes != logged {
+                let error = error_chain(&error);
+                warn!(image = name, error, "failed to fetch a cluster image; retrying");
+                logged = nodes;
+            }
+            time::sleep(delay).await;
+            delay = (delay * 2).min(MAX_RETRY);
+            // A user may have loaded the image.
+            if let Ok(image) = self.context.engine.images().get(name) {
+                return Ok(image);
+            }
+        }
     }
 
     /// Resolves `host-gateway` to the node's address in the first of the task's networks that has one.

@@ -1,0 +1,68 @@
+//! The endpoints of volumes.
+
+use crate::{
+    client::{
+        call::{Call, Client},
+        options::Filters,
+        stream::ByteStream,
+    },
+    wire,
+};
+
+impl Client {
+    pub fn volumes(&self, filters: &Filters) -> Call<wire::VolumeList> {
+        self.get(&["volumes"]).filters(filters).decode()
+    }
+
+    pub fn volume(&self, volume: &str) -> Call<wire::Volume> {
+        self.get(&["volumes", volume]).decode()
+    }
+
+    pub fn create_volume(&self, request: &wire::VolumeCreate) -> Call<wire::Volume> {
+        self.post(&["volumes", "create"]).json(request).decode()
+    }
+
+    pub fn remove_volume(&self, volume: &str, force: bool) -> Call<()> {
+        self.delete(&["volumes", volume]).flag("force", force)
+    }
+
+    /// With `pause`, the containers that write to the volume are paused until the archive ends. Docker lacks this endpoint.
+    pub fn export_volume(&self, volume: &str, pause: bool) -> Call<ByteStream> {
+        self.get(&["volumes", volume, "export"])
+            .flag("pause", pause)
+            .bytes()
+    }
+
+    /// Attach the archive with [`Call::tar`]. Docker lacks this endpoint.
+    pub fn import_volume(&self, volume: &str) -> Call<()> {
+        self.post(&["volumes", volume, "import"])
+    }
+
+    /// Lists the named volumes of all nodes. Docker lacks the endpoints below `/swarm/volumes`.
+    pub fn swarm_volumes(&self, filters: &Filters) -> Call<Vec<wire::SwarmVolume>> {
+        self.get(&["swarm", "volumes"]).filters(filters).decode()
+    }
+
+    pub fn swarm_volume(&self, volume: &str) -> Call<wire::SwarmVolume> {
+        self.get(&["swarm", "volumes", volume]).decode()
+    }
+
+    /// Starts a move. [`Self::swarm_volume`] shows its progress.
+    pub fn move_volume(&self, volume: &str, node: &str) -> Call<()> {
+        self.post(&["swarm", "volumes", volume, "move"])
+            .query("node", node)
+    }
+
+    pub fn set_volume_home(&self, volume: &str, node: &str) -> Call<()> {
+        self.post(&["swarm", "volumes", volume, "home"])
+            .query("node", node)
+    }
+
+    pub fn release_volume(&self, volume: &str) -> Call<()> {
+        self.post(&["swarm", "volumes", volume, "release"])
+    }
+
+    pub fn prune_volumes(&self, filters: &Filters) -> Call<wire::VolumesPruned> {
+        self.post(&["volumes", "prune"]).filters(filters).decode()
+    }
+}

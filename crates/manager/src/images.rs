@@ -89,13 +89,14 @@ pub fn is_copy_target(state: &State, node: NodeId, id: &str) -> bool {
 
 /// Returns the nodes that should have a copy of the cluster image `id`: managers first, then nodes that have it already.
 ///
-/// A node that failed to fetch the image or has a damaged copy keeps trying, but does not count. The result is empty while no
-/// live node has the image.
+/// A node that failed to fetch the image or has a damaged copy keeps trying, but does not count. While no live node has
+/// reported the image, only the origin is asked, so that it reports either its copy or a failure.
 fn copy_targets(state: &State, id: &str) -> Vec<NodeId> {
     let live = state.nodes().filter(|n| n.status.state != NodeState::Down);
     let mut live: Vec<&Arc<Node>> = live.collect();
     if !live.iter().any(|node| holds(node, id)) {
-        return Vec::new();
+        let origin = spec_with(state, id).and_then(|spec| spec.extensions.image_origin);
+        live.retain(|node| Some(node.id) == origin);
     }
     live.sort_by_cached_key(|node| {
         let preference = (node.is_manager(), holds(node, id));
@@ -110,6 +111,15 @@ fn copy_targets(state: &State, id: &str) -> Vec<NodeId> {
         }
     }
     targets
+}
+
+/// Returns the live nodes that have the cluster image `id` or are asked to fetch it. The status is `None` until a node has
+/// reported a result.
+pub fn copies<'a>(state: &'a State, id: &str) -> Vec<(&'a Node, Option<CopyStatus>)> {
+    let targets = copy_targets(state, id);
+    let live = state.nodes().filter(|n| n.status.state != NodeState::Down);
+    let involved = live.filter(|node| holds(node, id) || targets.contains(&node.id));
+    involved.map(|node| (&**node, status(node, id))).collect()
 }
 
 /// Orders the nodes differently for each image, which spreads the copies (rendezvous hashing with FNV-1a).

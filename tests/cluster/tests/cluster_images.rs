@@ -158,3 +158,26 @@ fn a_manager_takes_an_image_from_a_worker() {
     assert_eq!(image_of_web(manager), format!("team/app:latest@{id}"));
     wait_version(manager, 2, 1);
 }
+
+#[test]
+fn a_deployment_waits_for_the_second_copy_and_a_task_waits_for_a_holder() {
+    let mut cluster = Cluster::formed(1, 1);
+    let manager = cluster.host(0);
+    let id = build(manager, "app:1", 1);
+    shoal(manager, "service create --name web --replicas 0 app:1 sleep 1000");
+    assert!(has(cluster.host(1), &id));
+
+    // The only copy is now on a worker that does not answer.
+    cluster.host_mut(1).kill_daemon();
+    let manager = cluster.host(0);
+    shoal(manager, &format!("image rm --force {id}"));
+    let update = "service update --detach --replicas 1 --constraint-add node.role==manager web";
+    shoal(manager, update);
+    let errors = || shoal(manager, "service ps --no-trunc --format {{.Error}} web");
+    wait_for("the task to name the holder", errors, |errors| {
+        errors.contains("waiting for the image: no answer from node2")
+    });
+    cluster.host_mut(1).start();
+    wait_version(cluster.host(0), 1, 1);
+    assert_eq!(cluster.tasks(0, "web").len(), 1);
+}

@@ -137,6 +137,15 @@ object! {
         is_cluster_image: bool = "ClusterImage" omitempty;
     }
 
+    /// `GET /services/{id}/image-copies`, Shoal's addition: the hostnames of the nodes that keep the service's cluster image.
+    ImageCopies {
+        present: Vec<String> = "Present";
+        /// The nodes that are fetching a copy.
+        pending: Vec<String> = "Pending";
+        /// The nodes that failed to fetch a copy, or whose copy is damaged.
+        failed: Vec<String> = "Failed";
+    }
+
     Descriptor {
         media_type: String = "mediaType";
         digest: String = "digest";

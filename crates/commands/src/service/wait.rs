@@ -8,7 +8,7 @@ use std::{
 use clap::Args;
 use shoal_api_types::client::{Client, Filters};
 use tokio::{
-    signal::unix::{SignalKind, signal},
+    signal::unix::{Signal, SignalKind, signal},
     time::Instant,
 };
 
@@ -20,7 +20,7 @@ use super::{
 use crate::{
     error::{CliError, Result},
     output::{
-        human,
+        self, human,
         progress::{Board, POLL},
     },
 };
@@ -51,6 +51,48 @@ pub(crate) async fn wait(
     }
     let mut board = Board::new(flags.quiet);
     let mut interrupt = signal(SignalKind::interrupt()).map_err(CliError::file("SIGINT"))?;
+    converge(api, service, operation, &mut board, &mut interrupt).await?;
+    // Both branches are cancel-safe.
+    tokio::select! {
+        copied = second_copy(api, service, &mut board) => copied,
+        _ = interrupt.recv() => Err(CliError::INTERRUPTED),
+    }
+}
+
+/// Waits until the service's cluster image would survive the loss of one node, or until no other node can fetch it.
+async fn second_copy(api: &Client, service: &str, board: &mut Board) -> Result {
+    loop {
+        let copies = match api.image_copies(service).await {
+            // Release 0.2.0 has no cluster images, and lacks the endpoint.
+            Err(error) if error.is_not_found() => return Ok(()),
+            copies => copies?,
+        };
+        if copies.present.len() >= 2 {
+            return Ok(());
+        }
+        if copies.pending.is_empty() {
+            if !copies.failed.is_empty() {
+                output::note(format!(
+                    "The image of {service} has no second copy: failed to copy it to {}. The node's log has the reason.",
+                    copies.failed.join(", ")
+                ));
+            }
+            return Ok(());
+        }
+        if !copies.present.is_empty() {
+            board.show("image", "Waiting for a second node to store the image", None)?;
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+async fn converge(
+    api: &Client,
+    service: &str,
+    operation: Operation,
+    board: &mut Board,
+    interrupt: &mut Signal,
+) -> Result {
     let mut rollout = Rollout::new(operation, Instant::now());
     // When each starting task was first seen in that state.
     let mut starting: BTreeMap<String, Instant> = BTreeMap::new();

@@ -74,8 +74,13 @@ fn roles(state: &State, node: NodeId, tasks: &[Arc<Task>]) -> Roles {
 fn the_origin_is_a_holder_before_it_reports_and_copies_start_afterwards() {
     let mut state = cluster(3, 5);
     assert_eq!(holders(&state, ID), [node_id(0)]);
-    assert!(copy_targets(&state, ID).is_empty());
+    let statuses = |state: &State| -> Vec<Option<CopyStatus>> {
+        copies(state, ID).iter().map(|copy| copy.1).collect()
+    };
+    assert_eq!(copy_targets(&state, ID), [node_id(0)]);
+    assert_eq!(statuses(&state), [None]);
     report(&mut state, node_id(0), CopyStatus::Present);
+    assert_eq!(statuses(&state), [Some(CopyStatus::Present), None, None]);
     report(&mut state, node_id(4), CopyStatus::Present);
     assert_eq!(holders(&state, ID).len(), 2);
     let role = |n| roles(&state, node_id(n), &[]).get(APP).copied();

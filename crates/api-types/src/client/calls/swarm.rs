@@ -128,6 +128,11 @@ impl Client {
         self.post(&["services", service, "run"]).decode()
     }
 
+    /// The lists are empty unless the service has a cluster image. Docker lacks this endpoint.
+    pub fn image_copies(&self, service: &str) -> Call<wire::ImageCopies> {
+        self.get(&["services", service, "image-copies"]).decode()
+    }
+
     pub fn remove_service(&self, service: &str) -> Call<()> {
         self.delete(&["services", service])
     }

@@ -146,6 +146,7 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         DELETE "/services/{id}"                   Cluster,     Deploy  => services::remove;
         POST   "/services/{id}/update"  both(cluster::forward_spec), Deploy  => services::update;
         POST   "/services/{id}/run"     both(feature_gate::data),    Deploy  => services::run;
+        GET    "/services/{id}/image-copies"      Cluster,     Inspect => cluster::copies;
         GET    "/services/{id}/logs"              Leader,      Read    => logs::service;
 
         GET    "/tasks"                           Cluster,     Inspect => tasks::list;

@@ -13,7 +13,7 @@ use shoal_engine::image::Reference;
 use shoal_manager::{State, images};
 use shoal_types::{
     format::FeatureLevel,
-    image::digest_of,
+    image::{CopyStatus, digest_of},
     spec::{ServiceSpec, TaskSpec},
     text::error_chain,
 };
@@ -23,7 +23,7 @@ use crate::{
     convert,
     server::{
         backend::Backend,
-        body::reader,
+        body::{Json, reader},
         engine_errors::tag_error,
         error::{ApiError, ApiResult},
         find,
@@ -174,6 +174,25 @@ pub(crate) fn set_origin(
     let current = current.map(|current| &*current.task);
     let origin = images::origin(state, current, &spec.task.container.image, holder);
     spec.task.extensions.image_origin = origin;
+}
+
+/// Lists the copies of a service's image.
+pub(crate) async fn copies(
+    backend: Backend,
+    Path(service): Path<String>,
+) -> ApiResult<Json<wire::ImageCopies>> {
+    let state = backend.manager()?.state().await?;
+    let image = find::service(&state, &service)?.spec.task.cluster_image();
+    let mut copies = wire::ImageCopies::default();
+    for (node, status) in image.into_iter().flat_map(|id| images::copies(&state, id)) {
+        let list = match status {
+            Some(CopyStatus::Present) => &mut copies.present,
+            Some(CopyStatus::Failed | CopyStatus::Damaged) => &mut copies.failed,
+            None => &mut copies.pending,
+        };
+        list.push(node.description.hostname.clone());
+    }
+    Ok(Json(copies))
 }
 
 /// Copies the image `name` from the node `from` to this manager, where it is then like an image that was loaded.

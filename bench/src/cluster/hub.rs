@@ -71,6 +71,20 @@ impl Hub {
         self.holder.id()
     }
 
+    /// Returns the total traffic that the switch has delivered to the nodes.
+    pub(crate) fn sent_mebibytes(&self) -> Result<f64> {
+        let devices = std::fs::read_to_string(format!("/proc/{}/net/dev", self.pid()))?;
+        let mut bytes = 0.0;
+        for (name, counters) in devices.lines().filter_map(|line| line.split_once(':')) {
+            if name.trim_start().starts_with("port") {
+                // Eight receive counters precede the transmitted bytes.
+                let sent = counters.split_whitespace().nth(8);
+                bytes += sent.context("read a port's counters")?.parse::<f64>()?;
+            }
+        }
+        Ok(bytes / f64::from(1 << 20))
+    }
+
     /// Adds `eth0` to the node whose init process is `init`.
     pub(crate) fn plug(&self, node: usize, init: u32) -> Result<()> {
         self.ip(&format!(

@@ -1,4 +1,6 @@
 //! The time from a finished build until the image runs on every node. dockerd needs a registry; Shoal does not.
+//!
+//! The first node builds the image and runs the registry, so on both sides four nodes receive the layers over the network.
 
 use std::{fs, time::Instant};
 
@@ -17,20 +19,26 @@ pub(super) async fn measure(
     tools: &Tools,
     trials: usize,
 ) -> (Result<()>, Vec<Series>) {
-    let mut series = [
-        "200 MB image built → running on five nodes",
-        "one file changed, built → running on five nodes",
-    ]
-    .map(|case| Series::new(case, Unit::Millis));
+    let mut series = ["200 MB image", "one file changed"].map(|case| {
+        [
+            // The build is reported too, because Shoal compresses layers then, and dockerd during the push.
+            Series::new(format!("{case}: build"), Unit::Millis),
+            Series::new(
+                format!("{case}: built → running on five nodes"),
+                Unit::Millis,
+            ),
+            Series::new(format!("{case}: sent to the nodes"), Unit::Mebibytes),
+        ]
+    });
     let result = sample(machines, tools, trials, &mut series).await;
-    (result, series.into())
+    (result, series.into_iter().flatten().collect())
 }
 
 async fn sample(
     machines: &mut Machines,
     tools: &Tools,
     trials: usize,
-    series: &mut [Series; 2],
+    series: &mut [[Series; 3]; 2],
 ) -> Result<()> {
     let socket = machines.nodes[0].engine.socket().to_owned();
     let (context, storage) = (
@@ -61,22 +69,24 @@ async fn sample(
             fill(&context.join(format!("layer{layer}")), seed)?;
         }
         let mut ids = Vec::new();
-        for (version, series) in series.iter_mut().enumerate() {
+        for (version, [build, deploy, traffic]) in series.iter_mut().enumerate() {
             let service = format!("image-{trial}-{version}");
             let name = format!("{}/bench:{service}", Hub::registry());
             fs::write(context.join("version"), &service)?;
-            docker.run(&[
+            let took = docker.run(&[
                 "build",
                 "--quiet",
                 "--tag",
                 &name,
                 &context.to_string_lossy(),
             ])?;
+            build.samples.push(took);
             let image = engine.get(&format!("/images/{name}/json")).await?;
             ids.push(text(&image["Id"]).to_owned());
             nix::unistd::sync();
             machines.settled().await?;
 
+            let sent = machines.hub.sent_mebibytes()?;
             let began = Instant::now();
             if registry.is_some() {
                 docker.run(&["push", "--quiet", &name])?;
@@ -87,7 +97,8 @@ async fn sample(
             spec["Mode"] = json!({ "Global": {} });
             engine.post("/services/create", &spec).await?;
             tasks::wait_running(&mut engine, &service, machines.nodes.len()).await?;
-            series.samples.push(millis(began.elapsed()));
+            deploy.samples.push(millis(began.elapsed()));
+            traffic.samples.push(machines.hub.sent_mebibytes()? - sent);
 
             engine.delete(&format!("/services/{service}")).await?;
             tasks::gone(machines, &service).await?;

@@ -45,7 +45,10 @@ fn status(node: &Node, id: &str) -> Option<CopyStatus> {
 
 /// Returns whether `node` has the image. A damaged copy counts, because its other layers may be the last ones.
 fn holds(node: &Node, id: &str) -> bool {
-    matches!(status(node, id), Some(CopyStatus::Present | CopyStatus::Damaged))
+    matches!(
+        status(node, id),
+        Some(CopyStatus::Present | CopyStatus::Damaged)
+    )
 }
 
 /// Returns whether `node` has an intact copy, or is expected to get one if it is asked to.

@@ -164,7 +164,10 @@ fn a_deployment_waits_for_the_second_copy_and_a_task_waits_for_a_holder() {
     let mut cluster = Cluster::formed(1, 1);
     let manager = cluster.host(0);
     let id = build(manager, "app:1", 1);
-    shoal(manager, "service create --name web --replicas 0 app:1 sleep 1000");
+    shoal(
+        manager,
+        "service create --name web --replicas 0 app:1 sleep 1000",
+    );
     assert!(has(cluster.host(1), &id));
 
     // The only copy is now on a worker that does not answer.

@@ -80,7 +80,11 @@ async fn second_copy(api: &Client, service: &str, board: &mut Board) -> Result {
             return Ok(());
         }
         if !copies.present.is_empty() {
-            board.show("image", "Waiting for a second node to store the image", None)?;
+            board.show(
+                "image",
+                "Waiting for a second node to store the image",
+                None,
+            )?;
         }
         tokio::time::sleep(POLL).await;
     }

@@ -56,9 +56,7 @@ pub(super) enum Request {
         resume: Option<Position>,
     },
     /// The layer failed verification, so the sender should check its blob.
-    Check {
-        diff_id: Digest,
-    },
+    Check { diff_id: Digest },
 }
 
 /// An offset in a compressed layer.

@@ -125,7 +125,9 @@ impl PeerServer {
 
     async fn check(&self, diff_id: &Digest) {
         let diff_id = diff_id.clone();
-        let checked = self.store.blocking(move |inner| inner.check_layer(&diff_id));
+        let checked = self
+            .store
+            .blocking(move |inner| inner.check_layer(&diff_id));
         checked.await;
     }
 

@@ -198,7 +198,10 @@ impl Worker {
             progress.delay(format!("waiting for the image: no answer from {nodes}"));
             if nodes != logged {
                 let error = error_chain(&error);
-                warn!(image = name, error, "failed to fetch a cluster image; retrying");
+                warn!(
+                    image = name,
+                    error, "failed to fetch a cluster image; retrying"
+                );
                 logged = nodes;
             }
             time::sleep(delay).await;

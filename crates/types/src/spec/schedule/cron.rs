@@ -176,10 +176,15 @@ impl Field {
             Some((range, step)) => (range, Some(step.parse::<u8>().ok()?)),
             None => (item, None),
         };
+        // Sunday is both 0 and 7: it ends `sat-sun`, but `mon/2` stops before it.
+        let is_weekday = self.name == Self::WEEKDAY.name;
         let (first, last) = match range.split_once('-') {
-            Some((first, last)) => (self.number(first)?, self.number(last)?),
+            Some((first, last)) => match (self.number(first)?, self.number(last)?) {
+                (first @ 1.., 0) if is_weekday => (first, self.max),
+                range => range,
+            },
             None if range == "*" => (self.min, self.max),
-            None if step.is_some() => (self.number(range)?, self.max),
+            None if step.is_some() => (self.number(range)?, self.max - u8::from(is_weekday)),
             None => (self.number(range)?, self.number(range)?),
         };
         let step = step.unwrap_or(1);

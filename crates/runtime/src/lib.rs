@@ -49,6 +49,7 @@ pub use seccomp::{
 };
 pub use state::{ContainerState, ExecOutcome, ExitStatus, Phase, Started, Stream};
 pub use supervisor::supervisor_main;
+pub use sys::file::start_writeback;
 pub use sys::memory;
 pub use sys::mount::kernel_is_new_enough;
 pub use sys::process::signal;

@@ -20,6 +20,7 @@ use std::{
 
 use rustix::fs::{CWD, FileType, Mode};
 use shoal_image::Digest;
+use shoal_runtime::start_writeback;
 
 use super::{
     channel::Channel,
@@ -200,6 +201,10 @@ impl Receiver<'_> {
                 return Err(TransferError::Corrupt(path.to_owned()));
             }
             write_block(&file, offset, block, is_sparse).map_err(at(path))?;
+            if block.len() as u64 == BLOCK_SIZE {
+                // The disk works while the next blocks arrive. The flush at the end of the pass reports any error.
+                let _ = start_writeback(&file, offset, BLOCK_SIZE);
+            }
         }
     }
 

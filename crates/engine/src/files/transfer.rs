@@ -9,6 +9,7 @@
 
 mod channel;
 mod error;
+mod lookahead;
 mod message;
 mod receive;
 mod send;

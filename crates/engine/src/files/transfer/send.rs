@@ -13,6 +13,8 @@ use std::{
         unix::{ffi::OsStrExt, fs::MetadataExt},
     },
     path::{Path, PathBuf},
+    sync::atomic::{AtomicBool, Ordering},
+    thread,
 };
 
 use rustix::fs::{self, OFlags};
@@ -21,6 +23,7 @@ use shoal_image::Digest;
 use super::{
     channel::Channel,
     error::{TransferError, at},
+    lookahead::{Lookahead, version},
     message::{Attributes, BLOCK_SIZE, DEPTH_LIMIT, Digests, Inventory, Update},
     tree::{next_block, read_attributes, read_block},
 };
@@ -41,15 +44,27 @@ pub(crate) fn send(
     let directory = File::open(root).map_err(at(root))?;
     let metadata = directory.metadata().map_err(at(root))?;
     let attributes = read_attributes(&root.join("."), &metadata).map_err(at(root))?;
+    let directory = OwnedFd::from(directory);
+    let (mut lookahead, has_inventory) = (Lookahead::default(), AtomicBool::new(false));
+    let inventory = thread::scope(|scope| {
+        if is_final {
+            // After an error, the pass reads the remaining files itself, and reports that error.
+            scope.spawn(|| lookahead.read(&directory, 0, &has_inventory).is_ok());
+        }
+        let inventory = read_inventory(channel);
+        has_inventory.store(true, Ordering::Relaxed);
+        inventory
+    })?;
     let mut sender = Sender {
-        inventory: read_inventory(channel)?,
+        inventory,
+        lookahead,
         channel,
         root,
         is_final,
         originals: HashMap::new(),
         block: Vec::new(),
     };
-    sender.entries(&directory.into(), &[], 0)?;
+    sender.entries(&directory, &[], 0)?;
     confirm()?;
     channel.send(&Update::Leave(attributes))?;
     channel.flush()
@@ -88,6 +103,7 @@ struct Sender<'a> {
     root: &'a Path,
     is_final: bool,
     inventory: HashMap<Vec<u8>, Digests>,
+    lookahead: Lookahead,
     /// The first path of each inode that has several links.
     originals: HashMap<(u64, u64), Vec<u8>>,
     block: Vec<u8>,
@@ -201,6 +217,7 @@ impl Sender<'_> {
             is_sparse: before.blocks().saturating_mul(512) < size,
         })?;
         let mut theirs = self.inventory.remove(path).unwrap_or_default();
+        let known = self.lookahead.take(before);
         let mut from = 0;
         loop {
             // A hole is skipped, unless the receiver has data there.
@@ -209,12 +226,16 @@ impl Sender<'_> {
             let Some(offset) = next.filter(|offset| *offset < size) else {
                 break;
             };
-            read_block(&file, offset, size, &mut self.block).map_err(at(&full_path))?;
-            self.send_block(offset, theirs.remove(&offset))?;
+            let digest = theirs.remove(&offset);
+            if digest.is_some() && digest.as_ref() == known.get(&offset) {
+                self.channel.send(&Update::Unchanged)?;
+            } else {
+                read_block(&file, offset, size, &mut self.block).map_err(at(&full_path))?;
+                self.send_block(offset, digest)?;
+            }
             from = offset + BLOCK_SIZE;
         }
         let after = file.metadata().map_err(at(&full_path))?;
-        let version = |of: &Metadata| (of.len(), of.ctime(), of.ctime_nsec());
         if self.is_final && version(before) != version(&after) {
             return Err(TransferError::Changed(full_path));
         }

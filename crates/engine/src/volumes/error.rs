@@ -1,0 +1,74 @@
+//! The errors of volume operations.
+
+use std::path::PathBuf;
+
+use shoal_types::spec::VolumeOptionError;
+
+use crate::json_file::RecordError;
+
+/// The maximum length of a file name.
+pub(super) const NAME_LIMIT: usize = 255;
+
+#[derive(Debug, thiserror::Error)]
+pub enum VolumeError {
+    #[error("volume name is too short, names should be at least two alphanumeric characters")]
+    TooShort,
+    #[error("volume name is too long: it has {length} characters, and the limit is {NAME_LIMIT}")]
+    TooLong { length: usize },
+    #[error(
+        "{name:?} includes invalid characters for a local volume name, only \
+         \"[a-zA-Z0-9][a-zA-Z0-9_.-]\" are allowed. If you intended to pass a host directory, use \
+         absolute path"
+    )]
+    Name { name: String },
+    #[error(transparent)]
+    Options(#[from] VolumeOptionError),
+    #[error("get {name}: no such volume")]
+    NotFound { name: String },
+    /// `users` holds container ids.
+    #[error("remove {name}: volume is in use - [{}]", users.join(", "))]
+    InUse { name: String, users: Vec<String> },
+    #[error(
+        "the metadata file of volume {name} is damaged; restore {path}, or remove the volume's directory"
+    )]
+    Damaged {
+        name: String,
+        path: PathBuf,
+        #[source]
+        source: serde_json::Error,
+    },
+    #[error(
+        "volume {name} is missing on this node; restore it and run \"shoal volume home {name} NODE\", or start without its data with \"shoal volume release {name}\""
+    )]
+    Lost { name: String },
+    #[error(
+        "volume {name} on this node is not the current copy (epoch {found}, expected {expected}); select the copy to use with \"shoal volume home {name} NODE\""
+    )]
+    Stale {
+        name: String,
+        found: u64,
+        expected: u64,
+    },
+    #[error("another volume named {name} exists on this node; export or remove it first")]
+    Occupied { name: String },
+    #[error("volume {name} is in use on this node; stop the containers that mount it")]
+    Busy { name: String },
+    #[error(
+        "a container has used this copy of volume {name} since it was moved; remove it with \"shoal volume rm {name}\""
+    )]
+    Touched { name: String },
+    #[error("volume {name} has mount options, so it cannot be moved")]
+    NotLocal { name: String },
+    #[error(transparent)]
+    Io(#[from] RecordError),
+}
+
+impl VolumeError {
+    /// Whether the volume's name or options are invalid.
+    pub(crate) fn is_invalid(&self) -> bool {
+        matches!(
+            self,
+            Self::TooShort | Self::TooLong { .. } | Self::Name { .. } | Self::Options(_)
+        )
+    }
+}

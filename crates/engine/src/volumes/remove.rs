@@ -1,0 +1,97 @@
+//! Removes volumes. One rename moves a volume to `.removing`, where its files are deleted.
+
+use std::{fs, io, path::Path};
+
+use shoal_types::ContainerId;
+
+use super::{REMOVED, REMOVING, VolumeError, Volumes, is_anonymous_name, remove_tree};
+use crate::json_file::{RecordError, failed};
+
+impl Volumes {
+    /// Removes the volume `name`, unless `users` returns containers that use it. `users` is called under the lock that creation
+    /// takes, so no new user can appear in between.
+    pub fn remove(
+        &self,
+        name: &str,
+        users: impl FnOnce() -> Vec<String>,
+    ) -> Result<(), VolumeError> {
+        self.remove_copy(name, None, users)
+    }
+
+    /// Like [`Self::remove`]. With `redundant`, removes the volume only if it has that epoch, and does not record a user's removal.
+    pub(crate) fn remove_copy(
+        &self,
+        name: &str,
+        redundant: Option<u64>,
+        users: impl FnOnce() -> Vec<String>,
+    ) -> Result<(), VolumeError> {
+        let aside = {
+            let mut number = self.changing.lock();
+            let volume = self.get(name)?;
+            if redundant.is_some_and(|epoch| epoch != volume.epoch) {
+                return Ok(());
+            }
+            if redundant.is_some() && !self.is_untouched(name) {
+                let name = name.to_owned();
+                return Err(VolumeError::Touched { name });
+            }
+            let users = users();
+            if !users.is_empty() {
+                let name = name.to_owned();
+                return Err(VolumeError::InUse { name, users });
+            }
+            if !volume.options.is_empty() {
+                remove_mountpoint(&volume.mountpoint)?;
+            }
+            if volume.epoch != 0 && redundant.is_none() {
+                let path = self.tombstone(name);
+                let created = fs::create_dir_all(self.dir.join(REMOVED));
+                let written = created.and_then(|()| fs::write(&path, volume.epoch.to_string()));
+                // A full disk must not prevent the removal that would free it.
+                if let Err(error) = written {
+                    tracing::warn!(volume.name = name, %error, "failed to record the volume's removal");
+                }
+            }
+            *number += 1;
+            // A number is used because the name may already have the maximum length.
+            let aside = self.dir.join(REMOVING).join(number.to_string());
+            let directory = self.dir.join(name);
+            fs::rename(&directory, &aside).map_err(failed("remove", &directory))?;
+            self.notify(name);
+            aside
+        };
+        Ok(remove_tree(&aside)?)
+    }
+
+    /// Removes the volumes of the selected owners, continuing after errors. Returns the removed names and the errors.
+    pub fn remove_owned(
+        &self,
+        is_owner: impl Fn(&ContainerId) -> bool,
+    ) -> (Vec<String>, Vec<VolumeError>) {
+        let volumes = match self.list_named(is_anonymous_name) {
+            Ok(volumes) => volumes,
+            Err(error) => return (Vec::new(), vec![error]),
+        };
+        let (mut removed, mut errors) = (Vec::new(), Vec::new());
+        for volume in volumes {
+            if !volume.owner.as_ref().is_some_and(&is_owner) {
+                continue;
+            }
+            match self.remove(&volume.name, Vec::new) {
+                Ok(()) => removed.push(volume.name),
+                Err(VolumeError::NotFound { .. }) => {}
+                Err(error) => errors.push(error),
+            }
+        }
+        (removed, errors)
+    }
+}
+
+/// Removes a volume's mount point. Fails without touching any data while a file system is mounted there.
+fn remove_mountpoint(path: &Path) -> Result<(), RecordError> {
+    use io::ErrorKind::{DirectoryNotEmpty, NotFound};
+    match fs::remove_dir(path) {
+        Err(error) if matches!(error.kind(), NotFound | DirectoryNotEmpty) => Ok(()),
+        result => result.map_err(failed("remove", path)),
+    }
+}

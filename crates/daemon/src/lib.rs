@@ -209,6 +209,8 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
         engine.shutdown().await;
         engine.end(endings).await;
     }
+    // After a timeout, the next daemon resumes the containers.
+    let _ = time::timeout(SHUTDOWN_TIMEOUT, node.agent().engine().resume_held()).await;
     node.agent().engine().close_log_drivers();
     // After a storage error, the daemon must restart to find out which writes reached the disk.
     match failure {

@@ -65,6 +65,11 @@ impl Engine {
         workers.shutdown().await;
     }
 
+    /// Resumes the containers that are paused for a commit or an export. The daemon calls this just before it exits.
+    pub async fn resume_held(&self) {
+        self.inner.resume_all(self.inner.records.held()).await;
+    }
+
     pub fn images(&self) -> &ImageStore {
         &self.inner.tools.images
     }

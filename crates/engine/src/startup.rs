@@ -125,14 +125,9 @@ impl Engine {
         for entry in entries {
             inner.clone().spawn_worker(entry, false);
         }
-        for id in inner.records.held() {
-            let inner = inner.clone();
-            inner.clone().workers.lock().spawn(async move {
-                if let Err(error) = inner.resume(id).await {
-                    warn!(container.id = %id, error = error_chain(&error), "failed to resume a container that was paused for a commit");
-                }
-            });
-        }
+        let (engine, held) = (inner.clone(), inner.records.held());
+        let resume = async move { engine.resume_all(held).await };
+        inner.workers.lock().spawn(resume);
         let dropped_lines = inner.tools.runtime.clone().report_dropped_lines();
         inner.workers.lock().spawn(dropped_lines);
         Ok(Self { inner })

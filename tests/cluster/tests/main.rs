@@ -83,6 +83,8 @@ mod tools;
 mod tutorial;
 mod under_load;
 mod upgrade;
+mod volume_archives;
+mod volume_archives_slow;
 mod volume_moves;
 mod volume_moves_slow;
 mod volume_policies;

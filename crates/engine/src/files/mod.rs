@@ -278,7 +278,10 @@ impl Files {
         });
         let unpaused = async {
             let _ = packed.await;
-            if paused { self.unpause().await } else { Ok(()) }
+            if paused {
+                self.engine.inner.resume(id).await?;
+            }
+            Ok::<(), EngineError>(())
         };
         let (committed, unpaused) = tokio::join!(committed, unpaused);
         unpaused?;
@@ -293,16 +296,6 @@ impl Files {
         })?;
         self.emit(EventKind::Committed);
         Ok(image.id.to_string())
-    }
-
-    async fn unpause(&self) -> Result<(), EngineError> {
-        let (inner, id) = (&self.engine.inner, self.container.id());
-        let unpaused = inner.resume(id).await;
-        // The worker may have observed the pause.
-        if let Some(entry) = inner.containers().get(&id) {
-            entry.wake.notify_one();
-        }
-        unpaused
     }
 
     /// Returns `None` for the container of a task, which is started only once and so needs no lock.
@@ -355,7 +348,7 @@ impl Files {
 }
 
 impl Inner {
-    /// Resumes a container that was paused for a commit.
+    /// Resumes a container that was paused for a commit or an export.
     pub(crate) async fn resume(&self, id: ContainerId) -> Result<(), EngineError> {
         match self.tools.runtime.unpause(id.as_str()).await {
             // The container has exited, or was never paused.
@@ -363,7 +356,21 @@ impl Inner {
             Err(error) => return Err(EngineError::failed(error)),
         }
         self.records.release(&id);
+        // The worker may have observed the pause.
+        if let Some(entry) = self.containers().get(&id) {
+            entry.wake.notify_one();
+        }
         Ok(())
+    }
+
+    /// Resumes the containers of commits and exports that the end of a daemon interrupts.
+    pub(crate) async fn resume_all(&self, held: Vec<ContainerId>) {
+        for id in held {
+            if let Err(error) = self.resume(id).await {
+                let error = error_chain(&error);
+                tracing::warn!(container.id = %id, error, "failed to resume a container that was paused for a commit or an export");
+            }
+        }
     }
 }
 

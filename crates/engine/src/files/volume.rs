@@ -46,10 +46,7 @@ impl Engine {
         let writers = self.writers(name).await?;
         let held = self.inner.records.held();
         if let Some(writer) = writers.iter().find(|writer| held.contains(&writer.id())) {
-            return Err(EngineError::Conflict(format!(
-                "cannot export volume {name}: container {} is paused for another export or a commit; retry when it has finished",
-                writer.name()
-            )));
+            return Err(already_held(name, writer));
         }
         let (sender, mut receiver) = mpsc::channel(1);
         let engine = self.clone();
@@ -109,7 +106,9 @@ impl Engine {
     ) -> Result<(), EngineError> {
         for writer in writers.iter().filter(|c| c.status() == Status::Running) {
             let (id, records) = (writer.id(), &self.inner.records);
-            records.hold(&id).map_err(EngineError::failed)?;
+            if !records.hold(&id).map_err(EngineError::failed)? {
+                return Err(already_held(&volume.name, writer));
+            }
             let pausing = self.execute(id, Command::Pause).await;
             pausing.inspect_err(|_| records.release(&id))?;
             paused.push(id);
@@ -140,6 +139,13 @@ impl Engine {
         self.inner.records.release(&id);
         Ok(())
     }
+}
+
+fn already_held(volume: &str, writer: &Snapshot) -> EngineError {
+    EngineError::Conflict(format!(
+        "cannot export volume {volume}: container {} is paused for another export or a commit; retry when it has finished",
+        writer.name()
+    ))
 }
 
 async fn send(sender: &Sender, chunk: Option<Bytes>) -> Result<(), EngineError> {

@@ -150,16 +150,20 @@ impl Records {
         written
     }
 
-    /// Marks a container as paused for a commit, so that the next daemon resumes it after a crash.
-    pub(crate) fn hold(&self, id: &ContainerId) -> io::Result<()> {
-        fs::write(self.volatile.join(format!("{HELD}{id}")), "")
+    /// Marks a container as paused for a commit or an export, so that the next daemon resumes it after a crash. Returns `false`
+    /// if it already has that mark.
+    pub(crate) fn hold(&self, id: &ContainerId) -> io::Result<bool> {
+        match fs::File::create_new(self.volatile.join(format!("{HELD}{id}"))) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
+            created => created.map(|_| true),
+        }
     }
 
     pub(crate) fn release(&self, id: &ContainerId) {
         let _ = fs::remove_file(self.volatile.join(format!("{HELD}{id}")));
     }
 
-    /// Returns the containers that a previous daemon left paused for a commit.
+    /// Returns the containers that are paused for a commit or an export, possibly by a previous daemon.
     pub(crate) fn held(&self) -> Vec<ContainerId> {
         let entries = fs::read_dir(&self.volatile);
         let names = entries.into_iter().flatten().flatten();

@@ -1,0 +1,123 @@
+//! `volume export` and `volume import`: compression, other nodes, and exports that are interrupted.
+
+use std::{
+    fs,
+    io::Read,
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+};
+
+use cluster_tests::{
+    Cluster, Host, binary,
+    line::{load_busybox, refused, shoal, try_shoal},
+    wait_for,
+};
+
+fn file(host: &Host, volume: &str, name: &str) -> PathBuf {
+    Path::new(&host.data_root()).join(format!("volumes/{volume}/_data/{name}"))
+}
+
+/// Starts a container and a task, which append to their own files in the volume `data`.
+pub(crate) fn host_with_writers() -> Host {
+    let host = Host::local();
+    load_busybox(&host);
+    for (name, start) in [
+        ("container", "run --detach --name writer -v data:/d"),
+        (
+            "task",
+            "service create --detach --stop-grace-period 0s --mount source=data,target=/d",
+        ),
+    ] {
+        let script = format!("while true; do echo row >>/d/{name}; sleep 0.05; done");
+        let start: Vec<&str> = start.split(' ').collect();
+        host.shoal(&[&start[..], &["busybox:1", "sh", "-c", &script]].concat());
+    }
+    wait_for_writes(&host);
+    // This file exceeds the buffers between the daemon and the client's reader.
+    let ballast = fs::File::create(file(&host, "data", "ballast")).unwrap();
+    ballast.set_len(64 << 20).unwrap();
+    host
+}
+
+#[track_caller]
+pub(crate) fn wait_for_writes(host: &Host) {
+    for name in ["container", "task"] {
+        let size = || fs::metadata(file(host, "data", name)).map_or(0, |found| found.len());
+        let before = size();
+        wait_for(&format!("a write by the {name}"), size, |size| {
+            *size > before
+        });
+    }
+}
+
+#[track_caller]
+pub(crate) fn wait_state(host: &Host, state: &str) {
+    let states = || shoal(host, "ps --format {{.State}}");
+    wait_for(state, states, |states| states.lines().eq([state; 2]));
+}
+
+/// Starts an export, and stops reading its output after the first byte.
+pub(crate) fn stalled_export(host: &Host) -> Child {
+    let mut command = host.in_network(binary());
+    command.args(["--host", &host.socket()]);
+    command.args(["volume", "export", "--pause", "data"]);
+    let mut export = command.stdout(Stdio::piped()).spawn().unwrap();
+    let output = export.stdout.as_mut().unwrap();
+    output.read_exact(&mut [0]).unwrap();
+    wait_state(host, "paused");
+    export
+}
+
+#[track_caller]
+pub(crate) fn assert_fails(export: Child) {
+    assert!(!export.wait_with_output().unwrap().status.success());
+}
+
+#[test]
+fn writers_resume_after_the_client_or_the_daemon_of_an_export_is_killed() {
+    let mut host = host_with_writers();
+    let mut export = stalled_export(&host);
+    let second = format!("volume export --pause --output {} data", host.path("tar"));
+    refused(&try_shoal(&host, &second), "paused for another export");
+    export.kill().unwrap();
+    assert_fails(export);
+    wait_for_writes(&host);
+    wait_state(&host, "running");
+
+    let export = stalled_export(&host);
+    host.kill_daemon();
+    assert_fails(export);
+    host.start();
+    wait_for_writes(&host);
+    wait_state(&host, "running");
+    shoal(&host, "rm --force writer");
+}
+
+#[test]
+fn a_compressed_archive_is_imported_on_another_node() {
+    let cluster = Cluster::formed(1, 1);
+    let (manager, worker) = (cluster.host(0), cluster.host(1));
+    shoal(manager, "volume create data");
+    fs::write(file(manager, "data", "rows"), "order").unwrap();
+    let (plain, cut) = (manager.path("data.tar"), manager.path("cut.tar.gz"));
+    shoal(manager, &format!("volume export --output {plain} data"));
+    assert!(Command::new("gzip").arg(&plain).status().unwrap().success());
+    let whole = format!("{plain}.gz");
+    let import = |path: &str| {
+        let line = format!("volume import --node node2 --input {path} copy");
+        try_shoal(manager, &line)
+    };
+
+    // Only the checksum and the length are missing.
+    let bytes = fs::read(&whole).unwrap();
+    fs::write(&cut, &bytes[..bytes.len() - 8]).unwrap();
+    refused(&import(&cut), "Error processing tar file");
+    assert_eq!(shoal(worker, "volume ls --quiet"), "");
+
+    import(&whole).success("import");
+    assert_eq!(fs::read(file(worker, "copy", "rows")).unwrap(), b"order");
+    assert_eq!(shoal(manager, "volume ls --quiet"), "data\n");
+    let list = "volume ls --cluster --filter name=copy --format {{.Copies}}";
+    assert_eq!(shoal(manager, list), "node2\n");
+    refused(&import(&whole), "it is not empty");
+}

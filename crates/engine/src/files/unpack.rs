@@ -22,6 +22,8 @@ use super::{
 use crate::error::EngineError;
 
 const COPY_BUFFER: usize = 128 << 10;
+/// The maximum length of the zeros after a backup's end marker. `tar` fills its last record, which has 10 KiB by default.
+const PADDING_LIMIT: u64 = 2 << 20;
 /// The mode of parent directories that the archive omits, as in Docker.
 const IMPLIED_MODE: Mode = Mode::from_raw_mode(0o755);
 
@@ -32,7 +34,7 @@ pub(super) struct Rules {
     pub(super) owner: Option<(u32, u32)>,
     /// Refuses to replace a directory with a non-directory, or the reverse.
     pub(super) keep_kinds: bool,
-    /// Restores a backup: the entry `.` applies to the destination, and the archive must have an end marker.
+    /// Restores a backup: the entry `.` applies to the destination, and the archive must end with an end marker.
     pub(super) is_restore: bool,
 }
 
@@ -43,6 +45,8 @@ pub(super) enum UnpackError {
     Archive(#[from] TarError),
     #[error("the archive is incomplete: it has no end-of-archive marker")]
     Incomplete,
+    #[error("the archive is damaged: it continues after its end-of-archive marker")]
+    Damaged,
     #[error("Error processing tar file: {entry:?}")]
     Entry {
         entry: String,
@@ -70,7 +74,7 @@ impl UnpackError {
     /// Whether the archive caused the error, rather than the node.
     pub(super) fn is_of_archive(&self) -> bool {
         match self {
-            Self::Archive(_) | Self::Incomplete => true,
+            Self::Archive(_) | Self::Incomplete | Self::Damaged => true,
             Self::Entry { problem, .. } => match problem {
                 Problem::Outside | Problem::IsDirectory | Problem::IsNoDirectory => true,
                 Problem::Kernel(_, errno) => {
@@ -102,8 +106,8 @@ pub(super) fn unpack(
     archive: impl Read,
     rules: Rules,
 ) -> Result<(), UnpackError> {
-    let archive = plain(archive).map_err(TarError::Read)?;
-    let mut tar = TarReader::new(archive);
+    let mut archive = plain(archive).map_err(TarError::Read)?;
+    let mut tar = TarReader::new(&mut archive);
     let mut unpacker = Unpacker {
         root,
         into,
@@ -118,11 +122,20 @@ pub(super) fn unpack(
             problem,
         })?;
     }
-    if rules.is_restore && !tar.has_end_marker() {
+    unpacker.set_times_of_directories();
+    if !rules.is_restore {
+        return Ok(tar.drain()?);
+    }
+    if !tar.has_end_marker() {
         return Err(UnpackError::Incomplete);
     }
-    unpacker.set_times_of_directories();
-    Ok(tar.drain()?)
+    // A header that was overwritten with zeros looks like the end marker, and would hide the files after it.
+    let mut rest = Vec::new();
+    let read = archive.take(PADDING_LIMIT + 1).read_to_end(&mut rest);
+    if read.map_err(TarError::Read)? as u64 > PADDING_LIMIT || rest.iter().any(|byte| *byte != 0) {
+        return Err(UnpackError::Damaged);
+    }
+    Ok(())
 }
 
 struct Unpacker<'a> {

@@ -248,6 +248,14 @@ mod tests {
     }
 
     #[test]
+    fn a_zeroed_header_does_not_end_the_archive() {
+        let mut fixture = Fixture::new();
+        fixture.archive[512..1024].fill(0);
+        let result = fixture.import(fixture.archive.len(), false);
+        assert!(matches!(result, Err(EngineError::Invalid(_))), "{result:?}");
+    }
+
+    #[test]
     fn a_volume_with_files_or_users_is_not_replaced() {
         let fixture = Fixture::new();
         let (length, none) = (fixture.archive.len(), BTreeMap::new());

@@ -105,19 +105,18 @@ fn a_task_keeps_running_until_the_target_has_its_image() {
     ]);
     let task = wait_started(&cluster, 1, 2);
 
+    let refused = manager.try_shoal(&["volume", "move", "data", "node3"]);
+    let error = refused.refusal("volume move");
+    assert!(error.contains("node3: failed to fetch image"), "{error}");
+
+    // The drain starts before the failed move is due for a retry.
     manager.shoal(&["node", "update", "--availability", "pause", "node1"]);
     manager.shoal(&["node", "update", "--availability", "drain", "node2"]);
     let failures = || manager.log().matches("failed to fetch an image").count();
-    wait_for("the drain's first attempt", failures, |count| *count >= 1);
+    wait_for("the drain's first attempt", failures, |count| *count >= 2);
     assert_eq!(cluster.running(0, "db"), [task]);
     target.shoal(&["tag", "busybox", image]);
-    let task = wait_started(&cluster, 2, 3);
-
-    manager.shoal(&["node", "update", "--availability", "active", "node1"]);
-    let refused = manager.try_shoal(&["volume", "move", "data", "node1"]);
-    let error = refused.refusal("volume move");
-    assert!(error.contains("node1: failed to fetch image"), "{error}");
-    assert_eq!(cluster.running(0, "db"), [task]);
+    wait_started(&cluster, 2, 3);
 }
 
 #[test]

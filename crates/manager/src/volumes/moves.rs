@@ -73,8 +73,11 @@ pub(crate) fn settle(state: &State, index: &NodeIndex, volume: &Volume, now: Tim
     group.volumes.retain(|volume| is_local(home, volume));
     let failures = group.volumes.iter().filter_map(|v| v.body.failure.as_ref());
     let failure = failures.max_by_key(|failure| failure.at);
+    let failed = failure.map(|failure| failure.to);
+    let to = target(state, index, &group, home, failed);
     if let Some(failure) = failure
         && now < retry_at(failure)
+        && (to.is_none() || !skips_delay(state, &group, home, failure))
     {
         if failure.attempts < ATTEMPTS {
             return Step::RetryAt(retry_at(failure));
@@ -84,14 +87,24 @@ pub(crate) fn settle(state: &State, index: &NodeIndex, volume: &Volume, now: Tim
             retry_at: Some(retry_at(failure)),
         };
     }
-    let failed = failure.map(|failure| failure.to);
-    match target(state, index, &group, home, failed) {
+    match to {
         Some(to) => Step::Propose(VolumeChange::StartMove {
             names: group.names(),
             moving: group.new_move(home.id, to, false),
         }),
         None => blocked("no node both suits its tasks and has no other volume of that name"),
     }
+}
+
+/// Returns whether the home's spec has changed since the failure, as for a drain, or the failed target is unavailable.
+///
+/// The next move then starts at once. A drained node keeps its tasks only during a move, so they would stop before any target
+/// has their images.
+fn skips_delay(state: &State, group: &Group<'_>, home: &Node, failure: &MoveFailure) -> bool {
+    let mut volumes = group.volumes.iter();
+    let target = state.node(&failure.to);
+    volumes.all(|volume| volume.meta.version < home.meta.version)
+        || target.is_none_or(|node| node.status.state == NodeState::Down || is_drained(node))
 }
 
 fn retry_at(failure: &MoveFailure) -> Timestamp {

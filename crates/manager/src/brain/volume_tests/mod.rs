@@ -295,6 +295,20 @@ fn after_three_failed_moves_prefer_starts_empty_and_follow_keeps_trying() {
 }
 
 #[test]
+fn a_drain_keeps_the_task_running_after_an_earlier_failure_and_the_loss_of_a_target() {
+    let mut world = database(Follow);
+    request_move(&mut world, "data", 2).unwrap();
+    world.fail_transfers();
+    world.set_availability(1, Availability::Drain);
+    assert_eq!(world.running("db"), [1]);
+    assert_eq!(world.transfers()[0].moving.to, node_id(3));
+    world.set_availability(3, Availability::Drain);
+    assert_eq!(world.running("db"), [1]);
+    world.finish_moves();
+    assert_eq!(world.running("db"), [2]);
+}
+
+#[test]
 fn losing_the_target_in_the_final_pass_restarts_the_task_on_the_source() {
     let mut world = database(Follow);
     request_move(&mut world, "data", 2).unwrap();

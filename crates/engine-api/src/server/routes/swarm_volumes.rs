@@ -57,9 +57,8 @@ pub(crate) async fn start_move(
     Path(name): Path<String>,
     query: Query,
 ) -> ApiResult<()> {
-    let manager = backend.manager()?;
-    let state = manager.basis().await?;
-    Ok(manager.move_volume(name, target(&state, &query)?).await?)
+    let to = target(&backend, &query).await?;
+    Ok(backend.manager()?.move_volume(name, to).await?)
 }
 
 pub(crate) async fn set_home(
@@ -67,11 +66,8 @@ pub(crate) async fn set_home(
     Path(name): Path<String>,
     query: Query,
 ) -> ApiResult<()> {
-    let manager = backend.manager()?;
-    let state = manager.basis().await?;
-    Ok(manager
-        .set_volume_home(name, target(&state, &query)?)
-        .await?)
+    let home = target(&backend, &query).await?;
+    Ok(backend.manager()?.set_volume_home(name, home).await?)
 }
 
 pub(crate) async fn release(backend: Backend, Path(name): Path<String>) -> ApiResult<()> {
@@ -79,10 +75,12 @@ pub(crate) async fn release(backend: Backend, Path(name): Path<String>) -> ApiRe
     Ok(manager.release_volume(name).await?)
 }
 
-fn target(state: &State, query: &Query) -> ApiResult<NodeId> {
+async fn target(backend: &Backend, query: &Query) -> ApiResult<NodeId> {
+    let manager = backend.manager()?;
+    let state = manager.basis().await?;
     match query.text("node") {
         "" => Err(ApiError::bad_request("the parameter node is required").with_field("node")),
-        reference => Ok(find::node(state, reference)?.id),
+        reference => Ok(find::node(&state, reference)?.id),
     }
 }
 

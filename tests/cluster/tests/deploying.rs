@@ -3,7 +3,7 @@
 use std::{fs, process::Stdio};
 
 use cluster_tests::{
-    Host, Output, binary,
+    Cluster, Host, Output, binary, busybox_tar,
     line::{contains_all, docker, load_busybox, refused, shoal, try_docker, try_shoal},
     wait_for,
 };
@@ -194,4 +194,39 @@ fn pre_start_runs_once_per_version_and_resumes_after_an_interruption_or_a_failur
     shoal(&host, &deploy);
     wait_log(&host, "one1 two1 web1 one2 two2 web2");
     assert_eq!(shoal(&host, "service ls --format {{.Name}}"), "s_web\n");
+}
+
+const STEP_WITH_VOLUME: &str = r"
+services:
+  db:
+    image: busybox
+    command: sh -c 'echo db$$V >>/data/log; exec sleep 1000'
+    environment: {V: VERSION}
+    volumes: [data:/data]
+    stop_grace_period: 0s
+    pre_start:
+      - command: sh -c 'echo step$$V >>/data/log'
+    deploy:
+      labels: {shoal.volumes: follow}
+      update_config: {monitor: 100ms}
+      placement: {constraints: [CONSTRAINT]}
+volumes: {data: {}}
+";
+
+#[test]
+fn pre_start_runs_on_the_data_of_its_service_even_if_that_then_moves() {
+    let cluster = Cluster::formed(1, 1);
+    cluster.import("busybox", busybox_tar);
+    let manager = cluster.host(0);
+    let deploy = |version: &str, constraint: &str, expected: &str| {
+        let text = STEP_WITH_VOLUME.replace("VERSION", version);
+        let line = write(manager, &text.replace("CONSTRAINT", constraint));
+        shoal(manager, &line);
+        let log = || try_shoal(manager, "exec s_db.1 cat /data/log").stdout;
+        wait_for(expected, log, |log| log.lines().eq(expected.split(' ')));
+        cluster.wait_running(0, "s_db", 1).remove(0).node
+    };
+    let home = deploy("1", "", "step1 db1");
+    let elsewhere = format!("node.hostname!={home}");
+    assert_ne!(deploy("2", &elsewhere, "step1 db1 step2 db2"), home);
 }

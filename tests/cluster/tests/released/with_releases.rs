@@ -215,6 +215,8 @@ fn volume_features_are_refused_with_the_name_of_a_node_of_an_older_release() {
         "volume home data node2",
         "volume release data",
         "volume export --node node1 data",
+        "volume import --node node1 --input /dev/null copy",
+        "service create --detach --mode replicated-job --schedule @daily shoal/hello",
     ] {
         let error = try_shoal(host, line).refusal(line);
         contains_all(&error, &["node node1", "upgrade that node first"]);

@@ -26,6 +26,8 @@ use crate::{
 
 const NAME: &str = "moved";
 const COPY: &str = "1 GiB volume: copy, flushed";
+const PAUSE: &str = "1 GiB volume: pause of the service";
+const WHOLE: &str = "1 GiB volume: whole move, verified";
 const LIMIT: Duration = Duration::from_mins(5);
 /// Creates 16 files of 64 MiB. Then it overwrites random 8 KiB pages, and records the host's uptime after each write.
 const WRITER: &str = "cd /data
@@ -37,8 +39,8 @@ const WRITER: &str = "cd /data
 
 /// Returns Shoal's series, and the series of `tar`.
 pub(super) async fn measure(machines: &mut Machines, trials: usize) -> Result<[Vec<Series>; 2]> {
-    let [mut copy, mut pause, mut tar] = [COPY, "1 GiB volume: pause of the service", COPY]
-        .map(|case| Series::new(case, Unit::Millis));
+    let [mut copy, mut pause, mut whole, mut tar] =
+        [COPY, PAUSE, WHOLE, COPY].map(|case| Series::new(case, Unit::Millis));
     let leader = machines.settled().await?;
     let mut engine = machines.engine(leader);
     let mut spec = tasks::sleepers(NAME, &machines.image, 1);
@@ -64,8 +66,10 @@ pub(super) async fn measure(machines: &mut Machines, trials: usize) -> Result<[V
         tar.samples.push(millis(send_tar(machines, from, to)?));
         nix::unistd::sync();
         let before = beats(&data(machines, from)).len();
+        let began = Instant::now();
         copy.samples
             .push(millis(move_volume(machines, leader, to).await?));
+        whole.samples.push(millis(began.elapsed()));
         tasks::wait_running(&mut engine, NAME, 1).await?;
         pause
             .samples
@@ -79,7 +83,7 @@ pub(super) async fn measure(machines: &mut Machines, trials: usize) -> Result<[V
             .delete(&format!("/volumes/{NAME}?force=1"))
             .await?;
     }
-    Ok([vec![copy, pause], vec![tar]])
+    Ok([vec![copy, pause, whole], vec![tar]])
 }
 
 fn data(machines: &Machines, node: usize) -> PathBuf {

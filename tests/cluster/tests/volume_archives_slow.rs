@@ -2,7 +2,9 @@
 
 use cluster_tests::{line::shoal, wait_for};
 
-use crate::volume_archives::{assert_fails, host_with_writers, stalled_export, wait_for_writes, wait_state};
+use crate::volume_archives::{
+    assert_fails, host_with_writers, stalled_export, wait_for_writes, wait_state,
+};
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]

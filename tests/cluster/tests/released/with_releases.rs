@@ -8,8 +8,8 @@ use std::{
 };
 
 use cluster_tests::{
-    Cluster, Host, Load, NodeLine, binary,
-    line::{contains_all, load_busybox, shoal, try_shoal},
+    Cluster, GuardedRegistry, Host, Load, NodeLine, REGISTRY, Registry, binary, busybox_tar,
+    line::{contains_all, docker, load_busybox, shoal, try_shoal},
     start_time, wait_for,
 };
 
@@ -183,6 +183,75 @@ fn a_container_of_the_last_release_runs_through_an_upgrade() {
     host.set_binary(&binary());
     host.start();
     container.is_managed_by_the_new_build(&host);
+}
+
+/// Deploys a local image and a registry's image beside the old node `old`, and a cluster image after its upgrade.
+fn images_beside_an_older_release(old: usize, managers: usize) {
+    let programs = tempfile::tempdir().unwrap();
+    let released = last_release(programs.path());
+    let mut cluster = Cluster::with_hosts(2, |i, mut host| {
+        if i == old {
+            host.set_binary(&released);
+        }
+        Ok(host.with_args(&["--insecure-registry", "0.0.0.0/0"]))
+    });
+    cluster.form(managers);
+    let new = 1 - old;
+    let host = cluster.host(new);
+    let flags = "--mode global --stop-signal KILL --update-monitor 100ms";
+    let inspect = "service inspect local --format {{.Spec.TaskTemplate.ContainerSpec.Image}}";
+
+    // The image is not pinned, so each node runs its own.
+    let local = format!("{REGISTRY}/local:1");
+    cluster.import(&local, busybox_tar);
+    shoal(
+        host,
+        &format!("service create --name local {flags} {local} sleep 1000"),
+    );
+    assert_eq!(shoal(host, inspect).trim(), local);
+    cluster.wait_running(new, "local", 2);
+
+    // Each node pulls by itself.
+    Registry::start(host, false).push("team/app", "1");
+    let registry = GuardedRegistry::start(host, cluster.addr(new));
+    host.docker(&["login", "-u", "diver", "-p", "open sesame", &registry.name]);
+    let create = format!("service create --detach --name pulled {flags} --with-registry-auth");
+    let image = format!("{}/team/app:1", registry.name);
+    docker(host, &format!("{create} {image} sleep 1000"));
+    cluster.wait_running(new, "pulled", 2);
+
+    let tar = busybox_tar(host.dir()).unwrap();
+    let tar = tar.to_str().unwrap();
+    let id = host.shoal(&["import", "--change", "ENV VERSION=2", tar, &local]);
+    cluster.is_upgraded();
+    let upgraded = cluster.host_mut(old);
+    upgraded.stop_daemon();
+    upgraded.set_binary(&binary());
+    upgraded.start();
+    let host = cluster.host(new);
+    let update = || {
+        try_shoal(host, &format!("service update -d --image {local} local"));
+        try_shoal(host, inspect).stdout
+    };
+    wait_for("the image to be pinned", update, |image| {
+        *image == format!("{local}@{id}")
+    });
+    let copy = || cluster.host(old).try_shoal(&["image", "inspect", id.trim()]);
+    wait_for("the upgraded node's copy", copy, |copy| {
+        copy.status.success()
+    });
+}
+
+#[test]
+#[ignore = "needs SHOAL_RELEASES"]
+fn images_are_pinned_and_copied_only_after_an_old_worker_is_upgraded() {
+    images_beside_an_older_release(1, 1);
+}
+
+#[test]
+#[ignore = "needs SHOAL_RELEASES"]
+fn images_are_pinned_and_copied_only_after_an_old_leader_is_upgraded() {
+    images_beside_an_older_release(0, 2);
 }
 
 #[test]

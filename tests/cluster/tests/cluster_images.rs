@@ -184,3 +184,19 @@ fn a_deployment_waits_for_the_second_copy_and_a_task_waits_for_a_holder() {
     wait_version(cluster.host(0), 1, 1);
     assert_eq!(cluster.tasks(0, "web").len(), 1);
 }
+
+#[test]
+fn a_deployment_warns_if_no_other_node_can_store_the_image() {
+    let cluster = Cluster::with_hosts(2, |i, host| match i {
+        0 => Ok(host),
+        _ => host.with_disk(160),
+    });
+    cluster.form(1);
+    // Images leave 128 MiB free.
+    fs::write(cluster.host(1).path("disk/filler"), vec![0; 40 << 20]).unwrap();
+    let manager = cluster.host(0);
+    build(manager, "app:1", 1);
+    let created = try_shoal(manager, "service create --name web --replicas 0 app:1");
+    assert!(created.status.success(), "{created:?}");
+    contains_all(&created.stderr, &["no second copy", "node2"]);
+}

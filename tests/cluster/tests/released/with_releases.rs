@@ -236,7 +236,11 @@ fn images_beside_an_older_release(old: usize, managers: usize) {
     wait_for("the image to be pinned", update, |image| {
         *image == format!("{local}@{id}")
     });
-    let copy = || cluster.host(old).try_shoal(&["image", "inspect", id.trim()]);
+    let copy = || {
+        cluster
+            .host(old)
+            .try_shoal(&["image", "inspect", id.trim()])
+    };
     wait_for("the upgraded node's copy", copy, |copy| {
         copy.status.success()
     });

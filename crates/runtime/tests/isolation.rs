@@ -356,7 +356,7 @@ async fn seccomp_profiles_of_both_kinds_are_applied() {
     let mut unconfined = node.shell("grep Seccomp: /proc/self/status");
     unconfined.seccomp = None;
     assert_eq!(node.output(unconfined).await.1, "Seccomp:\t0\n");
-    assert!(default_seccomp(DEFAULT_CAPABILITIES).instructions() < 600);
+    assert!(default_seccomp(DEFAULT_CAPABILITIES).instructions() < 400);
     node.finish().await;
 }
 

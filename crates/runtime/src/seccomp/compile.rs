@@ -42,8 +42,10 @@ pub(super) fn compile(rules: &Rules, default: Action) -> Vec<u64> {
     let mut program = vec![instruction(LOAD, 0, 0, OFFSET_ARCH)];
     // The native architecture comes first, because the check runs on every call.
     for (programs, rules) in &rules.0 {
-        let mut calls = vec![instruction(LOAD, 0, 0, OFFSET_NUMBER)];
-        calls.extend(search(&segments(*programs, rules, default, enosys)));
+        let mut calls = Vec::new();
+        search(&segments(*programs, rules, default, enosys), &mut calls);
+        calls.push(instruction(LOAD, 0, 0, OFFSET_NUMBER));
+        calls.reverse();
         program.push(instruction(JEQ, 1, 0, programs.audit_arch()));
         program.push(jump_over(calls.len()));
         program.extend(calls);
@@ -112,22 +114,33 @@ fn segments(
     segments
 }
 
-/// A binary search over the segments; the accumulator holds the call's number.
-fn search(segments: &[(u32, SyscallRules)]) -> Vec<u64> {
+/// Adds a binary search over the segments to `code`, and returns the index of its entry. The accumulator holds the call's number.
+///
+/// `code` is in reverse order, because jumps only lead forward. Segments share their return instructions: the kernel compiles
+/// the filter for every container, and the time for that grows with its length.
+fn search(segments: &[(u32, SyscallRules)], code: &mut Vec<u64>) -> usize {
+    /// The range of a conditional jump, less one for an unconditional jump in between.
+    const REACH: usize = 254;
     if let [(_, only)] = segments {
-        return answer(only);
+        let answer = answer(only);
+        let mut near = (0..code.len()).rev().take(REACH);
+        if let Some(shared) = near.find(|at| answer == [code[*at]]) {
+            return shared;
+        }
+        code.extend(answer.into_iter().rev());
+        return code.len() - 1;
     }
     let middle = segments.len() / 2;
-    let (left, right) = (search(&segments[..middle]), search(&segments[middle..]));
-    let start = segments[middle].0;
-    let mut code = if let Ok(distance) = u8::try_from(left.len()) {
-        vec![instruction(JGE, distance, 0, start)]
-    } else {
-        vec![instruction(JGE, 0, 1, start), jump_over(left.len())]
-    };
-    code.extend(left);
-    code.extend(right);
-    code
+    let mut right = search(&segments[middle..], code);
+    let left = search(&segments[..middle], code);
+    if code.len() - right > REACH {
+        code.push(jump_over(code.len() - 1 - right));
+        right = code.len() - 1;
+    }
+    let skip = |to: usize| u8::try_from(code.len() - 1 - to).expect("the target is within reach");
+    let branch = instruction(JGE, skip(right), skip(left), segments[middle].0);
+    code.push(branch);
+    code.len() - 1
 }
 
 fn answer(behaviour: &SyscallRules) -> Vec<u64> {
@@ -337,6 +350,23 @@ pub(super) mod tests {
                 let arch = rules.0[0].0.audit_arch();
                 prop_assert_eq!(run(&compile(&rules, default), arch, number, args), expected.0);
             }
+        }
+    }
+
+    #[test]
+    fn jumps_reach_their_targets_in_a_long_filter() {
+        let action = |number: u32| Action::errno(2 + number % 3 + number / 300);
+        let rule = |number| Rule {
+            number,
+            action: action(number),
+            conditions: Vec::new(),
+        };
+        let rules = Rules(vec![(Programs::Own, (0..1500).map(rule).collect())]);
+        let program = compile(&rules, Action::ALLOW);
+        assert!(program.len() < 1600, "{}", program.len());
+        for number in 0..1500 {
+            let found = run(&program, Programs::Own.audit_arch(), number, [0; 6]);
+            assert_eq!(found, action(number).0, "{number}");
         }
     }
 

@@ -1,8 +1,8 @@
 //! Seccomp filters: Docker's default profile, profiles in Docker's and in OCI's JSON, and the compiler for all of them.
 //!
 //! A profile becomes a list of [`rules::Rule`]s for this architecture, then intervals of system call numbers, then a binary
-//! search in classic BPF. The default profile takes about 170 instructions (one comparison per call would take about a
-//! thousand), and as many again for 32-bit programs. A filter is built once and is a plain vector afterwards.
+//! search in classic BPF. The default profile takes fewer than 400 instructions, including the rules for 32-bit
+//! programs (one comparison per call would take about two thousand). A filter is built once and is a plain vector afterwards.
 //!
 //! Calls of architectures that the profile does not cover (such as x32) and calls newer than the profile return `ENOSYS`,
 //! so that programs fall back to older calls.

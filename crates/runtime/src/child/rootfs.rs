@@ -409,25 +409,23 @@ fn mount_cgroups(
         attributes: MountAttributes::default(),
         kind: MountKind::Cgroup,
         target: mount.target.clone(),
+        copy_up: false,
         ..*mount
     };
-    mount_filesystem(root, &writable, "tmpfs", "tmpfs", "mode=755")?;
+    // This tmpfs is new and empty, so the paths in it need no checks.
+    let top = mount_filesystem(root, &writable, "tmpfs", "tmpfs", "mode=755")?;
     for (name, tree) in groups {
         let name = name.strip_prefix("name=").unwrap_or(name);
-        let target = format!("{}/{name}", mount.target);
-        let what = format_args!("mount cgroup on {target}");
-        set_attributes(tree.as_fd(), mount.attributes, false).context(what)?;
-        let directory = target::open(root, &target, tree.as_fd())?;
-        attach_to(tree.as_fd(), directory.as_fd()).context(what)?;
+        let what = format_args!("mount cgroup on {}/{name}", mount.target);
+        rustix::fs::mkdirat(&top, name, Mode::from_raw_mode(0o755)).context(what)?;
+        attach(tree.as_fd(), top.as_fd(), name).context(what)?;
         // Programs look for `cpu` where the hierarchy is `cpu,cpuacct`.
         for alias in name.split(',').filter(|alias| *alias != name) {
-            let parent = open_in_root(root, &mount.target).context(what)?;
-            let _ = rustix::fs::symlinkat(name, &parent, alias);
+            let _ = rustix::fs::symlinkat(name, &top, alias);
         }
     }
     let what = format_args!("set the mount options of {}", mount.target);
-    let top = open_in_root(root, &mount.target).context(what)?;
-    set_attributes(top.as_fd(), mount.attributes, false).context(what)
+    set_attributes(top.as_fd(), mount.attributes, true).context(what)
 }
 
 /// Mounts a terminal on `/dev/console`. The container's root must have been entered.

@@ -4,7 +4,7 @@
 //! masks paths, and writes sysctls and the security profile there (CVE-2019-16884, CVE-2019-19921).
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::path::Path;
+use std::path::{Component, Path};
 
 use rustix::fs::{FileType, OFlags, ResolveFlags};
 
@@ -33,6 +33,13 @@ pub(super) fn open(
     tree: BorrowedFd<'_>,
 ) -> Result<OwnedFd, ChildFailure> {
     let what = format_args!("create the mount point {target}");
+    let is_directory = is_directory(tree).context(what)?;
+    // Most targets contain no link, so they need not be resolved. `create` fails on a link before it creates anything.
+    if is_plain(Path::new(target))
+        && let Ok(opened) = in_root::create(root, Path::new(target), is_directory)
+    {
+        return Ok(opened);
+    }
     let resolved = in_root::resolve(root, target).context(what)?;
     let is_allowed = || {
         let mut allowed = ALLOWED_IN_PROC.iter();
@@ -52,7 +59,13 @@ pub(super) fn open(
         let message = format!("{target:?}{link} cannot be mounted because {reason}");
         return Err(ChildFailure::new(message));
     }
-    in_root::create(root, &resolved, is_directory(tree).context(what)?).context(what)
+    in_root::create(root, &resolved, is_directory).context(what)
+}
+
+/// Whether `target` is outside `/proc`, provided that it contains no link.
+fn is_plain(target: &Path) -> bool {
+    let has_parent = target.components().any(|part| part == Component::ParentDir);
+    target.is_absolute() && !has_parent && !target.starts_with("/proc")
 }
 
 /// Opens `target` itself if it is a link into `/proc`, so that a file can be mounted over the link.
@@ -118,7 +131,10 @@ mod tests {
             ("/proc/", "not of type proc"),
             ("/relative", "not of type proc"),
             ("/a/../proc/sys", "inside /proc"),
+            ("//./proc/sys", "inside /proc"),
+            ("proc/sys", "inside /proc"),
             ("/data", "inside /proc"),
+            ("/data/x/y", "inside /proc"),
             ("/up", "cover the container's root"),
             ("/sys", "ordinary directory"),
             ("/loop", "too many levels"),

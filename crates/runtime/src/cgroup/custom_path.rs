@@ -26,6 +26,7 @@ impl CgroupHost {
         };
         let host = Self {
             parent: parent.to_owned(),
+            owns_parent: false,
             v2: trees.v2.clone(),
             v1: trees.v1.clone(),
             programs: HashMap::new(),

@@ -1,6 +1,7 @@
 //! Device rules: as an eBPF program for v2, as lines for the v1 controller.
 
 use std::fs;
+use std::io::Write;
 use std::path::Path;
 
 use super::error::{CgroupError, failed};
@@ -113,13 +114,18 @@ pub(super) fn is_allow_list(rules: &[DeviceRule]) -> bool {
 
 /// Writes the rules to `devices.allow` and `devices.deny`.
 pub(super) fn write_v1(group: &Path, rules: &[DeviceRule]) -> Result<(), CgroupError> {
-    for rule in rules {
-        let file = group.join(if rule.allow {
+    for run in rules.chunk_by(|a, b| a.allow == b.allow) {
+        let path = group.join(if run[0].allow {
             "devices.allow"
         } else {
             "devices.deny"
         });
-        fs::write(&file, line(rule)).map_err(failed("write a device rule to", &file))?;
+        let mut file = fs::File::create(&path).map_err(failed("open", &path))?;
+        // The kernel accepts one rule per write.
+        for rule in run {
+            let written = file.write_all(line(rule).as_bytes());
+            written.map_err(failed("write a device rule to", &path))?;
+        }
     }
     Ok(())
 }

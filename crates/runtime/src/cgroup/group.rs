@@ -201,10 +201,8 @@ impl Cgroup {
     /// Whether the OOM killer killed a process of the container.
     pub(crate) fn oom_killed(&self) -> bool {
         let v2 = self.v2.iter().map(|path| path.join("memory.events"));
-        let v1 = self
-            .v1
-            .iter()
-            .map(|(_, path)| path.join("memory.oom_control"));
+        let v1 = self.v1_path("memory");
+        let v1 = v1.map(|path| path.join("memory.oom_control"));
         v2.chain(v1)
             .filter_map(|file| fs::read_to_string(file).ok())
             .any(|text| {

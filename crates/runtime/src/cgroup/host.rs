@@ -41,6 +41,8 @@ const CONTROLLERS: [&str; 15] = [
 /// The host's cgroup hierarchies (trees) that are visible to this process.
 pub(crate) struct CgroupHost {
     pub(super) parent: String,
+    /// Whether the parent group holds only this supervisor's containers, so that its settings may be changed.
+    pub(super) owns_parent: bool,
     /// Where the v2 tree is mounted, and the controllers it offers.
     pub(super) v2: Option<(PathBuf, Vec<String>)>,
     /// The mount point of each v1 controller. Two controllers may share a mount point.
@@ -54,7 +56,10 @@ impl CgroupHost {
     pub(crate) fn detect(parent: &str) -> Result<Self, CgroupError> {
         let host = Self::find(parent)?;
         host.make_parent(Path::new(parent))?;
-        Ok(host)
+        Ok(Self {
+            owns_parent: true,
+            ..host
+        })
     }
 
     /// Finds the cgroup hierarchies in `/proc/self/mountinfo`. Each mount point is treated as the root of its hierarchy, so
@@ -78,6 +83,7 @@ impl CgroupHost {
         }
         Ok(Self {
             parent: parent.to_owned(),
+            owns_parent: false,
             v2,
             v1,
             programs: HashMap::new(),
@@ -228,6 +234,9 @@ impl CgroupHost {
             }
             make_dirs(&path)?;
             for controller in controllers.split(',') {
+                if controller == "cpuset" {
+                    write::fill_cpuset(&path)?;
+                }
                 write::v1(controller, &path, limits)?;
             }
             move_processes(group, &path)?;
@@ -259,6 +268,7 @@ impl CgroupHost {
         if !devices_done {
             needed.push("devices");
         }
+        let is_default_parent = self.owns_parent && !name.contains('/');
         let mut v1 = Vec::new();
         for (controllers, path) in all.v1 {
             let has = |wanted: &str| controllers.split(',').any(|name| name == wanted);
@@ -266,8 +276,9 @@ impl CgroupHost {
                 Err(error) if error.is_read_only() && !needed.iter().copied().any(has) => continue,
                 other => other?,
             }
-            if has("cpuset") {
-                write::v1("cpuset", &path, &Limits::default())?;
+            if has("cpuset") && write::fill_cpuset(&path)? && is_default_parent {
+                // Let the kernel fill the next groups, which is much faster. If this fails, they are filled as this one was.
+                let _ = fs::write(path.with_file_name("cgroup.clone_children"), "1");
             }
             // If an eBPF program filters devices, the v1 rules are written only so that `devices.list` is accurate.
             if has("devices") && (!devices_done || device::is_allow_list(devices)) {
@@ -419,6 +430,7 @@ mod tests {
         let v1 = [("cpu", "/c"), ("cpuacct", "/c"), ("pids", "/p")];
         let host = CgroupHost {
             parent: "shoal".to_owned(),
+            owns_parent: true,
             v2: None,
             v1: v1
                 .map(|(name, path)| (name.to_owned(), PathBuf::from(path)))
@@ -433,6 +445,7 @@ mod tests {
     fn a_group_may_be_anywhere() {
         let host = CgroupHost {
             parent: "shoal".to_owned(),
+            owns_parent: true,
             v2: Some(("/two".into(), Vec::new())),
             v1: [("pids".to_owned(), "/one".into())].into(),
             programs: HashMap::new(),

@@ -133,19 +133,8 @@ pub(super) fn v1(controller: &str, group: &Path, limits: &Limits) -> Result<(), 
         }
         "pids" => put_some(group, "pids.max", limits.pids.map(or_max))?,
         "cpuset" => {
-            let parent = group.parent().expect("a container's group has a parent");
-            for (file, list) in [
-                ("cpuset.cpus", &limits.cpuset_cpus),
-                ("cpuset.mems", &limits.cpuset_mems),
-            ] {
-                // A new v1 cpuset is empty and accepts no process until it is filled from its
-                // parent.
-                inherit(parent, file)?;
-                match list {
-                    Some(list) => put(group, file, list)?,
-                    None => inherit(group, file)?,
-                }
-            }
+            put_some(group, "cpuset.cpus", limits.cpuset_cpus.as_ref())?;
+            put_some(group, "cpuset.mems", limits.cpuset_mems.as_ref())?;
         }
         "blkio" => {
             if let Some(weight) = limits.blkio_weight {
@@ -268,6 +257,16 @@ pub(crate) fn shares_to_weight(shares: u64) -> u64 {
     let log = (shares.clamp(2, 262_144) as f64).log2();
     let exponent = (log - 1.0) * (log + 126.0) / 612.0;
     10_f64.powf(exponent).ceil() as u64
+}
+
+/// Fills a new v1 cpuset from its ancestors, because an empty one accepts no process. Returns `false` if it was already filled.
+pub(super) fn fill_cpuset(group: &Path) -> Result<bool, CgroupError> {
+    let files = ["cpuset.mems", "cpuset.cpus"];
+    if files.iter().all(|file| current(group, file).is_some()) {
+        return Ok(false);
+    }
+    files.iter().try_for_each(|file| inherit(group, file))?;
+    Ok(true)
 }
 
 fn inherit(group: &Path, file: &str) -> Result<(), CgroupError> {

@@ -1,7 +1,7 @@
 //! Identifies processes and reads their status through `/proc`.
 
 use std::fs;
-use std::io;
+use std::io::{self, Read};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::LazyLock;
 
@@ -33,7 +33,11 @@ pub(crate) fn stat_field<T: std::str::FromStr>(pid: u32, number: usize) -> Optio
 }
 
 fn stat(pid: u32) -> Option<String> {
-    fs::read_to_string(format!("/proc/{pid}/stat")).ok()
+    // The line has 52 fields of at most 21 bytes and a short name, and the kernel returns it in one read.
+    let mut line = [0; 2048];
+    let mut file = fs::File::open(format!("/proc/{pid}/stat")).ok()?;
+    let length = file.read(&mut line).ok()?;
+    Some(String::from_utf8_lossy(&line[..length]).into_owned())
 }
 
 fn field<T: std::str::FromStr>(stat: &str, number: usize) -> Option<T> {

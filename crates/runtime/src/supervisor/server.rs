@@ -101,6 +101,8 @@ struct Connection {
     decoder: Decoder,
     /// Frames not yet sent, with the descriptors that go with the first byte of each.
     outgoing: VecDeque<(Vec<u8>, Vec<OwnedFd>)>,
+    /// The events that the connection is registered for.
+    interest: epoll::EventFlags,
 }
 
 pub(super) struct Server {
@@ -270,9 +272,11 @@ impl Server {
                 let flags = event.flags;
                 self.dispatch(Source::unpack(event.data.u64()), flags);
             }
-            self.poll_lost_statuses();
-            self.poll_endings();
-            self.retry_outputs();
+            if self.containers_timeout().is_some() {
+                self.poll_lost_statuses();
+                self.poll_endings();
+                self.retry_outputs();
+            }
             self.poll_execs();
             self.adopt_postponed();
             self.maintain_pool();
@@ -291,23 +295,31 @@ impl Server {
         [containers, execs, pool].into_iter().flatten().min()
     }
 
+    /// Returns the shortest polling interval of any container, or `None` if none needs polling.
     fn containers_timeout(&self) -> Option<Duration> {
-        let mut containers = self.containers.values();
-        if containers.any(|container| container.ending.is_some()) {
-            return Some(ENDING_INTERVAL);
-        }
-        let mut containers = self.containers.values();
-        if containers.any(|container| container.lost_since.is_some()) {
-            return Some(STATUS_INTERVAL);
-        }
-        let mut containers = self.containers.values();
-        let retrying = containers.any(|container| container.retries != [None; 2]);
-        (retrying || !self.postponed.is_empty()).then_some(RETRY_INTERVAL)
+        let interval = |container: &Container| {
+            if container.ending.is_some() {
+                Some(ENDING_INTERVAL)
+            } else if container.lost_since.is_some() {
+                Some(STATUS_INTERVAL)
+            } else {
+                (container.retries != [None; 2]).then_some(RETRY_INTERVAL)
+            }
+        };
+        let adoption = (!self.postponed.is_empty()).then_some(RETRY_INTERVAL);
+        self.containers
+            .values()
+            .filter_map(interval)
+            .chain(adoption)
+            .min()
     }
 
     /// Executes the new executable once no operation is in progress. Records and partial lines are on disk, the
     /// children keep their parent, and descriptors close on exec. On failure, the current executable keeps running.
     fn upgrade_if_asked(&mut self) {
+        if self.upgrade.is_none() {
+            return;
+        }
         let making = self
             .containers
             .values()
@@ -411,6 +423,7 @@ impl Server {
                         stream,
                         decoder: Decoder::default(),
                         outgoing: VecDeque::new(),
+                        interest: epoll::EventFlags::IN,
                     };
                     self.connections.insert(key, connection);
                 }
@@ -498,7 +511,11 @@ impl Server {
             flags |= epoll::EventFlags::OUT;
         }
         let source = Source::Connection(key).pack();
-        let _ = epoll::modify(&self.epoll, &connection.stream, source, flags);
+        if flags != connection.interest
+            && epoll::modify(&self.epoll, &connection.stream, source, flags).is_ok()
+        {
+            connection.interest = flags;
+        }
     }
 }
 

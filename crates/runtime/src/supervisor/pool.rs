@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use rustix::event::epoll;
 use rustix::fs::MemfdFlags;
 
-use super::container;
+use super::container::{self, Container, Stage};
 use super::directories::{self, SandboxData};
 use super::log::note;
 use super::sandbox::{SANDBOX_PREFIX, Sandbox};
@@ -82,7 +82,7 @@ pub(super) struct Pool {
     sandboxes: BTreeMap<u64, Sandbox>,
     /// When the supervisor will count as idle.
     settled: Option<Instant>,
-    /// The latest request started a container.
+    /// The latest request started a container, and no other one was being created or started.
     starting: bool,
     /// No sandbox is created before this time, because the last attempt failed.
     not_before: Option<Instant>,
@@ -149,10 +149,13 @@ impl Server {
         self.pool.starting = false;
     }
 
-    /// Allows refilling the pool: a container is starting, so its client is less likely to be waiting
-    /// for the supervisor.
-    pub(super) fn allow_pool(&mut self) {
-        self.pool.starting = true;
+    /// Allows refilling the pool while container `key` starts, because its client is then less likely to be waiting for the
+    /// supervisor. During a burst of starts, a sandbox would only take CPU time from the other containers.
+    pub(super) fn allow_pool(&mut self, key: u64) {
+        let is_busy = |(other, container): (&u64, &Container)| {
+            *other != key && matches!(container.stage, Stage::Creating | Stage::Starting)
+        };
+        self.pool.starting = !self.containers.iter().any(is_busy);
     }
 
     /// Takes a sandbox for the container of `plan`, if one is available.

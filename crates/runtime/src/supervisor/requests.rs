@@ -242,7 +242,7 @@ impl Server {
                 container.record.started_at = Some(Timestamp::now());
                 container.save();
                 self.release(key);
-                self.allow_pool();
+                self.allow_pool(key);
             }
             Stage::Starting => container.starting.push(waiter),
             Stage::Running => {

@@ -1,6 +1,6 @@
 //! Reads and writes the API's JSON as Go's `encoding/json` does. The rules for reading are in `shoal_go_json`.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use serde::{
     Serialize,
     de::{DeserializeOwned, Deserializer, SeqAccess, Visitor},
@@ -61,11 +61,10 @@ pub(super) fn words<'de, D: Deserializer<'de>>(
 
 /// Writes a document as Docker does: no HTML escapes, and a line feed at the end.
 pub fn to_bytes<T: Serialize + ?Sized>(value: &T) -> Bytes {
-    let mut out = BytesMut::with_capacity(256).writer();
-    serde_json::to_writer(&mut out, value)
+    let mut out = serde_json::to_vec(value)
         .expect("wire types have string keys, and writing to memory cannot fail");
-    out.get_mut().put_u8(b'\n');
-    out.into_inner().freeze()
+    out.push(b'\n');
+    out.into()
 }
 
 /// Converts a wire type to JSON. Unlike `serde_json::to_value`, this keeps the shortest form of an `f32`.

@@ -153,15 +153,15 @@ impl Agent {
             stopping: CancellationToken::new(),
         });
         // This must precede the session, because managers release the addresses of containers that the description omits.
-        let mut wishes = inner.engine.networks().wishes();
+        let mut attachments = inner.engine.networks().attachment_requests();
         inner.describe(
             |node| &mut node.containers,
-            wishes.borrow_and_update().clone(),
+            attachments.borrow_and_update().clone(),
         );
         let describing = inner.clone();
         tokio::spawn(async move {
-            while wishes.changed().await.is_ok() {
-                let requests = wishes.borrow_and_update().clone();
+            while attachments.changed().await.is_ok() {
+                let requests = attachments.borrow_and_update().clone();
                 describing.describe(|node| &mut node.containers, requests);
             }
         });

@@ -51,8 +51,8 @@ pub use self::{
 /// The pending requests for addresses in swarm networks, and the managers' replies.
 #[derive(Default)]
 struct OfSwarm {
-    wishes: watch::Sender<Vec<AttachmentRequest>>,
-    places: watch::Sender<Vec<ContainerAttachment>>,
+    requests: watch::Sender<Vec<AttachmentRequest>>,
+    replies: watch::Sender<Vec<ContainerAttachment>>,
 }
 
 /// The local networks of the node, and the swarm networks that are present on it.

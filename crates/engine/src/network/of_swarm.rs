@@ -16,29 +16,29 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Networks {
     /// Returns the current attachment requests.
-    pub fn wishes(&self) -> watch::Receiver<Vec<AttachmentRequest>> {
-        self.of_swarm.wishes.subscribe()
+    pub fn attachment_requests(&self) -> watch::Receiver<Vec<AttachmentRequest>> {
+        self.of_swarm.requests.subscribe()
     }
 
     /// Records the addresses that the managers have allocated. Their networks must be applied first.
-    pub fn placed(&self, places: &[ContainerAttachment]) {
-        self.of_swarm.places.send_if_modified(|known| {
-            let is_news = *known != places;
-            if is_news {
-                *known = places.to_vec();
+    pub fn placed(&self, replies: &[ContainerAttachment]) {
+        self.of_swarm.replies.send_if_modified(|known| {
+            let is_changed = *known != replies;
+            if is_changed {
+                *known = replies.to_vec();
             }
-            is_news
+            is_changed
         });
     }
 
     /// Requests an address in a swarm network.
-    pub(crate) fn request_address(&self, wish: AttachmentRequest) {
-        self.of_swarm.wishes.send_if_modified(|known| {
-            if known.contains(&wish) {
+    pub(crate) fn request_address(&self, request: AttachmentRequest) {
+        self.of_swarm.requests.send_if_modified(|known| {
+            if known.contains(&request) {
                 return false;
             }
-            known.retain(|other| !is_same(other, &wish));
-            known.push(wish);
+            known.retain(|other| !is_same(other, &request));
+            known.push(request);
             true
         });
     }
@@ -46,16 +46,16 @@ impl Networks {
     /// Waits for the reply to a request, and returns the network's id and the address.
     pub(crate) async fn await_address(
         &self,
-        wish: &AttachmentRequest,
+        request: &AttachmentRequest,
     ) -> Result<(NetworkId, Ipv4Addr), NetworkError> {
-        let mut places = self.of_swarm.places.subscribe();
-        let is_reply = |place: &&ContainerAttachment| place.wish == *wish;
-        let replied = places.wait_for(|places| places.iter().any(|place| is_reply(&place)));
+        let mut replies = self.of_swarm.replies.subscribe();
+        let is_reply = |reply: &&ContainerAttachment| reply.wish == *request;
+        let replied = replies.wait_for(|replies| replies.iter().any(|reply| is_reply(&reply)));
         let reply = match time::timeout(REPLY_TIMEOUT, replied).await {
-            Ok(Ok(places)) => places.iter().find(is_reply).cloned(),
+            Ok(Ok(replies)) => replies.iter().find(is_reply).cloned(),
             _ => None,
         };
-        let reply = reply.ok_or_else(|| NetworkError::NoManager(wish.network.clone()))?;
+        let reply = reply.ok_or_else(|| NetworkError::NoManager(request.network.clone()))?;
         reply.given.map_err(NetworkError::Refused)
     }
 
@@ -67,21 +67,21 @@ impl Networks {
 
     /// Withdraws the container's request for one network, given by requested name or by id, or for all networks.
     pub(crate) fn withdraw_requests(&self, container: ContainerId, network: Option<&str>) {
-        let places = self.of_swarm.places.borrow().clone();
-        let is_in = |wish: &AttachmentRequest, network: &str| {
-            let mut places = places.iter().filter(|place| is_same(&place.wish, wish));
-            let is_match = |place: &ContainerAttachment| {
-                let given = place.given.as_ref();
+        let replies = self.of_swarm.replies.borrow().clone();
+        let is_in = |request: &AttachmentRequest, network: &str| {
+            let mut replies = replies.iter().filter(|reply| is_same(&reply.wish, request));
+            let is_match = |reply: &ContainerAttachment| {
+                let given = reply.given.as_ref();
                 given.is_ok_and(|(id, _)| id.as_str() == network)
             };
-            wish.network == network || places.any(is_match)
+            request.network == network || replies.any(is_match)
         };
-        let is_over = |wish: &AttachmentRequest| {
-            wish.container == container && network.is_none_or(|network| is_in(wish, network))
+        let is_over = |request: &AttachmentRequest| {
+            request.container == container && network.is_none_or(|network| is_in(request, network))
         };
-        self.of_swarm.wishes.send_if_modified(|known| {
+        self.of_swarm.requests.send_if_modified(|known| {
             let before = known.len();
-            known.retain(|wish| !is_over(wish));
+            known.retain(|request| !is_over(request));
             known.len() != before
         });
     }

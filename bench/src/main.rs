@@ -185,6 +185,12 @@ impl Options {
         self.only.is_none_or(|only| only == part)
     }
 
+    /// Returns the requested parts that need a daemon.
+    fn daemon_parts(&self) -> Vec<Part> {
+        let parts = [Part::Swarm, Part::Containers, Part::Images];
+        parts.into_iter().filter(|part| self.wants(*part)).collect()
+    }
+
     fn amounts(&self) -> &'static Amounts {
         if self.quick { &QUICK } else { &FULL }
     }
@@ -249,13 +255,15 @@ async fn parts(options: &Options, report: &mut Report) -> Result<()> {
     let version = dockerd.version().await?;
     report.peers.push(format!("dockerd {version}"));
     let config = dockerd.container_config().await?;
-    let parts = Asked::new(options, amounts.dockerd)?;
-    let theirs = parts.of("dockerd", &mut dockerd, report).await;
+    let daemon_parts = options.daemon_parts();
+    let side = ("dockerd", amounts.dockerd);
+    let theirs = measure(options, &daemon_parts, side, &mut dockerd, report).await?;
     dockerd.end()?;
 
-    if wants(Part::Swarm) || wants(Part::Containers) || wants(Part::Images) {
+    if !daemon_parts.is_empty() {
         eprintln!("bench: shoal daemon");
-        let ours = shoal(options, "shoal", options.shoal()?, &image, report).await;
+        let side = ("shoal", options.shoal()?);
+        let ours = shoal(options, &daemon_parts, side, &image, report).await;
         let ours = ours.unwrap_or_else(|error| {
             report.note(format!("shoal daemon: {error:#}"));
             Vec::new()
@@ -313,99 +321,88 @@ async fn several_nodes(options: &Options, report: &mut Report) -> Result<()> {
 async fn two_builds(options: &Options, baseline: &Path, report: &mut Report) -> Result<()> {
     let image = image::busybox_tar(&options.tools().find("busybox")?)?;
     report.peers.push(baseline.display().to_string());
-    let theirs = shoal(options, "baseline", baseline, &image, report).await?;
-    let ours = shoal(options, "shoal", options.shoal()?, &image, report).await?;
+    let sides = [("baseline", baseline), ("shoal", options.shoal()?)];
+    let mut all = [Vec::new(), Vec::new()];
+    for part in options.daemon_parts() {
+        // In this order, a steady change in the machine's speed affects both sides equally.
+        for side in [0, 1, 1, 0] {
+            eprintln!("bench: {part:?}, {}", sides[side].0);
+            let series = shoal(options, &[part], sides[side], &image, report).await?;
+            stats::merge(&mut all[side], series);
+        }
+    }
+    let [theirs, ours] = all;
     report.compare("baseline", &ours, &theirs);
     Ok(())
 }
 
-/// Runs the cases that need a daemon against the Shoal binary `program`.
+/// Runs `parts` against a new daemon of the Shoal binary `program`.
 async fn shoal(
     options: &Options,
-    name: &str,
-    program: &Path,
+    parts: &[Part],
+    (name, program): (&str, &Path),
     image: &[u8],
     report: &mut Report,
 ) -> Result<Vec<Series>> {
-    let parts = Asked::new(options, options.amounts().shoal)?;
-    let mut daemon = Daemon::shoal(&options.work.join(name), program, image).await?;
-    let series = parts.of(name, &mut daemon, report).await;
-    if let Err(error) = daemon.end() {
+    let dir = options.work.join(name);
+    let mut daemon = Daemon::shoal(&dir, program, image).await?;
+    let side = (name, options.amounts().shoal);
+    let series = measure(options, parts, side, &mut daemon, report).await;
+    let ended = daemon.end();
+    if let Err(error) = ended.and_then(|()| Ok(fs::remove_dir_all(&dir)?)) {
         report.note(format!("{name}: purge: {error:#}"));
     }
-    Ok(series)
+    series
 }
 
-/// The cases to run against one daemon.
-struct Asked {
-    swarm: Option<swarm::Plan>,
-    containers: Option<containers::Plan>,
-    images: Option<images::Plan>,
-}
-
-impl Asked {
-    /// Plans the requested cases. `swarm_time` limits those of services.
-    fn new(options: &Options, swarm_time: Duration) -> Result<Self> {
-        let (amounts, tools) = (options.amounts(), options.tools());
-        let wants = |part| options.wants(part);
-        Ok(Self {
-            swarm: wants(Part::Swarm).then(|| plan(amounts, swarm_time)),
-            containers: wants(Part::Containers)
-                .then(|| users_plan(amounts, &tools))
-                .transpose()?,
-            images: wants(Part::Images).then(|| images_plan(amounts, &tools)),
-        })
-    }
-
-    async fn of(&self, name: &str, daemon: &mut Daemon, report: &mut Report) -> Vec<Series> {
-        let (mut all, mut failures) = (Vec::new(), Vec::new());
-        if let Some(plan) = &self.swarm {
-            let (series, failed) = swarm::measure(daemon, plan).await;
-            all.extend(series);
-            failures.extend(failed);
+/// Runs `parts` against one daemon. Each part's time limit starts with the part; `swarm_time` is that of the services.
+async fn measure(
+    options: &Options,
+    parts: &[Part],
+    (name, swarm_time): (&str, Duration),
+    daemon: &mut Daemon,
+    report: &mut Report,
+) -> Result<Vec<Series>> {
+    let (amounts, tools) = (options.amounts(), options.tools());
+    let mut all = Vec::new();
+    for part in parts {
+        let (series, failures) = match part {
+            Part::Swarm => {
+                let plan = swarm::Plan {
+                    sizes: amounts.sizes.to_vec(),
+                    kills: amounts.kills,
+                    deadline: Deadline::after(swarm_time),
+                };
+                swarm::measure(daemon, &plan).await
+            }
+            Part::Containers => {
+                let plan = containers::Plan {
+                    docker: tools.find("docker")?,
+                    compose: tools.find("docker-compose").ok(),
+                    // Only dockerd is too slow for all samples in a quick run.
+                    samples: daemon.program().map_or(amounts.runs, |_| FULL.runs),
+                    burst: amounts.together,
+                    idle: amounts.idle,
+                    deadline: Deadline::after(amounts.containers),
+                };
+                containers::measure(daemon, &plan).await
+            }
+            Part::Images => {
+                let plan = images::Plan {
+                    tools: tools.clone(),
+                    samples: amounts.transfers,
+                    deadline: Deadline::after(amounts.images),
+                };
+                images::measure(daemon, &plan)
+            }
+            Part::Start | Part::Network => continue,
+        };
+        all.extend(series);
+        for failure in failures {
+            report.note(format!("{name}: {failure}"));
         }
-        if let Some(plan) = &self.containers {
-            let (series, failed) = containers::measure(daemon, plan).await;
-            all.extend(series);
-            failures.extend(failed);
-        }
-        if let Some(plan) = &self.images {
-            let (series, failed) = images::measure(daemon, plan);
-            all.extend(series);
-            failures.extend(failed);
-        }
-        for what in failures {
-            report.note(format!("{name}: {what}"));
-        }
-        all
     }
-}
-
-fn users_plan(amounts: &Amounts, tools: &Tools) -> Result<containers::Plan> {
-    Ok(containers::Plan {
-        docker: tools.find("docker")?,
-        compose: tools.find("docker-compose").ok(),
-        samples: amounts.runs,
-        burst: amounts.together,
-        idle: amounts.idle,
-        deadline: Deadline::after(amounts.containers),
-    })
-}
-
-fn images_plan(amounts: &Amounts, tools: &Tools) -> images::Plan {
-    images::Plan {
-        tools: tools.clone(),
-        samples: amounts.transfers,
-        deadline: Deadline::after(amounts.images),
-    }
-}
-
-fn plan(amounts: &Amounts, time: Duration) -> swarm::Plan {
-    swarm::Plan {
-        sizes: amounts.sizes.to_vec(),
-        kills: amounts.kills,
-        deadline: Deadline::after(time),
-    }
+    Ok(all)
 }
 
 async fn start(

@@ -106,9 +106,30 @@ pub(crate) fn ratio(unit: Unit, ours: Summary, peer: Summary) -> f64 {
     }
 }
 
+/// Adds the samples of `more` to the series of the same case in `all`.
+pub(crate) fn merge(all: &mut Vec<Series>, more: Vec<Series>) {
+    for series in more {
+        match all.iter_mut().find(|known| known.case == series.case) {
+            Some(known) => known.samples.extend(series.samples),
+            None => all.push(series),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn samples_are_merged_by_case() {
+        let series = |case: &str, samples: &[f64]| Series {
+            samples: samples.to_vec(),
+            ..Series::new(case, Unit::Millis)
+        };
+        let mut all = vec![series("a", &[1.0])];
+        merge(&mut all, vec![series("b", &[2.0]), series("a", &[3.0])]);
+        assert_eq!(all, [series("a", &[1.0, 3.0]), series("b", &[2.0])]);
+    }
 
     fn summary(samples: &[f64]) -> Summary {
         let mut series = Series::new("x", Unit::Millis);

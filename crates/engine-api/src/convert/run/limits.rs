@@ -54,15 +54,18 @@ pub(crate) fn limits(host: &wire::HostConfig) -> Result<(Resources, Resources, H
         let message = "Conflicting options: Nano CPUs and CPU Period or Quota cannot both be set.";
         return invalid("NanoCpus", message);
     }
-    let processors = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let most = i64::try_from(processors)
-        .unwrap_or(i64::MAX)
-        .saturating_mul(1_000_000_000);
-    if host.nano_cpus < 0 || host.nano_cpus > most {
-        let message = format!(
-            "range of CPUs is from 0.01 to {processors}.00, as there are only {processors} CPUs available"
-        );
-        return invalid("NanoCpus", &message);
+    // Counting the CPUs reads several cgroup files.
+    if host.nano_cpus != 0 {
+        let processors = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+        let most = i64::try_from(processors)
+            .unwrap_or(i64::MAX)
+            .saturating_mul(1_000_000_000);
+        if !(0..=most).contains(&host.nano_cpus) {
+            let message = format!(
+                "range of CPUs is from 0.01 to {processors}.00, as there are only {processors} CPUs available"
+            );
+            return invalid("NanoCpus", &message);
+        }
     }
     if host.cpu_period != 0 && !(1_000..=1_000_000).contains(&host.cpu_period) {
         let message =

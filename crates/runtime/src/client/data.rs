@@ -127,15 +127,21 @@ fn remove_state(state: &Path, log: &Path, aside: &Path, keep: Keep) -> Result<()
     if keep == Keep::default() && std::fs::rename(state, aside).is_ok() {
         return std::fs::remove_dir_all(aside).map_err(failed(aside));
     }
-    // The state is missing, or the trash directory does not exist yet.
-    let _ = std::fs::create_dir_all(aside);
+    if !keep.layer {
+        // This also creates the trash directory if it does not exist yet.
+        let _ = std::fs::create_dir_all(aside);
+    }
     if keep == Keep::default() {
         put_aside(state, &aside.join("state")).map_err(failed(state))?;
     } else {
-        let layer = ["upper", "work"].iter().filter(|_| !keep.layer);
-        for name in layer.chain(&["etc"]).chain(&crate::child::ETC) {
+        for name in ["upper", "work"].iter().filter(|_| !keep.layer) {
             let path = state.join(name);
             put_aside(&path, &aside.join(name)).map_err(failed(&path))?;
+        }
+        // The next start replaces these files, so a crash may leave any of them behind.
+        for name in ["etc"].iter().chain(&crate::child::ETC) {
+            let path = state.join(name);
+            remove(&path).map_err(failed(&path))?;
         }
         if !keep.log {
             for n in 0.. {

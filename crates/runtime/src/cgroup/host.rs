@@ -178,7 +178,8 @@ impl CgroupHost {
         }
     }
 
-    /// Looks up a container's groups again, because an update of its limits may have created more of them.
+    /// Looks up a container's groups again, because an update of its limits may have created more of them. Returns `None` if
+    /// there can be no others.
     pub(crate) fn again(&self, group: &Cgroup) -> Option<Cgroup> {
         // Only v1 groups can be added later, so there is nothing to look up on a host without cgroup v1.
         if self.v1.is_empty() {
@@ -188,7 +189,8 @@ impl CgroupHost {
         let v2 = self.v2.iter().map(|(root, _)| root);
         let mut roots = v2.chain(self.v1.values());
         let relative_path = roots.find_map(|root| path.strip_prefix(root).ok())?;
-        Some(self.of(&format!("/{}", relative_path.to_str()?)).existing())
+        let all = self.of(&format!("/{}", relative_path.to_str()?));
+        (all.v1.len() > group.v1.len()).then(|| all.existing())
     }
 
     pub(crate) fn v2_has(&self, controller: &str) -> bool {

@@ -8,22 +8,26 @@
 
 mod adopt;
 mod attached;
+mod broadcast;
 mod container;
 mod create;
 mod directories;
 pub(crate) mod dropped;
 mod exec;
+mod exec_events;
 mod journal;
 mod log;
 mod output;
 mod pool;
 pub(crate) mod protect;
+mod refill;
 mod relay;
 pub(crate) mod replay;
 mod requests;
 mod sandbox;
 mod server;
 mod session;
+mod session_events;
 mod spawn;
 mod startup;
 mod streams;

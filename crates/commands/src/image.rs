@@ -222,7 +222,11 @@ pub(crate) async fn pull_to(
 }
 
 pub(crate) async fn open(path: &Path) -> Result<tokio::fs::File> {
-    let file = tokio::fs::File::open(path).await;
+    let file = if path.is_dir() {
+        Err(std::io::ErrorKind::IsADirectory.into())
+    } else {
+        tokio::fs::File::open(path).await
+    };
     file.map_err(CliError::file(format!("open {}", path.display())))
 }
 
@@ -293,16 +297,15 @@ pub(crate) async fn write_archive(mut archive: ByteStream, to: Option<&Path>) ->
         }
         return Ok(());
     };
+    // The rename below would replace a device or a named pipe.
+    if path.exists() && !path.is_file() {
+        return write_file(archive, path, path).await.map(drop);
+    }
     // An existing file is only replaced by a complete archive.
     let mut partial = path.as_os_str().to_owned();
     partial.push(".partial");
     let result = async {
-        let mut file = tokio::fs::File::create(&partial)
-            .await
-            .map_err(CliError::path(path))?;
-        while let Some(chunk) = archive.try_next().await? {
-            file.write_all(&chunk).await.map_err(CliError::path(path))?;
-        }
+        let file = write_file(archive, Path::new(&partial), path).await?;
         file.sync_all().await.map_err(CliError::path(path))?;
         tokio::fs::rename(&partial, path)
             .await
@@ -314,6 +317,19 @@ pub(crate) async fn write_archive(mut archive: ByteStream, to: Option<&Path>) ->
         let _ = tokio::fs::remove_file(&partial).await;
     }
     result
+}
+
+/// Writes an archive to `to`. Errors name the path `shown`.
+async fn write_file(mut archive: ByteStream, to: &Path, shown: &Path) -> Result<tokio::fs::File> {
+    let file = tokio::fs::File::create(to).await;
+    let mut file = file.map_err(CliError::path(shown))?;
+    while let Some(chunk) = archive.try_next().await? {
+        let written = file.write_all(&chunk).await;
+        written.map_err(CliError::path(shown))?;
+    }
+    // Tokio reports the error of the last write only here.
+    file.flush().await.map_err(CliError::path(shown))?;
+    Ok(file)
 }
 
 /// Formats a line for each deleted and each untagged item, with the given prefixes.

@@ -3,6 +3,7 @@
 use std::{
     fs,
     io::Read,
+    os::unix::fs::symlink,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
 };
@@ -101,6 +102,13 @@ fn a_compressed_archive_is_imported_on_another_node() {
     fs::write(file(manager, "data", "rows"), "order").unwrap();
     let (plain, cut) = (manager.path("data.tar"), manager.path("cut.tar.gz"));
     shoal(manager, &format!("volume export --output {plain} data"));
+
+    // A device is not replaced, and the failure of the only write is reported.
+    let full = manager.path("full");
+    symlink("/dev/full", &full).unwrap();
+    let export = try_shoal(manager, &format!("volume export --output {full} data"));
+    refused(&export, "no space left on device");
+
     assert!(Command::new("gzip").arg(&plain).status().unwrap().success());
     let whole = format!("{plain}.gz");
     let import = |path: &str| {
@@ -108,6 +116,7 @@ fn a_compressed_archive_is_imported_on_another_node() {
         try_shoal(manager, &line)
     };
 
+    refused(&import(&manager.data_root()), "is a directory");
     // Only the checksum and the length are missing.
     let bytes = fs::read(&whole).unwrap();
     fs::write(&cut, &bytes[..bytes.len() - 8]).unwrap();

@@ -94,6 +94,7 @@ struct Amounts {
     start: Duration,
     sizes: &'static [(usize, usize)],
     kills: usize,
+    poll: Duration,
     rounds: usize,
     burst: usize,
     bursts: usize,
@@ -111,6 +112,7 @@ const FULL: Amounts = Amounts {
     start: Duration::from_secs(100),
     sizes: &[(1, 5), (10, 3), (100, 3)],
     kills: 10,
+    poll: Duration::from_millis(20),
     rounds: 60,
     burst: 40,
     bursts: 3,
@@ -128,6 +130,7 @@ const QUICK: Amounts = Amounts {
     start: Duration::from_secs(20),
     sizes: &[(1, 3), (10, 2)],
     kills: 3,
+    poll: Duration::from_millis(20),
     rounds: 40,
     burst: 24,
     bursts: 1,
@@ -137,6 +140,16 @@ const QUICK: Amounts = Amounts {
     idle: 20,
     images: Duration::from_mins(1),
     transfers: 3,
+};
+
+/// A quick comparison of two builds, which has to resolve differences of a few milliseconds.
+const QUICK_BASELINE: Amounts = Amounts {
+    shoal: Duration::from_mins(2),
+    sizes: &[(1, 20), (10, 6)],
+    kills: 8,
+    poll: Duration::from_millis(2),
+    runs: 40,
+    ..QUICK
 };
 
 fn main() -> Result<ExitCode> {
@@ -192,7 +205,11 @@ impl Options {
     }
 
     fn amounts(&self) -> &'static Amounts {
-        if self.quick { &QUICK } else { &FULL }
+        match (self.quick, &self.baseline) {
+            (false, _) => &FULL,
+            (true, None) => &QUICK,
+            (true, Some(_)) => &QUICK_BASELINE,
+        }
     }
 
     fn tools(&self) -> Tools {
@@ -371,6 +388,7 @@ async fn measure(
                 let plan = swarm::Plan {
                     sizes: amounts.sizes.to_vec(),
                     kills: amounts.kills,
+                    poll: amounts.poll,
                     deadline: Deadline::after(swarm_time),
                 };
                 swarm::measure(daemon, &plan).await
@@ -379,8 +397,7 @@ async fn measure(
                 let plan = containers::Plan {
                     docker: tools.find("docker")?,
                     compose: tools.find("docker-compose").ok(),
-                    // Only dockerd is too slow for all samples in a quick run.
-                    samples: daemon.program().map_or(amounts.runs, |_| FULL.runs),
+                    samples: amounts.runs,
                     burst: amounts.together,
                     idle: amounts.idle,
                     deadline: Deadline::after(amounts.containers),

@@ -18,9 +18,6 @@ pub(super) const NETWORK: &str = "shoal-bench";
 /// How long an operation may run past the sampling deadline before it counts as failed.
 const GRACE: Duration = Duration::from_secs(30);
 
-/// The polling interval, which is also the resolution of every polled measurement.
-const POLL: Duration = Duration::from_millis(20);
-
 /// How long an idle daemon is observed. One kernel tick of 10 ms then equals 0.05% of a CPU.
 const REST: Duration = Duration::from_secs(20);
 
@@ -30,7 +27,16 @@ pub(crate) struct Plan {
     /// The replica counts, each with its number of samples.
     pub(crate) sizes: Vec<(usize, usize)>,
     pub(crate) kills: usize,
+    /// The polling interval, which is also the resolution of every polled measurement.
+    pub(crate) poll: Duration,
     pub(crate) deadline: Deadline,
+}
+
+/// How often the daemon is polled, and the time at which an operation fails.
+#[derive(Clone, Copy)]
+struct Polling {
+    interval: Duration,
+    limit: Deadline,
 }
 
 /// Runs every case of `plan` and returns the results and the errors. A failed case keeps the samples taken so far.
@@ -56,15 +62,18 @@ pub(crate) async fn measure(daemon: &mut Daemon, plan: &Plan) -> (Vec<Series>, V
 
     // Divide the remaining time among the most expensive cases, which start many tasks.
     let starts = plan.deadline.share(0.7);
-    let limit = plan.deadline.plus(GRACE);
+    let polling = Polling {
+        interval: plan.poll,
+        limit: plan.deadline.plus(GRACE),
+    };
     for (replicas, samples) in &plan.sizes {
-        let (result, measured) = up_and_down(daemon, *replicas, *samples, starts, limit).await;
+        let (result, measured) = up_and_down(daemon, *replicas, *samples, starts, polling).await;
         keep(format!("{replicas} replicas"), result);
         series.extend(measured);
     }
 
     let mut kills = Series::new("kill -9 of a task → replacement running", Unit::Millis);
-    let result = killed_tasks(daemon, plan.kills, plan.deadline, limit, &mut kills).await;
+    let result = killed_tasks(daemon, plan.kills, plan.deadline, polling, &mut kills).await;
     keep(kills.case.clone(), result);
     series.push(kills);
     (series, failed)
@@ -76,7 +85,7 @@ async fn up_and_down(
     replicas: usize,
     samples: usize,
     deadline: Deadline,
-    limit: Deadline,
+    polling: Polling,
 ) -> (Result<()>, Vec<Series>) {
     let mut up = Series::new(
         format!("service create → all running, N = {replicas}"),
@@ -95,7 +104,7 @@ async fn up_and_down(
             let started = Instant::now();
             create(daemon, &service(&name, &daemon.image, replicas)).await?;
             let done = |tasks: &[Value]| tasks.len() >= replicas;
-            let running = wait_running(&mut daemon.engine, &name, limit, done).await?;
+            let running = wait_running(&mut daemon.engine, &name, polling, done).await?;
             up.samples.push(millis(started.elapsed()));
             // Verify that every task reported as running has a process.
             let pids = running.iter().map(pid).collect::<Result<Vec<_>>>()?;
@@ -107,7 +116,7 @@ async fn up_and_down(
                 }
             }
             let started = Instant::now();
-            remove(&mut daemon.engine, &name, limit).await?;
+            remove(&mut daemon.engine, &name, polling).await?;
             down.samples.push(millis(started.elapsed()));
             taken += 1;
         }
@@ -117,7 +126,7 @@ async fn up_and_down(
     if result.is_err() {
         // Try to leave the daemon idle for the next case.
         let name = format!("up-{replicas}-{taken}");
-        drop(remove(&mut daemon.engine, &name, limit).await);
+        drop(remove(&mut daemon.engine, &name, polling).await);
     }
     let mut series = vec![up, down];
     series.extend(
@@ -133,7 +142,7 @@ async fn killed_tasks(
     daemon: &mut Daemon,
     samples: usize,
     deadline: Deadline,
-    limit: Deadline,
+    polling: Polling,
     series: &mut Series,
 ) -> Result<()> {
     let name = "kill";
@@ -141,7 +150,7 @@ async fn killed_tasks(
     let result = async {
         let tasks = |tasks: &[Value]| tasks.len() >= 3;
         while deadline.allows(series.samples.len(), samples) {
-            let running = wait_running(&mut daemon.engine, name, limit, tasks).await?;
+            let running = wait_running(&mut daemon.engine, name, polling, tasks).await?;
             // Let the daemon become idle, so that leftover work from the last replacement is not measured.
             tokio::time::sleep(Duration::from_secs(1)).await;
             let victim = running.first().context("no task is running")?;
@@ -149,7 +158,7 @@ async fn killed_tasks(
             let (id, slot) = (text(&victim["ID"]).to_owned(), victim["Slot"].clone());
             let started = Instant::now();
             daemon.sandbox.kill(pid)?;
-            wait_running(&mut daemon.engine, name, limit, |tasks| {
+            wait_running(&mut daemon.engine, name, polling, |tasks| {
                 tasks
                     .iter()
                     .any(|task| task["Slot"] == slot && text(&task["ID"]) != id)
@@ -160,7 +169,7 @@ async fn killed_tasks(
         Ok(())
     }
     .await;
-    let removed = remove(&mut daemon.engine, name, limit).await;
+    let removed = remove(&mut daemon.engine, name, polling).await;
     result.and(removed)
 }
 
@@ -228,7 +237,7 @@ async fn create(daemon: &mut Daemon, spec: &Value) -> Result<()> {
 async fn wait_running(
     engine: &mut Engine,
     service: &str,
-    limit: Deadline,
+    polling: Polling,
     done: impl Fn(&[Value]) -> bool,
 ) -> Result<Vec<Value>> {
     let query = filters(&[("service", service), ("desired-state", "running")]);
@@ -240,7 +249,7 @@ async fn wait_running(
         if done(&running) {
             return Ok(running);
         }
-        if limit.passed() {
+        if polling.limit.passed() {
             let other = others.first().map_or(&Value::Null, |task| &task["Status"]);
             bail!(
                 "time is over: {} tasks of {service} run, {} do not: {other}",
@@ -248,12 +257,12 @@ async fn wait_running(
                 others.len()
             );
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(polling.interval).await;
     }
 }
 
 /// Removes a service and polls until none of its containers is listed.
-async fn remove(engine: &mut Engine, service: &str, limit: Deadline) -> Result<()> {
+async fn remove(engine: &mut Engine, service: &str, polling: Polling) -> Result<()> {
     engine.delete(&format!("/services/{service}")).await?;
     let label = format!("com.docker.swarm.service.name={service}");
     let query = filters(&[("label", &label)]);
@@ -265,10 +274,10 @@ async fn remove(engine: &mut Engine, service: &str, limit: Deadline) -> Result<(
         if left == 0 {
             return Ok(());
         }
-        if limit.passed() {
+        if polling.limit.passed() {
             bail!("timed out: {left} containers of {service} are left");
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(polling.interval).await;
     }
 }
 

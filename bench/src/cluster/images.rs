@@ -68,6 +68,9 @@ async fn sample(
             let seed = trial as u64 * u64::from(LAYERS) + u64::from(layer);
             fill(&context.join(format!("layer{layer}")), seed)?;
         }
+        // Shoal does not cache context files that are less than two seconds old, so the second build would send them again.
+        nix::unistd::sync();
+        machines.settled().await?;
         let mut ids = Vec::new();
         for (version, [build, deploy, traffic]) in series.iter_mut().enumerate() {
             let service = format!("image-{trial}-{version}");

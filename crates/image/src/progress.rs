@@ -89,7 +89,7 @@ impl ProgressSink {
         }
     }
 
-    fn send(&self, progress: Progress) {
+    pub fn send(&self, progress: Progress) {
         if let Some(sink) = &self.0 {
             sink(progress);
         }

@@ -4,7 +4,7 @@ use std::{io, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use shoal_engine::image::{
-    Image, ImageStore, ProgressSink, PullError, RegistryAuth,
+    Image, ImageStore, Progress, ProgressSink, PullError, RegistryAuth,
     peer::{self, Peer, PeerStream},
 };
 use shoal_transport::{
@@ -16,11 +16,16 @@ use shoal_types::{
     text::error_chain,
     wire::{ImageAnswer, ImageFetch, ImageRequest, ImageSource, Purpose},
 };
-use tokio::{sync::watch, time::timeout};
+use tokio::{
+    sync::{broadcast, watch},
+    time::timeout,
+};
 
 /// The time to wait for a session, and for the leader's list of sources.
 const SOURCES_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_ANSWER_BYTES: usize = 64 << 10;
+/// A fetch that falls behind by more progress lines skips the oldest.
+const PROGRESS_BACKLOG: usize = 64;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FetchError {
@@ -66,6 +71,8 @@ impl FetchError {
 #[derive(Clone)]
 pub(crate) struct ClusterImages {
     store: ImageStore,
+    /// The progress of all fetches, by reference. Only one fetch transfers each layer, but every task must report it.
+    progress: broadcast::Sender<(String, Progress)>,
     /// Set while the agent has a session with a leader that serves images.
     pub(crate) dialer: watch::Sender<Option<Dialer>>,
 }
@@ -73,7 +80,11 @@ pub(crate) struct ClusterImages {
 impl ClusterImages {
     pub(crate) fn new(store: ImageStore) -> Self {
         let dialer = watch::Sender::new(None);
-        Self { store, dialer }
+        Self {
+            store,
+            progress: broadcast::Sender::new(PROGRESS_BACKLOG),
+            dialer,
+        }
     }
 
     /// Returns whether a manager can be asked to pull this image from its registry.
@@ -94,7 +105,22 @@ impl ClusterImages {
             return Err(FetchError::NoSource);
         }
         let peers = sources.iter().map(|source| source as &dyn Peer).collect();
-        Ok(self.store.fetch(reference, peers, progress).await?)
+        let (sender, name) = (self.progress.clone(), reference.to_owned());
+        let mut lines = sender.subscribe();
+        let shared = ProgressSink::new(move |line| drop(sender.send((name.clone(), line))));
+        let mut fetch = self.store.fetch(reference, peers, shared);
+        loop {
+            // Cancel-safe: the fetch is polled again.
+            let received = tokio::select! {
+                fetched = &mut fetch => return Ok(fetched?),
+                received = lines.recv() => received,
+            };
+            if let Ok((name, line)) = received
+                && name == reference
+            {
+                progress.send(line);
+            }
+        }
     }
 
     /// Stores an image ahead of its task, from the sources that the task would use.

@@ -1,6 +1,6 @@
 //! Images travel between nodes over the cluster port.
 
-use std::{fs, path::Path};
+use std::{fs, io::Read as _, path::Path};
 
 use cluster_tests::{
     Cluster, GuardedRegistry, Host, REGISTRY, Registry,
@@ -67,6 +67,43 @@ fn a_corrupt_layer_is_fetched_from_a_worker_and_repaired() {
     let archive = manager.path("repaired.tar");
     manager.shoal(&["save", "--output", &archive, "busybox:1"]);
     Host::local().shoal(&["load", "--input", &archive]);
+}
+
+#[test]
+fn a_task_reports_the_progress_of_a_copy_that_has_already_started() {
+    let cluster = Cluster::formed(1, 1);
+    let (manager, worker) = (cluster.host(0), cluster.host(1));
+    let context = manager.path("context");
+    fs::create_dir(&context).unwrap();
+    let mut noise = vec![0; 16 << 20];
+    let mut random = fs::File::open("/dev/urandom").unwrap();
+    random.read_exact(&mut noise).unwrap();
+    fs::write(format!("{context}/file"), noise).unwrap();
+    fs::write(format!("{context}/Dockerfile"), "FROM scratch\nCOPY file /").unwrap();
+    shoal(manager, &format!("build --tag app:1 {context}"));
+    let limit = "qdisc add dev eth0 root tbf rate 8mbit burst 64k latency 50ms";
+    let limited = manager.in_network("tc").args(limit.split(' ')).status();
+    assert!(limited.unwrap().success());
+
+    create(
+        manager,
+        "--replicas 0 --constraint node.role==worker",
+        "app:1",
+    );
+    let partial = Path::new(&worker.data_root()).join("image/tmp");
+    let count = || fs::read_dir(&partial).unwrap().count();
+    wait_for("the copy to start", count, |count| *count > 0);
+    shoal(manager, "service scale --detach app=1");
+    let message = || {
+        let task = manager.tasks("app").pop();
+        task.map(|task| task["Status"]["Message"].to_string())
+    };
+    wait_for("the task's progress", message, |message| {
+        message
+            .as_ref()
+            .is_some_and(|text| text.contains(" MB of "))
+    });
+    shoal(manager, "service rm app");
 }
 
 #[test]

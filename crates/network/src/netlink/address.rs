@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use super::{
     Batch, KernelError, Socket,
     ip::{family, octets, parse, width},
-    message::{NLM_F_ACK, NLM_F_CREATE, NLM_F_REPLACE},
+    message::{NLM_F_CREATE, NLM_F_REPLACE},
 };
 
 const RTM_NEWADDR: u16 = 20;
@@ -31,7 +31,7 @@ impl Batch {
 
     fn address(&mut self, index: u32, addr: IpAddr, peer: IpAddr, prefix: u8) {
         let label = format!("address {addr}/{prefix}");
-        let flags = NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE;
+        let flags = NLM_F_CREATE | NLM_F_REPLACE;
         let no_detection = if addr.is_ipv6() { IFA_F_NODAD } else { 0 };
         self.message(label, RTM_NEWADDR, flags, &address(addr, index, prefix))
             .attr(2, &octets(addr))
@@ -41,7 +41,7 @@ impl Batch {
 
     pub(crate) fn delete_address(&mut self, index: u32, addr: IpAddr, prefix: u8) {
         let label = format!("delete address {addr}/{prefix}");
-        self.message(label, RTM_DELADDR, NLM_F_ACK, &address(addr, index, prefix))
+        self.message(label, RTM_DELADDR, 0, &address(addr, index, prefix))
             .attr(2, &octets(addr));
     }
 }

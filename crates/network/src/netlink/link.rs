@@ -10,7 +10,7 @@ use nix::errno::Errno;
 use super::{
     Attrs, Batch, KernelError, Received, Socket,
     ip::{AF_INET, AF_INET6, octets, parse},
-    message::{NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL},
+    message::{NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL},
 };
 
 const RTM_NEWLINK: u16 = 16;
@@ -81,7 +81,7 @@ impl Batch {
         peer: BorrowedFd<'_>,
         mtu: u32,
     ) {
-        let flags = NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL;
+        let flags = NLM_F_CREATE | NLM_F_EXCL;
         let label = format!("interface {name}");
         self.message(label, RTM_NEWLINK, flags, &link(0, IFF_UP, IFF_UP))
             .attr_str(3, name)
@@ -104,7 +104,7 @@ impl Batch {
     pub(crate) fn link_up(&mut self, index: u32, up: bool) {
         let flags = if up { IFF_UP } else { 0 };
         let label = format!("interface {index}");
-        self.message(label, RTM_NEWLINK, NLM_F_ACK, &link(index, flags, IFF_UP));
+        self.message(label, RTM_NEWLINK, 0, &link(index, flags, IFF_UP));
     }
 
     pub(crate) fn rename(&mut self, index: u32, name: &str) {
@@ -121,7 +121,7 @@ impl Batch {
         namespace: BorrowedFd<'_>,
         mtu: u32,
     ) {
-        let flags = NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL;
+        let flags = NLM_F_CREATE | NLM_F_EXCL;
         let label = format!("interface {name} with vni {}", vxlan.vni);
         self.message(label, RTM_NEWLINK, flags, &link(0, 0, 0))
             .attr_str(3, name)
@@ -140,7 +140,7 @@ impl Batch {
 
     /// Creates a WireGuard interface in `namespace`, with the socket's namespace as its underlay. It starts down.
     pub(crate) fn add_wireguard(&mut self, name: &str, namespace: BorrowedFd<'_>) {
-        let flags = NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL;
+        let flags = NLM_F_CREATE | NLM_F_EXCL;
         let label = format!("interface {name}");
         self.message(label, RTM_NEWLINK, flags, &link(0, 0, 0))
             .attr_str(3, name)
@@ -196,7 +196,7 @@ impl Batch {
     }
 
     fn change_link(&mut self, label: String, index: u32) -> &mut Self {
-        self.message(label, RTM_NEWLINK, NLM_F_ACK, &link(index, 0, 0))
+        self.message(label, RTM_NEWLINK, 0, &link(index, 0, 0))
     }
 
     fn set_devconf(&mut self, index: u32, name: &str, setting: u16, value: u32) {
@@ -212,7 +212,7 @@ impl Batch {
 
     pub(crate) fn delete_link(&mut self, index: u32) {
         let label = format!("delete interface {index}");
-        self.message(label, RTM_DELLINK, NLM_F_ACK, &link(index, 0, 0));
+        self.message(label, RTM_DELLINK, 0, &link(index, 0, 0));
     }
 }
 

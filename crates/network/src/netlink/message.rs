@@ -12,6 +12,8 @@ const NLA_F_NESTED: u16 = 0x8000;
 const NLA_TYPE_MASK: u16 = 0x3fff;
 
 pub(crate) const NLM_F_REQUEST: u16 = 0x1;
+/// Requests a reply on success too. rtnetlink requests omit it: the kernel handles them during the send, and always reports
+/// their errors.
 pub(crate) const NLM_F_ACK: u16 = 0x4;
 pub(crate) const NLM_F_DUMP: u16 = 0x300;
 pub(crate) const NLM_F_REPLACE: u16 = 0x100;

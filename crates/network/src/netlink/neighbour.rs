@@ -6,7 +6,7 @@ use super::{
     Batch, KernelError, Received, Socket,
     ip::{family, octets, parse},
     link::{Mac, link},
-    message::{NLM_F_ACK, NLM_F_CREATE, NLM_F_REPLACE},
+    message::{NLM_F_CREATE, NLM_F_REPLACE},
 };
 
 const RTM_NEWNEIGH: u16 = 28;
@@ -30,7 +30,7 @@ impl Batch {
     /// Adds a permanent neighbour, so that no ARP request precedes the first packet.
     pub(crate) fn add_neighbour(&mut self, index: u32, addr: impl Into<IpAddr>, mac: Mac) {
         let addr = addr.into();
-        let flags = NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE;
+        let flags = NLM_F_CREATE | NLM_F_REPLACE;
         let fixed = neighbour(family(addr), index, NUD_PERMANENT, 0);
         self.message(format!("neighbour {addr}"), RTM_NEWNEIGH, flags, &fixed)
             .attr(1, &octets(addr))
@@ -40,13 +40,13 @@ impl Batch {
     pub(crate) fn delete_neighbour(&mut self, index: u32, addr: IpAddr) {
         let label = format!("delete neighbour {addr}");
         let fixed = neighbour(family(addr), index, 0, 0);
-        self.message(label, RTM_DELNEIGH, NLM_F_ACK, &fixed)
+        self.message(label, RTM_DELNEIGH, 0, &fixed)
             .attr(1, &octets(addr));
     }
 
     /// Sends a VXLAN interface's frames for `mac` to the node at `to`.
     pub(crate) fn add_forwarding(&mut self, index: u32, mac: Mac, to: IpAddr) {
-        let flags = NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE;
+        let flags = NLM_F_CREATE | NLM_F_REPLACE;
         let fixed = neighbour(AF_BRIDGE, index, NUD_PERMANENT | NUD_NOARP, NTF_SELF);
         let label = format!("forwarding entry for {to}");
         self.message(label, RTM_NEWNEIGH, flags, &fixed)
@@ -58,8 +58,7 @@ impl Batch {
     pub(crate) fn delete_forwarding(&mut self, index: u32, mac: Mac) {
         let label = format!("delete forwarding entry {mac:02x?}");
         let fixed = neighbour(AF_BRIDGE, index, 0, NTF_SELF);
-        self.message(label, RTM_DELNEIGH, NLM_F_ACK, &fixed)
-            .attr(2, &mac);
+        self.message(label, RTM_DELNEIGH, 0, &fixed).attr(2, &mac);
     }
 }
 

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use super::{
     Batch, KernelError, Net, Received, Socket,
     ip::{family, octets, parse, parse_or_zero},
-    message::{NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE},
+    message::{NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE},
 };
 
 const RTM_NEWROUTE: u16 = 24;
@@ -119,21 +119,21 @@ impl Route {
 
 impl Batch {
     pub(crate) fn add_route(&mut self, wanted: Route) {
-        let flags = NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE;
+        let flags = NLM_F_CREATE | NLM_F_REPLACE;
         let label = format!("route to {}", wanted.to);
         self.route(label, RTM_NEWROUTE, flags, wanted);
     }
 
     /// Adds a route, and fails with EEXIST if the destination already has one.
     pub(crate) fn add_first_route(&mut self, wanted: Route) {
-        let flags = NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL;
+        let flags = NLM_F_CREATE | NLM_F_EXCL;
         let label = format!("route to {}", wanted.to);
         self.route(label, RTM_NEWROUTE, flags, wanted);
     }
 
     pub(crate) fn delete_route(&mut self, unwanted: Route) {
         let label = format!("delete route to {}", unwanted.to);
-        self.route(label, RTM_DELROUTE, NLM_F_ACK, unwanted);
+        self.route(label, RTM_DELROUTE, 0, unwanted);
     }
 
     fn route(&mut self, label: String, kind: u16, flags: u16, route: Route) {

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use super::{
     Batch, KernelError, Received, Socket,
     ip::{AF_INET, AF_INET6, family, octets, width},
-    message::{NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL},
+    message::{NLM_F_CREATE, NLM_F_EXCL},
     route::RTPROT_SHOAL,
 };
 
@@ -27,12 +27,12 @@ pub(crate) struct Rule {
 
 impl Batch {
     pub(crate) fn add_rule(&mut self, rule: &Rule) {
-        let flags = NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL;
+        let flags = NLM_F_CREATE | NLM_F_EXCL;
         self.rule(format!("rule {rule:?}"), RTM_NEWRULE, flags, rule);
     }
 
     pub(crate) fn delete_rule(&mut self, rule: &Rule) {
-        self.rule(format!("delete {rule:?}"), RTM_DELRULE, NLM_F_ACK, rule);
+        self.rule(format!("delete {rule:?}"), RTM_DELRULE, 0, rule);
     }
 
     fn rule(&mut self, label: String, kind: u16, flags: u16, rule: &Rule) {
@@ -54,12 +54,12 @@ impl Batch {
 
     /// Adds a rule that sends packets from `addr` to `table`.
     pub(crate) fn add_source_rule(&mut self, addr: IpAddr, table: u32) {
-        let flags = NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL;
+        let flags = NLM_F_CREATE | NLM_F_EXCL;
         self.source_rule(RTM_NEWRULE, flags, addr, table);
     }
 
     pub(crate) fn delete_source_rule(&mut self, addr: IpAddr, table: u32) {
-        self.source_rule(RTM_DELRULE, NLM_F_ACK, addr, table);
+        self.source_rule(RTM_DELRULE, 0, addr, table);
     }
 
     fn source_rule(&mut self, kind: u16, flags: u16, addr: IpAddr, table: u32) {

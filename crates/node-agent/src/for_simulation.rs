@@ -4,7 +4,7 @@
 pub use crate::{
     network::{Nodes, desired, gone},
     pass::{Effect, Progress, View, WorkerView, pass},
-    restart::with_own_statuses,
+    restart::{needs_manager, with_own_statuses},
     session::{Outbox, succeed},
     task::machine::{Action, Container, Transition, decide},
 };

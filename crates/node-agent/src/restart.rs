@@ -5,7 +5,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use shoal_types::{TaskId, TaskState, TaskStatus, spec::RestartCondition, wire::Assignments};
+use shoal_types::{
+    TaskId, TaskState, TaskStatus, object::Task, spec::RestartCondition, wire::Assignments,
+};
 use tokio::{sync::watch, time};
 
 /// How long a rebooted node waits for a manager. A switch port may block for 30 s during spanning tree setup, and the
@@ -49,6 +51,11 @@ pub(crate) fn alone(saved: &Assignments) -> Assignments {
     set
 }
 
+/// Returns whether only a manager may start the task, because saved assignments cannot show that it has ended or was replaced.
+pub fn needs_manager(task: &Task) -> bool {
+    task.is_single_writer() || task.extensions.run != 0
+}
+
 /// Returns the set with the local status of each task, where that is newer than the manager's.
 pub fn with_own_statuses(
     set: &Assignments,
@@ -65,7 +72,7 @@ pub fn with_own_statuses(
 
 #[cfg(test)]
 mod tests {
-    use shoal_types::{Desired, Generation, object::Task};
+    use shoal_types::{Desired, Generation};
 
     use super::*;
     use crate::task::tests;
@@ -82,6 +89,16 @@ mod tests {
             tasks: vec![Arc::new(task)],
             ..Assignments::default()
         }
+    }
+
+    #[test]
+    fn single_writers_and_scheduled_runs_need_a_manager() {
+        let (mut writer, mut scheduled) = (tests::task(), tests::task());
+        let labels = &mut writer.service_labels;
+        labels.insert("shoal.writers".to_owned(), "one".to_owned());
+        scheduled.extensions.run = 1;
+        let needs = [&tests::task(), &writer, &scheduled].map(needs_manager);
+        assert_eq!(needs, [false, true, true]);
     }
 
     #[tokio::test(start_paused = true)]

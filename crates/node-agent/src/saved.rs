@@ -1,7 +1,7 @@
 //! Saves the last assignment set and per-task state, so that a node that restarts without a manager keeps its tasks and
 //! networks. Secrets are never written; running tasks keep the files they have.
 //!
-//! Nothing is flushed, because saved state is not trusted after a reboot anyway (see `restart`).
+//! Only the end of a scheduled run is flushed, because other saved state is not trusted after a reboot (see `restart`).
 
 use std::{
     fs,
@@ -116,6 +116,16 @@ impl Saved {
 
     pub(crate) fn store_end(&self, task: &TaskId, status: &TaskStatus) -> Result<(), SaveError> {
         write_below(&self.ended, task, &codec::encode(status)?)
+    }
+
+    /// Makes the result of [`Self::store_end`] survive a power failure. Blocks.
+    pub(crate) fn flush_end(&self, task: &TaskId) -> Result<(), SaveError> {
+        // The file and its directory may both be new.
+        let file = self.ended.join(task.as_str());
+        file.ancestors().take(3).try_for_each(|path| {
+            let flushed = fs::File::open(path).and_then(|opened| opened.sync_all());
+            flushed.map_err(|source| SaveError::Write(path.to_owned(), source))
+        })
     }
 
     pub(crate) fn ports_of(&self, task: &TaskId) -> Vec<PortConfig> {
@@ -247,7 +257,9 @@ mod tests {
         };
         for task in &tasks {
             assert_eq!(saved.end_of(task), None);
+            assert!(saved.flush_end(task).is_err());
             saved.store_end(task, &failed).unwrap();
+            saved.flush_end(task).unwrap();
             saved.store_healthy(task).unwrap();
             assert_eq!(saved.end_of(task), Some(failed.clone()));
         }

@@ -60,17 +60,13 @@ pub(crate) async fn watch(engine: Engine, report: impl Fn(BTreeMap<String, Volum
 /// time. Returns the names of the created volumes.
 ///
 /// `is_confirmed` means that a manager has sent the task since the agent started. After a power failure, the saved assignments may
-/// be outdated, so they alone cannot start a single writer, or a task on a copy that was sent to another node.
+/// be outdated, so they alone cannot start a task on a copy that was sent to another node.
 pub(crate) async fn claim(
     volumes: &Arc<Volumes>,
     task: &Task,
     blueprint: &Blueprint,
     is_confirmed: bool,
 ) -> Result<Vec<String>, StepError> {
-    if !is_confirmed && task.is_single_writer() {
-        let reason = "waiting for a manager to confirm that no other task has replaced this writer";
-        return Err(StepError::Transient(reason.to_owned()));
-    }
     let mut created = Vec::new();
     for claim in task.extensions.volumes.clone() {
         if !is_confirmed && volumes.is_untouched(&claim.name) {
@@ -117,19 +113,6 @@ mod tests {
         assert_eq!(start(false).await.unwrap(), ["data"]);
         assert_eq!(list(&volumes).unwrap()["data"].epoch, 5);
         volumes.mark_untouched("data").unwrap();
-        assert!(matches!(start(false).await, Err(StepError::Transient(_))));
-        assert!(start(true).await.unwrap().is_empty());
-    }
-
-    #[tokio::test]
-    async fn saved_assignments_do_not_start_a_single_writer() {
-        let directory = tempfile::tempdir().unwrap();
-        let volumes = Arc::new(Volumes::open(directory.path().to_owned()).unwrap());
-        let mut task = task();
-        task.service_labels
-            .insert("shoal.writers".to_owned(), "one".to_owned());
-        let blueprint = blueprint(&task, None, &node()).unwrap();
-        let start = |is_confirmed| claim(&volumes, &task, &blueprint, is_confirmed);
         assert!(matches!(start(false).await, Err(StepError::Transient(_))));
         assert!(start(true).await.unwrap().is_empty());
     }

@@ -59,6 +59,12 @@ fn what_was_found_once_stays_found() {
 }
 
 #[test]
+fn a_finished_run_does_not_start_again_after_a_power_failure() {
+    give_way();
+    run(1399, Options::default()).expect("the invariants hold");
+}
+
+#[test]
 fn a_seed_replays_exactly() {
     give_way();
     for seed in 0..8 {

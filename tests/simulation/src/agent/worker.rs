@@ -331,10 +331,13 @@ impl World {
             err,
             ..TaskStatus::default()
         };
-        let status = worker.status.clone();
+        let (status, is_scheduled) = (worker.status.clone(), worker.task.extensions.run != 0);
         let agent = self.agent(host);
         if state.is_terminal() {
             agent.saved.ended.insert(id, status.clone());
+            if is_scheduled {
+                agent.flushed.1.ended.insert(id, status.clone());
+            }
         }
         agent.outbox.put(id, status);
         if state < before {

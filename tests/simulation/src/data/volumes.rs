@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use shoal_manager::for_simulation::{Transfer, TransferredVolume, transfers};
+use shoal_node_agent::for_simulation::needs_manager;
 use shoal_raft_store::State;
 use shoal_types::{
     NodeId,
@@ -91,12 +92,12 @@ impl World {
         })
     }
 
-    /// Returns whether only a manager can let the task start: it is a single writer, or a volume may have moved away.
+    /// Returns whether only a manager can let the task start, for example because a volume may have moved away.
     pub(crate) fn needs_confirmation(&self, host: usize, task: &Task) -> bool {
         let volumes = &self.hosts[host].disk.volumes;
         let mut claims = task.extensions.volumes.iter();
         let is_sent = |name: &str| volumes.get(name).is_some_and(|copy| copy.is_untouched);
-        task.is_single_writer() || claims.any(|claim| is_sent(&claim.name))
+        needs_manager(task) || claims.any(|claim| is_sent(&claim.name))
     }
 
     /// Checks that a starting task has all earlier writes and is the only writer, unless its policy may give up data.

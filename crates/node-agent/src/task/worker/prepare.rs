@@ -87,6 +87,10 @@ impl Worker {
             blueprint::blueprint(task, Some(image), &node).map_err(StepError::permanent)?;
         let wants = |other: &Arc<Task>| other.id == task.id && other.desired.wants_run();
         let is_confirmed = from_manager && set.tasks.iter().any(wants);
+        if !is_confirmed && crate::restart::needs_manager(task) {
+            let reason = "waiting for a manager to confirm that the task should still run";
+            return Err(StepError::Transient(reason.to_owned()));
+        }
         let volumes = self.context.engine.volumes();
         for volume in crate::volumes::claim(volumes, task, &blueprint, is_confirmed).await? {
             self.container

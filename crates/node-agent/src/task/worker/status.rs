@@ -2,6 +2,7 @@
 
 use shoal_engine::{clock, container::StepError, runtime::Phase};
 use shoal_types::{ContainerStatus, TaskState, TaskStatus, text::error_chain};
+use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
 use super::Worker;
@@ -13,10 +14,24 @@ impl Worker {
         if transition.unhealthy {
             transition.err += &self.local().check_output();
         }
-        if transition.state.is_terminal() {
+        let has_ended = transition.state.is_terminal();
+        if has_ended {
             self.detach().await;
         }
         self.report(transition, phase);
+        let is_scheduled = self.local().task.extensions.run != 0;
+        if has_ended && is_scheduled {
+            self.flush_end().await;
+        }
+    }
+
+    /// Keeps the task from running again if an outdated assignment set names it after a power failure.
+    async fn flush_end(&self) {
+        let (saved, id) = (self.context.saved.clone(), self.id);
+        if let Ok(Err(error)) = spawn_blocking(move || saved.flush_end(&id)).await {
+            let error = error_chain(&error);
+            warn!(error, "failed to flush the final status of the task");
+        }
     }
 
     /// Like [`Self::enter`], after an action that changed the container.

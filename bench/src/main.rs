@@ -149,6 +149,7 @@ const QUICK_BASELINE: Amounts = Amounts {
     kills: 8,
     poll: Duration::from_millis(2),
     runs: 40,
+    transfers: 5,
     ..QUICK
 };
 
@@ -342,7 +343,10 @@ async fn two_builds(options: &Options, baseline: &Path, report: &mut Report) -> 
     let mut all = [Vec::new(), Vec::new()];
     for part in options.daemon_parts() {
         // In this order, a steady change in the machine's speed affects both sides equally.
-        for side in [0, 1, 1, 0] {
+        let order = [0, 1, 1, 0, 1, 0, 0, 1];
+        // The samples of a build case follow each other within a second, so they need more turns to be independent.
+        let turns = if part == Part::Images { 8 } else { 4 };
+        for side in order.into_iter().take(turns) {
             eprintln!("bench: {part:?}, {}", sides[side].0);
             let series = shoal(options, &[part], sides[side], &image, report).await?;
             stats::merge(&mut all[side], series);

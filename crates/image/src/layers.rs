@@ -146,8 +146,11 @@ impl Inner {
             Some(_) if recorded.is_ok() => directory.forget(),
             // Back at its temporary path, it is deleted with `directory`.
             Some(target) => drop(std::fs::rename(target, directory.path())),
-            // Deletes the damaged blob, which a stored manifest may still refer to.
-            None if is_repair => self.sweep(),
+            None if is_repair && recorded.is_ok() => {
+                tracing::info!(layer = %unpacked.diff_id, "repaired the blob of a layer");
+                // Deletes the damaged blob, which a stored manifest may still refer to.
+                self.sweep();
+            }
             None => {}
         }
         recorded

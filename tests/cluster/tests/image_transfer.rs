@@ -62,7 +62,7 @@ fn a_corrupt_layer_is_fetched_from_a_worker_and_repaired() {
     wait_for(
         "the manager to repair its copy",
         || manager.log(),
-        |log| log.contains("copied a cluster image"),
+        |log| log.contains("repaired the blob of a layer"),
     );
     let archive = manager.path("repaired.tar");
     manager.shoal(&["save", "--output", &archive, "busybox:1"]);

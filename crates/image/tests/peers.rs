@@ -13,7 +13,7 @@ use std::{
 use base64::Engine as _;
 use futures_util::future::BoxFuture;
 use shoal_image::{
-    Digest, Image, ImageStore, ProgressSink,
+    Digest, Image, ImageStore, OpenError, ProgressSink,
     peer::{Access, FetchError, Peer, PeerServer, PeerStream},
 };
 use tokio::io::AsyncReadExt as _;
@@ -234,7 +234,16 @@ async fn a_full_disk_ends_the_fetch_without_trying_other_holders() {
     drop(store);
     let mut full = config(dir.path());
     full.limits.keep_free = u64::MAX;
-    let store = ImageStore::open(full).await.unwrap();
+    // The first store's background sweep may still hold the index.
+    let mut opened = ImageStore::open(full.clone()).await;
+    for _ in 0..500 {
+        if !matches!(opened, Err(OpenError::Index { .. })) {
+            break;
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        opened = ImageStore::open(full.clone()).await;
+    }
+    let store = opened.unwrap();
     let target = TestStore { store, dir };
     let error = fetch(&target, &[&first, &second]).await.unwrap_err();
     assert!(matches!(error, FetchError::Disk(_)), "{error}");

@@ -160,6 +160,7 @@ fn a_manager_takes_an_image_from_a_worker() {
 }
 
 #[test]
+#[ignore = "slow tier: tests/run.sh --full"]
 fn a_deployment_waits_for_the_second_copy_and_a_task_waits_for_a_holder() {
     let mut cluster = Cluster::formed(1, 1);
     let manager = cluster.host(0);

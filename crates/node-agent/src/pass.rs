@@ -17,7 +17,9 @@ use std::{
 
 use shoal_engine::datapath::{HostPort, NetworkState, PortUser};
 use shoal_types::{
-    Desired, Generation, TaskId, TaskState, TaskStatus, object::Task, spec::PortConfig,
+    Desired, Generation, ServiceId, TaskId, TaskState, TaskStatus,
+    object::{Task, TaskSlot},
+    spec::PortConfig,
     wire::Assignments,
 };
 
@@ -146,8 +148,13 @@ fn assign_tasks(view: &View, set: &Assignments, effects: &mut Vec<Effect>) -> Ve
             effects.push(Effect::Retire(*id));
         }
     }
+    let occupied = occupied_slots(view, set);
     let mut ahead = Vec::new();
     for task in &set.tasks {
+        let is_successor = task.desired.wants_run() && !task.status.state.is_terminal();
+        if is_successor && occupied.contains(&(task.service, &task.slot)) {
+            continue;
+        }
         let state = if let Some(worker) = view.workers.get(&task.id) {
             if worker.desired != Some(task.desired) {
                 effects.push(Effect::Update(task.clone()));
@@ -164,6 +171,18 @@ fn assign_tasks(view: &View, set: &Assignments, effects: &mut Vec<Effect>) -> Ve
         }
     }
     ahead
+}
+
+/// Returns the slots of tasks that are still active here although the managers regard them as ended. Outdated saved assignments
+/// start such tasks after a power failure. The managers do not wait for them, so the node must delay their successors.
+fn occupied_slots<'a>(view: &'a View, set: &Assignments) -> BTreeSet<(ServiceId, &'a TaskSlot)> {
+    let unfinished = set.tasks.iter().filter(|t| !t.status.state.is_terminal());
+    let unfinished: BTreeSet<TaskId> = unfinished.map(|task| task.id).collect();
+    let workers = view.workers.values();
+    workers
+        .filter(|worker| !worker.state.is_terminal() && !unfinished.contains(&worker.task.id))
+        .map(|worker| (worker.task.service, &worker.task.slot))
+        .collect()
 }
 
 /// A task that has ended never starts again, even if its end has not been reported to the managers.
@@ -383,6 +402,30 @@ mod tests {
             [Retire(task.id)]
         );
         assert_eq!(told(&Arc::default(), None), []);
+    }
+
+    #[test]
+    fn a_successor_waits_for_a_predecessor_that_only_the_node_knows_to_be_running() {
+        let (set, task) = assigned(TaskState::Assigned);
+        let predecessor = Arc::new(Task {
+            id: TaskId::from_random([99; 17]),
+            ..Task::clone(&task)
+        });
+        let effects = |state| {
+            let mut node = Node {
+                workers: vec![(predecessor.clone(), Some(Desired::Running), state)],
+                ..Node::default()
+            };
+            let mut effects = node.reconcile(&set, |_| false);
+            effects.retain(|effect| matches!(effect, Start(..) | Update(_) | Retire(_)));
+            effects
+        };
+        assert_eq!(effects(TaskState::Running), [Retire(predecessor.id)]);
+        let start = Start(task.clone(), Box::new(task.status.clone()));
+        assert_eq!(
+            effects(TaskState::Shutdown),
+            [Retire(predecessor.id), start]
+        );
     }
 
     #[test]

@@ -59,9 +59,13 @@ fn what_was_found_once_stays_found() {
 }
 
 #[test]
-fn a_finished_run_does_not_start_again_after_a_power_failure() {
+fn a_power_failure_neither_repeats_a_run_nor_doubles_a_task() {
     give_way();
-    run(1399, Options::default()).expect("the invariants hold");
+    for seed in [1399, 10_924, 16_447, 17_995] {
+        if let Err(failure) = run(seed, Options::default()) {
+            panic!("{failure}");
+        }
+    }
 }
 
 #[test]

@@ -71,7 +71,7 @@ pub(crate) struct Agent {
     pass_scheduled: bool,
     /// The operator made it leave.
     pub(crate) left: bool,
-    /// The highest generation it ever took, whatever it forgot since.
+    /// The highest generation that the agent has received, or that an earlier agent has saved.
     pub(crate) newest: Generation,
 }
 
@@ -126,12 +126,14 @@ impl Agent {
     }
 
     pub(crate) fn crash(&mut self) {
+        // A set that was received but not saved has had no effect.
+        let saved = self.saved.set.as_ref();
         *self = Self {
+            newest: saved.map_or(Generation(0), |set| set.generation),
             saved: std::mem::take(&mut self.saved),
             flushed: std::mem::take(&mut self.flushed),
             is_of_this_boot: self.is_of_this_boot,
             left: self.left,
-            newest: self.newest,
             ..Self::new()
         };
     }
@@ -567,7 +569,9 @@ impl World {
             self.note(|| format!("host {host} has {left:?} tasks and containers left"));
             // The daemon restarted during the leave, before or after it saved the empty set. The operator repeats the command.
             let agent = &self.hosts[host].agent;
-            if self.hosts[host].up && (agent.assignments.is_none() || agent.workers.is_empty()) {
+            let set = agent.assignments.as_ref();
+            let is_leaving = set.is_some_and(|set| set.tasks.is_empty());
+            if self.hosts[host].up && (!is_leaving || agent.workers.is_empty()) {
                 self.after(Duration::ZERO, Event::Leave(host));
                 return;
             }

@@ -104,7 +104,6 @@ fn an_unpinned_image_of_the_previous_spec_survives_pruning() {
 }
 
 #[test]
-#[ignore = "slow tier: tests/run.sh --full"]
 fn scaling_and_rollback_work_after_the_node_that_built_the_images_is_lost() {
     let mut cluster = Cluster::formed(3, 1);
     // The builder is not the leader, so its requests are forwarded.
@@ -160,7 +159,6 @@ fn a_manager_takes_an_image_from_a_worker() {
 }
 
 #[test]
-#[ignore = "slow tier: tests/run.sh --full"]
 fn a_deployment_waits_for_the_second_copy_and_a_task_waits_for_a_holder() {
     let mut cluster = Cluster::formed(1, 1);
     let manager = cluster.host(0);

@@ -1,6 +1,7 @@
-//! `info`, `version`, `events`, `doctor`, `system df`, `system prune`.
+//! `info`, `version`, `events`, `doctor`, `system df`, `system dial-stdio`, `system prune`.
 
 mod df;
+mod dial_stdio;
 mod info;
 mod prune;
 pub(crate) mod version;
@@ -27,6 +28,8 @@ use crate::{
 pub(crate) enum SystemCommand {
     /// Show disk usage
     Df(df::DfArgs),
+    /// Connect standard input and output to the daemon, for a remote client
+    DialStdio,
     /// Stream events from the daemon in real time
     Events(EventsArgs),
     /// Display system-wide information
@@ -54,6 +57,7 @@ pub(crate) struct EventsArgs {
 pub(crate) async fn run(session: &Session, command: SystemCommand) -> Result {
     match command {
         SystemCommand::Df(args) => df::run(session, &args).await,
+        SystemCommand::DialStdio => dial_stdio::run(session.api.endpoint()).await,
         SystemCommand::Events(args) => events(session, &args).await,
         SystemCommand::Info(format) => info(session, &format).await,
         SystemCommand::Prune(args) => prune::run(session, &args).await,

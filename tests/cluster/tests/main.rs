@@ -25,6 +25,7 @@ mod crashes;
 mod daemon_settings;
 mod deciding;
 mod deploying;
+mod dial_stdio;
 mod differential;
 mod directories;
 mod docker_cli;

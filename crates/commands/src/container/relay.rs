@@ -134,7 +134,7 @@ impl Relay {
 }
 
 /// Opens a standard stream without buffering. Its I/O runs on a blocking thread, so slow output does not block input.
-fn duplicate(stream: impl AsFd) -> io::Result<File> {
+pub(crate) fn duplicate(stream: impl AsFd) -> io::Result<File> {
     Ok(File::from_std(stream.as_fd().try_clone_to_owned()?.into()))
 }
 

@@ -1,0 +1,42 @@
+//! `system dial-stdio`, which a Docker client runs through SSH to reach the daemon.
+
+use std::{
+    convert::Infallible,
+    future,
+    io::{ErrorKind, stdin, stdout},
+};
+
+use shoal_api_types::client::{ClientError, Endpoint};
+use tokio::io::{self, AsyncWriteExt};
+
+use crate::{
+    container::relay::duplicate,
+    error::{CliError, Result},
+};
+
+/// Connects standard input and output to the daemon, until the daemon closes the connection.
+pub(super) async fn run(endpoint: &Endpoint) -> Result {
+    let connection = endpoint.connect().await.map_err(|source| {
+        let endpoint = endpoint.clone();
+        match source.kind() {
+            ErrorKind::PermissionDenied => ClientError::Forbidden { endpoint },
+            _other => ClientError::Unreachable { endpoint, source },
+        }
+    })?;
+    let mut input = duplicate(stdin()).map_err(CliError::file("standard input"))?;
+    let mut output = duplicate(stdout()).map_err(CliError::file("standard output"))?;
+    let (mut from_daemon, mut to_daemon) = io::split(connection);
+    let send = async {
+        io::copy(&mut input, &mut to_daemon).await?;
+        // An attached container may still write after its input has ended. If the daemon has closed first, this fails harmlessly.
+        let _ = to_daemon.shutdown().await;
+        future::pending::<io::Result<Infallible>>().await
+    };
+    let relayed = tokio::select! {
+        Err(error) = send => Err(error),
+        received = io::copy(&mut from_daemon, &mut output) => received.map(drop),
+    };
+    relayed.map_err(CliError::file(
+        "failed to relay the connection to the daemon",
+    ))
+}

@@ -1,0 +1,40 @@
+//! The Docker CLI reaches a daemon at an `ssh://` address through `system dial-stdio`.
+
+use std::{fs, os::unix::fs::PermissionsExt};
+
+use cluster_tests::binary;
+
+use crate::build::host;
+
+#[test]
+fn the_docker_cli_sends_input_and_receives_later_output() {
+    let host = host();
+    // Stands in for SSH, and runs only the remote command.
+    let ssh = host.path("ssh");
+    let (shoal, socket) = (binary(), host.socket());
+    let script = format!(
+        "#!/bin/sh\nwhile [ \"$1\" != docker ]; do shift; done\nshift\nexec {} -H {socket} \"$@\"\n",
+        shoal.display()
+    );
+    fs::write(&ssh, script).unwrap();
+    fs::set_permissions(&ssh, fs::Permissions::from_mode(0o755)).unwrap();
+    let line = format!(
+        "head -c 3000000 /dev/zero | PATH={}:$PATH docker -H ssh://localhost run --rm -i busybox:1 sh -c 'wc -c; exit 3'",
+        host.dir().display()
+    );
+    let mut command = host.in_network("sh");
+    command.args(["-c", &line]).env_remove("DOCKER_HOST");
+    command.env("DOCKER_CONFIG", host.path("docker-config"));
+    let output = command.output().unwrap();
+    let result = (output.status.code(), output.stdout.as_slice());
+    assert_eq!(result, (Some(3), &b"3000000\n"[..]), "{output:?}");
+
+    let missing = format!("unix://{}", host.path("missing.sock"));
+    let mut command = host.in_network(&shoal);
+    let output = command
+        .args(["-H", &missing, "system", "dial-stdio"])
+        .output()
+        .unwrap();
+    assert_eq!((output.status.code(), output.stdout.len()), (Some(1), 0));
+    assert!(String::from_utf8_lossy(&output.stderr).contains(&missing));
+}

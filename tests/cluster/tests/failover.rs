@@ -165,9 +165,21 @@ fn a_leader_that_is_killed_or_cut_off_costs_no_acknowledged_write() {
 
 /// A change that goes all the way to every node and back.
 fn reach_all(cluster: &Cluster, via: usize, name: &str) {
-    create(cluster, via, name, &["--mode", "global"]);
+    // Packet loss can cause an election at any time, so each write is repeated until it has taken effect.
+    let repeat = |args: &[&str], should_exist: bool| {
+        let attempt = || {
+            cluster.host(via).try_shoal(args);
+            services(cluster, via)
+        };
+        wait_for("a write to take effect", attempt, |names| {
+            !names.is_empty() && names.contains(name) == should_exist
+        });
+    };
+    let head = ["service", "create", "--detach", "--name", name];
+    let tail = ["--restart-delay", "0s", "--mode", "global", "shoal/hello"];
+    repeat(&[head, tail].concat(), true);
     cluster.wait_running(via, name, cluster.len());
-    cluster.host(via).shoal(&["service", "rm", name]);
+    repeat(&["service", "rm", name], false);
 }
 
 /// Waits until these managers have the same services, and all of the `acknowledged` ones.

@@ -21,11 +21,18 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ),
     (
         "shoal-manager",
-        &["shoal-raft-store", "shoal-transport", "shoal-types"],
+        &[
+            "shoal-acme",
+            "shoal-raft-store",
+            "shoal-transport",
+            "shoal-types",
+        ],
     ),
     ("shoal-membership", &["shoal-types"]),
     ("shoal-runtime", &[]),
     ("shoal-image", &[]),
+    ("shoal-router", &[]),
+    ("shoal-acme", &["shoal-types"]),
     ("shoal-network", &["shoal-types"]),
     (
         "shoal-engine",
@@ -43,7 +50,12 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ),
     (
         "shoal-node-agent",
-        &["shoal-engine", "shoal-transport", "shoal-types"],
+        &[
+            "shoal-engine",
+            "shoal-router",
+            "shoal-transport",
+            "shoal-types",
+        ],
     ),
     ("shoal-api-types", &["shoal-types"]),
     (
@@ -86,11 +98,15 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
             "shoal-commands",
             "shoal-daemon",
             "shoal-engine",
+            "shoal-router",
             "shoal-runtime",
             "shoal-types",
         ],
     ),
-    ("shoal-bench", &["shoal-network", "shoal-runtime"]),
+    (
+        "shoal-bench",
+        &["shoal-network", "shoal-router", "shoal-runtime"],
+    ),
     ("cluster-tests", &[]),
     (
         "simulation",
@@ -116,6 +132,7 @@ const NOT_IN_CLIENT: &[&str] = &["shoal-build", "shoal-engine", "shoal-runtime"]
 const KNOWN_TO_ONE: &[(&str, &str)] = &[
     ("openraft", "shoal-raft-store"),
     ("bincode", "shoal-transport"),
+    ("instant-acme", "shoal-acme"),
 ];
 
 /// Fails with every arrow that points where it may not.

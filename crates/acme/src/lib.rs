@@ -1,0 +1,1 @@
+//! The ACME client, DNS providers, and the CA for local names.

@@ -1,0 +1,1 @@
+//! The HTTP router: a reverse proxy that runs in its own processes on each node.

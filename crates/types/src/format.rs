@@ -59,8 +59,10 @@ impl FeatureLevel {
     pub const EXTENSIONS: Self = Self(1);
     /// Nodes handle volume claims, cluster images, schedules and replaced configs.
     pub const DATA: Self = Self(2);
+    /// Nodes run the router, and handle routes, readiness probes and certificates.
+    pub const ROUTES: Self = Self(3);
     /// The highest level that this build supports.
-    pub const CURRENT: Self = Self::DATA;
+    pub const CURRENT: Self = Self::ROUTES;
 }
 
 impl fmt::Display for FeatureLevel {
@@ -132,6 +134,15 @@ pub fn variant_since_data<T: Serialize, S: Serializer>(
     serializer: S,
 ) -> Result<S::Ok, S::Error> {
     require_level(FeatureLevel::DATA);
+    variant_since_6(value, serializer)
+}
+
+/// Like [`variant_since_6`], for a variant that needs [`FeatureLevel::ROUTES`].
+pub fn variant_since_routes<T: Serialize, S: Serializer>(
+    value: &T,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    require_level(FeatureLevel::ROUTES);
     variant_since_6(value, serializer)
 }
 

@@ -1,1 +1,3 @@
 //! The HTTP router: a reverse proxy that runs in its own processes on each node.
+
+pub mod table;

@@ -1,0 +1,130 @@
+//! The router's configuration. It names hosts and addresses, and knows no service or task.
+
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+/// The complete configuration. A new table replaces the previous one without closing connections.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Table {
+    /// Routes with the same host and path share the requests by weight.
+    pub routes: Vec<Route>,
+    pub certificates: Vec<Certificate>,
+    pub challenges: Vec<Challenge>,
+    /// Peers that may send `X-Forwarded-*` headers and a PROXY protocol header.
+    pub trusted_proxies: Vec<Cidr>,
+    /// Whether each request is written to the access log.
+    pub access_log: bool,
+    /// The key that signs sticky cookies. All routers of a cluster use the same key.
+    pub cookie_key: Secret,
+}
+
+/// A host and path prefix, with its options and backends.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Route {
+    /// Identifies the route's owner in [`Status::wanted`]. Several routes may have the same ID.
+    pub id: String,
+    /// A lowercase host name. `*.example.com` matches all names below `example.com`.
+    pub host: String,
+    /// A prefix of whole path segments. An empty path and `/` match all paths.
+    pub path: String,
+    /// Whether plain HTTP is redirected to HTTPS.
+    pub https: bool,
+    /// Whether `path` is removed from the forwarded path.
+    pub strip: bool,
+    /// Whether the backends speak HTTP/2 without TLS.
+    pub h2c: bool,
+    /// Whether a cookie keeps a client on one backend.
+    pub sticky: bool,
+    /// The share of the requests among the routes with this host and path. The default is 1.
+    pub weight: Option<u32>,
+    /// A host or URL. Requests are redirected to it, with the rest of their path and their query.
+    pub redirect: Option<String>,
+    /// An htpasswd file with bcrypt hashes. A file without a valid line admits nobody.
+    pub auth: Option<Secret>,
+    /// The clients that may use the route. An empty list admits all clients.
+    pub allow: Vec<Cidr>,
+    /// The largest request body in bytes.
+    pub max_body: Option<u64>,
+    /// How long a backend may take to start its response. The default is 60 seconds.
+    pub timeout: Option<Duration>,
+    /// The backends that are ready. While there are none, requests are held.
+    pub backends: Vec<Backend>,
+}
+
+/// A server that receives requests.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Backend {
+    /// Identifies the backend in [`Status::busy`] and in sticky cookies.
+    pub id: String,
+    pub address: SocketAddr,
+}
+
+/// The certificate for one host name or wildcard.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Certificate {
+    /// The lowercase server name that selects this certificate, such as `*.example.com`.
+    pub host: String,
+    /// The certificate chain in PEM, leaf first. Sections of other types are ignored.
+    pub chain: Secret,
+    /// The private key in PEM. Sections of other types are ignored.
+    pub key: Secret,
+}
+
+/// The response to an ACME challenge.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Challenge {
+    /// HTTP-01: `response` is served at `/.well-known/acme-challenge/TOKEN` on `host`.
+    Http {
+        host: String,
+        token: String,
+        response: String,
+    },
+    /// TLS-ALPN-01: the certificate is presented to clients that offer only `acme-tls/1`.
+    TlsAlpn(Certificate),
+}
+
+/// A range of IP addresses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cidr {
+    pub address: IpAddr,
+    pub prefix: u8,
+}
+
+impl Cidr {
+    /// Returns whether the range contains `address`. IPv4-mapped addresses count as IPv4.
+    pub fn contains(&self, address: IpAddr) -> bool {
+        let common = match (self.address, address.to_canonical()) {
+            (IpAddr::V4(a), IpAddr::V4(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros(),
+            (IpAddr::V6(a), IpAddr::V6(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros(),
+            _ => return false,
+        };
+        common >= u32::from(self.prefix)
+    }
+}
+
+/// Text that `Debug` does not print.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Secret(pub String);
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("<secret>")
+    }
+}
+
+/// The state that a router reports to its owner. Both lists are sorted and have no duplicates.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Status {
+    /// The IDs of backends that left the table and still have open requests.
+    /// WebSockets and event streams do not count.
+    pub busy: Vec<String>,
+    /// The IDs of routes that hold requests because they have no backend.
+    pub wanted: Vec<String>,
+}

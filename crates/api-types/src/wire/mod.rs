@@ -18,6 +18,7 @@ pub mod json;
 mod log;
 mod network;
 mod node;
+mod route;
 mod secret;
 mod service;
 mod stats;
@@ -38,6 +39,7 @@ pub use self::{
     log::*,
     network::*,
     node::*,
+    route::*,
     secret::*,
     service::*,
     stats::*,

@@ -21,6 +21,7 @@ use crate::{
     format::{self, FeatureLevel},
     image::{CopyStatus, ImageRole},
     object::{
+        router_settings::{RouterKeys, RouterSettings},
         runs::Runs,
         volume::{VolumeClaim, VolumeCopy},
     },
@@ -78,6 +79,8 @@ extensions! {
         1 => feature_level: FeatureLevel, level EXTENSIONS;
         /// The volume policy of services that set none; `None` selects `prefer`.
         2 => volume_policy: Option<VolumePolicy>, level DATA;
+        3 => router: RouterSettings, level ROUTES;
+        4 => router_keys: RouterKeys, level ROUTES;
     }
 
     /// Extension fields of a [`Node`](crate::object::Node).

@@ -1,7 +1,9 @@
 //! The stored objects. Each has a spec, and the state that the cluster derived or observed for it.
 
+pub(crate) mod certificate;
 mod meta;
 pub(crate) mod named;
+pub(crate) mod router_settings;
 pub(crate) mod runs;
 pub(crate) mod volume;
 
@@ -27,7 +29,7 @@ use crate::{
     },
 };
 
-pub use self::{meta::Meta, named::*, volume::*};
+pub use self::{certificate::*, meta::Meta, named::*, router_settings::*, volume::*};
 pub use runs::{Run, RunOutcome, RunStep, Runs};
 
 /// The settings of the swarm. There is exactly one such object.

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, fmt, hash::Hash, sync::Arc};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{meta::Meta, volume::VolumeState};
+use super::{certificate::CertificateState, meta::Meta, volume::VolumeState};
 use crate::{
     Id, ObjectId,
     extension::NamedExtensions,
@@ -179,6 +179,8 @@ named_kinds! {
     Config(File): "config", level BASE, check check_config;
     /// The record of a claimed local volume.
     Volume(VolumeState): "volume", level DATA, check check_volume;
+    /// The certificate of a host name or wildcard, and the progress of its order.
+    Certificate(CertificateState): "certificate", level ROUTES, check check_certificate;
 }
 
 pub type VolumeId = Id<kind::Volume>;
@@ -246,6 +248,12 @@ fn check_config(config: &Config) -> Result<(), InvalidObject> {
 fn check_volume(volume: &Volume) -> Result<(), InvalidObject> {
     ensure(!volume.name.is_empty(), "Name", || {
         "an anonymous volume cannot be claimed".to_owned()
+    })
+}
+
+fn check_certificate(certificate: &Certificate) -> Result<(), InvalidObject> {
+    ensure(!certificate.name.is_empty(), "Name", || {
+        "a certificate needs a host name".to_owned()
     })
 }
 

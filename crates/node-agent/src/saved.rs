@@ -93,6 +93,9 @@ impl Saved {
         // Release 0.2.0 cannot read a set with images. Only cluster images prevent a downgrade, so only they are saved.
         let images = &mut public.extensions.images;
         images.retain(|_, role| *role != ImageRole::Keep);
+        if let Some(router) = &mut public.extensions.router {
+            router.redact();
+        }
         let bytes = codec::encode(&public)?;
         let temporary = self.path.with_extension("new");
         fs::write(&temporary, bytes)

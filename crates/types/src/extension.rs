@@ -4,7 +4,7 @@
 //! the fields whose tags it does not know. To add a field, add a line to one of the structs below:
 //!
 //! ```text
-//! 2 => routes: Vec<Route>, level ROUTES;
+//! 6 => routes: Vec<Route>, level ROUTES;
 //! ```
 //!
 //! - Take the next tag. Never reuse a tag or change its type. Fields added to a nested struct need `#[serde(default)]`.
@@ -12,12 +12,12 @@
 //!   `EXTENSIONS` suits a field that older nodes may ignore. A field that nodes must act on needs a new level, and so does
 //!   a field that users set: an older manager would drop it when it converts an updated spec from JSON.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, net::Ipv4Addr};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, de::DeserializeOwned, ser};
 
 use crate::{
-    NodeId, TunnelKey,
+    NetworkId, NodeId, TunnelKey,
     format::{self, FeatureLevel},
     image::{CopyStatus, ImageRole},
     object::{
@@ -84,7 +84,10 @@ extensions! {
     }
 
     /// Extension fields of a [`Node`](crate::object::Node).
-    pub struct NodeExtensions {}
+    pub struct NodeExtensions {
+        /// The address of the node's router in each routed network.
+        1 => router_addresses: BTreeMap<NetworkId, Ipv4Addr>, level ROUTES;
+    }
 
     /// Extension fields of a [`NodeDescription`](crate::object::NodeDescription). Every storage format can encode these fields,
     /// so their feature level is always `BASE`.
@@ -97,12 +100,16 @@ extensions! {
         3 => images: BTreeMap<String, CopyStatus>, level BASE;
         /// The node's named volumes.
         4 => volumes: BTreeMap<String, VolumeCopy>, level BASE;
+        /// `None` while the node's assignments have no router.
+        5 => router: Option<crate::wire::RouterStatus>, level BASE;
     }
 
     /// Extension fields of a [`Service`](crate::object::Service).
     pub struct ServiceExtensions {
         /// The runs of a scheduled job.
         5 => runs: Runs, level DATA;
+        /// The service runs no tasks, because its routes have been idle.
+        6 => asleep: bool, level ROUTES;
     }
 
     /// Extension fields of a [`ServiceSpec`](crate::spec::ServiceSpec).
@@ -118,6 +125,8 @@ extensions! {
         4 => restart_max_delay: Option<std::time::Duration>, level DATA;
         /// The times at which a job runs. Without a schedule, it runs once for each version of the spec.
         5 => schedule: Option<crate::spec::Schedule>, level DATA;
+        /// The routes that the service's labels define.
+        6 => routes: Vec<crate::spec::Route>, level ROUTES;
     }
 
     /// Extension fields of a [`Task`](crate::object::Task).
@@ -126,6 +135,9 @@ extensions! {
         1 => volumes: Vec<VolumeClaim>, level DATA;
         /// The number of the run that the task belongs to; 0 unless its job has a schedule.
         5 => run: u64, level DATA;
+        /// The ports that the router connects to, and that decide when the task is ready. They follow the service's routes
+        /// for as long as the service has the task's container spec.
+        6 => routes: Vec<crate::spec::TaskRoute>, level ROUTES;
     }
 
     /// Extension fields of a [`TaskSpec`](crate::spec::TaskSpec). Changing one replaces the service's tasks.
@@ -147,6 +159,10 @@ extensions! {
     pub struct AssignmentsExtensions {
         /// The images that the node must keep, by reference.
         1 => images: BTreeMap<String, ImageRole>, level DATA;
+        /// `None` if the node runs no router. In changes, it has only the services and certificates that changed.
+        2 => router: Option<crate::wire::RouterAssignment>, level ROUTES;
+        /// Used only in changes.
+        3 => router_removals: crate::wire::RouterRemovals, level ROUTES;
     }
 }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ClusterId, Generation, NodeId, RaftId, TaskId, TaskState, TaskStatus, Timestamp,
+    ClusterId, Generation, NodeId, RaftId, ServiceId, TaskId, TaskState, TaskStatus, Timestamp,
     object::NodeDescription,
     spec::{Availability, Role},
 };
@@ -20,6 +20,7 @@ use crate::{
 mod assignments;
 mod changes;
 mod images;
+mod router;
 mod volume;
 
 pub use self::{
@@ -29,6 +30,10 @@ pub use self::{
     },
     changes::{AssignmentChanges, ChangesError, NetworkChange},
     images::{ImageAnswer, ImageRequest, ImageSource},
+    router::{
+        RouteAssignment, RouteBackend, RoutedService, RouterAssignment, RouterCertificate,
+        RouterRemovals, RouterStatus,
+    },
     volume::{ImageFetch, VolumeAction, VolumeFrame, VolumeRequest},
 };
 
@@ -212,6 +217,15 @@ pub enum AgentMessage {
     Description(NodeDescription),
     /// The agent has applied the set of this generation. It retries any part that failed.
     Applied(Generation),
+    /// Replaces `Applied` while the node's router has open requests to `tasks`, which are no longer its backends. It is
+    /// sent again when the list changes, and `Applied` is sent when the list is empty. Needs feature level `ROUTES`.
+    Busy {
+        generation: Generation,
+        tasks: Vec<TaskId>,
+    },
+    /// These services have an `idle` route, and the node's router has had requests for them since the last report. It is
+    /// sent once a second, and at once when a request is held. Needs feature level `ROUTES`.
+    Wanted(Vec<ServiceId>),
 }
 
 /// From the dispatcher to an agent.

@@ -275,7 +275,10 @@ async fn receive_messages<S: AsyncRead>(
                 }
                 hub.reports.add_statuses(session, statuses);
             }
-            AgentMessage::Applied(generation) => hub.sessions.note_applied(session, generation),
+            AgentMessage::Applied(generation) | AgentMessage::Busy { generation, .. } => {
+                hub.sessions.note_applied(session, generation);
+            }
+            AgentMessage::Wanted(_) => {}
         }
     }
 }

@@ -1,15 +1,18 @@
 //! Specs: the desired state that users set. Everything else is derived from them.
 
+mod cidr;
 mod constraint;
 mod container;
 mod log;
 mod name;
 mod network;
+mod route;
 mod schedule;
 mod service;
 mod volume;
 pub(crate) mod volume_policy;
 
+pub use cidr::{Cidr, ParseCidrError};
 pub use constraint::{Constraint, ConstraintError};
 pub use container::{
     Bind, CAPABILITIES, ContainerSpec, DnsConfig, FileReference, HealthCheck, Isolation, Mount,
@@ -21,6 +24,7 @@ pub use log::{
 };
 pub use name::{NameError, check_name};
 pub use network::{Ipam, Ipv4Net, NetworkSpec, ParseNetError};
+pub use route::{Route, RouteError, TaskRoute};
 pub use schedule::{Cron, Overlap, Schedule, ScheduleError, Times, Zone};
 pub use service::{
     Availability, EndpointMode, EndpointSpec, FailureAction, GenericResource,

@@ -93,7 +93,8 @@ impl AssignmentChanges {
             peers: if_changed(&old.peers, &new.peers),
             data_path_port: new.data_path_port,
             containers: if_changed(&old.containers, &new.containers),
-            extensions: if_changed(&old.extensions, &new.extensions),
+            extensions: if_changed(&old.extensions, &new.extensions)
+                .map(|changed| without_known(changed, &old.extensions)),
         }
     }
 
@@ -143,7 +144,10 @@ impl AssignmentChanges {
             peers: newest(&self.peers, &old.peers),
             data_path_port: self.data_path_port,
             containers: newest(&self.containers, &old.containers),
-            extensions: newest(&self.extensions, &old.extensions),
+            extensions: match &self.extensions {
+                Some(changed) => with_known(changed.clone(), &old.extensions),
+                None => old.extensions.clone(),
+            },
         })
     }
 }
@@ -175,6 +179,41 @@ impl NetworkAssignment {
             ..*self
         }
     }
+}
+
+/// Reduces the router's services and certificates in `new` to their difference from `old`.
+fn without_known(
+    mut new: AssignmentsExtensions,
+    old: &AssignmentsExtensions,
+) -> AssignmentsExtensions {
+    if let (Some(router), Some(old)) = (&mut new.router, &old.router) {
+        let removals = &mut new.router_removals;
+        (router.services, removals.services) =
+            differences(&old.services, &router.services, |s| s.id);
+        (router.certificates, removals.certificates) =
+            differences(&old.certificates, &router.certificates, |c| c.host.clone());
+    }
+    new
+}
+
+/// Reverses [`without_known`].
+fn with_known(
+    mut new: AssignmentsExtensions,
+    old: &AssignmentsExtensions,
+) -> AssignmentsExtensions {
+    let removals = std::mem::take(&mut new.router_removals);
+    if let (Some(router), Some(old)) = (&mut new.router, &old.router) {
+        router.services = merged(&old.services, &router.services, &removals.services, |s| {
+            s.id
+        });
+        router.certificates = merged(
+            &old.certificates,
+            &router.certificates,
+            &removals.certificates,
+            |c| c.host.clone(),
+        );
+    }
+    new
 }
 
 fn if_changed<T: Clone + PartialEq>(old: &T, new: &T) -> Option<T> {
@@ -238,7 +277,11 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::NodeId;
+    use crate::{
+        NodeId,
+        object::{AcmeChallenge, HostTls},
+        wire::{RoutedService, RouterAssignment, RouterCertificate},
+    };
 
     fn network(
         id: u8,
@@ -284,11 +327,45 @@ mod tests {
         proptest::collection::btree_map(0u8..6, 0u8..3, 0..6).prop_map(|m| m.into_iter().collect())
     }
 
+    fn with_router(entries: Option<&[(u8, u8)]>) -> AssignmentsExtensions {
+        let mut extensions = AssignmentsExtensions::default();
+        extensions.router = entries.map(|entries| {
+            let mut router = RouterAssignment::default();
+            for (key, value) in entries {
+                router.services.push(Arc::new(RoutedService {
+                    id: ServiceId::from_random([*key; 17]),
+                    name: value.to_string(),
+                    routes: Vec::new(),
+                }));
+                router.certificates.push(Arc::new(RouterCertificate {
+                    host: format!("{key:03}.test"),
+                    tls: HostTls {
+                        certificate: None,
+                        challenge: Some(AcmeChallenge::Dns {
+                            value: value.to_string(),
+                        }),
+                    },
+                }));
+            }
+            router.services.sort_by_key(|service| service.id);
+            router
+        });
+        extensions
+    }
+
+    #[test]
+    fn one_route_among_many_is_a_small_change() {
+        let many: Vec<(u8, u8)> = (1..200).map(|n| (n, n)).collect();
+        let (old, new) = (with_router(Some(&many[1..])), with_router(Some(&many)));
+        assert_eq!(without_known(new, &old), with_router(Some(&many[..1])));
+    }
+
     prop_compose! {
         fn set(generation: u64)(
             networks in proptest::collection::btree_map(0u8..3, (any::<bool>(), pairs(), pairs()), 0..3),
             managers in 0u8..3,
             port in 0u16..2,
+            routes in proptest::option::of(pairs()),
         ) -> Assignments {
             let networks = networks.iter();
             let mut networks: Vec<Arc<NetworkAssignment>> = networks
@@ -311,6 +388,7 @@ mod tests {
                     })
                     .collect(),
                 data_path_port: port,
+                extensions: with_router(routes.as_deref()),
                 ..Assignments::default()
             }
         }

@@ -1,0 +1,42 @@
+//! Ranges of IPv4 or IPv6 client addresses.
+
+use std::{fmt, net::IpAddr, str::FromStr};
+
+use serde::{Deserialize, Serialize};
+
+/// The addresses that share their first `prefix` bits with `addr`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cidr {
+    pub addr: IpAddr,
+    pub prefix: u8,
+}
+
+/// The text is neither an address nor a range in CIDR form.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("expected an IP address or a range such as 192.0.2.0/24")]
+pub struct ParseCidrError;
+
+impl FromStr for Cidr {
+    type Err = ParseCidrError;
+
+    /// Parses `ADDRESS[/PREFIX]`. IPv4-mapped addresses are rejected, because clients are compared by their IPv4 address.
+    fn from_str(text: &str) -> Result<Self, ParseCidrError> {
+        let (addr, prefix) = text
+            .split_once('/')
+            .map_or((text, None), |(a, p)| (a, Some(p)));
+        let addr: IpAddr = addr.parse().map_err(|_| ParseCidrError)?;
+        let bits = if addr.is_ipv4() { 32 } else { 128 };
+        match prefix.map_or(Ok(bits), str::parse::<u8>) {
+            Ok(prefix) if prefix <= bits && addr == addr.to_canonical() => {
+                Ok(Self { addr, prefix })
+            }
+            _ => Err(ParseCidrError),
+        }
+    }
+}
+
+impl fmt::Display for Cidr {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.addr, self.prefix)
+    }
+}

@@ -34,6 +34,8 @@ pub struct AcmeSettings {
     pub eab_secret: String,
     /// The DNS provider for wildcard certificates, as `PROVIDER,OPTION=VALUE,...`.
     pub dns: String,
+    /// The DNS server for the checks before an order, as `ADDRESS[:PORT]`. The default is the leader's resolver.
+    pub resolver: String,
 }
 
 impl AcmeSettings {

@@ -55,6 +55,19 @@ extract() {
 command -v docker >/dev/null || extract docker /usr/local/bin/docker docker-cli docker.io
 command -v docker-registry >/dev/null || extract docker-registry /usr/local/bin/docker-registry docker-registry
 
+# sshd and sudo for the empty servers of tests/cluster/src/servers.rs. Only their libraries are installed.
+server=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/server
+if [ ! -d "$server" ]; then
+    echo "unpacking sshd and sudo"
+    apt-get update -qq
+    mapfile -t libraries < <(apt-cache depends openssh-server sudo | sed -n 's/^ *Depends: \(lib.*[0-9].*\)/\1/p' | sort -u)
+    DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends --no-upgrade "${libraries[@]}" >/dev/null
+    rm -rf "$server.new"
+    mkdir -p "$server.new"
+    (cd "$server.new" && apt-get download -qq openssh-server sudo 2>/dev/null && for file in *.deb; do dpkg -x "$file" .; done)
+    mv "$server.new" "$server"
+fi
+
 # Docker's Python SDK and Compose in an environment of their own. Without a way to PyPI their tests fail.
 python=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/python
 if ! "$python/bin/python" -c 'import docker' 2>/dev/null || [ ! -x "$python/bin/docker-compose" ]; then

@@ -26,6 +26,7 @@ mod postgres;
 mod process;
 mod registry;
 mod runbook;
+mod servers;
 mod wait;
 
 pub use cluster::{Cluster, NodeLine, Role, TaskLine};
@@ -42,4 +43,5 @@ pub use postgres::Inserts;
 pub use process::{is_alive, send, start_time};
 pub use registry::{REGISTRY, Registry};
 pub use runbook::{Runbook, another_build};
+pub use servers::{Server, Servers};
 pub use wait::{DEADLINE, wait_for};

@@ -1,10 +1,12 @@
 //! The commands that change the state.
 
+use std::{collections::BTreeMap, net::Ipv4Addr};
+
 use serde::{Deserialize, Serialize};
 use shoal_types::{
     ConfigId, Desired, NetworkId, NodeId, ObjectId, SecretId, ServiceId, TaskId, TaskStatus,
     Timestamp, Version,
-    format::{FeatureLevel, variant_since_6, variant_since_data},
+    format::{FeatureLevel, variant_since_6, variant_since_data, variant_since_routes},
     object::{
         AnyNamed, Cluster, Config, ContainerAttachment, Endpoint, Kind, ManagerStatus, Network,
         NetworkAttachment, Node, NodeDescription, NodeStatus, RunStep, Secret, Task, UpdateStatus,
@@ -210,6 +212,20 @@ pub enum Change {
         #[serde(serialize_with = "variant_since_6")]
         id: ServiceId,
         step: RunStep,
+    },
+
+    /// Replaces the addresses of a node's router. Rejected if an address is taken.
+    SetRouterAddresses {
+        #[serde(serialize_with = "variant_since_routes")]
+        id: NodeId,
+        addresses: BTreeMap<NetworkId, Ipv4Addr>,
+    },
+    /// Scales an idle service to zero, or back. Rejected if the spec is no longer at `spec_version`.
+    SetServiceAsleep {
+        #[serde(serialize_with = "variant_since_routes")]
+        id: ServiceId,
+        spec_version: Version,
+        asleep: bool,
     },
 }
 

@@ -81,6 +81,26 @@ pub enum Rejection {
     RunActive { name: String, number: u64 },
     #[error("another run of service {name} has just started")]
     RunOutdated { name: String },
+    #[error(
+        "host {host} belongs to {owner}: use another host, or add share={claimant} to the route of {owner}"
+    )]
+    HostTaken {
+        host: String,
+        owner: String,
+        claimant: String,
+    },
+    #[error(
+        "service {service} already has a route for {route}: use another path, or give both routes a weight= to split the requests"
+    )]
+    RouteTaken { route: String, service: String },
+    #[error(
+        "service {publisher} publishes port {port}, which the router needs for the routes of service {routed}: publish another port, or replace the published port with a route"
+    )]
+    RouterPortTaken {
+        port: u16,
+        publisher: String,
+        routed: String,
+    },
 }
 
 impl Rejection {

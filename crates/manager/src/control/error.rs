@@ -104,6 +104,9 @@ impl From<Rejection> for ControlError {
             | Rejection::VniTaken { .. }
             | Rejection::IngressExists { .. } => Self::Precondition { message },
             Rejection::PortTaken { .. } => Self::invalid("EndpointSpec.Ports", message),
+            Rejection::HostTaken { .. }
+            | Rejection::RouteTaken { .. }
+            | Rejection::RouterPortTaken { .. } => Self::invalid("Labels", message),
             Rejection::SubnetOverlap { .. } => Self::invalid("IPAM.Config.Subnet", message),
             Rejection::ModeChange { .. } => Self::NotSupported {
                 message: "service mode change is not allowed".to_owned(),

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 
 use shoal_raft_store::{AddressOwner, State};
 use shoal_types::{
-    Generation, Id, NetworkId, NodeId, ServiceId, TaskState,
+    Generation, Id, NetworkId, NodeId, ServiceId, TaskId, TaskState,
     extension::AssignmentsExtensions,
     format::FeatureLevel,
     object::{AttachmentRequest, Named, NamedKind, Network, Node, NodeState, Service, Task},
@@ -23,7 +23,7 @@ const VERSION_BITS: u32 = 48;
 
 /// Returns the generation of `state`. The epoch takes precedence, because a recovered cluster may restart from an older
 /// version.
-fn generation(state: &State) -> Generation {
+pub(crate) fn generation(state: &State) -> Generation {
     let epoch = state.cluster().map_or(0, |cluster| cluster.epoch);
     Generation(u64::from(epoch) << VERSION_BITS | state.version().0)
 }
@@ -223,6 +223,7 @@ fn network_assignment(state: &State, network: &Network) -> NetworkAssignment {
                 endpoints
                     .extend(attachment.map(|attachment| container(id, addr, &attachment.wish)));
             }
+            AddressOwner::Router(id) => endpoints.push(router_endpoint(id, addr)),
             AddressOwner::Task(id) => {
                 let Some(task) = state.task(&id) else {
                     continue;
@@ -280,6 +281,19 @@ fn container(node: NodeId, addr: Ipv4Addr, wish: &AttachmentRequest) -> NetworkE
         name: names.next().unwrap_or_default(),
         node,
         hostname: names.collect::<Vec<_>>().join(" "),
+    }
+}
+
+/// Returns the endpoint of a node's router. No task has its task ID.
+fn router_endpoint(node: NodeId, addr: Ipv4Addr) -> NetworkEndpoint {
+    let mut bytes = [0; 17];
+    bytes.copy_from_slice(&node.as_str().as_bytes()[..17]);
+    NetworkEndpoint {
+        addr,
+        task: TaskId::from_random(bytes),
+        name: format!("shoal-router.{node}"),
+        node,
+        hostname: String::new(),
     }
 }
 

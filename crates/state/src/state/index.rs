@@ -15,7 +15,10 @@ impl State {
                 reindex(&mut self.addresses, before, after, |n| {
                     let owner = AddressOwner::Node(n.id);
                     let given = n.containers.iter().flat_map(|attachment| &attachment.given);
-                    given.map(move |at| (*at, owner))
+                    let router = AddressOwner::Router(n.id);
+                    let routed = n.extensions.router_addresses.iter();
+                    let routed = routed.map(move |(network, addr)| ((*network, *addr), router));
+                    given.map(move |at| (*at, owner)).chain(routed)
                 });
             }
             ObjectChange::Network { before, after } => {
@@ -51,6 +54,9 @@ impl State {
                     numbered(&s.spec.endpoint.ports)
                         .filter(|port| port.mode == PublishMode::Host)
                         .map(|port| ((port.protocol, port.published, s.id), ()))
+                });
+                reindex(&mut self.routed, before, after, |s| {
+                    (!s.spec.extensions.routes.is_empty()).then_some((s.id, ()))
                 });
                 reindex(&mut self.network_services, before, after, |s| {
                     let named = s.spec.task.networks.iter();

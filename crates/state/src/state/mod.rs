@@ -4,6 +4,7 @@ mod apply;
 mod feature_level;
 mod index;
 mod preconditions;
+mod routes;
 pub(crate) mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -42,6 +43,7 @@ pub struct State {
     ports: Table<(Protocol, u16), ServiceId>,
     host_ports: Table<(Protocol, u16, ServiceId), ()>,
     network_services: Table<(NetworkId, ServiceId), ()>,
+    routed: Table<ServiceId, ()>,
 }
 
 /// The holder of an address in a network.
@@ -53,6 +55,8 @@ pub enum AddressOwner {
     Task(TaskId),
     /// A standalone container on this node.
     Node(NodeId),
+    /// The router of this node.
+    Router(NodeId),
 }
 
 impl std::fmt::Display for AddressOwner {
@@ -61,6 +65,7 @@ impl std::fmt::Display for AddressOwner {
             Self::Service(id) => write!(f, "service {id}"),
             Self::Task(id) => write!(f, "task {id}"),
             Self::Node(id) => write!(f, "a container on node {id}"),
+            Self::Router(id) => write!(f, "the router of node {id}"),
         }
     }
 }

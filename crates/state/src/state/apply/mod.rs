@@ -59,6 +59,9 @@ fn apply_change(tx: &mut Transaction<'_>, change: &Change) -> Result<(), Rejecti
         }
         Change::SetNodeManager { id, manager } => node::set_manager(tx, *id, manager)?,
         Change::SetNodeContainers { id, containers } => node::set_containers(tx, *id, containers)?,
+        Change::SetRouterAddresses { id, addresses } => {
+            node::set_router_addresses(tx, *id, addresses)?
+        }
         Change::RemoveNode { id } => node::remove(tx, *id)?,
 
         Change::CreateService { id, spec } => service::create(tx, *id, spec, None)?,
@@ -85,6 +88,11 @@ fn apply_change(tx: &mut Transaction<'_>, change: &Change) -> Result<(), Rejecti
             update,
         } => service::set_update_status(tx, *id, *spec_version, update)?,
         Change::StepRuns { id, step } => service::step_runs(tx, *id, *step)?,
+        Change::SetServiceAsleep {
+            id,
+            spec_version,
+            asleep,
+        } => service::set_asleep(tx, *id, *spec_version, *asleep)?,
         Change::RemoveService { id } => service::remove(tx, *id)?,
 
         Change::CreateTask(task) => task::create(tx, task)?,

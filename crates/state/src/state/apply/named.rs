@@ -48,7 +48,15 @@ pub(super) fn remove(tx: &mut Transaction<'_>, kind: Kind, id: ObjectId) -> Resu
         let mut references = service.spec.references();
         references.any(|reference| reference.kind == kind && reference.id == id)
     });
-    if let Some(service) = user {
+    // Routes name their secrets, so they never use a replaced one.
+    let is_named = kind == Kind::Secret && !object.is_replaced();
+    let routed = tx.routes().find(|(_, route)| {
+        is_named
+            && route
+                .secrets()
+                .any(|name| name.eq_ignore_ascii_case(object.name()))
+    });
+    if let Some(service) = user.or(routed.map(|(service, _)| service)) {
         return Err(Rejection::InUse {
             kind,
             id: object.name().to_owned(),

@@ -7,7 +7,7 @@ use shoal_types::{
     object::{Kind, Network, NodeState, Task},
 };
 
-use super::transaction::Transaction;
+use super::{node, transaction::Transaction};
 use crate::{AddressOwner, ObjectChange, Rejection, State};
 
 pub(super) fn create(tx: &mut Transaction<'_>, network: &Network) -> Result<(), Rejection> {
@@ -64,7 +64,7 @@ pub(super) fn remove(
     if let Some(service) = tx.services_in(id).next() {
         return Err(in_use(Kind::Service, service.spec.name.clone()));
     }
-    let mut abandoned = Vec::new();
+    let (mut abandoned, mut routers) = (Vec::new(), Vec::new());
     for (_, owner) in tx.addresses_in(id) {
         match owner {
             AddressOwner::Task(task) => match tx.task(&task) {
@@ -73,7 +73,13 @@ pub(super) fn remove(
             },
             AddressOwner::Service(user) => return Err(in_use(Kind::Service, user.to_string())),
             AddressOwner::Node(user) => return Err(in_use(Kind::Node, user.to_string())),
+            AddressOwner::Router(router) => routers.push(router),
         }
+    }
+    for router in routers {
+        node::update(tx, router, |node| {
+            node.extensions.router_addresses.remove(&id);
+        })?;
     }
     for before in abandoned {
         let mut after = (*before).clone();

@@ -1,9 +1,9 @@
 //! Applies changes to nodes.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 
 use shoal_types::{
-    NodeId, TaskState, Version,
+    NetworkId, NodeId, TaskState, Version,
     object::{ContainerAttachment, Kind, ManagerStatus, Node},
     spec::{NodeSpec, Role},
 };
@@ -54,6 +54,19 @@ pub(super) fn set_containers(
         tx.check_address(*network, *addr, AddressOwner::Node(id))?;
     }
     update(tx, id, |node| node.containers = containers.to_vec())
+}
+
+pub(super) fn set_router_addresses(
+    tx: &mut Transaction<'_>,
+    id: NodeId,
+    addresses: &BTreeMap<NetworkId, Ipv4Addr>,
+) -> Result<(), Rejection> {
+    for (network, addr) in addresses {
+        tx.check_address(*network, *addr, AddressOwner::Router(id))?;
+    }
+    update(tx, id, |node| {
+        node.extensions.router_addresses.clone_from(addresses)
+    })
 }
 
 pub(super) fn remove(tx: &mut Transaction<'_>, id: NodeId) -> Result<(), Rejection> {

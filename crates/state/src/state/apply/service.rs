@@ -5,7 +5,7 @@ use std::{mem, sync::Arc};
 use shoal_types::{
     ServiceId, Version,
     object::{Endpoint, Kind, PreviousSpec, RunStep, Service, UpdateStatus},
-    spec::{PortConfig, PublishMode, ServiceSpec},
+    spec::{PortConfig, PublishMode, ServiceSpec, TaskRoute},
 };
 
 use super::{run, transaction::Transaction};
@@ -77,7 +77,10 @@ fn replace_spec(
 ) -> Result<(), Rejection> {
     check_spec(tx, before.id, &spec)?;
     let (schedule, now) = (before.spec.extensions.schedule.clone(), tx.now());
+    update_task_routes(tx, before.id, &spec);
     update(tx, before, |service| {
+        // The new spec runs at once, so that a failed update is noticed.
+        service.extensions.asleep = false;
         service.previous = Some(PreviousSpec {
             spec: Box::new(mem::replace(&mut service.spec, spec)),
             version: mem::replace(&mut service.spec_version, spec_version),
@@ -85,6 +88,51 @@ fn replace_spec(
         service.update = status;
         run::follow_spec(service, schedule.as_ref(), now);
     });
+    Ok(())
+}
+
+/// Gives the routes of `spec` to the service's tasks. A task with another container keeps the routes that it has, because
+/// a changed port may apply only to the new container.
+fn update_task_routes(tx: &mut Transaction<'_>, id: ServiceId, spec: &ServiceSpec) {
+    if spec.extensions.routes.is_empty() && !tx.routed.contains_key(&id) {
+        return;
+    }
+    let current = TaskRoute::of(&spec.extensions.routes);
+    let mut container = spec.task.container.clone();
+    let live = tx
+        .tasks_of(id)
+        .filter(|task| task.desired.wants_run() && !task.status.state.is_terminal());
+    let outdated: Vec<_> = live
+        .filter(|task| task.extensions.routes != current)
+        .cloned()
+        .collect();
+    for before in outdated {
+        container
+            .registry_auth
+            .clone_from(&before.spec.container.registry_auth);
+        // The metadata stays, because updates measure a task's run time from it.
+        let mut after = (*before).clone();
+        let routes = &mut after.extensions.routes;
+        if before.spec.container == container {
+            routes.clear();
+        }
+        for route in &current {
+            if !routes.iter().any(|kept| kept.name == route.name) {
+                routes.push(route.clone());
+            }
+        }
+        tx.set(ObjectChange::task(Some(before), Some(Arc::new(after))));
+    }
+}
+
+pub(super) fn set_asleep(
+    tx: &mut Transaction<'_>,
+    id: ServiceId,
+    spec_version: Version,
+    asleep: bool,
+) -> Result<(), Rejection> {
+    let service = tx.service_at(id, spec_version)?.clone();
+    update(tx, service, |service| service.extensions.asleep = asleep);
     Ok(())
 }
 
@@ -143,7 +191,7 @@ fn update(tx: &mut Transaction<'_>, before: Arc<Service>, edit: impl FnOnce(&mut
     tx.set(ObjectChange::service(Some(before), Some(Arc::new(after))));
 }
 
-/// Checks that no other service has the name or the ports of `spec`, and that the objects it refers to exist.
+/// Checks that no other service has the name, the ports or the hosts of `spec`, and that the objects it refers to exist.
 fn check_spec(state: &State, id: ServiceId, spec: &ServiceSpec) -> Result<(), Rejection> {
     if state.service_named(&spec.name).is_some_and(|s| s.id != id) {
         return Err(Rejection::name_taken(Kind::Service, &spec.name));
@@ -153,6 +201,7 @@ fn check_spec(state: &State, id: ServiceId, spec: &ServiceSpec) -> Result<(), Re
         return Err(Rejection::not_found(Kind::Network, missing.network));
     }
     state.check_references(spec)?;
+    state.check_routes(Some(id), spec)?;
     check_ports(state, id, &spec.endpoint.ports)
 }
 

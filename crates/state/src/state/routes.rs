@@ -1,0 +1,212 @@
+//! Queries for routes and router nodes, and the preconditions of a spec's routes.
+
+use std::{fmt, sync::Arc};
+
+use shoal_types::{
+    ServiceId,
+    object::{Kind, Network, Node, Service, kind},
+    spec::{Constraint, Protocol, PublishMode, Route, ServiceSpec},
+};
+
+use super::State;
+use crate::Rejection;
+
+/// Docker's label on the services of a stack.
+const STACK_LABEL: &str = "com.docker.stack.namespace";
+
+impl State {
+    /// Returns the services that have routes, by ID.
+    pub fn routed_services(&self) -> impl Iterator<Item = &Arc<Service>> {
+        self.routed
+            .iter()
+            .filter_map(|(id, ())| self.services.get(id))
+    }
+
+    /// Returns all routes, ordered by the ID of their service.
+    pub fn routes(&self) -> impl Iterator<Item = (&Arc<Service>, &Route)> {
+        self.routed_services().flat_map(|service| {
+            let routes = service.spec.extensions.routes.iter();
+            routes.map(move |route| (service, route))
+        })
+    }
+
+    pub fn has_routes(&self) -> bool {
+        !self.routed.is_empty()
+    }
+
+    /// Returns whether `node` runs a router while a route exists.
+    pub fn is_router(&self, node: &Node) -> bool {
+        let cluster = self.cluster();
+        cluster.is_some_and(|c| Constraint::all_match(&c.extensions.router.constraints, node))
+    }
+
+    /// Returns the nodes that run a router while a route exists, including those that are down.
+    pub fn router_nodes(&self) -> impl Iterator<Item = &Arc<Node>> {
+        self.nodes().filter(|node| self.is_router(node))
+    }
+
+    /// Returns the network in which routers reach new tasks of `service`: the first one that the tasks are attached to.
+    pub fn route_network(&self, service: &Service) -> Option<&Arc<Network>> {
+        let mut ports = service.spec.endpoint.ports.iter();
+        match service.spec.task.networks.first() {
+            Some(first) => self.network(&first.network),
+            None if ports.any(|port| port.mode == PublishMode::Ingress) => {
+                self.networks().find(|network| network.spec.ingress)
+            }
+            None => self.network_named("bridge"),
+        }
+    }
+
+    /// Checks `spec`, of service `id` or of a new service, against the routes and published ports of the other services.
+    pub fn check_routes(&self, id: Option<ServiceId>, spec: &ServiceSpec) -> Result<(), Rejection> {
+        self.check_router_ports(id, spec)?;
+        let routes = &spec.extensions.routes;
+        let mut secrets = routes.iter().flat_map(Route::secrets);
+        if let Some(name) = secrets.find(|name| self.get_by_name::<kind::Secret>(name).is_none()) {
+            return Err(Rejection::not_found(Kind::Secret, name));
+        }
+        for route in routes {
+            let related = self.routes().filter(|(_, other)| {
+                covers(&other.host, &route.host) || covers(&route.host, &other.host)
+            });
+            let related: Vec<_> = related.collect();
+            check_claim(id, Owner::of(spec), &route.host, &related)?;
+            let duplicate = related.iter().find(|(service, other)| {
+                Some(service.id) != id
+                    && (&other.host, &other.path) == (&route.host, &route.path)
+                    && (other.weight.is_none() || route.weight.is_none())
+            });
+            if let Some((service, _)) = duplicate {
+                return Err(Rejection::RouteTaken {
+                    route: format!("{}{}", route.host, route.path),
+                    service: service.spec.name.clone(),
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that no service publishes one of the router's ports while a route exists.
+    fn check_router_ports(
+        &self,
+        id: Option<ServiceId>,
+        spec: &ServiceSpec,
+    ) -> Result<(), Rejection> {
+        let is_other = |service: &&Arc<Service>| Some(service.id) != id;
+        let has_routes = !spec.extensions.routes.is_empty();
+        let conflict = |port, publisher: &ServiceSpec, routed: &ServiceSpec| {
+            Err(Rejection::RouterPortTaken {
+                port,
+                publisher: publisher.name.clone(),
+                routed: routed.name.clone(),
+            })
+        };
+        for port in Route::PORTS {
+            if publishes(spec, port) {
+                if has_routes {
+                    return conflict(port, spec, spec);
+                }
+                if let Some(routed) = self.routed_services().find(is_other) {
+                    return conflict(port, spec, &routed.spec);
+                }
+            } else if has_routes {
+                let ingress = self.port_owner(Protocol::Tcp, port).into_iter();
+                let users = ingress.chain(self.host_port_users(Protocol::Tcp, port));
+                let mut users = users
+                    .filter_map(|user| self.service(&user))
+                    .filter(is_other);
+                // A service keeps a removed port until the allocator has run, so its spec decides.
+                if let Some(user) = users.find(|user| publishes(&user.spec, port)) {
+                    return conflict(port, &user.spec, spec);
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn publishes(spec: &ServiceSpec, port: u16) -> bool {
+    let mut ports = spec.endpoint.ports.iter();
+    ports.any(|p| p.protocol == Protocol::Tcp && p.published == port)
+}
+
+/// The holder of a host claim.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Owner<'a> {
+    Stack(&'a str),
+    Service(&'a str),
+}
+
+impl<'a> Owner<'a> {
+    fn of(spec: &'a ServiceSpec) -> Self {
+        let stack = spec.labels.get(STACK_LABEL);
+        stack.map_or(Self::Service(&spec.name), |stack| Self::Stack(stack))
+    }
+
+    fn name(self) -> &'a str {
+        let (Self::Stack(name) | Self::Service(name)) = self;
+        name
+    }
+
+    /// Returns whether `route` of `service` belongs to this owner, or is shared with it.
+    fn may_use(self, service: &Service, route: &Route) -> bool {
+        Owner::of(&service.spec) == self || route.share.iter().any(|name| name == self.name())
+    }
+}
+
+impl fmt::Display for Owner<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Stack(name) => write!(f, "stack {name}"),
+            Self::Service(name) => write!(f, "service {name}"),
+        }
+    }
+}
+
+/// Checks that `claimant` may use `host` in service `id`. `related` are the stored routes whose hosts overlap it.
+///
+/// Two owners may overlap only if one stored route covers the overlap and admits both. An owner keeps the hosts that it
+/// has, so a withdrawn `share` never blocks an update.
+fn check_claim(
+    id: Option<ServiceId>,
+    claimant: Owner<'_>,
+    host: &str,
+    related: &[(&Arc<Service>, &Route)],
+) -> Result<(), Rejection> {
+    let mut stored = related.iter();
+    if stored.any(|(service, route)| route.host == host && Owner::of(&service.spec) == claimant) {
+        return Ok(());
+    }
+    for (service, route) in related {
+        let owner = Owner::of(&service.spec);
+        if owner == claimant || Some(service.id) == id {
+            continue;
+        }
+        let overlap = if covers(host, &route.host) {
+            route.host.as_str()
+        } else {
+            host
+        };
+        let is_shared = related.iter().any(|(service, route)| {
+            covers(&route.host, overlap)
+                && owner.may_use(service, route)
+                && claimant.may_use(service, route)
+        });
+        if !is_shared {
+            return Err(Rejection::HostTaken {
+                host: route.host.clone(),
+                owner: owner.to_string(),
+                claimant: claimant.name().to_owned(),
+            });
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether `pattern` matches every name that `host` matches. Either may be a wildcard.
+fn covers(pattern: &str, host: &str) -> bool {
+    match pattern.strip_prefix('*') {
+        Some(suffix) => host.ends_with(suffix),
+        None => pattern == host,
+    }
+}

@@ -204,6 +204,7 @@ impl Node {
             instance: "bench".to_owned(),
             uplink_pool: "100.64.0.0/16".parse()?,
             dns_upstreams: Vec::new(),
+            vxlan_nodes_only: false,
         };
         let runtime = namespace.thread(|| {
             let mut runtime = tokio::runtime::Builder::new_multi_thread();

@@ -31,6 +31,8 @@ pub struct Config {
     pub networks: NetworkDefaults,
     /// The address range for the links between the host and its networks. If it is `None`, a range is selected automatically.
     pub uplink_pool: Option<Ipv4Net>,
+    /// Drop VXLAN packets whose source is not a node.
+    pub vxlan_nodes_only: bool,
     /// Below this share of free disk space, the daemon removes build cache and unused task images. 0 disables that.
     pub min_free_percent: u8,
     pub logging: LogConfig,

@@ -30,5 +30,6 @@ pub(crate) fn network_config(
         instance: dirs.instance.clone(),
         uplink_pool,
         dns_upstreams,
+        vxlan_nodes_only: false,
     }
 }

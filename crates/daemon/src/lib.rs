@@ -252,7 +252,9 @@ async fn start_agent(
         // servers.
         (configured, || Err(io::ErrorKind::Unsupported.into()))
     };
-    let datapath = Datapath::open(network_config(dirs, uplink_pool, servers))
+    let mut network = network_config(dirs, uplink_pool, servers);
+    network.vxlan_nodes_only = config.vxlan_nodes_only;
+    let datapath = Datapath::open(network)
         .await
         .context("failed to set up container networking")?;
     description.extensions.tunnel_key = datapath.tunnel_key().await;

@@ -24,6 +24,8 @@ pub struct NetworkConfig {
     pub uplink_pool: Ipv4Net,
     /// The DNS servers for names that no network defines, in the order they are tried.
     pub dns_upstreams: Vec<SocketAddr>,
+    /// Whether the host drops VXLAN packets whose source is not a node.
+    pub vxlan_nodes_only: bool,
 }
 
 /// An invalid configuration.
@@ -134,6 +136,7 @@ mod tests {
             instance: instance.to_owned(),
             uplink_pool: pool.parse().unwrap(),
             dns_upstreams: Vec::new(),
+            vxlan_nodes_only: false,
         }
     }
 

@@ -150,6 +150,12 @@ impl State {
         self.leave_subnets(&mut networks, &mut errors);
         self.free_vnis(&networks, &untouched, &mut errors);
         let content = self.host.content().ok().flatten().unwrap_or_default();
+        if self.config.vxlan_nodes_only {
+            let overlays = networks.values().filter_map(|state| state.overlay.as_ref());
+            let current = (!untouched.is_empty()).then_some(&*content);
+            self.host
+                .set_vxlan_filter(tables::vxlan::elements(overlays, current));
+        }
         let are_any = networks.values().any(|state| state.has_egress());
         let accepted = self.host.accept_forwarded(are_any).err();
         errors.extend(accepted.map(ApplyError::host("add firewall rules for outbound traffic")));

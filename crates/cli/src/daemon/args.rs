@@ -150,6 +150,9 @@ pub(super) struct DaemonArgs {
     /// Validate the flags and the configuration file, and exit
     #[arg(long)]
     pub(super) validate: bool,
+    /// Drop VXLAN packets whose source address is not a node of the swarm
+    #[arg(long)]
+    pub(super) vxlan_nodes_only: bool,
 }
 
 /// The directories of the daemon to purge.

@@ -68,6 +68,7 @@ pub(super) const SUPPORTED: &[(&str, &str, Form)] = &[
     ("runtimes", "add-runtime", Form::Runtimes),
     ("seccomp-profile", "seccomp-profile", Form::Text),
     ("uplink-pool", "uplink-pool", Form::Text),
+    ("vxlan-nodes-only", "vxlan-nodes-only", Form::Bool),
 ];
 
 /// The flags whose settings a running daemon reloads from `daemon.json` on SIGHUP.

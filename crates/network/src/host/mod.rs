@@ -50,12 +50,18 @@ pub(crate) struct Host {
     accepted: Option<(u32, bool)>,
     /// The IPv4 and IPv6 sets of interfaces between which forwarding is blocked.
     strangers: Content,
+    /// The elements of the VXLAN filter's sets. Empty if the filter is disabled.
+    vxlan: Content,
 }
 
 impl Host {
     pub(crate) fn open(config: &NetworkConfig) -> io::Result<Self> {
+        let mut table = tables::host::table(config);
+        if config.vxlan_nodes_only {
+            tables::vxlan::add_filter(&mut table);
+        }
         Ok(Self {
-            table: tables::host::table(config),
+            table,
             config: config.clone(),
             namespace: sys::current_namespace()?,
             route: Socket::route()?,
@@ -65,6 +71,7 @@ impl Host {
             published: None,
             accepted: None,
             strangers: forwarding::strangers(config),
+            vxlan: Content::new(),
         })
     }
 
@@ -145,6 +152,14 @@ impl Host {
         Ok(self.known.as_ref().map(|(_, content)| content.clone()))
     }
 
+    /// Sets the elements of the VXLAN filter, which the next [`Host::apply_ports`] writes.
+    pub(crate) fn set_vxlan_filter(&mut self, elements: Content) {
+        if self.vxlan != elements {
+            self.vxlan = elements;
+            self.published = None;
+        }
+    }
+
     /// Publishes `entries`. Elements of `kept` remain unless an entry uses their port.
     pub(crate) fn apply_ports(
         &mut self,
@@ -161,6 +176,7 @@ impl Host {
         let mut wanted = tables::host::ports(entries);
         tables::fill(&mut wanted, kept);
         wanted.extend(self.strangers.clone());
+        wanted.extend(self.vxlan.clone());
         self.published = None;
         // If the table is missing, nothing is cached, and the next call reads it again.
         let before = self.known.as_ref().map(|(generation, _)| *generation);
@@ -204,6 +220,7 @@ impl Host {
     ) -> Result<Vec<String>, KernelError> {
         let mut wanted = tables::host::ports(entries);
         wanted.extend(self.strangers.clone());
+        wanted.extend(self.vxlan.clone());
         let untouched = match tables {
             Tables::All => None,
             Tables::Touched => self.content()?,

@@ -3,6 +3,7 @@
 pub(crate) mod host;
 pub(crate) mod network;
 pub(crate) mod slots;
+pub(crate) mod vxlan;
 
 use std::{
     cmp::Ordering,

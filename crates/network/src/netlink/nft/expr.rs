@@ -50,6 +50,7 @@ const RTN_LOCAL: u32 = 2;
 /// `NFT_CMP`_* operators.
 const EQUAL: u32 = 0;
 const UNEQUAL: u32 = 1;
+const NFT_LOOKUP_F_INV: u32 = 1;
 const NFT_REJECT_TCP_RST: u32 = 1;
 /// An ICMP or ICMPv6 error, depending on the packet.
 const NFT_REJECT_ICMPX_UNREACH: u32 = 2;
@@ -62,6 +63,8 @@ pub(crate) enum Expr {
     IsV6,
     /// Loads the IPv4 source address into a register.
     SourceAddress(u32),
+    /// Loads the IPv6 source address into four registers.
+    SourceAddress6(u32),
     DestinationAddress(u32),
     /// Loads the IPv6 destination address into four registers.
     DestinationAddress6(u32),
@@ -94,6 +97,7 @@ pub(crate) enum Expr {
     VerdictMap(&'static str),
     /// Matches if the key that starts at `R0` is in the set.
     In(&'static str),
+    NotIn(&'static str),
     /// The interface's name starts with this.
     FromPrefix(String),
     ToPrefix(String),
@@ -138,6 +142,7 @@ impl Expr {
             Self::IsV4 => version(batch, NFPROTO_IPV4),
             Self::IsV6 => version(batch, NFPROTO_IPV6),
             Self::SourceAddress(to) => payload(batch, *to, NETWORK_HEADER, 12, 4),
+            Self::SourceAddress6(to) => payload(batch, *to, NETWORK_HEADER, 8, 16),
             Self::DestinationAddress(to) => payload(batch, *to, NETWORK_HEADER, 16, 4),
             Self::DestinationAddress6(to) => payload(batch, *to, NETWORK_HEADER, 24, 16),
             // The same place in the headers of TCP, UDP and SCTP.
@@ -177,6 +182,11 @@ impl Expr {
             Self::Map(set) => lookup(batch, set, Some(reg::R0)),
             Self::VerdictMap(set) => lookup(batch, set, Some(reg::VERDICT)),
             Self::In(set) => lookup(batch, set, None),
+            Self::NotIn(set) => expr(batch, "lookup", |b| {
+                b.attr_str(1, set)
+                    .attr_be32(2, reg::R0)
+                    .attr_be32(5, NFT_LOOKUP_F_INV);
+            }),
             Self::FromPrefix(name) => interface(batch, META_IIFNAME, name.as_bytes()),
             Self::ToPrefix(name) => interface(batch, META_OIFNAME, name.as_bytes()),
             Self::Incoming(to) => meta(batch, META_IIFNAME, *to),

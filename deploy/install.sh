@@ -6,6 +6,9 @@
 #   install.sh --no-start       installs and enables the service, but does not start it
 #   install.sh --no-docker      does not provide the docker command and /var/run/docker.sock
 #   install.sh --docker         provides them on an upgrade too; this is the default for a first installation without Docker
+#   install.sh --restart        restarts a running daemon even if nothing has changed
+#   install.sh --check          only checks that this machine can run the binary
+#   install.sh --any-init       without systemd, starts the daemon in the background; it then does not start at boot
 #
 # Needs root and Linux with systemd; in a checkout, it also needs rustup. For packaging, DESTDIR=/some/where only copies
 # the files to that directory, and PREFIX=/usr replaces the default /usr/local. uninstall.sh removes everything.
@@ -15,7 +18,7 @@ here=$(cd "$(dirname "$0")" && pwd)
 die() { echo "install: $*" >&2; exit 1; }
 say() { echo "install: $*"; }
 
-binary= start=yes docker=
+binary= start=yes docker= changed=no check=no any_init=no
 while [ $# -gt 0 ]; do
     case $1 in
     --binary)
@@ -26,15 +29,19 @@ while [ $# -gt 0 ]; do
     --no-start) start=no ;;
     --docker) docker=yes ;;
     --no-docker) docker=no ;;
+    --restart) changed=yes ;;
+    --check) check=yes ;;
+    --any-init) any_init=yes ;;
     -h | --help)
         sed -n '2,/^set /{s/^# \{0,1\}//p}' "$0"
         exit 0
         ;;
-    *) die "unknown argument $1; use --binary FILE, --no-start, --docker, --no-docker or --help" ;;
+    *) die "unknown argument $1; use --binary FILE, --no-start, --docker, --no-docker, --restart, --check, --any-init or --help" ;;
     esac
     shift
 done
 DESTDIR=${DESTDIR:-} PREFIX=${PREFIX:-/usr/local}
+has_systemd() { [ -d /run/systemd/system ]; }
 
 # Check the platform.
 [ "$(uname -s)" = Linux ] || die "Shoal needs Linux, but this system is $(uname -s)"
@@ -44,7 +51,8 @@ x86_64 | aarch64) ;;
 esac
 if [ -z "$DESTDIR" ]; then
     [ "$(id -u)" = 0 ] || die "installing needs root: sudo deploy/install.sh"
-    [ -d /run/systemd/system ] || die "systemd is not running: start \"shoal daemon\" with your init system instead"
+    has_systemd || [ "$any_init" = yes ] ||
+        die "systemd is not running: start \"shoal daemon\" with your init system instead, or pass --any-init"
     release=$(uname -r)
     major=${release%%.*} minor=${release#*.}
     minor=${minor%%[!0-9]*}
@@ -68,10 +76,10 @@ elif [ -z "$binary" ]; then
 fi
 [ -f "$binary" ] && [ -x "$binary" ] || die "$binary is not a program"
 "$binary" --version >/dev/null || die "$binary does not run on this machine"
+[ "$check" = no ] || exit 0
 
 [ -n "$docker" ] || [ -e "$DESTDIR$PREFIX/bin/shoal" ] || docker=yes
 
-changed=no
 # place MODE FILE TARGET: installs FILE if it differs from TARGET. A running binary is replaced, not overwritten.
 place() {
     cmp -s "$2" "$DESTDIR$3" && return
@@ -134,23 +142,56 @@ esac
 # Members of this group can use the API socket, which is equivalent to root access.
 getent group shoal >/dev/null || { groupadd --system shoal && say "created the group shoal"; }
 
-systemctl daemon-reload
-systemctl enable --quiet shoal.service
+if has_systemd; then
+    systemctl daemon-reload
+    systemctl enable --quiet shoal.service
+    log="journalctl -u shoal" starter="systemctl start shoal"
+    daemon_pid() { systemctl is-active --quiet shoal.service && systemctl show --property MainPID --value shoal.service; }
+    start_daemon() { systemctl start shoal.service; }
+    restart_daemon() { systemctl restart shoal.service; }
+else
+    log=/var/log/shoal.log starter="shoal daemon --group shoal"
+    daemon_pid() {
+        local pid
+        # The PID may have been reused by another program.
+        pid=$(cat /run/shoal.pid 2>/dev/null) && grep -qsa 'shoal.daemon' "/proc/$pid/cmdline" && echo "$pid"
+    }
+    start_daemon() (
+        ! daemon_pid >/dev/null || exit 0
+        # Without job control, the daemon would inherit ignored signals.
+        set -am
+        [ ! -f /etc/default/shoal ] || . /etc/default/shoal
+        cd /
+        (umask 077 && : >>"$log")
+        setsid "$PREFIX/bin/shoal" daemon --group shoal ${SHOAL_FLAGS:-} >>"$log" 2>&1 </dev/null &
+    )
+    restart_daemon() {
+        kill "$running"
+        # An exiting process loses its command line before it releases its locks.
+        for _ in $(seq 1200); do
+            grep -qs '^State:.[^Z]' "/proc/$running/status" || break
+            sleep 0.1
+        done
+        start_daemon
+    }
+fi
 if [ "$start" = no ]; then
-    say "installed; start it with: systemctl start shoal"
+    say "installed; start it with: $starter"
     exit 0
 fi
-if [ "$restart" = yes ] && systemctl is-active --quiet shoal.service; then
+running=$(daemon_pid || true)
+# An interrupted upgrade may have replaced the binary without restarting the daemon.
+if [ -n "$running" ] && [[ $restart = yes || $(readlink "/proc/$running/exe") = *" (deleted)" ]]; then
     say "restarting the daemon; containers keep running"
-    systemctl restart shoal.service
+    restart_daemon
 else
-    systemctl start shoal.service
+    start_daemon
 fi
-# sudo's PATH may not include the installed binary.
-shoal() { "$PREFIX/bin/shoal" "$@"; }
+# sudo's PATH may not include the installed binary, and root's context may select another daemon.
+shoal() { SHOAL_HOST=${SHOAL_HOST:-${DOCKER_HOST:-unix:///run/shoal/shoal.sock}} "$PREFIX/bin/shoal" "$@"; }
 for _ in $(seq 150); do
     ! shoal info >/dev/null 2>&1 || break
     sleep 0.2
 done
-shoal info >/dev/null || die "the daemon is not responding; see journalctl -u shoal"
+shoal info >/dev/null || die "the daemon is not responding; see $log"
 say "$(shoal --version) is running. Next, run shoal swarm init or shoal swarm join. To give a user access: usermod -aG shoal NAME"

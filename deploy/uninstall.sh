@@ -36,9 +36,9 @@ if [ "$yes" = no ]; then
     case $answer in y | Y | yes) ;; *) die "nothing was changed" ;; esac
 fi
 
-# sudo's PATH may not include the installed binary.
-shoal() { /usr/local/bin/shoal "$@"; }
-if [ -d /run/systemd/system ] && [ -e /etc/systemd/system/shoal.service ]; then
+# sudo's PATH may not include the installed binary, and root's context may select another daemon.
+shoal() { SHOAL_HOST=${SHOAL_HOST:-${DOCKER_HOST:-unix://$RUN/shoal.sock}} /usr/local/bin/shoal "$@"; }
+if [ -e /etc/systemd/system/shoal.service ]; then
     state=$(shoal info --format '{{.Swarm.LocalNodeState}} {{.Swarm.ControlAvailable}}' 2>/dev/null || true)
     if [ -z "$state" ] && [ "$keep" = no ] && [ -e "$DATA/swarm/membership.json" ]; then
         say "this node is in a swarm, but its daemon is not responding: start it (systemctl start shoal) so that the node can leave"
@@ -50,7 +50,12 @@ if [ -d /run/systemd/system ] && [ -e /etc/systemd/system/shoal.service ]; then
         die "nothing was changed"
     fi
     [ "${state%% *}" != active ] || [ "$keep" = yes ] || shoal swarm leave
-    systemctl disable --quiet --now shoal.service || true
+    if [ -d /run/systemd/system ]; then
+        systemctl disable --quiet --now shoal.service || true
+    elif pid=$(cat /run/shoal.pid 2>/dev/null) && grep -qsa 'shoal.daemon' "/proc/$pid/cmdline"; then
+        kill "$pid"
+        while grep -qs '^State:.[^Z]' "/proc/$pid/status"; do sleep 0.1; done
+    fi
 fi
 if [ "$keep" = no ] && { [ -e "$DATA" ] || [ -e "$RUN" ]; }; then
     [ -x /usr/local/bin/shoal ] || die "/usr/local/bin/shoal is missing, but it is needed to remove the data: install it again"

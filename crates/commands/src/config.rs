@@ -3,7 +3,6 @@
 use std::{
     fmt::Display,
     io::Write,
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::{Path, PathBuf},
 };
 
@@ -17,7 +16,7 @@ use crate::{
     error::{CliError, Result},
     json::text,
     opts::reference::Reference,
-    output,
+    output, platform,
 };
 
 #[rustfmt::skip]
@@ -50,7 +49,7 @@ impl Config {
     pub(crate) fn load(dir: Option<PathBuf>) -> Self {
         let dir = dir
             .or_else(|| std::env::var_os("DOCKER_CONFIG").map(PathBuf::from))
-            .or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".docker")));
+            .or_else(|| Some(platform::home_directory()?.join(".docker")));
         let Some(path) = dir.map(|dir| dir.join("config.json")) else {
             return Self::default();
         };
@@ -193,33 +192,30 @@ impl Config {
             change(logins);
         }
         let text = format!("{file:#}\n");
-        let write = || {
-            // If the file is a symbolic link, its target is replaced.
-            let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-            let dir = path.parent().unwrap_or_else(|| Path::new("."));
-            std::fs::DirBuilder::new()
-                .recursive(true)
-                .mode(0o700)
-                .create(dir)?;
-            let new = dir.join(format!(".config.json.{}", std::process::id()));
-            let mut options = std::fs::OpenOptions::new();
-            let mut made = options
-                .write(true)
-                .create_new(true)
-                .mode(0o600)
-                .open(&new)?;
-            let done = made
-                .write_all(text.as_bytes())
-                .and_then(|()| made.sync_all())
-                .and_then(|()| std::fs::rename(&new, &path));
-            if done.is_err() {
-                let _ = std::fs::remove_file(&new);
-            }
-            done
-        };
-        write().map_err(CliError::path(path))?;
+        write_private(path, text.as_bytes())?;
         Ok(path)
     }
+}
+
+/// Replaces a file atomically, and creates its directory. Only the user can read them.
+pub(crate) fn write_private(path: &Path, content: &[u8]) -> Result {
+    let write = || {
+        // If the file is a symbolic link, its target is replaced.
+        let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        let dir = path.parent().unwrap_or_else(|| Path::new("."));
+        platform::create_private_directory(dir)?;
+        let new = dir.join(format!(".shoal.{}.tmp", std::process::id()));
+        let mut file = platform::create_private_file(&new)?;
+        let done = file
+            .write_all(content)
+            .and_then(|()| file.sync_all())
+            .and_then(|()| std::fs::rename(&new, &path));
+        if done.is_err() {
+            let _ = std::fs::remove_file(&new);
+        }
+        done
+    };
+    write().map_err(CliError::path(path))
 }
 
 /// Reads a configuration file. A missing file is empty.

@@ -32,6 +32,14 @@ pub(crate) async fn print<T>(
     CliError::all(errors)
 }
 
+/// Prints JSON objects that do not come from a daemon.
+pub(crate) fn print_local(objects: &[String], format: &str) -> Result {
+    let documents = objects
+        .iter()
+        .map(|json| Document::new("", json.as_bytes()));
+    show(&documents.collect::<Vec<_>>(), format)
+}
+
 #[derive(Debug, clap::Args)]
 pub(crate) struct PrettyFlags {
     #[command(flatten)]

@@ -1,6 +1,6 @@
 //! The command line client.
 //!
-//! The client keeps no state and makes no policy decisions. It checks the syntax of arguments, turns them into Docker Engine
+//! The client checks the syntax of arguments, turns them into Docker Engine
 //! API requests, and prints the responses. Flag defaults, list order and exit codes follow Docker's client.
 
 #![expect(
@@ -17,6 +17,7 @@ mod cli;
 mod complete;
 mod config;
 mod container;
+mod context;
 mod credentials;
 pub mod error;
 mod error_hints;
@@ -34,7 +35,9 @@ mod node;
 mod object;
 pub mod opts;
 pub mod output;
+mod platform;
 mod prune;
+mod remote;
 mod service;
 mod session;
 mod spelling;
@@ -51,6 +54,7 @@ use clap::{ArgMatches, FromArgMatches, Subcommand};
 use cli::{Cli, Extension, Global, Refusal, TopCommand};
 use error::{CliError, Result};
 use futures_util::FutureExt;
+use remote::Target;
 use session::Session;
 
 pub use self::{
@@ -90,17 +94,29 @@ fn typed<T: FromArgMatches>(matches: &ArgMatches) -> Result<T> {
 
 fn dispatch(matches: &ArgMatches, extension: Extension) -> Result {
     let cli: Cli = typed(matches)?;
+    let global = &cli.global;
+    let target = Target {
+        host: global.host.as_deref(),
+        context: global.context.as_deref(),
+        tls: &global.tls,
+        reach: remote::Reach::of(matches),
+        is_interactive: true,
+    };
     match cli.command {
         TopCommand::Completion { shell } => output::write(complete::script(shell, extension)),
         TopCommand::Manual { man } => manual::run(man.as_deref(), extension),
-        command => client(&cli.global, command),
+        TopCommand::Context(command) => {
+            let config = config::Config::load(global.config.clone());
+            context::run(&config, &target, command)
+        }
+        command => client(global, &target, command),
     }
 }
 
 /// Runs a command that talks to a daemon.
-fn client(global: &Global, command: TopCommand) -> Result {
+fn client(global: &Global, target: &Target<'_>, command: TopCommand) -> Result {
     let config = config::Config::load(global.config.clone());
-    let session = Session::of(global.host.as_deref(), config, &global.tls)?;
+    let session = Session::of(target, config)?;
     if global.debug || global.log_level.as_deref() == Some("debug") {
         output::note(format!("connecting to {}", session.api.endpoint()));
     }
@@ -145,7 +161,7 @@ async fn run(session: &Session, command: TopCommand) -> Result {
         TopCommand::ContainerShortcut(command) => container::run_shared(session, command).await,
         TopCommand::Rm(args) => container::run(session, ContainerCommand::Rm(args)).await,
         TopCommand::Ps(args) => container::run(session, ContainerCommand::Ls(args)).await,
-        TopCommand::Completion { .. } | TopCommand::Manual { .. } => {
+        TopCommand::Completion { .. } | TopCommand::Context(_) | TopCommand::Manual { .. } => {
             unreachable!("dispatch handles the commands that need no daemon")
         }
     }

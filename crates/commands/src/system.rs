@@ -176,10 +176,11 @@ mod tests {
         assert_eq!(shown.as_deref(), Ok("die c1 a:1 local 5 5000000001 web"));
         assert!(fill("{{.Sttaus}}", &event, fields).is_err());
         let info = json!({"ID": "x", "Swarm": {"LocalNodeState": "inactive"}});
-        let shown = fill("{{.Swarm.NodeID}}|{{.ID}}", &info, info_fields());
+        let shown = fill("{{.Swarm.NodeID}}|{{.ID}}", &info, info_fields("default"));
         assert_eq!(shown.as_deref(), Ok("|x"));
-        assert!(fill("{{.Foo}}", &info, info_fields()).is_err());
-        let versions = with_docker_names(json!({"Client": client_version(), "Server": null}));
+        assert!(fill("{{.Foo}}", &info, info_fields("default")).is_err());
+        let versions =
+            with_docker_names(json!({"Client": client_version("default"), "Server": null}));
         assert!(
             fill(
                 "{{.Client.GoVersion}}{{.Client.APIVersion}}",

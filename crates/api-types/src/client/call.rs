@@ -240,10 +240,7 @@ impl Request {
         } = self.client;
         let connection = match endpoint.connect().await {
             Ok(connection) => connection,
-            Err(source) if source.kind() == io::ErrorKind::PermissionDenied => {
-                return Err(ClientError::Forbidden { endpoint });
-            }
-            Err(source) => return Err(ClientError::Unreachable { endpoint, source }),
+            Err(source) => return Err(ClientError::connect(endpoint, source)),
         };
         headers.insert(
             header::HOST,

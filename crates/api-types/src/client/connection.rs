@@ -26,6 +26,12 @@ pub(super) trait Stream: AsyncRead + AsyncWrite + Debug + Send + Sync {}
 
 impl<T: AsyncRead + AsyncWrite + Debug + Send + Sync> Stream for T {}
 
+impl Connection {
+    pub fn new(stream: impl AsyncRead + AsyncWrite + Debug + Send + Sync + 'static) -> Self {
+        Self(Box::pin(stream))
+    }
+}
+
 impl AsyncRead for Connection {
     fn poll_read(
         self: Pin<&mut Self>,

@@ -1,8 +1,8 @@
 //! The address of a daemon.
 
-use std::{fmt, io, path::PathBuf, str::FromStr};
+use std::{fmt, io, path::PathBuf, str::FromStr, sync::Arc};
 
-use tokio::net::UnixStream;
+use futures_util::future::BoxFuture;
 
 use super::{
     connection::{Connection, connect_tcp},
@@ -18,10 +18,27 @@ pub enum Endpoint {
     Tcp(String),
     /// `tcp://host:port`, when certificates are given.
     Tls(String, TlsFiles),
+    /// A transport that the caller provides, such as SSH.
+    Custom(Arc<dyn Dialer>),
 }
 
+/// Opens connections to a daemon. It is displayed as the daemon's address, and its errors are shown to users unchanged.
+pub trait Dialer: fmt::Debug + fmt::Display + Send + Sync {
+    fn dial(&self) -> BoxFuture<'_, io::Result<Connection>>;
+}
+
+impl PartialEq for dyn Dialer {
+    fn eq(&self, other: &Self) -> bool {
+        std::ptr::addr_eq(self, other)
+    }
+}
+
+impl Eq for dyn Dialer {}
+
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not a daemon address: expected unix:///path or tcp://host:port")]
+#[error(
+    "{text:?} is not a daemon address: expected unix:///path, tcp://host:port or ssh://user@host"
+)]
 pub struct ParseEndpointError {
     text: String,
 }
@@ -63,6 +80,7 @@ impl fmt::Display for Endpoint {
         match self {
             Self::Unix(path) => write!(f, "unix://{}", path.display()),
             Self::Tcp(address) | Self::Tls(address, _) => write!(f, "tcp://{address}"),
+            Self::Custom(dialer) => write!(f, "{dialer}"),
         }
     }
 }
@@ -70,9 +88,13 @@ impl fmt::Display for Endpoint {
 impl Endpoint {
     pub async fn connect(&self) -> io::Result<Connection> {
         Ok(Connection(match self {
-            Self::Unix(path) => Box::pin(UnixStream::connect(path).await?),
+            #[cfg(unix)]
+            Self::Unix(path) => Box::pin(tokio::net::UnixStream::connect(path).await?),
+            #[cfg(not(unix))]
+            Self::Unix(_) => return Err(io::ErrorKind::Unsupported.into()),
             Self::Tcp(address) => Box::pin(connect_tcp(address).await?),
             Self::Tls(address, files) => Box::pin(files.connect(address).await?),
+            Self::Custom(dialer) => dialer.dial().await?.0,
         }))
     }
 }

@@ -32,6 +32,15 @@ pub enum ClientError {
         "permission denied while trying to connect to the Shoal daemon socket at {endpoint}. Run this as root or join the group that owns the socket (the daemon's --group)"
     )]
     Forbidden { endpoint: Endpoint },
+    /// The error of a [`Dialer`](super::Dialer).
+    #[error(transparent)]
+    Dial(io::Error),
+    #[error("failed to connect to {endpoint} with TLS: {source}")]
+    Tls {
+        endpoint: Endpoint,
+        #[source]
+        source: io::Error,
+    },
     #[error("error during connect: {method} {path}: {source}")]
     Transport {
         method: Method,
@@ -52,6 +61,18 @@ pub enum ClientError {
 }
 
 impl ClientError {
+    /// Converts an error of [`Endpoint::connect`].
+    pub fn connect(endpoint: Endpoint, source: io::Error) -> Self {
+        match (&endpoint, source.kind()) {
+            (Endpoint::Custom(_), _) => Self::Dial(source),
+            (Endpoint::Tls(..), io::ErrorKind::InvalidData | io::ErrorKind::Other) => {
+                Self::Tls { endpoint, source }
+            }
+            (_, io::ErrorKind::PermissionDenied) => Self::Forbidden { endpoint },
+            _ => Self::Unreachable { endpoint, source },
+        }
+    }
+
     /// The HTTP status, if the daemon responded with an error.
     pub fn status(&self) -> Option<u16> {
         match self {

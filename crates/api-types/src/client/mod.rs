@@ -17,7 +17,7 @@ pub use self::{
     call::{API_VERSION, Call, Client},
     connection::{Connection, Hijacked, HijackedReader, HijackedWriter},
     editable::Editable,
-    endpoint::{Endpoint, ParseEndpointError},
+    endpoint::{Dialer, Endpoint, ParseEndpointError},
     error::ClientError,
     options::{DataKind, EventOptions, Filters, LogOptions},
     stream::{ByteStream, JsonStream, LogFrames, PendingExit},

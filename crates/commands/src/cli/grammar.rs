@@ -8,6 +8,7 @@ use clap_complete::Shell;
 use crate::{
     build::cache::BuilderCommand,
     container::{self, ContainerCommand},
+    context::ContextCommand,
     image::{self, ImageCommand},
     login::LoginArgs,
     manifest::ManifestCommand,
@@ -15,8 +16,8 @@ use crate::{
     node::NodeCommand,
     object::{ConfigCommand, SecretCommand},
     opts::ObjectFormat,
+    remote::TlsFlags,
     service::ServiceCommand,
-    session::TlsFlags,
     stack::StackCommand,
     swarm::SwarmCommand,
     system::{EventsArgs, SystemCommand},
@@ -46,10 +47,13 @@ pub(crate) struct Global {
     /// Location of client config files (default "~/.docker")
     #[arg(long, value_name = "string")]
     pub(crate) config: Option<PathBuf>,
+    /// Name of the context to use (default: $SHOAL_CONTEXT, or the one set with "shoal context use")
+    #[arg(short, long, value_name = "string")]
+    pub(crate) context: Option<String>,
     /// Enable debug mode
     #[arg(short = 'D', long)]
     pub(crate) debug: bool,
-    /// Daemon socket to connect to (default: $SHOAL_HOST, $DOCKER_HOST, unix:///run/shoal/shoal.sock)
+    /// Daemon to connect to: unix://PATH, tcp://HOST:PORT or ssh://USER@HOST (default: $SHOAL_HOST, $DOCKER_HOST, unix:///run/shoal/shoal.sock)
     #[arg(short = 'H', long, value_name = "list")]
     pub(crate) host: Option<String>,
     /// Set the logging level ("debug", "info", "warn", "error", "fatal") (default "info")
@@ -73,6 +77,9 @@ pub(crate) enum TopCommand {
     /// Manage containers
     #[command(subcommand)]
     Container(ContainerCommand),
+    /// Manage contexts
+    #[command(subcommand)]
+    Context(ContextCommand),
     /// Manage images
     #[command(subcommand)]
     Image(ImageCommand),

@@ -110,10 +110,6 @@ pub(super) fn command(group: &Command, path: &str, word: &str, words: &[OsString
                     Docker Compose works too, with DOCKER_HOST set to Shoal's socket"
                 .to_owned();
         }
-        "context" => {
-            return "\nContexts are not supported: select the daemon with --host or SHOAL_HOST"
-                .to_owned();
-        }
         "secret edit" | "config edit" => {
             return "\nTo change the content, use: shoal secret update, or shoal config update"
                 .to_owned();

@@ -15,7 +15,8 @@ use crate::{
     config::Config,
     error::Result,
     names, output,
-    session::{self, Session, TlsFlags},
+    remote::{Reach, Target, TlsFlags},
+    session::{self, Session},
 };
 
 /// The hidden command that the scripts call.
@@ -53,7 +54,7 @@ pub(crate) fn answer(words: &[OsString], extension: cli::Extension) -> ExitCode 
     let found = words::complete(&command, before, current);
     let names = found
         .names
-        .and_then(|kind| look_up(kind, found.host.as_deref()).ok());
+        .and_then(|kind| look_up(kind, found.host.as_deref(), found.context.as_deref()).ok());
     let names = names
         .into_iter()
         .flatten()
@@ -76,7 +77,14 @@ pub(crate) fn answer(words: &[OsString], extension: cli::Extension) -> ExitCode 
     }
 }
 
-fn look_up(kind: names::Kind, host: Option<&str>) -> Result<Vec<String>> {
-    let session = Session::of(host, Config::default(), &TlsFlags::default())?;
+fn look_up(kind: names::Kind, host: Option<&str>, context: Option<&str>) -> Result<Vec<String>> {
+    let target = Target {
+        host,
+        context,
+        tls: &TlsFlags::default(),
+        reach: Reach::Node,
+        is_interactive: false,
+    };
+    let session = Session::of(&target, Config::load(None))?;
     Ok(session::runtime()?.block_on(names::list(&session.api, kind)))
 }

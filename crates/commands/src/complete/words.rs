@@ -21,6 +21,8 @@ pub(super) struct Completions {
     pub(super) suffix: &'static str,
     /// The value of `--host`, if it was given.
     pub(super) host: Option<String>,
+    /// The value of `--context`, if it was given.
+    pub(super) context: Option<String>,
 }
 
 /// Returns the completions for the unfinished word `current`, which follows the words `before`.
@@ -35,6 +37,8 @@ pub(super) fn complete(root: &Command, before: &[String], current: &str) -> Comp
         if let Some(flag) = awaiting.take() {
             if flag.get_long() == Some("host") {
                 found.host = Some(word.clone());
+            } else if flag.get_long() == Some("context") {
+                found.context = Some(word.clone());
             }
         } else if only_positionals || !word.starts_with('-') || word == "-" {
             match command.find_subcommand(word) {
@@ -50,6 +54,8 @@ pub(super) fn complete(root: &Command, before: &[String], current: &str) -> Comp
         } else if let Some((name, value)) = word.split_once('=') {
             if name == "--host" {
                 found.host = Some(value.to_owned());
+            } else if name == "--context" {
+                found.context = Some(value.to_owned());
             }
         } else {
             awaiting = flag(command, word).filter(|flag| takes_a_word(flag));

@@ -1,9 +1,9 @@
-//! `system dial-stdio`, which a Docker client runs through SSH to reach the daemon.
+//! `system dial-stdio`, which a client runs through SSH to reach the daemon.
 
 use std::{
     convert::Infallible,
     future,
-    io::{ErrorKind, stdin, stdout},
+    io::{stdin, stdout},
 };
 
 use shoal_api_types::client::{ClientError, Endpoint};
@@ -16,13 +16,14 @@ use crate::{
 
 /// Connects standard input and output to the daemon, until the daemon closes the connection.
 pub(super) async fn run(endpoint: &Endpoint) -> Result {
-    let connection = endpoint.connect().await.map_err(|source| {
-        let endpoint = endpoint.clone();
-        match source.kind() {
-            ErrorKind::PermissionDenied => ClientError::Forbidden { endpoint },
-            _other => ClientError::Unreachable { endpoint, source },
-        }
-    })?;
+    // If the address named this machine, each relay would start another one.
+    if matches!(endpoint, Endpoint::Custom(_)) {
+        return Err(CliError::message(format!(
+            "dial-stdio does not relay to {endpoint}: select a unix:// or tcp:// address"
+        )));
+    }
+    let connection = endpoint.connect().await;
+    let connection = connection.map_err(|source| ClientError::connect(endpoint.clone(), source))?;
     let mut input = duplicate(stdin()).map_err(CliError::file("standard input"))?;
     let mut output = duplicate(stdout()).map_err(CliError::file("standard output"))?;
     let (mut from_daemon, mut to_daemon) = io::split(connection);

@@ -14,12 +14,17 @@ use crate::{
 
 pub(crate) async fn info(session: &Session, format: &str) -> Result {
     if !format.is_empty() {
-        return inspect::print_formatted(&session.api.info().raw().await?, format, info_fields());
+        return inspect::print_formatted(
+            &session.api.info().raw().await?,
+            format,
+            info_fields(&session.context),
+        );
     }
     // The client's section is shown even if the daemon is unreachable.
     output::line(format!(
-        "Client: Shoal\n Version:    {}\n Context:    default\n Debug Mode: false\n\nServer:",
-        env!("CARGO_PKG_VERSION")
+        "Client: Shoal\n Version:    {}\n Context:    {}\n Debug Mode: false\n\nServer:",
+        env!("CARGO_PKG_VERSION"),
+        session.context
     ))?;
     let info = session.api.info().await?;
     output::write(info_page(&info))?;
@@ -28,13 +33,13 @@ pub(crate) async fn info(session: &Session, format: &str) -> Result {
 }
 
 /// The fields that the daemon may omit, and those that Docker's client adds.
-pub(super) fn info_fields() -> Value {
+pub(super) fn info_fields(context: &str) -> Value {
     json!({
         "CgroupVersion": "", "DefaultAddressPools": [], "ProductLicense": "", "SystemStatus": [], "Warnings": [],
         "Swarm": {"NodeID": "", "NodeAddr": "", "Error": "", "RemoteManagers": [], "Nodes": 0, "Managers": 0,
             "Cluster": null, "Warnings": []},
         "ServerErrors": [], "ClientErrors": [],
-        "ClientInfo": {"Debug": false, "Context": "default", "Plugins": [], "Warnings": [],
+        "ClientInfo": {"Debug": false, "Context": context, "Plugins": [], "Warnings": [],
             "Version": env!("CARGO_PKG_VERSION")},
     })
 }

@@ -37,7 +37,7 @@ fn own_version() -> &'static str {
     }
 }
 
-pub(super) fn client_version() -> Value {
+pub(super) fn client_version(context: &str) -> Value {
     json!({
         "Platform": {"Name": "Shoal"},
         "Version": own_version(),
@@ -46,7 +46,7 @@ pub(super) fn client_version() -> Value {
         "GitCommit": COMMIT,
         "Os": std::env::consts::OS,
         "Arch": architecture(),
-        "Context": "default",
+        "Context": context,
     })
 }
 
@@ -62,14 +62,14 @@ fn architecture() -> &'static str {
 /// If the daemon is unreachable, still shows the client's version before it fails.
 pub(crate) async fn version(session: &Session, format: &str) -> Result {
     if format.is_empty() {
-        output::write(client_page())?;
+        output::write(client_page(&session.context))?;
         return output::write(server_page(session.api.version().await?));
     }
     let (server, error) = match session.api.version().raw().await {
         Ok(server) => (inspect::untyped(&server)?, None),
         Err(error) => (Value::Null, Some(error)),
     };
-    let both = json!({"Client": client_version(), "Server": server});
+    let both = json!({"Client": client_version(&session.context), "Server": server});
     if format == "json" {
         output::line(both.to_string())?;
     } else {
@@ -111,14 +111,14 @@ fn lines(indent: &str, fields: &[(&str, &str)]) -> String {
     lines.concat()
 }
 
-fn client_page() -> String {
+fn client_page(context: &str) -> String {
     let platform = format!("{}/{}", std::env::consts::OS, architecture());
     let fields = [
         ("Version:", own_version()),
         ("API version:", API_VERSION),
         ("Git commit:", COMMIT),
         ("OS/Arch:", &platform),
-        ("Context:", "default"),
+        ("Context:", context),
     ];
     format!("Client: Shoal\n{}", lines(" ", &fields))
 }

@@ -1,0 +1,12 @@
+//! Selects a daemon and connects to it: addresses, contexts and SSH.
+
+pub(crate) mod address;
+pub(crate) mod dialer;
+pub(crate) mod ssh;
+mod store;
+mod target;
+
+pub(crate) use self::{
+    store::{Context, DEFAULT, Store},
+    target::{Reach, Target, TlsFlags, default_host},
+};

@@ -1,0 +1,332 @@
+//! Selects the daemon from the flags, the environment and the current context.
+
+use std::{
+    io::{self, IsTerminal},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use clap::ArgMatches;
+use shoal_api_types::client::{Endpoint, TlsFiles};
+
+use super::{
+    address::parse_host,
+    dialer::endpoint,
+    ssh::Ssh,
+    store::{DEFAULT, Store},
+};
+use crate::{
+    config::Config,
+    error::{CliError, Result},
+    output,
+};
+
+const SHOAL_SOCKET: &str = "/run/shoal/shoal.sock";
+const DOCKER_SOCKET: &str = "/var/run/docker.sock";
+
+/// TLS settings. The default files are `ca.pem`, `cert.pem` and `key.pem` in `$DOCKER_CERT_PATH`, or else in the client's
+/// configuration directory.
+#[derive(Debug, Default, clap::Args)]
+pub(crate) struct TlsFlags {
+    /// Use TLS; implied by --tlsverify
+    #[arg(long = "tls")]
+    is_on: bool,
+    /// Trust certs signed only by this CA (default "~/.docker/ca.pem")
+    #[arg(long = "tlscacert", value_name = "string")]
+    ca: Option<PathBuf>,
+    /// Path to TLS certificate file (default "~/.docker/cert.pem")
+    #[arg(long = "tlscert", value_name = "string")]
+    cert: Option<PathBuf>,
+    /// Path to TLS key file (default "~/.docker/key.pem")
+    #[arg(long = "tlskey", value_name = "string")]
+    key: Option<PathBuf>,
+    /// Use TLS and verify the remote
+    #[arg(long = "tlsverify")]
+    verifies: bool,
+}
+
+/// The daemons that may run a command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reach {
+    /// Any manager, so a context's fallbacks apply.
+    Cluster,
+    /// Only the selected node. On another node, a command such as `volume rm` would change different objects.
+    Node,
+    /// The daemon of this machine, whatever the current context is.
+    Local,
+}
+
+impl Reach {
+    pub(crate) fn of(matches: &ArgMatches) -> Self {
+        match matches.subcommand() {
+            Some((
+                "config" | "deploy" | "node" | "route" | "router" | "secret" | "service" | "stack",
+                _,
+            )) => Self::Cluster,
+            Some(("system", system)) if system.subcommand_name() == Some("dial-stdio") => {
+                Self::Local
+            }
+            _ => Self::Node,
+        }
+    }
+}
+
+/// The parts of a command line that select the daemon.
+pub(crate) struct Target<'a> {
+    pub(crate) host: Option<&'a str>,
+    pub(crate) context: Option<&'a str>,
+    pub(crate) tls: &'a TlsFlags,
+    pub(crate) reach: Reach,
+    /// Whether `ssh` may prompt for a password or a host key.
+    pub(crate) is_interactive: bool,
+}
+
+enum Selection {
+    Host(String),
+    Context(String),
+    Default,
+}
+
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+/// The address of the context `default`.
+pub(crate) fn default_host() -> String {
+    let host = variable("SHOAL_HOST").or_else(|| variable("DOCKER_HOST"));
+    host.unwrap_or_else(|| {
+        default_endpoint(Path::new(SHOAL_SOCKET), Path::new(DOCKER_SOCKET)).to_string()
+    })
+}
+
+impl Target<'_> {
+    /// Returns the name of the selected context, which may not exist.
+    pub(crate) fn context_name(&self, config: &Config) -> Result<String> {
+        Ok(match self.select_with(config, &variable)? {
+            Selection::Context(name) => name,
+            Selection::Host(_) | Selection::Default => DEFAULT.to_owned(),
+        })
+    }
+
+    /// Returns the name of the selected context, and its endpoint.
+    pub(crate) fn resolve(&self, config: &Config) -> Result<(String, Endpoint)> {
+        let host = match self.select_with(config, &variable)? {
+            Selection::Context(name) if name != DEFAULT => {
+                let endpoint = self.context_endpoint(&Store::new(config)?, &name)?;
+                return Ok((name, endpoint));
+            }
+            Selection::Host(host) => host,
+            Selection::Context(_) | Selection::Default => default_host(),
+        };
+        let endpoint = self.endpoint(&host, &[], self.tls_files(config))?;
+        Ok((DEFAULT.to_owned(), endpoint))
+    }
+
+    fn select_with(
+        &self,
+        config: &Config,
+        variable: &dyn Fn(&str) -> Option<String>,
+    ) -> Result<Selection> {
+        if self.host.is_some() && self.context.is_some() {
+            return Err(CliError::message(
+                "conflicting options: cannot specify both --host and --context",
+            ));
+        }
+        let sources = [
+            self.host.map(str::to_owned).map(Selection::Host),
+            self.context.map(str::to_owned).map(Selection::Context),
+            variable("SHOAL_HOST").map(Selection::Host),
+            variable("SHOAL_CONTEXT").map(Selection::Context),
+            variable("DOCKER_HOST").map(Selection::Host),
+        ];
+        if let Some(selection) = sources.into_iter().flatten().next() {
+            return Ok(selection);
+        }
+        let Ok(store) = Store::new(config) else {
+            return Ok(Selection::Default);
+        };
+        // A context that Docker created usually names a dockerd, and earlier releases ignored the variable.
+        if let Some(name) = variable("DOCKER_CONTEXT") {
+            if matches!(store.load(&name), Ok(Some(context)) if context.is_shoal()) {
+                return Ok(Selection::Context(name));
+            }
+            if name != DEFAULT && io::stderr().is_terminal() {
+                output::note(format!(
+                    "WARNING: ignoring DOCKER_CONTEXT={name}, because Shoal did not create that context. Select it with --context or SHOAL_CONTEXT"
+                ));
+            }
+            return Ok(Selection::Default);
+        }
+        if self.reach == Reach::Local {
+            return Ok(Selection::Default);
+        }
+        let current = store.current()?;
+        Ok(current.map_or(Selection::Default, Selection::Context))
+    }
+
+    fn context_endpoint(&self, store: &Store, name: &str) -> Result<Endpoint> {
+        let context = store.get(name)?;
+        let files = store.tls_files(name);
+        let has_tls = files.ca.exists() || files.cert.exists() || context.skips_tls_verify();
+        self.endpoint(
+            context.host(),
+            context.fallbacks(),
+            has_tls.then_some(files),
+        )
+    }
+
+    fn endpoint(
+        &self,
+        host: &str,
+        fallbacks: &[String],
+        tls: Option<TlsFiles>,
+    ) -> Result<Endpoint> {
+        if !host.starts_with("ssh://") {
+            return Ok(match (parse_host(host)?, tls) {
+                (Endpoint::Tcp(address), Some(files)) => {
+                    Endpoint::Tls(secure_port(&address, host), files)
+                }
+                (endpoint, _) => endpoint,
+            });
+        }
+        let fallbacks = fallbacks.iter().filter(|_| self.reach == Reach::Cluster);
+        let mut hosts = Vec::new();
+        for address in std::iter::once(host).chain(fallbacks.map(String::as_str)) {
+            let mut ssh = Ssh::new(address.parse()?);
+            ssh.is_interactive = self.is_interactive;
+            hosts.push(Arc::new(ssh));
+        }
+        Ok(endpoint(hosts, "shoal"))
+    }
+
+    /// Returns the certificate files, if the flags or the environment turn TLS on.
+    fn tls_files(&self, config: &Config) -> Option<TlsFiles> {
+        let tls = self.tls;
+        if !tls.is_on && !tls.verifies && variable("DOCKER_TLS_VERIFY").is_none() {
+            return None;
+        }
+        let directory = variable("DOCKER_CERT_PATH").map(PathBuf::from);
+        let directory = directory.or_else(|| config.directory().map(Path::to_owned));
+        let mut files = TlsFiles::in_directory(&directory.unwrap_or_default());
+        for (file, given) in [
+            (&mut files.ca, &tls.ca),
+            (&mut files.cert, &tls.cert),
+            (&mut files.key, &tls.key),
+        ] {
+            if let Some(given) = given {
+                file.clone_from(given);
+            }
+        }
+        Some(files)
+    }
+}
+
+/// Replaces the default port 2375 with the TLS port 2376, unless the user wrote the port.
+fn secure_port(address: &str, given: &str) -> String {
+    match address.strip_suffix(":2375") {
+        Some(host) if !given.trim_end_matches('/').ends_with(":2375") => format!("{host}:2376"),
+        _ => address.to_owned(),
+    }
+}
+
+fn default_endpoint(shoal: &Path, docker: &Path) -> Endpoint {
+    let path = if !shoal.exists() && docker.exists() {
+        docker
+    } else {
+        shoal
+    };
+    Endpoint::Unix(path.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::remote::Context;
+
+    /// Returns the selection as text. `ours` is a context of Shoal, and `theirs` is Docker's current context.
+    fn selected(flags: [Option<&str>; 2], variables: &[(&str, &str)], reach: Reach) -> String {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("config.json");
+        std::fs::write(file, r#"{"currentContext":"theirs"}"#).unwrap();
+        let config = Config::load(Some(dir.path().to_owned()));
+        let store = Store::new(&config).unwrap();
+        let context = |name| Context::new(name, "ssh://a".to_owned(), Vec::new()).unwrap();
+        store.save(&context("ours")).unwrap();
+        store.save(&context("current")).unwrap();
+        let theirs = r#"{"Name":"theirs","Metadata":{},"Endpoints":{"docker":{"Host":"ssh://d"}}}"#;
+        store.save(&serde_json::from_str(theirs).unwrap()).unwrap();
+        if reach != Reach::Node {
+            store.set_current("current").unwrap();
+        }
+        let target = Target {
+            host: flags[0],
+            context: flags[1],
+            tls: &TlsFlags::default(),
+            reach,
+            is_interactive: false,
+        };
+        let variable = |name: &str| {
+            let found = variables.iter().find(|(key, _)| *key == name);
+            found.map(|(_, value)| (*value).to_owned())
+        };
+        match target.select_with(&config, &variable) {
+            Ok(Selection::Host(host)) => host,
+            Ok(Selection::Context(name)) => name,
+            Ok(Selection::Default) => DEFAULT.to_owned(),
+            Err(error) => error.to_string(),
+        }
+    }
+
+    #[test]
+    fn flags_come_before_variables_and_the_current_context() {
+        let all = [
+            ("SHOAL_HOST", "h1"),
+            ("SHOAL_CONTEXT", "theirs"),
+            ("DOCKER_HOST", "h2"),
+            ("DOCKER_CONTEXT", "ours"),
+        ];
+        let select = |flags, variables| selected(flags, variables, Reach::Cluster);
+        assert_eq!(select([Some("h0"), None], &all[..]), "h0");
+        assert_eq!(select([None, Some("c")], &all[..]), "c");
+        assert!(select([Some("h0"), Some("c")], &all[..]).starts_with("conflicting options"));
+        let expected = ["h1", "theirs", "h2", "ours", "current"];
+        for (skipped, expected) in expected.into_iter().enumerate() {
+            assert_eq!(select([None, None], &all[skipped..]), expected);
+        }
+    }
+
+    #[test]
+    fn dockers_choice_of_context_does_not_redirect_shoal() {
+        assert_eq!(selected([None, None], &[], Reach::Node), DEFAULT);
+        for name in ["theirs", "missing"] {
+            let variables = [("DOCKER_CONTEXT", name)];
+            assert_eq!(selected([None, None], &variables, Reach::Cluster), DEFAULT);
+        }
+    }
+
+    #[test]
+    fn the_relay_ignores_the_current_context() {
+        assert_eq!(selected([None, None], &[], Reach::Local), DEFAULT);
+    }
+
+    #[test]
+    fn shoal_s_socket_is_preferred_to_docker_s() {
+        let dir = tempfile::tempdir().unwrap();
+        let (shoal, docker) = (dir.path().join("s"), dir.path().join("d"));
+        let chosen = || default_endpoint(&shoal, &docker);
+        assert_eq!(chosen(), Endpoint::Unix(shoal.clone()));
+        std::fs::write(&docker, "").unwrap();
+        assert_eq!(chosen(), Endpoint::Unix(docker.clone()));
+        std::fs::write(&shoal, "").unwrap();
+        assert_eq!(chosen(), Endpoint::Unix(shoal.clone()));
+    }
+
+    #[test]
+    fn hosts_may_leave_out_their_scheme() {
+        assert_eq!(parse_host("/a/b").unwrap().to_string(), "unix:///a/b");
+        assert_eq!(parse_host("h:1").unwrap().to_string(), "tcp://h:1");
+        assert!(parse_host("ftp://h").is_err());
+        assert_eq!(secure_port("h:2375", "tcp://h"), "h:2376");
+        assert_eq!(secure_port("h:2375", "h:2375"), "h:2375");
+    }
+}

@@ -160,7 +160,7 @@ extensions! {
         /// The images that the node must keep, by reference.
         1 => images: BTreeMap<String, ImageRole>, level DATA;
         /// `None` if the node runs no router. In changes, it has only the services and certificates that changed.
-        2 => router: Option<crate::wire::RouterAssignment>, level ROUTES;
+        2 => router: Option<Box<crate::wire::RouterAssignment>>, level ROUTES;
         /// Used only in changes.
         3 => router_removals: crate::wire::RouterRemovals, level ROUTES;
     }

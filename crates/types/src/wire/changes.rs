@@ -348,7 +348,7 @@ mod tests {
                 }));
             }
             router.services.sort_by_key(|service| service.id);
-            router
+            Box::new(router)
         });
         extensions
     }

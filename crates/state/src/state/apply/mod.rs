@@ -60,7 +60,7 @@ fn apply_change(tx: &mut Transaction<'_>, change: &Change) -> Result<(), Rejecti
         Change::SetNodeManager { id, manager } => node::set_manager(tx, *id, manager)?,
         Change::SetNodeContainers { id, containers } => node::set_containers(tx, *id, containers)?,
         Change::SetRouterAddresses { id, addresses } => {
-            node::set_router_addresses(tx, *id, addresses)?
+            node::set_router_addresses(tx, *id, addresses)?;
         }
         Change::RemoveNode { id } => node::remove(tx, *id)?,
 

@@ -56,7 +56,7 @@ pub(super) fn remove(tx: &mut Transaction<'_>, kind: Kind, id: ObjectId) -> Resu
                 .secrets()
                 .any(|name| name.eq_ignore_ascii_case(object.name()))
     });
-    if let Some(service) = user.or(routed.map(|(service, _)| service)) {
+    if let Some(service) = user.or_else(|| routed.map(|(service, _)| service)) {
         return Err(Rejection::InUse {
             kind,
             id: object.name().to_owned(),

@@ -65,7 +65,7 @@ pub(super) fn set_router_addresses(
         tx.check_address(*network, *addr, AddressOwner::Router(id))?;
     }
     update(tx, id, |node| {
-        node.extensions.router_addresses.clone_from(addresses)
+        node.extensions.router_addresses.clone_from(addresses);
     })
 }
 

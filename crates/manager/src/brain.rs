@@ -8,6 +8,7 @@ mod assign;
 mod nodes;
 mod predecessors;
 mod replaced;
+mod routers;
 #[cfg(test)]
 mod tests;
 mod volume_queue;
@@ -26,6 +27,7 @@ use shoal_raft_store::{Change, Command, ObjectChange, Rejection, State};
 use shoal_types::{
     Desired, NodeId, ServiceId, TaskId, TaskState, TaskStatus, Timestamp, Version,
     object::{EndpointAtBirth, Service, Task, UpdateState, UpdateStatus},
+    spec::TaskRoute,
 };
 
 use self::{predecessors::Predecessors, volume_queue::VolumeQueue};
@@ -64,6 +66,8 @@ pub struct Brain {
     retry: bool,
     /// A replaced secret or config may have lost its last user.
     sweep: bool,
+    /// A service with routes changed, so routers may need other addresses.
+    reroute: bool,
     /// The times at which services must be processed again.
     alarms: BTreeSet<(Timestamp, ServiceId)>,
     alarm_of: IdMap<ServiceId, Timestamp>,
@@ -137,6 +141,10 @@ impl Brain {
                 if let Some(service) = after.as_ref().or(before.as_ref()) {
                     self.services.insert(service.id);
                 }
+                self.reroute |= before
+                    .iter()
+                    .chain(after)
+                    .any(|service| !service.spec.extensions.routes.is_empty());
             }
             ObjectChange::Node { before, after } => {
                 if let Some(node) = after.as_ref().or(before.as_ref()) {
@@ -258,6 +266,9 @@ impl Brain {
         }
         self.plan_nodes(&mut draft);
         self.plan_volumes(&mut draft);
+        if std::mem::take(&mut self.reroute) || self.retry {
+            self.plan_routers(&mut draft);
+        }
         self.take_due_alarms(now);
         if self.retry {
             self.services.append(&mut self.unallocated);
@@ -439,6 +450,7 @@ impl Brain {
                 });
                 let run = service.extensions.runs.active();
                 task.extensions.run = run.map_or(0, |run| run.number);
+                task.extensions.routes = TaskRoute::of(&service.spec.extensions.routes);
                 new_tasks.push(task);
                 return;
             }

@@ -8,9 +8,10 @@ use crate::control::{ControlError, validate};
 pub use crate::{
     brain::{Brain, Plan},
     control::{network::create_network, service::create_service},
-    dispatch::{SharedParts, assignment_message, assignments, assignments_with},
+    dispatch::{Confirmed, SharedParts, Stops, assignment_message, assignments, assignments_with},
     liveness::Liveness,
     reconcile::{GATHER, Pace, RESYNC, RETRY, observe},
+    routing::IdleServices,
     volumes::{
         Discard, Transfer, TransferredVolume, VolumeError, discards, move_volume, release_volume,
         set_volume_home, transfers,

@@ -26,6 +26,7 @@ mod manager;
 mod orchestrate;
 mod propose;
 mod reconcile;
+mod routing;
 mod schedule;
 #[cfg(test)]
 mod testing;

@@ -75,7 +75,9 @@ async fn lead(store: &Store, hub: &Hub) {
             brain.resync(&state);
             resync_at = hub.clock.steady().after(RESYNC);
         }
-        let (first, alive_at) = hub.sessions.decide_liveness(&state);
+        let (mut first, alive_at) = hub.sessions.decide_liveness(&state);
+        let (sleep_changes, sleep_at) = hub.idle.lock().decide(&state, hub.clock.steady());
+        first.extend(sleep_changes);
         let now = pace.now(hub, &state);
         if pace.take_jump() {
             brain.forget_time();
@@ -108,6 +110,7 @@ async fn lead(store: &Store, hub: &Hub) {
         let pause = [
             plan.wake_at.map(|at| at.since(pace.now(hub, &state))),
             alive_at.map(|at| until(hub, at)),
+            sleep_at.map(|at| until(hub, at)),
             Some(until(hub, resync_at)),
         ];
         let pause = pause.into_iter().flatten().min().unwrap_or(RESYNC);

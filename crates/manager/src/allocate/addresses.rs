@@ -193,7 +193,11 @@ impl Allocator {
     }
 
     /// Returns the next free address after the last one allocated, wrapping around at the end.
-    fn address(&mut self, state: &State, network: &Network) -> Result<Ipv4Addr, AllocateError> {
+    pub(crate) fn address(
+        &mut self,
+        state: &State,
+        network: &Network,
+    ) -> Result<Ipv4Addr, AllocateError> {
         let range = network.spec.ipam.range.unwrap_or(network.subnet);
         let size = range.len();
         let after = self

@@ -87,8 +87,12 @@ impl Brain {
     pub(super) fn reject_tasks(&mut self, draft: &mut Draft, node: &Node) {
         for id in orchestrate::enforce(&draft.state, node) {
             let task = draft.state.task(&id);
-            if task.is_some_and(|task| volumes::is_fenced(&draft.state, task)) {
-                // A rejected task counts as ended while its container still runs.
+            let drains = node.status.state != NodeState::Down
+                && task.is_some_and(|task| {
+                    task.status.state == TaskState::Running && !task.extensions.routes.is_empty()
+                });
+            if drains || task.is_some_and(|task| volumes::is_fenced(&draft.state, task)) {
+                // A rejected task counts as ended, and loses its addresses, while its container still runs.
                 let desired = Desired::Shutdown;
                 self.push(draft, Change::SetTaskDesired { id, desired });
                 continue;

@@ -9,8 +9,9 @@ use shoal_types::{
     spec::{NetworkSpec, ServiceSpec},
 };
 
-use super::{error::ControlError, network::create_network, service::create_service, validate};
-use crate::allocate;
+use super::{
+    error::ControlError, network::create_network, routes, service::create_service, validate,
+};
 
 /// Each method makes the checks of the [`Control`](super::Control) method of the same name.
 pub struct DryRun {
@@ -45,11 +46,15 @@ impl DryRun {
         self.apply(Change::UpdateServiceSpec {
             id,
             version,
-            spec: Box::new(spec.clone()),
+            spec: Box::new(spec),
         })?;
-        // No allocator runs here. Recreating the service releases the ports that it no longer publishes.
-        self.remove_service(id)?;
-        self.apply(allocate::creation(id, spec))
+        // No allocator runs here. Clearing the endpoint releases the ports that the service no longer publishes.
+        self.apply(Change::SetServiceEndpoint {
+            id,
+            spec_version: self.state.existing_service(id)?.spec_version,
+            endpoint: None,
+            err: String::new(),
+        })
     }
 
     pub fn remove_service(&mut self, id: ServiceId) -> Result<(), ControlError> {
@@ -71,6 +76,7 @@ impl DryRun {
     }
 
     pub fn replace_named(&mut self, old: AnyNamed, new: AnyNamed) -> Result<(), ControlError> {
+        routes::validate_replacement(&self.state, &new)?;
         let changes = Change::replace_named(old.meta().version, old, new);
         changes
             .into_iter()

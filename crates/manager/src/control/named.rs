@@ -3,7 +3,7 @@
 use shoal_raft_store::{Applied, Change, ProposeError, Rejection};
 use shoal_types::{Version, object::AnyNamed};
 
-use super::{error::ControlError, handle::Control};
+use super::{error::ControlError, handle::Control, routes};
 
 impl Control {
     pub async fn create_named(&self, object: AnyNamed) -> Result<Applied, ControlError> {
@@ -30,6 +30,7 @@ impl Control {
         new: AnyNamed,
     ) -> Result<Applied, ControlError> {
         validate(&new)?;
+        routes::validate_replacement(&*self.basis().await?, &new)?;
         let sent = self.send(Change::replace_named(version, old, new)).await;
         sent.map_err(|error| self.explained(error))
     }

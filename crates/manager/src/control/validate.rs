@@ -15,7 +15,7 @@ use shoal_types::{
     },
 };
 
-use super::error::ControlError;
+use super::{error::ControlError, routes};
 use crate::{allocate::publishes_ingress, schedule::Constraint};
 
 /// The kernel's `HOST_NAME_MAX`.
@@ -36,7 +36,8 @@ pub(crate) fn service(state: &State, id: Option<ServiceId>, spec: &ServiceSpec) 
     container(&spec.task.container)?;
     networks(state, spec)?;
     files(state, spec)?;
-    port_conflicts(state, id, spec)
+    port_conflicts(state, id, spec)?;
+    routes::validate(state, id, spec)
 }
 
 /// Constraints that the service already has are accepted, so that a service from an older release can still be updated.

@@ -12,11 +12,11 @@ use shoal_types::{
     template,
     wire::{
         Assignments, DataPeer, ManagerPeer, NetworkAssignment, NetworkEndpoint, NetworkService,
-        PublishedPort,
+        PublishedPort, RouterAssignment,
     },
 };
 
-use crate::images::ImagePlan;
+use crate::{images::ImagePlan, routing::router_assignment};
 
 /// The number of low bits of a generation that hold the version. The higher bits hold the epoch.
 const VERSION_BITS: u32 = 48;
@@ -35,6 +35,8 @@ pub struct SharedParts {
     newest: Option<Arc<State>>,
     cached: BTreeMap<NetworkId, Arc<NetworkAssignment>>,
     images: Option<ImagePlan>,
+    /// The last router assignment that was computed, and whether that was for the newest state.
+    router: (RouterAssignment, bool),
 }
 
 impl SharedParts {
@@ -58,7 +60,22 @@ impl SharedParts {
             true
         });
         self.images = None;
+        self.router.1 = false;
         self.newest.insert(state.clone()).clone()
+    }
+
+    /// Returns the assignment of the router on `node`, if it runs one. `state` must be the newest state.
+    fn router(&mut self, state: &State, node: &Node) -> Option<RouterAssignment> {
+        if !state.has_routes() || !state.is_router(node) {
+            return None;
+        }
+        if !self.router.1 {
+            self.router = (router_assignment(state, &self.router.0), true);
+        }
+        Some(RouterAssignment {
+            addresses: node.extensions.router_addresses.clone(),
+            ..self.router.0.clone()
+        })
     }
 
     /// Returns the assignment of `network`. `state` must be the newest state.
@@ -116,8 +133,16 @@ pub fn assignments_with(shared: &mut SharedParts, state: &State, node: NodeId) -
     for (id, _) in containers.iter().flat_map(|attachment| &attachment.given) {
         networks.extend(state.network(id).map(|network| (*id, network)));
     }
-    let are_any_encrypted = networks.values().any(|network| network.spec.is_encrypted());
     let mut extensions = AssignmentsExtensions::default();
+    extensions.router = own.and_then(|own| shared.router(state, own)).map(Box::new);
+    for id in extensions
+        .router
+        .iter()
+        .flat_map(|router| router.addresses.keys())
+    {
+        networks.extend(state.network(id).map(|network| (*id, network)));
+    }
+    let are_any_encrypted = networks.values().any(|network| network.spec.is_encrypted());
     if let Some(own) = own
         && own.description.extensions.feature_level >= FeatureLevel::DATA
     {

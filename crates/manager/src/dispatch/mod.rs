@@ -9,3 +9,4 @@ pub(crate) use assignments::managers;
 pub use assignments::{SharedParts, assignments, assignments_with};
 pub use session::assignment_message;
 pub(crate) use session::{Caller, SessionEnd, not_a_member, serve};
+pub use stops::{Confirmed, Stops};

@@ -275,10 +275,17 @@ async fn receive_messages<S: AsyncRead>(
                 }
                 hub.reports.add_statuses(session, statuses);
             }
-            AgentMessage::Applied(generation) | AgentMessage::Busy { generation, .. } => {
-                hub.sessions.note_applied(session, generation);
+            AgentMessage::Applied(generation) => {
+                hub.sessions.note_applied(session, generation, Vec::new())
             }
-            AgentMessage::Wanted(_) => {}
+            AgentMessage::Busy { generation, tasks } => {
+                hub.sessions.note_applied(session, generation, tasks)
+            }
+            AgentMessage::Wanted(services) => {
+                hub.idle.lock().note_wanted(services);
+                // This runs the leader's loop, which also decides sleep and wake.
+                hub.sessions.liveness_changed.notify_one();
+            }
         }
     }
 }
@@ -329,8 +336,8 @@ async fn send_messages<S: AsyncWrite>(
             let generation = next.generation;
             caught_up.mark_unchanged();
             if sent.is_some() || !session.was_down {
-                let known = || hub.sessions.applied_by_others(session.node, &state);
-                stops.hold_back(sent.as_ref(), &mut next, computed_at, known);
+                let confirmed = || hub.sessions.confirmed(session.node, &state);
+                stops.hold_back(sent.as_ref(), &mut next, hub.clock.steady(), confirmed);
             }
             let message = assignment_message(sent.as_ref(), &next);
             hub.sessions
@@ -347,6 +354,7 @@ async fn send_messages<S: AsyncWrite>(
             }
         }
         let stop_deadline = stops.end().filter(|_| compute_at.is_none());
+        let stop_deadline = stop_deadline.map(|end| Instant::now() + end.since(hub.clock.steady()));
         let next_computation = || {
             let share = (PAUSE_PER_NODE * hub.sessions.count()).max(took + took * PAUSE_FACTOR);
             Some((computed_at + share).max(Instant::now() + COALESCE))

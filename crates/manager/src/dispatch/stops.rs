@@ -1,38 +1,56 @@
-//! Delays the order to stop a task until no other node sends it new connections.
+//! Delays the order to stop a task until no other node sends it new connections, and no router has open requests to it.
 //!
 //! Each node balances connections itself, and applies changes at its own pace. A task that stopped earlier would refuse
 //! connections that are still sent to it.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
-use shoal_types::{Desired, Generation, TaskId, TaskState, object::Task, wire::Assignments};
-use tokio::time::Instant;
+use shoal_types::{
+    Desired, Generation, TaskId, TaskState, Timestamp, object::Task, wire::Assignments,
+};
 
 /// The longest time that a slow node can delay a stop. Docker always waits this long.
 const MAX_DELAY: Duration = Duration::from_secs(2);
 
+/// The progress that the nodes have reported.
+#[derive(Debug, Default)]
+pub struct Confirmed {
+    /// The newest generation that all other nodes have applied.
+    pub by_others: Generation,
+    /// The newest generation that all routers have applied, including the one on the tasks' own node.
+    pub by_routers: Generation,
+    /// The former backends to which a router has open requests.
+    pub busy: BTreeSet<TaskId>,
+}
+
 /// The tasks of one node whose stop order is being delayed.
 #[derive(Debug, Default)]
-pub(super) struct Stops {
+pub struct Stops {
     /// The generation that first stopped each task, and when it was seen.
-    waiting: BTreeMap<TaskId, (Generation, Instant)>,
+    waiting: BTreeMap<TaskId, (Generation, Timestamp)>,
+    end: Option<Timestamp>,
 }
 
 impl Stops {
     /// Keeps tasks that `next` stops as they are in `sent`, until all other nodes have applied the generation that
-    /// first stopped them. `known` returns the newest generation that all of them have applied.
+    /// first stopped them, and all routers have finished their requests to them. `now` is monotonic.
     ///
     /// Without `sent`, the session is new and it is unknown whether the node has the order. The tasks are then sent as
     /// running, which does not cancel a stop in progress.
-    pub(super) fn hold_back(
+    pub fn hold_back(
         &mut self,
         sent: Option<&Assignments>,
         next: &mut Assignments,
-        now: Instant,
-        known: impl FnOnce() -> Generation,
+        now: Timestamp,
+        confirmed: impl FnOnce() -> Confirmed,
     ) {
         let generation = next.generation;
         let before = std::mem::take(&mut self.waiting);
+        self.end = None;
         let mut leaving = next
             .tasks
             .iter_mut()
@@ -41,7 +59,7 @@ impl Stops {
         if leaving.peek().is_none() {
             return;
         }
-        let known = known();
+        let confirmed = confirmed();
         let running = sent.into_iter().flat_map(|sent| &sent.tasks);
         let running = running.filter(|task| task.desired.wants_run());
         let running: BTreeMap<TaskId, &Arc<Task>> = running.map(|task| (task.id, task)).collect();
@@ -55,7 +73,20 @@ impl Stops {
                 None => continue,
             };
             let first = *before.get(&task.id).unwrap_or(&(generation, now));
-            if now < first.1 + MAX_DELAY && known < first.0 {
+            let is_balanced = task.desired == Desired::Shutdown && confirmed.by_others < first.0;
+            let is_routed = confirmed.by_routers < first.0 || confirmed.busy.contains(&task.id);
+            let drains = task
+                .extensions
+                .routes
+                .iter()
+                .filter(|_| is_routed)
+                .map(|route| route.drain);
+            let delay = drains.chain(is_balanced.then_some(MAX_DELAY)).max();
+            if let Some(end) = delay
+                .map(|delay| first.1.after(delay))
+                .filter(|end| now < *end)
+            {
+                self.end = Some(self.end.map_or(end, |earlier| earlier.min(end)));
                 self.waiting.insert(task.id, first);
                 *task = last;
             }
@@ -63,15 +94,15 @@ impl Stops {
     }
 
     /// Returns the time at which the next delay expires, if there is one.
-    pub(super) fn end(&self) -> Option<Instant> {
-        let since = self.waiting.values().map(|(_, since)| *since);
-        since.min().map(|since| since + MAX_DELAY)
+    pub fn end(&self) -> Option<Timestamp> {
+        self.end
     }
 }
 
-/// Returns whether other nodes may still connect to a task that should stop. Tasks of a removed service stop at once.
+/// Returns whether other nodes may still connect to a task that should stop. A removed task stops at once, unless it has routes.
 fn may_get_connections(task: &Task) -> bool {
-    task.desired == Desired::Shutdown
+    let is_routed = !task.extensions.routes.is_empty();
+    (task.desired == Desired::Shutdown || task.desired == Desired::Remove && is_routed)
         && task.status.state == TaskState::Running
         && !task.attachments.is_empty()
 }
@@ -80,7 +111,10 @@ fn may_get_connections(task: &Task) -> bool {
 mod tests {
     use std::net::Ipv4Addr;
 
-    use shoal_types::object::NetworkAttachment;
+    use shoal_types::{
+        object::NetworkAttachment,
+        spec::{Route, TaskRoute},
+    };
 
     use super::*;
     use crate::testing;
@@ -101,32 +135,71 @@ mod tests {
         }
     }
 
+    fn others(generation: u64) -> impl FnOnce() -> Confirmed {
+        move || Confirmed {
+            by_others: Generation(generation),
+            ..Confirmed::default()
+        }
+    }
+
+    #[test]
+    fn a_routed_task_stops_when_no_router_uses_it_or_its_drain_time_is_over() {
+        let routed = |generation, desired| {
+            set(generation, |task| {
+                task.desired = desired;
+                task.extensions.routes =
+                    TaskRoute::of(&[Route::parse("", "a.test:80,drain=9s").unwrap()]);
+            })
+        };
+        let (sent, start) = (routed(1, Desired::Running), Timestamp::EPOCH);
+        let end = start.after(Duration::from_secs(9));
+        for desired in [Desired::Shutdown, Desired::Remove] {
+            let is_held = |now, by_routers, is_busy: bool| {
+                let (mut stops, mut next) = (Stops::default(), routed(3, desired));
+                stops.hold_back(Some(&sent), &mut routed(2, desired), start, others(1));
+                stops.hold_back(Some(&sent), &mut next, now, || Confirmed {
+                    by_others: Generation(2),
+                    by_routers: Generation(by_routers),
+                    busy: is_busy.then(|| testing::task_id(1)).into_iter().collect(),
+                });
+                let is_held = next.tasks == sent.tasks;
+                assert_eq!(stops.end(), is_held.then_some(end));
+                is_held
+            };
+            let later = start.after(2 * MAX_DELAY);
+            assert!(is_held(later, 1, false));
+            assert!(is_held(later, 2, true));
+            assert!(!is_held(start, 2, false));
+            assert!(!is_held(end, 1, true));
+        }
+    }
+
     fn stopped(generation: u64) -> Assignments {
         set(generation, |task| task.desired = Desired::Shutdown)
     }
 
     #[test]
     fn a_task_is_told_to_stop_when_all_others_know() {
-        let (mut stops, now) = (Stops::default(), Instant::now());
+        let (mut stops, now) = (Stops::default(), Timestamp::EPOCH);
         let sent = set(1, |_| {});
         let mut next = stopped(2);
-        stops.hold_back(Some(&sent), &mut next, now, || Generation(1));
+        stops.hold_back(Some(&sent), &mut next, now, others(1));
         assert_eq!((next.generation, &next.tasks), (Generation(2), &sent.tasks));
-        assert_eq!(stops.end(), Some(now + MAX_DELAY));
+        assert_eq!(stops.end(), Some(now.after(MAX_DELAY)));
         // A later state does not begin the wait anew.
         let mut next = stopped(3);
-        stops.hold_back(Some(&sent), &mut next, now, || Generation(2));
+        stops.hold_back(Some(&sent), &mut next, now, others(2));
         assert_eq!(next, stopped(3));
         assert_eq!(stops.end(), None);
     }
 
     #[test]
     fn nobody_keeps_it_from_stopping_for_long() {
-        let (mut stops, now) = (Stops::default(), Instant::now());
+        let (mut stops, now) = (Stops::default(), Timestamp::EPOCH);
         let sent = set(1, |_| {});
-        stops.hold_back(Some(&sent), &mut stopped(2), now, || Generation(1));
+        stops.hold_back(Some(&sent), &mut stopped(2), now, others(1));
         let mut next = stopped(2);
-        stops.hold_back(Some(&sent), &mut next, now + MAX_DELAY, || Generation(1));
+        stops.hold_back(Some(&sent), &mut next, now.after(MAX_DELAY), others(1));
         assert_eq!(next, stopped(2));
         assert_eq!(stops.end(), None);
     }
@@ -143,7 +216,7 @@ mod tests {
             let (mut stops, mut next) = (Stops::default(), set(2, edit));
             let sent = set(1, |_| {});
             for sent in [Some(&sent), None] {
-                stops.hold_back(sent, &mut next, Instant::now(), || Generation(1));
+                stops.hold_back(sent, &mut next, Timestamp::EPOCH, others(1));
                 assert_eq!(next, set(2, edit));
                 assert_eq!(stops.end(), None);
             }
@@ -152,16 +225,16 @@ mod tests {
 
     #[test]
     fn a_new_session_does_not_stop_what_others_may_still_connect_to() {
-        let (mut stops, now) = (Stops::default(), Instant::now());
+        let (mut stops, now) = (Stops::default(), Timestamp::EPOCH);
         let mut first = stopped(2);
-        stops.hold_back(None, &mut first, now, || Generation(0));
+        stops.hold_back(None, &mut first, now, others(0));
         assert_eq!(first, set(2, |task| task.desired = Desired::Running));
         let mut next = stopped(2);
-        stops.hold_back(Some(&first), &mut next, now, || Generation(2));
+        stops.hold_back(Some(&first), &mut next, now, others(2));
         assert_eq!(next, stopped(2));
         // It was told in this session.
         let (sent, mut next) = (stopped(2), stopped(3));
-        stops.hold_back(Some(&sent), &mut next, now, || Generation(0));
+        stops.hold_back(Some(&sent), &mut next, now, others(0));
         assert_eq!(next, stopped(3));
     }
 }

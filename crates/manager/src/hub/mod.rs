@@ -21,6 +21,7 @@ use crate::{
     clock::Clock,
     dispatch::assignments::{SharedParts, assignments_with},
     liveness::LivenessConfig,
+    routing::IdleServices,
 };
 
 pub(crate) use self::{reports::Report, session::Session};
@@ -30,6 +31,7 @@ pub(crate) struct Hub {
     pub(crate) sessions: Sessions,
     pub(crate) reports: Reports,
     pub(crate) tickets: Tickets,
+    pub(crate) idle: Mutex<IdleServices>,
     shared: Mutex<SharedParts>,
 }
 
@@ -40,6 +42,7 @@ impl Hub {
             sessions: Sessions::new(clock, config),
             reports: Reports::default(),
             tickets: Tickets::default(),
+            idle: Mutex::default(),
             shared: Mutex::default(),
         }
     }
@@ -53,6 +56,7 @@ impl Hub {
     pub(crate) fn end_term(&self) {
         self.sessions.stop();
         self.reports.clear();
+        *self.idle.lock() = IdleServices::default();
         *self.shared.lock() = SharedParts::default();
     }
 

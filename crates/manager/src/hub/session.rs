@@ -45,6 +45,8 @@ pub(super) struct Progress {
     pub(super) examined: Generation,
     pub(super) sent: Generation,
     pub(super) applied: Generation,
+    /// The former backends to which the node's router has open requests.
+    pub(super) busy: Vec<TaskId>,
 }
 
 impl Progress {

@@ -1,7 +1,7 @@
 //! The connected agents, and the liveness of their nodes.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use shoal_raft_store::{Change, State};
 use shoal_transport::clock;
 use shoal_types::{
-    Generation, NodeId, Timestamp,
+    Generation, NodeId, TaskId, Timestamp,
     object::{Node, NodeState},
     wire::Farewell,
 };
@@ -25,6 +25,7 @@ use tokio::{
 use super::session::{Progress, Session};
 use crate::{
     clock::Clock,
+    dispatch::Confirmed,
     liveness::{Liveness, LivenessConfig},
 };
 
@@ -46,7 +47,7 @@ pub(crate) struct Sessions {
     liveness: Mutex<Liveness>,
     /// Notified when [`Self::decide_liveness`] may have a new result.
     pub(crate) liveness_changed: Notify,
-    /// Notified when [`Self::applied_by_others`] may return a newer generation.
+    /// Notified when [`Self::applied_by_others`] or [`Self::confirmed`] may have a new result.
     pub(crate) progressed: watch::Sender<()>,
 }
 
@@ -163,9 +164,20 @@ impl Sessions {
         });
     }
 
-    /// Records that the agent has applied `generation`.
-    pub(crate) fn note_applied(&self, session: &Session, generation: Generation) {
-        self.update_progress(session, |progress| progress.applied = generation);
+    /// Records that the agent has applied `generation`, and that its router still has open requests to `busy`.
+    pub(crate) fn note_applied(
+        &self,
+        session: &Session,
+        generation: Generation,
+        busy: Vec<TaskId>,
+    ) {
+        self.update_progress(session, |progress| {
+            progress.applied = generation;
+            if progress.busy != busy {
+                progress.busy = busy;
+                self.progressed.send_replace(());
+            }
+        });
     }
 
     fn update_progress(&self, session: &Session, edit: impl FnOnce(&mut Progress)) {
@@ -188,6 +200,48 @@ impl Sessions {
             None => Generation::default(),
         });
         applied.min().unwrap_or(Generation(u64::MAX))
+    }
+
+    /// Returns the generation that all live router nodes have applied.
+    pub(crate) fn applied_by_routers(&self, state: &State) -> Generation {
+        self.routers(state).0
+    }
+
+    /// Returns the progress that decides whether the tasks of `node` may stop.
+    pub(crate) fn confirmed(&self, node: NodeId, state: &State) -> Confirmed {
+        // Only nodes with routed tasks need the routers' progress.
+        let has_routed = state
+            .tasks_on(node)
+            .any(|task| !task.extensions.routes.is_empty());
+        let (by_routers, busy) = if has_routed {
+            self.routers(state)
+        } else {
+            Default::default()
+        };
+        Confirmed {
+            by_others: self.applied_by_others(node, state),
+            by_routers,
+            busy,
+        }
+    }
+
+    /// Returns the generation that all live router nodes have applied, and the tasks that they report as busy. A live node
+    /// without a session has applied nothing: its router may still serve the last table.
+    fn routers(&self, state: &State) -> (Generation, BTreeSet<TaskId>) {
+        let sessions = self.by_node.lock();
+        let (mut applied, mut busy) = (Generation(u64::MAX), BTreeSet::<TaskId>::new());
+        for node in state
+            .router_nodes()
+            .filter(|node| node.status.state != NodeState::Down)
+        {
+            let Some(session) = sessions.get(&node.id) else {
+                return Default::default();
+            };
+            let progress = session.progress.lock();
+            applied = applied.min(progress.up_to_date());
+            busy.extend(&progress.busy);
+        }
+        (applied, busy)
     }
 
     /// Records the node's notice that it is about to disconnect.

@@ -48,6 +48,7 @@ pub(crate) fn decide(view: &ServiceView<'_>) -> ServicePlan {
     let tasks = sort_by_slot(&view.tasks);
     let slots = SlotTasks::all(&tasks);
     let selection = match view.service.spec.mode {
+        _idle if view.service.extensions.asleep => replicated::choose(view, &slots, 0),
         ServiceMode::Replicated { replicas } => replicated::choose(view, &slots, replicas),
         _global => global::choose(view, &slots),
     };

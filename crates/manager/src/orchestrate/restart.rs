@@ -216,6 +216,13 @@ pub(super) fn promote(
         .map(|other| {
             // A predecessor may have been told to stop long after its successor was created.
             let since = waiting_since.max(other.meta.updated_at);
+            let drain = other
+                .extensions
+                .routes
+                .iter()
+                .map(|route| route.drain)
+                .max();
+            let since = since.after(drain.unwrap_or_default());
             since.after(other.spec.container.stop_grace.saturating_add(STOP_TIMEOUT))
         })
         .max();

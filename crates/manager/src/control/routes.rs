@@ -1,0 +1,160 @@
+//! Validates a spec's routes, and the secrets that they use.
+
+use std::collections::BTreeSet;
+
+use shoal_raft_store::State;
+use shoal_types::{
+    ServiceId,
+    format::FeatureLevel,
+    object::{AnyNamed, Secret, kind},
+    spec::{Route, ServiceMode, ServiceSpec},
+};
+
+use super::error::ControlError;
+
+/// Every router gets all routes and their certificates in one message.
+const MAX_ROUTES: usize = 5000;
+const MAX_SECRET_BYTES: usize = 64 << 10;
+
+type Checked = Result<(), ControlError>;
+
+fn invalid(route: &Route, message: impl AsRef<str>) -> ControlError {
+    let separator = if route.name.is_empty() { "" } else { "." };
+    let label = format!("{}{separator}{}", Route::LABEL, route.name);
+    ControlError::invalid(
+        format!("Labels.{label}"),
+        format!("invalid {label}: {}", message.as_ref()),
+    )
+}
+
+/// Validates the routes of service `id`, or of a new service.
+pub(super) fn validate(state: &State, id: Option<ServiceId>, spec: &ServiceSpec) -> Checked {
+    let routes = &spec.extensions.routes;
+    if let Some(last) = routes.last() {
+        state.admit(FeatureLevel::ROUTES)?;
+        if routes.len() > Route::MAX_PER_SERVICE {
+            return Err(invalid(
+                last,
+                format!(
+                    "a service can have at most {} routes",
+                    Route::MAX_PER_SERVICE
+                ),
+            ));
+        }
+        let others = state.routes().filter(|(service, _)| Some(service.id) != id);
+        if others.count() + routes.len() > MAX_ROUTES {
+            return Err(invalid(
+                last,
+                format!("a swarm can have at most {MAX_ROUTES} routes"),
+            ));
+        }
+    }
+    let stored = id.and_then(|id| state.service(&id));
+    let stored = stored.map_or(&[][..], |service| &service.spec.extensions.routes);
+    let sleeps = routes.iter().any(|route| route.idle.is_some());
+    let (mut names, mut locations) = (BTreeSet::new(), BTreeSet::new());
+    for route in routes {
+        let forwards = route.redirect.is_none();
+        let problem = if spec.mode.is_job() {
+            Some("a job cannot have routes: use a replicated or global service")
+        } else if forwards && spec.task.host_network {
+            Some("the router cannot reach the host network: attach the service to another network")
+        } else if !names.insert(&route.name) || !locations.insert((&route.host, &route.path)) {
+            Some("another route of this service has the same name, or the same host and path")
+        } else if sleeps && !matches!(spec.mode, ServiceMode::Replicated { .. }) {
+            Some("idle= needs a replicated service")
+        } else if sleeps && forwards != route.idle.is_some() {
+            Some("set idle= on all routes of the service that do not redirect, or on none")
+        } else {
+            None
+        };
+        if let Some(problem) = problem {
+            return Err(invalid(route, problem));
+        }
+        // A certificate that has expired must not block other updates of its service.
+        if stored.contains(route) {
+            continue;
+        }
+        for name in route.secrets() {
+            let missing = || {
+                invalid(
+                    route,
+                    format!("secret {name} not found: create it with \"shoal secret create\""),
+                )
+            };
+            let secret = state
+                .get_by_name::<kind::Secret>(name)
+                .ok_or_else(missing)?;
+            check_secret(route, secret)?;
+        }
+    }
+    Ok(state.check_routes(id, spec)?)
+}
+
+/// Checks that the routes which use the name of `new` can use its content.
+pub(super) fn validate_replacement(state: &State, new: &AnyNamed) -> Checked {
+    let AnyNamed::Secret(secret) = new else {
+        return Ok(());
+    };
+    state.routes().try_for_each(|(service, route)| {
+        check_secret(route, secret).map_err(|error| {
+            ControlError::invalid("Data", format!("service {}: {error}", service.spec.name))
+        })
+    })
+}
+
+/// Checks `secret` for each use that `route` makes of it.
+fn check_secret(route: &Route, secret: &Secret) -> Checked {
+    let (name, data) = (&secret.name, &secret.body.data);
+    let is_used = |option: &Option<String>| {
+        option
+            .as_ref()
+            .is_some_and(|used| used.eq_ignore_ascii_case(name))
+    };
+    let (is_auth, is_cert) = (is_used(&route.auth), is_used(&route.cert));
+    // Only the secrets that a dry run assumes are empty.
+    if data.is_empty() || !(is_auth || is_cert) {
+        return Ok(());
+    }
+    if data.len() > MAX_SECRET_BYTES {
+        return Err(invalid(
+            route,
+            format!("secret {name} is larger than {MAX_SECRET_BYTES} bytes"),
+        ));
+    }
+    if is_auth && let Some(line) = first_invalid_user(&String::from_utf8_lossy(data)) {
+        let message = format!(
+            "line {line} of secret {name} is not USER:HASH with a bcrypt cost from 4 to 12: create it with \"htpasswd -nB USER\""
+        );
+        return Err(invalid(route, message));
+    }
+    Ok(())
+}
+
+/// Returns the number of the first invalid line of an htpasswd file. A file without users fails in line 1.
+fn first_invalid_user(text: &str) -> Option<usize> {
+    let lines = (1..).zip(text.lines().map(str::trim));
+    let mut users = lines
+        .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
+        .peekable();
+    if users.peek().is_none() {
+        return Some(1);
+    }
+    users
+        .find(|(_, line)| !is_user(line))
+        .map(|(number, _)| number)
+}
+
+fn is_user(line: &str) -> bool {
+    let (user, hash) = line.split_once(':').unwrap_or_default();
+    let parts: Vec<&str> = hash.split('$').collect();
+    let ["", "2a" | "2b" | "2y", cost, digest] = parts[..] else {
+        return false;
+    };
+    let is_base64 = |byte: u8| byte.is_ascii_alphanumeric() || b"./".contains(&byte);
+    !user.is_empty()
+        && cost.len() == 2
+        && matches!(cost.parse::<u8>(), Ok(4..=12))
+        && digest.len() == 53
+        && digest.bytes().all(is_base64)
+}

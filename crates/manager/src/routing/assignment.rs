@@ -1,0 +1,91 @@
+//! Computes the part of the router's assignment that is the same on all nodes.
+
+use std::sync::Arc;
+
+use shoal_raft_store::State;
+use shoal_types::{
+    TaskState,
+    object::{NodeState, Secret, Sensitive, Service, Task, kind},
+    spec::Route,
+    wire::{RouteAssignment, RouteBackend, RoutedService, RouterAssignment},
+};
+
+/// Returns the assignment without addresses. Entries that equal those of `previous` share their allocation, so that each
+/// session can compare them by pointer.
+pub(crate) fn router_assignment(state: &State, previous: &RouterAssignment) -> RouterAssignment {
+    let services = state.routed_services().map(|service| {
+        let known = previous
+            .services
+            .binary_search_by_key(&service.id, |s| s.id);
+        reuse(
+            known.ok().map(|at| &previous.services[at]),
+            routed_service(state, service),
+        )
+    });
+    let settings = state.cluster().map(|cluster| &cluster.extensions.router);
+    let proxies = settings
+        .iter()
+        .flat_map(|settings| &settings.trusted_proxies);
+    RouterAssignment {
+        services: services.collect(),
+        trusted_proxies: proxies.filter_map(|text| text.parse().ok()).collect(),
+        access_log: settings.is_some_and(|settings| settings.access_log),
+        ..RouterAssignment::default()
+    }
+}
+
+fn reuse<T: PartialEq>(known: Option<&Arc<T>>, new: T) -> Arc<T> {
+    match known {
+        Some(known) if **known == new => known.clone(),
+        _ => Arc::new(new),
+    }
+}
+
+fn secret<'a>(state: &'a State, name: &str) -> Option<&'a Secret> {
+    state.get_by_name::<kind::Secret>(name).map(AsRef::as_ref)
+}
+
+fn routed_service(state: &State, service: &Service) -> RoutedService {
+    let assign = |route: &Route| {
+        let tasks = state
+            .tasks_of(service.id)
+            .filter(|_| route.redirect.is_none());
+        let users = route.auth.as_ref().map(|name| {
+            let data = secret(state, name).map(|secret| &*secret.body.data);
+            Sensitive(String::from_utf8_lossy(data.unwrap_or_default()).into_owned())
+        });
+        RouteAssignment {
+            route: route.clone(),
+            users,
+            backends: tasks
+                .filter_map(|task| backend(state, route, task))
+                .collect(),
+        }
+    };
+    RoutedService {
+        id: service.id,
+        name: service.spec.name.clone(),
+        routes: service.spec.extensions.routes.iter().map(assign).collect(),
+    }
+}
+
+/// Returns `task` as a backend of `route`, if it takes new requests.
+fn backend(state: &State, route: &Route, task: &Task) -> Option<RouteBackend> {
+    if !task.desired.wants_run() || task.status.state != TaskState::Running {
+        return None;
+    }
+    let node = state.node(&task.node?)?;
+    let attachment = task.attachments.first()?;
+    let own = task
+        .extensions
+        .routes
+        .iter()
+        .find(|own| own.name == route.name);
+    (node.status.state != NodeState::Down).then(|| RouteBackend {
+        task: task.id,
+        node: node.id,
+        network: attachment.network,
+        addr: attachment.addr,
+        port: own.map_or(route.port, |own| own.port),
+    })
+}

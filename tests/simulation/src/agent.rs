@@ -1,6 +1,7 @@
 //! An agent on a modelled kernel. It runs the real pass, task machine and outbox, as `agent`, `session` and `task::worker`
 //! do in a daemon.
 
+mod router;
 mod session;
 mod worker;
 
@@ -14,8 +15,7 @@ use rand::{RngExt, seq::IndexedRandom};
 use shoal_node_agent::{
     datapath::NetworkState,
     for_simulation::{
-        Effect, Nodes, Outbox, Progress, View, WorkerView, desired, gone, pass,
-        with_own_statuses,
+        Effect, Nodes, Outbox, Progress, View, WorkerView, desired, gone, pass, with_own_statuses,
     },
 };
 use shoal_transport::backoff::Backoff;
@@ -25,6 +25,7 @@ use shoal_types::{
     wire::Assignments,
 };
 
+pub(crate) use self::router::Router;
 use crate::{
     kernel::Phase,
     mutants::Mutant,

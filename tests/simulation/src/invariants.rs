@@ -13,7 +13,7 @@ use shoal_types::{
     spec::{PublishMode, UpdateOrder},
 };
 
-use crate::data::RunWitness;
+use crate::{data::RunWitness, routes};
 
 type Wrong = (&'static str, String);
 
@@ -37,6 +37,8 @@ pub(crate) struct Witness {
     addresses: BTreeMap<(NetworkId, Ipv4Addr), String>,
     removed: Vec<NodeId>,
     runs: RunWitness,
+    /// The time at which each task was first meant to stop.
+    stopped: BTreeMap<TaskId, Timestamp>,
 }
 
 impl Witness {
@@ -52,6 +54,7 @@ impl Witness {
             addresses: BTreeMap::new(),
             removed: Vec::new(),
             runs: RunWitness::default(),
+            stopped: BTreeMap::new(),
         }
     }
 
@@ -61,6 +64,10 @@ impl Witness {
 
     pub(crate) fn doubts(&self, task: &TaskId) -> bool {
         self.doubtful.contains(task)
+    }
+
+    pub(crate) fn stopped_at(&self, task: &TaskId) -> Option<Timestamp> {
+        self.stopped.get(task).copied()
     }
 
     pub(crate) fn was_on_removed_node(&self, task: &TaskId) -> bool {
@@ -109,7 +116,7 @@ impl Witness {
         command: Option<&Command>,
         changes: Option<&[ObjectChange]>,
         state: &State,
-        _now: Timestamp,
+        now: Timestamp,
     ) -> Option<Wrong> {
         let entry = (term, id, changes.is_some());
         if let Some(before) = self.log.get(&index) {
@@ -130,6 +137,11 @@ impl Witness {
         if changes.is_some() {
             for change in command.iter().flat_map(|command| &command.changes) {
                 self.note_doubts(change);
+                if let Change::SetTaskDesired { id, desired } = change
+                    && !desired.wants_run()
+                {
+                    self.stopped.entry(*id).or_insert(now);
+                }
             }
         }
         changes
@@ -202,7 +214,20 @@ impl Witness {
                         .or(after.as_ref())
                         .map_or_else(String::new, |s| s.id.to_string()),
                 );
-                addresses.or_else(|| after.as_ref().and_then(|service| self.ports_of(service)))
+                addresses
+                    .or_else(|| after.as_ref().and_then(|service| self.ports_of(service)))
+                    .or_else(|| Some(("one owner of a host", routes::shared_host(&self.state)?)))
+            }
+            ObjectChange::Node { before, after } => {
+                let owner = format!("router {}", after.as_ref().or(before.as_ref())?.id);
+                let [before, after] = [before, after].map(|node| {
+                    let held = node
+                        .iter()
+                        .flat_map(|node| &node.extensions.router_addresses);
+                    held.map(|(network, addr)| (*network, *addr))
+                        .collect::<Vec<_>>()
+                });
+                self.give(before, after, &owner)
             }
             _other => None,
         }

@@ -24,6 +24,7 @@ mod manager;
 pub mod membership;
 mod mutants;
 mod network;
+mod routes;
 pub mod scale;
 mod trace;
 mod users;
@@ -60,6 +61,8 @@ pub enum Scenario {
     Stateless,
     /// Also databases, cluster images and scheduled jobs.
     Stateful,
+    /// Stateless services with routes. No seed chooses it.
+    Routed,
 }
 
 impl Scenario {

@@ -4,7 +4,7 @@
 use std::{process::ExitCode, time::Instant};
 
 use clap::Parser;
-use simulation::{Options, pauses_restart_nothing, run, run_all, scale};
+use simulation::{Options, Scenario, pauses_restart_nothing, run, run_all, scale};
 
 /// The daemon's, since what managers decide is measured here.
 #[global_allocator]
@@ -35,6 +35,9 @@ struct Arguments {
     /// With a seed: the scenario of pauses of 5 s, in which nothing may be restarted.
     #[arg(long, requires = "seed")]
     pauses: bool,
+    /// Give the services routes.
+    #[arg(long)]
+    routed: bool,
     /// Print everything that happens.
     #[arg(long)]
     verbose: bool,
@@ -63,11 +66,15 @@ fn main() -> ExitCode {
         );
         return ExitCode::SUCCESS;
     }
+    let options = Options {
+        scenario: arguments.routed.then_some(Scenario::Routed),
+        ..Options::default()
+    };
     if let Some(seed) = arguments.seed {
         let options = Options {
             trace: true,
             verbose: arguments.verbose,
-            ..Options::default()
+            ..options
         };
         let result = if arguments.pauses {
             pauses_restart_nothing(seed, options)
@@ -86,12 +93,7 @@ fn main() -> ExitCode {
         };
     }
     let seeds = arguments.first..arguments.first + arguments.seeds;
-    let (held, failed) = run_all(
-        seeds,
-        arguments.threads,
-        Options::default(),
-        arguments.go_on,
-    );
+    let (held, failed) = run_all(seeds, arguments.threads, options, arguments.go_on);
     if arguments.go_on {
         for failure in &failed {
             let violation = &failure.violation;

@@ -1,6 +1,7 @@
 //! A manager: the shell around the real decisions, as `reconcile`, `hub`, `dispatch::reports` and
 //! `dispatch::session` are around them in a daemon. It decides nothing.
 
+mod drains;
 mod lead;
 mod sessions;
 
@@ -13,7 +14,7 @@ use std::{
 use rand::RngExt;
 use shoal_manager::{
     LivenessConfig,
-    for_simulation::{Brain, Liveness, Pace, RESYNC, Transfer},
+    for_simulation::{Brain, Liveness, Pace, RESYNC, Stops, Transfer},
 };
 use shoal_raft_store::{Applied, Change, Command, Commit, Rejection, State};
 use shoal_types::{
@@ -83,6 +84,8 @@ struct Session {
     stream: u64,
     sent: Option<Assignments>,
     accepted: Vec<(TaskId, TaskState)>,
+    stops: Stops,
+    progress: drains::Progress,
 }
 
 #[derive(Clone)]

@@ -36,10 +36,12 @@ pub enum Mutant {
     SkipLastWrite,
     /// Pruning also removes the images that services need.
     PruneEverything,
+    /// A task stops although a router reports open requests to it.
+    IgnoreOpenRequests,
 }
 
 impl Mutant {
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::StalePlan,
         Self::LostUpdate,
         Self::PlanTwice,
@@ -56,10 +58,6 @@ impl Mutant {
         Self::BlindToNodes,
         Self::SkipLastWrite,
         Self::PruneEverything,
+        Self::IgnoreOpenRequests,
     ];
-
-    /// Returns whether the mistake affects only stateful workloads.
-    pub fn needs_state(self) -> bool {
-        matches!(self, Self::SkipLastWrite | Self::PruneEverything)
-    }
 }

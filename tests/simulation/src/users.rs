@@ -20,6 +20,7 @@ use shoal_types::{
 use crate::{
     Scenario, cluster, data,
     mutants::Mutant,
+    routes,
     world::{Event, World},
 };
 
@@ -328,6 +329,9 @@ impl World {
             (0..=5, Some(service)) => {
                 let mut spec = service.spec.clone();
                 edit(&mut spec, &networks, rng);
+                if self.scenario == Scenario::Routed {
+                    routes::edit(&mut spec, rng);
+                }
                 data::restrict(&mut spec, rng);
                 Some(Ask::UpdateService(
                     service.id,
@@ -409,6 +413,9 @@ impl World {
                 spec.task.container.stop_grace =
                     Duration::from_millis(rng.random_range(500..6_000));
                 edit(&mut spec, &networks, rng);
+                if self.scenario == Scenario::Routed {
+                    routes::edit(&mut spec, rng);
+                }
                 if self.scenario == Scenario::Stateful && rng.random_ratio(5, 6) {
                     data::specialize(&mut spec, rng);
                 }

@@ -21,7 +21,7 @@ use shoal_types::{
 
 use crate::{
     Options, Scenario, Violation,
-    agent::Agent,
+    agent::{Agent, Router},
     cluster,
     data::{Disk, Ledger, TransferStep},
     invariants::Witness,
@@ -55,6 +55,7 @@ pub(crate) struct Host {
     pub(crate) agent: Agent,
     pub(crate) kernel: Kernel,
     pub(crate) disk: Disk,
+    pub(crate) router: Router,
     level: FeatureLevel,
 }
 
@@ -153,6 +154,7 @@ pub(crate) enum What {
     NetworkRetry,
     Resync,
     DiskTick,
+    RouterTick,
     Transfer(Box<Transfer>, TransferStep),
     Step(TaskId),
     Effect {
@@ -219,7 +221,7 @@ impl World {
         let scenario = Scenario::of(seed, options);
         let level = match scenario {
             Scenario::Released => FeatureLevel::BASE,
-            Scenario::Stateless | Scenario::Stateful => FeatureLevel::CURRENT,
+            Scenario::Stateless | Scenario::Stateful | Scenario::Routed => FeatureLevel::CURRENT,
         };
         let mut state = State::default();
         let mut changes = cluster::founding();
@@ -253,6 +255,7 @@ impl World {
             agent: Agent::new(),
             kernel: Kernel::default(),
             disk: Disk::default(),
+            router: Router::default(),
             level,
         });
         let mut world = Self {
@@ -417,6 +420,7 @@ impl World {
             What::NetworkRetry => self.network_retry(host),
             What::Resync => self.agent_resync(host),
             What::DiskTick => self.disk_tick(host),
+            What::RouterTick => self.router_tick(host),
             What::Transfer(transfer, step) => self.step_transfer(host, transfer, step),
             What::Step(task) => self.step(host, task),
             What::Effect { task, token } => self.effect_done(host, task, token),
@@ -435,6 +439,9 @@ impl World {
         self.agent_starts(host);
         if self.scenario == Scenario::Stateful {
             self.later(host, Duration::ZERO, What::DiskTick);
+        }
+        if self.scenario == Scenario::Routed {
+            self.later(host, Duration::ZERO, What::RouterTick);
         }
     }
 
@@ -465,6 +472,7 @@ impl World {
         }
         if machine_too {
             machine.kernel.reboot();
+            machine.router = Router::default();
         }
     }
 

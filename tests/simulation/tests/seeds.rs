@@ -41,6 +41,18 @@ clusters_hold_their_promises! {
     clusters_hold_their_promises_8_of_8: 7,
 }
 
+#[test]
+fn hosts_have_one_owner_and_tasks_drain_before_they_stop() {
+    give_way();
+    let options = Options {
+        scenario: Some(Scenario::Routed),
+        ..Options::default()
+    };
+    if let Some(failure) = run_all(0..60, 1, options, false).1.first() {
+        panic!("{failure} --routed");
+    }
+}
+
 /// Seeds that once found something.
 #[test]
 fn what_was_found_once_stays_found() {
@@ -101,10 +113,10 @@ fn mutants_are_noticed() {
     for mutant in Mutant::ALL {
         let options = Options {
             mutant: Some(mutant),
-            scenario: Some(if mutant.needs_state() {
-                Scenario::Stateful
-            } else {
-                Scenario::Released
+            scenario: Some(match mutant {
+                Mutant::SkipLastWrite | Mutant::PruneEverything => Scenario::Stateful,
+                Mutant::IgnoreOpenRequests => Scenario::Routed,
+                _ => Scenario::Released,
             }),
             ..Options::default()
         };

@@ -15,6 +15,7 @@ use shoal_types::{
 
 use super::{COALESCE, LEADER_TIMEOUT, Outcome, REPORTS_RETRY, Report, Session, Waiting};
 use crate::{
+    Scenario,
     mutants::Mutant,
     network::Payload,
     world::{What, World},
@@ -43,6 +44,7 @@ impl World {
         if lead.liveness.heard(node, now) && lead.awaiting.is_none() {
             self.wake(host, Duration::ZERO);
         }
+        self.note_progress(host, node, &message);
         if let AgentMessage::Status(statuses) = message
             && let Some(lead) = self.lead(host)
         {
@@ -104,6 +106,8 @@ impl World {
             stream,
             sent: None,
             accepted: Vec::new(),
+            stops: Default::default(),
+            progress: Default::default(),
         };
         let Some(lead) = self.lead(host) else { return };
         let before = lead.sessions.insert(node, session);
@@ -155,6 +159,10 @@ impl World {
     }
 
     pub(super) fn tell(&mut self, host: usize, node: NodeId, shared: &mut SharedParts) {
+        let mut next = assignments_with(shared, &self.manager(host).state, node);
+        if self.scenario == Scenario::Routed {
+            self.hold_stops(host, node, &mut next);
+        }
         let manager = self.hosts[host].manager.as_mut().expect("a manager tells");
         let Some(session) = manager
             .lead
@@ -175,12 +183,9 @@ impl World {
             if let Some(lead) = &mut manager.lead {
                 lead.sessions.remove(&node);
             }
-        } else {
-            let next = assignments_with(shared, &manager.state, node);
-            if let Some(message) = assignment_message(session.sent.as_ref(), &next) {
-                session.sent = Some(next);
-                messages.push(message);
-            }
+        } else if let Some(message) = assignment_message(session.sent.as_ref(), &next) {
+            session.sent = Some(next);
+            messages.push(message);
         }
         for message in messages {
             self.send(stream, Payload::Manager(message));

@@ -12,8 +12,8 @@ use shoal_raft_store::State;
 use shoal_types::{
     NodeId,
     format::FeatureLevel,
-    image::{CopyStatus, ImageRole, digest_of},
-    object::{Node, NodeState, Service, Task},
+    image::{CopyStatus, ImageRole, KEEP_LABEL, digest_of},
+    object::{Node, NodeState, Service, Task, kind},
     spec::TaskSpec,
 };
 
@@ -133,7 +133,7 @@ pub(crate) fn rank(node: NodeId, id: &str) -> u64 {
     })
 }
 
-/// The images of all current and previous specs in one state. It is computed once and shared by all nodes.
+/// The images of all current and previous specs and of recorded deployments. It is computed once per state, for all nodes.
 #[derive(Debug)]
 pub(crate) struct ImagePlan {
     all: Roles,
@@ -164,6 +164,11 @@ impl ImagePlan {
                     targets: copy_targets(state, id),
                 });
             }
+        }
+        let configs = state.list::<kind::Config>();
+        let lists = configs.filter_map(|config| config.labels.get(KEEP_LABEL));
+        for reference in lists.flat_map(|list| list.split_whitespace()) {
+            all.entry(reference.to_owned()).or_insert(ImageRole::Keep);
         }
         let mut arriving: BTreeMap<NodeId, Roles> = BTreeMap::new();
         for (node, service) in arrivals(state) {

@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::spec::TaskSpec;
 
+/// The label of a config that lists images, separated by spaces. Managers do not prune them while the config exists.
+pub const KEEP_LABEL: &str = "shoal-stack.keep-images";
+
 /// A node's obligation for one image in its assignments. Each variant includes the earlier ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ImageRole {

@@ -171,3 +171,18 @@ fn copies_are_restored_despite_lost_nodes_and_full_disks() {
         }
     }
 }
+
+#[test]
+fn managers_keep_the_images_that_a_config_lists() {
+    use shoal_types::object::{Config, ConfigId, File};
+
+    let mut state = cluster(1, 2);
+    let mut record = Config::new(ConfigId::from_random([1; 17]), "record", File::default());
+    let list = format!("{APP} old:1@sha256:02");
+    record.labels.insert(KEEP_LABEL.to_owned(), list);
+    apply(&mut state, vec![Change::create_named(record)]);
+    let kept = roles(&state, node_id(0), &[]);
+    assert_eq!(kept["old:1@sha256:02"], ImageRole::Keep);
+    assert_eq!(kept[APP], ImageRole::Copy);
+    assert!(!roles(&state, node_id(1), &[]).contains_key("old:1@sha256:02"));
+}

@@ -137,6 +137,8 @@ object! {
         /// The names of the secrets whose content would change.
         replaced_secrets: Vec<String> = "ReplacedSecrets" omitempty;
         replaced_configs: Vec<String> = "ReplacedConfigs" omitempty;
+        /// Whether every node supports encrypted networks.
+        can_encrypt: bool = "CanEncrypt" omitempty;
     }
 
     DeploymentProblem {

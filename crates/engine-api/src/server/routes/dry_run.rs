@@ -32,7 +32,12 @@ pub(super) async fn check(
         let id = find::service(run.state(), id)?.id;
         run.remove_service(id)?;
     }
-    let mut verdict = wire::DeploymentVerdict::default();
+    let mut verdict = wire::DeploymentVerdict {
+        can_encrypt: state
+            .nodes()
+            .all(|node| node.description.extensions.tunnel_key.is_some()),
+        ..wire::DeploymentVerdict::default()
+    };
     // Stops at the first kind with problems: services would only report that the refused objects are missing.
     let mut found = problems("Networks", request.networks, |new| {
         (new.name.clone(), network(&mut run, new))

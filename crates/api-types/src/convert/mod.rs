@@ -16,6 +16,7 @@ mod schedule;
 mod service;
 mod service_out;
 mod swarm;
+pub mod traefik;
 mod validate;
 
 pub use self::{

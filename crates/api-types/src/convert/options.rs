@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, fmt::Display, time::Duration};
 
-use shoal_types::spec::{ServiceSpec, VolumePolicy};
+use shoal_types::spec::{Route, ServiceSpec, VolumePolicy};
 
 use super::error::{Result, SpecError};
 
@@ -54,6 +54,22 @@ pub fn has_any(labels: &Labels) -> bool {
     KNOWN.iter().any(|label| labels.contains_key(*label))
 }
 
+/// Returns the labels that are routes, with their values.
+pub fn route_labels(labels: &Labels) -> impl Iterator<Item = (&String, &String)> {
+    labels
+        .iter()
+        .filter(|(label, _)| Route::name_in(label).is_some())
+}
+
+/// Parses the route labels. Unlike the other options, routes depend on the cluster, so `service_spec` does not set them.
+pub fn routes(labels: &Labels) -> Result<Vec<Route>> {
+    let parse = |(label, text): (&String, &String)| {
+        let route = Route::parse(Route::name_in(label)?, text);
+        Some(route.map_err(|error| invalid(label, error)))
+    };
+    labels.iter().filter_map(parse).collect()
+}
+
 /// Parses the volume policy in the labels of a service or of the swarm.
 pub fn volume_policy(labels: &Labels) -> Result<Option<VolumePolicy>> {
     let parse = |text: &String| {
@@ -69,6 +85,7 @@ pub(super) fn warnings(labels: &Labels) -> impl Iterator<Item = String> {
         label.starts_with(PREFIX)
             && *label != ServiceSpec::RESERVED_LABEL
             && !KNOWN.contains(&label.as_str())
+            && Route::name_in(label).is_none()
     };
     labels.keys().filter(is_unknown).map(|label| {
         let hint = nearest(label).map(|known| format!(" (did you mean {known}?)"));
@@ -79,7 +96,7 @@ pub(super) fn warnings(labels: &Labels) -> impl Iterator<Item = String> {
 
 /// Returns the option that is at most two edits away from `label`.
 fn nearest(label: &str) -> Option<&'static str> {
-    let candidates = KNOWN.iter().copied();
+    let candidates = KNOWN.iter().copied().chain([Route::LABEL]);
     let candidates = candidates.filter(|known| known.len().abs_diff(label.len()) <= 2);
     let distances = candidates.map(|known| (strsim::osa_distance(label, known), known));
     let (distance, known) = distances.min()?;

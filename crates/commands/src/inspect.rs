@@ -112,6 +112,11 @@ fn show(documents: &[Document], format: &str) -> Result {
     }
 }
 
+/// Prints an object that has no name, like the other `inspect` commands do.
+pub(crate) fn print_one(json: &[u8], format: &str) -> Result {
+    show(&[Document::new("", json)], format)
+}
+
 /// Parses a response with all of its fields.
 pub(crate) fn untyped(json: &[u8]) -> Result<Value> {
     Ok(wire::json::parse(json).map_err(ClientError::from)?)

@@ -38,6 +38,8 @@ pub mod output;
 mod platform;
 mod prune;
 mod remote;
+mod route;
+mod router;
 mod service;
 mod session;
 mod spelling;
@@ -141,6 +143,8 @@ async fn run(session: &Session, command: TopCommand) -> Result {
         TopCommand::Manifest(command) => manifest::run(session, command).await,
         TopCommand::Network(command) => network::run(session, command).await,
         TopCommand::Node(command) => node::run(session, command).await,
+        TopCommand::Route(command) => route::run(session, command).await,
+        TopCommand::Router(command) => router::run(session, command).await,
         TopCommand::Secret(command) => object::run_secret(session, command).await,
         TopCommand::Service(command) => service::run(session, command).await,
         TopCommand::Stack(command) => Box::pin(stack::run(session, command)).await,

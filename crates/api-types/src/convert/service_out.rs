@@ -44,6 +44,7 @@ pub fn service(
         update_status: service.update.as_ref().map(update_status),
         service_status: None,
         job_status: job.then(|| job_status(service)),
+        asleep: service.extensions.asleep,
     }
 }
 

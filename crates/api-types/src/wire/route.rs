@@ -45,8 +45,8 @@ object! {
         host: String = "Host";
         /// The port of the tasks.
         port: u16 = "Port";
-        /// The route in the syntax of the label `shoal.route`.
-        definition: String = "Definition";
+        /// The host or URL that the route redirects to.
+        redirect: String = "Redirect" omitempty;
         service_id: String = "ServiceID";
         service: String = "Service";
         stack: String = "Stack" omitempty;
@@ -95,5 +95,23 @@ object! {
         traefik_labels: bool = "TraefikLabels";
         trusted_proxies: Vec<String> = "TrustedProxies";
         access_log: bool = "AccessLog";
+        acme: AcmeSpec = "ACME";
+    }
+
+    /// The settings for certificates from an ACME CA. An empty string selects the default.
+    AcmeSpec {
+        directory: String = "Directory";
+        /// Additional root certificates for connections to the CA, in PEM.
+        roots: String = "Roots";
+        email: String = "Email";
+        eab_key_id: String = "EABKeyID";
+        /// The name of a secret.
+        eab_secret: String = "EABSecret";
+        dns: String = "DNS";
+        resolver: String = "Resolver";
+    }
+
+    RouterUpdated {
+        warnings: Option<Vec<String>> = "Warnings";
     }
 }

@@ -20,6 +20,8 @@ object! {
         /// Only present in lists that were requested with `status=true`.
         service_status: Option<ServiceStatus> = "ServiceStatus" omitempty;
         job_status: Option<JobStatus> = "JobStatus" omitempty;
+        /// The service is scaled to zero until its routes get a request. Docker lacks this field.
+        asleep: bool = "Asleep" omitempty;
     }
 
     /// The desired state of a service.

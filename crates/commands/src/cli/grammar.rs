@@ -17,6 +17,8 @@ use crate::{
     object::{ConfigCommand, SecretCommand},
     opts::ObjectFormat,
     remote::TlsFlags,
+    route::RouteCommand,
+    router::RouterCommand,
     service::ServiceCommand,
     stack::StackCommand,
     swarm::SwarmCommand,
@@ -92,6 +94,12 @@ pub(crate) enum TopCommand {
     /// Manage Swarm nodes
     #[command(subcommand)]
     Node(NodeCommand),
+    /// Show the routes from host names to services
+    #[command(subcommand)]
+    Route(RouteCommand),
+    /// Manage the HTTP router and its certificates
+    #[command(subcommand)]
+    Router(RouterCommand),
     /// Manage Swarm secrets
     #[command(subcommand)]
     Secret(SecretCommand),

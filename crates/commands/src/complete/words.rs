@@ -167,6 +167,7 @@ fn filters(path: &str) -> &'static [&'static str] {
         "shoal network ls" => &["dangling", "driver", "id", "label", "name", "scope", "type"],
         "shoal volume ls" => &["dangling", "driver", "label", "name"],
         "shoal node ls" => &["id", "label", "membership", "name", "node.label", "role"],
+        "shoal route ls" => &["host", "service", "stack"],
         "shoal service ls" => &["id", "label", "mode", "name"],
         "shoal service ps" | "shoal node ps" | "shoal stack ps" => {
             &["desired-state", "id", "label", "name", "node"]

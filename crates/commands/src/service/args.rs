@@ -9,7 +9,7 @@ use shoal_types::spec::VolumePolicy;
 use super::{schedule::ScheduleFlags, wait::WaitFlags};
 use crate::opts::{
     BadValue, Bytes, FileReference, GoDuration, Mount, NanoCpus, NetworkAttachment, Ports,
-    PositiveDuration, ShellWords, Ulimit, float32, generic, int, list, uint,
+    PositiveDuration, RouteOption, ShellWords, Ulimit, float32, generic, int, list, uint,
 };
 
 /// The defaults that the help of `service create` shows. In `service update`, an omitted flag changes nothing.
@@ -288,6 +288,9 @@ pub(crate) struct CreateArgs {
     /// Publish a container port on the nodes, such as 8080:80 (PUBLISHED:TARGET)
     #[arg(short, long, value_name = "port")]
     pub(crate) publish: Vec<Ports>,
+    /// Route the HTTPS requests for a host and path to a container port, such as shop.example.com/api:8000
+    #[arg(long, value_name = "route")]
+    pub(crate) route: Vec<RouteOption>,
     /// Mount a secret as a file in each container
     #[arg(long, value_name = "secret", value_parser = FileReference::secret)]
     pub(crate) secret: Vec<FileReference>,
@@ -409,6 +412,12 @@ pub(crate) struct UpdateArgs {
     /// Roll back to the service's previous configuration
     #[arg(long)]
     pub(crate) rollback: bool,
+    /// Add a route, or replace the route with the same host and path, such as shop.example.com/api:8000
+    #[arg(long, value_name = "route")]
+    pub(crate) route_add: Vec<RouteOption>,
+    /// Remove a route by its host and path
+    #[arg(long, value_name = "list")]
+    pub(crate) route_rm: Vec<String>,
     /// Mount a secret as a file in each container
     #[arg(long, value_name = "secret", value_parser = FileReference::secret)]
     pub(crate) secret_add: Vec<FileReference>,

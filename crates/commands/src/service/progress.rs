@@ -156,7 +156,8 @@ pub(super) fn view(
 ) -> Result<Progress> {
     let mode = &service.spec.mode;
     let mut view = if mode.replicated.is_some() {
-        replicated(mode.replicas().unwrap_or(0), tasks, active, rollback)
+        let replicas = mode.replicas().filter(|_| !service.asleep);
+        replicated(replicas.unwrap_or(0), tasks, active, rollback)
     } else if mode.global.is_some() {
         global(tasks, active, rollback)
     } else if mode.is_job() {

@@ -17,7 +17,8 @@ use super::{
 };
 use crate::{
     error::{CliError, Result},
-    opts::{assign, generic, list},
+    opts::{assign, generic, list, route},
+    router,
 };
 
 /// SwarmKit's default restart delay and update monitoring period, in nanoseconds.
@@ -55,6 +56,10 @@ pub(crate) async fn create(api: &Client, args: &CreateArgs) -> Result<ServiceSpe
         ..ServiceSpec::default()
     };
     apply_common(&mut spec, common);
+    if !args.route.is_empty() {
+        route::add(&mut spec.labels, &args.route)?;
+        router::require(api).await?;
+    }
     if spec.mode.is_job() && (spec.update_config.is_some() || spec.rollback_config.is_some()) {
         return Err(CliError::message(
             "update and rollback configuration is not supported for jobs",

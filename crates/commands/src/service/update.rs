@@ -18,11 +18,19 @@ use self::{
 use super::{args::UpdateArgs, lookup, spec};
 use crate::{
     error::{CliError, Result},
-    opts::generic,
+    opts::{generic, route},
+    router,
 };
 
 pub(crate) async fn apply(api: &Client, args: &UpdateArgs, spec: &mut ServiceSpec) -> Result {
     edit_map(&mut spec.labels, &args.label_rm, &args.label_add);
+    for location in &args.route_rm {
+        route::remove(&mut spec.labels, location)?;
+    }
+    if !args.route_add.is_empty() {
+        route::add(&mut spec.labels, &args.route_add)?;
+        router::require(api).await?;
+    }
     if args.common.replicas.is_some() {
         let Some(replicated) = &mut spec.mode.replicated else {
             return Err(CliError::message(

@@ -18,7 +18,7 @@ use super::{
 use crate::{
     error::{CliError, Result},
     error_hints,
-    opts::{BadValue, FileReference, reference},
+    opts::{BadValue, FileReference, reference, route},
 };
 
 #[derive(Debug, Default)]
@@ -155,6 +155,12 @@ impl Desired {
         all.any(|other| other.service == name && other.condition == Condition::Completed)
     }
 
+    /// The values of the services' route labels.
+    pub(super) fn routes(&self) -> impl Iterator<Item = &String> {
+        let labels = self.services.iter().map(|service| &service.spec.labels);
+        labels.flat_map(options::route_labels).map(|(_, text)| text)
+    }
+
     /// The secrets or configs that the stack creates.
     pub(super) fn data(&self, kind: DataKind) -> &[SecretSpec] {
         match kind {
@@ -169,7 +175,10 @@ impl Desired {
             DataKind::Secret => &service.secrets,
             DataKind::Config => &service.configs,
         });
+        let routes = self.routes().filter(|_| matches!(kind, DataKind::Secret));
+        let of_routes = routes.flat_map(|text| text.split(',').filter_map(route::secret_option));
         used.map(|file| file.source.as_str())
+            .chain(of_routes.map(|(_, name)| name))
             .filter(|name| !self.data(kind).iter().any(|spec| spec.name == *name))
             .collect()
     }
@@ -183,7 +192,8 @@ pub(super) fn field_path<'a>(section: &'a str, name: &'a str, field: &'a str) ->
 
 /// Maps the API field named in an error to the corresponding service key in the Compose file.
 pub(super) fn key_of(field: &str) -> &'static str {
-    const KEYS: [(&str, &str); 15] = [
+    const KEYS: [(&str, &str); 16] = [
+        ("Labels.shoal.route", "x-routes"),
         ("Labels", "deploy.labels"),
         ("TaskTemplate.ContainerSpec.CapabilityAdd", "cap_add"),
         ("TaskTemplate.ContainerSpec.CapabilityDrop", "cap_drop"),

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value};
 use shoal_api_types::{
     client::DataKind,
-    convert::kept_spec,
+    convert::{kept_spec, options},
     wire::{NetworkInspect, PortConfig, Secret, Service, ServiceSpec, json},
 };
+use shoal_types::spec::Route;
 
 use super::{convert::IMAGE, desired::Desired, order, pre_start};
 use crate::{object, output::printable, template::truth};
@@ -96,6 +97,8 @@ pub(super) fn show(desired: &Desired, existing: &Existing, prunes: bool) -> Stri
         let Some(old) = existing.service(name) else {
             lines.extend(run_steps);
             lines.push(format!("Create service {name}"));
+            let routes = route_changes(&ServiceSpec::default(), &service.spec);
+            lines.extend(routes.iter().map(|change| format!("  {change}")));
             continue;
         };
         let old = with_network_names(old.spec.clone(), &existing.networks);
@@ -154,7 +157,10 @@ fn changes(old: ServiceSpec, mut new: ServiceSpec) -> Vec<String> {
         // The deployed image has a digest.
         old.image().clone_into(&mut new.container_mut().image);
     }
+    let mut out = route_changes(&old, &new);
     let [old, new] = [old, new].map(|mut spec| {
+        spec.labels
+            .retain(|label, _| Route::name_in(label).is_none());
         spec.labels.remove(IMAGE);
         spec.labels.remove(pre_start::LABEL);
         let task = &mut spec.task_template;
@@ -168,9 +174,21 @@ fn changes(old: ServiceSpec, mut new: ServiceSpec) -> Vec<String> {
         }
         without_empty(json::to_value(&spec))
     });
-    let mut out = Vec::new();
     differ(&old, &new, "", &mut out);
     out
+}
+
+/// Lists the removed routes, then the added ones.
+fn route_changes(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (sign, from, other) in [("-", old, new), ("+", new, old)] {
+        let routes = options::route_labels(&from.labels);
+        let missing = routes.filter(|(label, text)| other.labels.get(*label) != Some(*text));
+        lines.extend(
+            missing.map(|(_, text)| format!("route: {sign} {}", printable::one_line(text))),
+        );
+    }
+    lines
 }
 
 /// Removes zero values, which mean the same as absent fields.
@@ -316,6 +334,19 @@ mod tests {
         assert_eq!(
             differences(json!([long, "a", "b"]), json!([long, "b", "a"])),
             ["Ports: reordered"]
+        );
+    }
+
+    #[test]
+    fn changed_routes_are_shown_whole() {
+        let with_route = |text: &str| {
+            let mut spec = service("A=1", 1);
+            spec.labels.insert("shoal.route.a".into(), text.into());
+            spec
+        };
+        assert_eq!(
+            changes(with_route("a.test:80"), with_route("a.test:81,strip")),
+            ["route: - a.test:80", "route: + a.test:81,strip"]
         );
     }
 

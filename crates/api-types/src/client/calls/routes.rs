@@ -3,7 +3,9 @@
 use crate::{
     client::{
         call::{Call, Client},
+        editable::Editable,
         options::Filters,
+        stream::ByteStream,
     },
     wire,
 };
@@ -18,7 +20,19 @@ impl Client {
         self.get(&["swarm", "router"]).decode()
     }
 
-    pub fn update_router(&self, version: wire::Version, spec: &wire::RouterSpec) -> Call<()> {
-        self.update(&["swarm", "router", "update"], version, spec)
+    /// Streams the access log of `node`, or of the daemon's own node if `node` is empty.
+    pub fn router_logs(&self, node: &str, tail: &str, follow: bool) -> Call<ByteStream> {
+        let call = self.get(&["swarm", "router", "logs"]).query("node", node);
+        call.query("tail", tail).flag("follow", follow).bytes()
+    }
+
+    pub fn edit_router(&self) -> Call<Editable<wire::Router>> {
+        self.router().editable()
+    }
+
+    pub fn update_router(&self, router: &Editable<wire::Router>) -> Call<wire::RouterUpdated> {
+        let path = ["swarm", "router", "update"];
+        self.update(&path, router.version, &router.modified_spec())
+            .decode()
     }
 }

@@ -95,6 +95,7 @@ sections! {
         userns_mode: Ignored<String> = "userns_mode";
         volumes: Keyed<Mount> = "volumes";
         working_dir: String = "working_dir";
+        routes: Words = "x-routes" with routes;
     }
 
     Deploy: nullable {
@@ -264,6 +265,11 @@ fn includes(node: &Node) -> Result<Vec<Include>, Faults> {
         }),
         None => Include::read(item),
     })
+}
+
+/// A string is one route. Like a command, the list is replaced by a later file.
+fn routes(node: &Node) -> Result<Words, Faults> {
+    string_or_list(node).map(Words)
 }
 
 /// A string is the name of a service in the same file.

@@ -18,7 +18,7 @@ use super::compose::{FileObject, FileUse, Network, Project, Service};
 use crate::{
     error::CliError,
     names::NAMESPACE,
-    opts::{BadValue, FileReference},
+    opts::{BadValue, FileReference, RouteOption, route},
 };
 
 /// The label with a service's image as written in the Compose file.
@@ -191,6 +191,7 @@ impl<'a> Stack<'a> {
         let mut errors = ServiceErrors::default();
         let mut labels = self.labels(&deploy.labels);
         labels.insert(IMAGE.to_owned(), service.image.clone());
+        errors.take("x-routes", self.routes(service, project, &mut labels));
         let restart = policy::restart(&service.restart, deploy.restart_policy.as_ref());
         let task_template = TaskSpec {
             container_spec: Some(self.container(service, project, &mut errors)),
@@ -219,6 +220,26 @@ impl<'a> Stack<'a> {
         } else {
             Err(errors)
         }
+    }
+
+    /// Adds a label for each entry of `x-routes`. The options `auth` and `cert` refer to the top-level secrets.
+    fn routes(&self, service: &Service, project: &Project, labels: &mut Map) -> Result<()> {
+        let mut routes = Vec::new();
+        for text in &service.routes.0 {
+            // Validated first, because the next error would quote a password that was given instead of a secret.
+            text.parse::<RouteOption>()?;
+            let scoped = text
+                .split(',')
+                .map(|option| match route::secret_option(option) {
+                    Some((key, name)) => {
+                        let secret = defined("secret", name, &project.secrets)?;
+                        Ok(format!("{key}={}", self.name(&secret.name, name)))
+                    }
+                    None => Ok(option.to_owned()),
+                });
+            routes.push(scoped.collect::<Result<Vec<_>>>()?.join(",").parse()?);
+        }
+        route::add(labels, &routes)
     }
 
     /// Returns a service's networks. The service's short name `own` is the last alias on each.

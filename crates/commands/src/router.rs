@@ -1,0 +1,208 @@
+//! `shoal router`: the router's settings, its local CA and its access log.
+
+use clap::{Args, Subcommand};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use shoal_api_types::{
+    client::{ByteStream, Call, Client, ClientError},
+    wire::RouterSpec,
+};
+
+use crate::{
+    error::{CliError, Result},
+    input_files, inspect,
+    opts::{ObjectFormat, assign},
+    output,
+    session::Session,
+};
+
+/// How often an update is attempted if the cluster object changes in between.
+const ATTEMPTS: usize = 5;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum RouterCommand {
+    /// Print the root certificate for local names, such as app.test
+    Ca,
+    /// Display the router's settings and nodes
+    Inspect(ObjectFormat),
+    /// Fetch the access log of one node or of all nodes
+    Logs(LogsArgs),
+    /// Change the router's settings, and retry failed certificate orders
+    Update(Box<UpdateArgs>),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct LogsArgs {
+    /// Follow log output
+    #[arg(short, long)]
+    follow: bool,
+    /// Number of lines to show from the end of each node's log
+    #[arg(short = 'n', long, value_name = "string", default_value = "all")]
+    tail: String,
+    #[arg(value_name = "NODE")]
+    node: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct UpdateArgs {
+    /// Log each request
+    #[arg(long, value_name = "bool")]
+    access_log: Option<bool>,
+    /// URL of the ACME directory (default: Let's Encrypt)
+    #[arg(long, value_name = "string")]
+    acme_directory: Option<String>,
+    /// DNS provider for wildcard certificates, such as cloudflare,secret=SECRET
+    #[arg(long, value_name = "string")]
+    acme_dns: Option<String>,
+    /// Key ID for external account binding
+    #[arg(long, value_name = "string")]
+    acme_eab_key_id: Option<String>,
+    /// Name of the secret that holds the key for external account binding
+    #[arg(long, value_name = "string")]
+    acme_eab_secret: Option<String>,
+    /// Contact address of the ACME account
+    #[arg(long, value_name = "string")]
+    acme_email: Option<String>,
+    /// Address of the DNS server that is asked where a host name points (default: the leader's resolver)
+    #[arg(long, value_name = "string")]
+    acme_resolver: Option<String>,
+    /// PEM file with additional root certificates for connections to the CA
+    #[arg(long, value_name = "file")]
+    acme_root: Option<String>,
+    /// Run the router only on the nodes that match a constraint; "" selects all nodes
+    #[arg(long, value_name = "list")]
+    nodes: Vec<String>,
+    /// Create routes from the Traefik labels of services
+    #[arg(long, value_name = "bool")]
+    traefik_labels: Option<bool>,
+    /// Address or range of a proxy that may send X-Forwarded-* and PROXY headers; "" trusts none
+    #[arg(long, value_name = "list")]
+    trusted_proxy: Vec<String>,
+}
+
+impl UpdateArgs {
+    fn apply(&self, spec: &mut RouterSpec) {
+        assign(&mut spec.access_log, self.access_log);
+        assign(&mut spec.traefik_labels, self.traefik_labels);
+        for (list, values) in [
+            (&mut spec.constraints, &self.nodes),
+            (&mut spec.trusted_proxies, &self.trusted_proxy),
+        ] {
+            if !values.is_empty() {
+                *list = values.iter().filter(|v| !v.is_empty()).cloned().collect();
+            }
+        }
+        let acme = &mut spec.acme;
+        assign(&mut acme.directory, self.acme_directory.as_ref());
+        assign(&mut acme.dns, self.acme_dns.as_ref());
+        assign(&mut acme.eab_key_id, self.acme_eab_key_id.as_ref());
+        assign(&mut acme.eab_secret, self.acme_eab_secret.as_ref());
+        assign(&mut acme.email, self.acme_email.as_ref());
+        assign(&mut acme.resolver, self.acme_resolver.as_ref());
+    }
+}
+
+pub(crate) async fn run(session: &Session, command: RouterCommand) -> Result {
+    let api = &session.api;
+    match command {
+        RouterCommand::Ca => match api.router().await.map_err(explain)?.local_ca.as_str() {
+            "" => Err(CliError::message(
+                "the cluster has no local CA yet: it is created with the first route for a name such as app.test",
+            )),
+            pem => output::line(pem.trim_end()),
+        },
+        RouterCommand::Inspect(format) => {
+            let json = api.router().raw().await.map_err(explain)?;
+            inspect::print_one(&json, &format)
+        }
+        RouterCommand::Logs(args) => logs(api, &args).await,
+        RouterCommand::Update(args) => update(api, &args).await,
+    }
+}
+
+/// Fails if the daemon would store a route label without effect.
+pub(crate) async fn require(api: &Client) -> Result {
+    api.router().await.map(drop).map_err(explain)
+}
+
+/// Replaces the "page not found" of Docker and of older releases.
+pub(crate) fn explain(error: ClientError) -> CliError {
+    if error.status() == Some(404) {
+        return CliError::message(
+            "the daemon does not support routes: upgrade it to the release of this client",
+        );
+    }
+    error.into()
+}
+
+async fn update(api: &Client, args: &UpdateArgs) -> Result {
+    let roots = match args.acme_root.as_deref() {
+        Some("") => Some(String::new()),
+        file => file.map(input_files::read).transpose()?,
+    };
+    let mut attempt = 1;
+    loop {
+        let mut router = api.edit_router().await.map_err(explain)?;
+        args.apply(&mut router.spec);
+        assign(&mut router.spec.acme.roots, roots.as_ref());
+        match api.update_router(&router).await.map_err(CliError::from) {
+            Err(error) if error.is_out_of_sequence() && attempt < ATTEMPTS => attempt += 1,
+            updated => {
+                output::warnings(updated?.warnings);
+                return output::line("Router updated.");
+            }
+        }
+    }
+}
+
+/// Prints the log of one node as it is, or the logs of all router nodes with the node's name before each line.
+async fn logs(api: &Client, args: &LogsArgs) -> Result {
+    let router = api.router().await.map_err(explain)?;
+    if !router.spec.access_log {
+        output::note("The access log is off. Turn it on with: shoal router update --access-log");
+    }
+    let open = |node: &str| api.router_logs(node, &args.tail, args.follow);
+    if let Some(node) = &args.node {
+        return copy_lines(open(node), String::new()).await;
+    }
+    let copies = router.nodes.iter().map(|node| async move {
+        let name = &node.hostname;
+        match copy_lines(open(&node.id), format!("{name} | ")).await {
+            Err(error) if !error.is_broken_pipe() => {
+                output::note(format!(
+                    "failed to read the access log of node {name}: {error}"
+                ));
+                Ok(false)
+            }
+            result => result.map(|()| true),
+        }
+    });
+    let at_once = if args.follow {
+        router.nodes.len().max(1)
+    } else {
+        1
+    };
+    let results: Vec<bool> = stream::iter(copies)
+        .buffer_unordered(at_once)
+        .try_collect()
+        .await?;
+    if results.contains(&false) {
+        return Err(CliError::message("the access log is incomplete"));
+    }
+    Ok(())
+}
+
+/// Prints only whole lines, so that the lines of several nodes do not mix.
+async fn copy_lines(call: Call<ByteStream>, prefix: String) -> Result {
+    let mut chunks = call.await?;
+    let mut pending = Vec::new();
+    while let Some(chunk) = chunks.try_next().await? {
+        pending.extend_from_slice(&chunk);
+        let Some(end) = pending.iter().rposition(|byte| *byte == b'\n') else {
+            continue;
+        };
+        let lines = String::from_utf8_lossy(&pending[..end]).replace('\n', &format!("\n{prefix}"));
+        output::line(format!("{prefix}{lines}"))?;
+        pending.drain(..=end);
+    }
+    Ok(())
+}

@@ -72,7 +72,9 @@ fn routed_networks(state: &State) -> BTreeSet<NetworkId> {
                 return false;
             };
             state.task(&task).is_some_and(|task| {
-                !task.extensions.routes.is_empty()
+                // Without routes, a task that keeps running must not keep the routers on their ports.
+                (state.has_routes() || state.service(&task.service).is_none())
+                    && !task.extensions.routes.is_empty()
                     && task
                         .attachments
                         .first()

@@ -66,7 +66,9 @@ impl SharedParts {
 
     /// Returns the assignment of the router on `node`, if it runs one. `state` must be the newest state.
     fn router(&mut self, state: &State, node: &Node) -> Option<RouterAssignment> {
-        if !state.has_routes() || !state.is_router(node) {
+        // After the last route is removed, the router keeps its addresses until the service's tasks have drained.
+        let is_needed = state.has_routes() || !node.extensions.router_addresses.is_empty();
+        if !is_needed || !state.is_router(node) {
             return None;
         }
         if !self.router.1 {

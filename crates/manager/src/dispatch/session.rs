@@ -276,10 +276,10 @@ async fn receive_messages<S: AsyncRead>(
                 hub.reports.add_statuses(session, statuses);
             }
             AgentMessage::Applied(generation) => {
-                hub.sessions.note_applied(session, generation, Vec::new())
+                hub.sessions.note_applied(session, generation, Vec::new());
             }
             AgentMessage::Busy { generation, tasks } => {
-                hub.sessions.note_applied(session, generation, tasks)
+                hub.sessions.note_applied(session, generation, tasks);
             }
             AgentMessage::Wanted(services) => {
                 hub.idle.lock().note_wanted(services);

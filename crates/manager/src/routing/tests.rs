@@ -321,8 +321,9 @@ fn router_nodes_have_an_address_while_a_routed_task_runs() {
         .commit(vec![Change::RemoveService { id: service_id(1) }])
         .unwrap();
     assert_eq!(held(&cluster), 2);
+    assert!(cluster.router(1).unwrap().services.is_empty());
     cluster.report(Desired::Remove, TaskState::Shutdown);
-    assert_eq!(held(&cluster), 0);
+    assert_eq!((held(&cluster), cluster.router(1)), (0, None));
 }
 
 #[test]

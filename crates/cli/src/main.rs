@@ -3,6 +3,7 @@
 mod daemon;
 mod heap;
 mod oci;
+mod router;
 #[cfg(test)]
 mod tests;
 
@@ -30,6 +31,9 @@ fn main() -> ExitCode {
     // Checked first, because the supervisor must stay small and single-threaded.
     if words.get(1).is_some_and(|word| word == SUPERVISOR) {
         return shoal_runtime::supervisor_main(words.into_iter().skip(2));
+    }
+    if let Some(code) = router::run(&words) {
+        return code;
     }
     oci::expand_program_name(&mut words);
     if words.get(1).is_some_and(|word| word == oci::COMMAND)

@@ -42,6 +42,11 @@ impl SeccompFilter {
     pub fn instructions(&self) -> usize {
         self.program.len()
     }
+
+    /// Applies the filter to the calling thread and to the threads that it starts afterwards.
+    pub fn load(&self) -> std::io::Result<()> {
+        crate::sys::process::load_seccomp(&self.program, self.flags)
+    }
 }
 
 /// Docker's default filter for a container with these capabilities (bit masks by capability number).

@@ -1,0 +1,21 @@
+//! The entry points of the router's processes. The daemon starts them; users never do.
+
+use std::{ffi::OsString, path::Path, process::ExitCode};
+
+use shoal_router::process::{HOLDER, Hooks, holder_main};
+
+const HOOKS: Hooks = Hooks {
+    // The filter of a container without capabilities.
+    filter_system_calls: || shoal_runtime::default_seccomp(0).load(),
+    release_program: shoal_runtime::memory::forget_program,
+};
+
+/// Runs the process that the command line names, or returns `None` if it names neither.
+pub(crate) fn run(words: &[OsString]) -> Option<ExitCode> {
+    match words {
+        [_, role, directory, log] if role == HOLDER => {
+            Some(holder_main(Path::new(directory), Path::new(log), HOOKS))
+        }
+        _ => None,
+    }
+}

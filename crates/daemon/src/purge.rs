@@ -1,4 +1,4 @@
-//! Removes a daemon's containers, networks, cgroups and directories.
+//! Removes a daemon's router, containers, networks, cgroups and directories.
 
 use std::{
     path::{Path, PathBuf},
@@ -33,6 +33,9 @@ pub(crate) async fn purge(data: &Path, exec: &Path) -> Result<Vec<(PathBuf, Vec<
         return Ok(Vec::new());
     };
     let mut errors = Vec::new();
+    if let Err(error) = shoal_node_agent::stop_router(&dirs.exec).await {
+        errors.push(error_chain(&error));
+    }
     if let Err(error) = remove_containers(&dirs).await {
         errors.push(format!("{error:#}"));
     }

@@ -18,6 +18,7 @@ use std::{
     },
 };
 
+use futures_util::stream::BoxStream;
 use parking_lot::Mutex;
 use shoal_engine::{
     Ending, Engine, Registration,
@@ -27,10 +28,10 @@ use shoal_engine::{
 };
 use shoal_transport::dial::Dialer;
 use shoal_types::{
-    Generation, NodeId, TaskId, TaskState,
+    Generation, NodeId, ServiceId, TaskId, TaskState,
     object::NodeDescription,
     text::error_chain,
-    wire::{Assignments, Open},
+    wire::{Assignments, Open, RouterStatus},
 };
 use tokio::{sync::watch, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
@@ -40,8 +41,9 @@ use crate::{
     images::ClusterImages,
     network,
     reply::{self, Serve},
+    router::{self, Router, Target},
     saved::Saved,
-    session::{Outbox, Session},
+    session::{Applied, Outbox, Session},
     task::{
         container_id,
         worker::{Assignment, LocalStatus, WorkerContext},
@@ -94,8 +96,13 @@ struct Inner {
     is_suspended: AtomicBool,
     /// The current boot id has been saved with the state.
     has_saved_boot_id: AtomicBool,
-    /// The generation of the set that the last pass applied.
-    applied: watch::Sender<Generation>,
+    /// The input of the router's loop. The last pass has applied everything else in its set.
+    router_target: watch::Sender<Option<Target>>,
+    router_log: PathBuf,
+    /// The newest set that both a pass and the router have applied.
+    applied: watch::Sender<Applied>,
+    /// The services with an `idle` route that had requests.
+    wanted: watch::Sender<Vec<ServiceId>>,
     session: Mutex<Option<JoinHandle<()>>>,
     /// The reconciliation and probe loops.
     loops: Mutex<Vec<JoinHandle<()>>>,
@@ -147,7 +154,10 @@ impl Agent {
             save_error: Mutex::default(),
             is_suspended: AtomicBool::new(false),
             has_saved_boot_id: AtomicBool::new(false),
-            applied: watch::Sender::new(Generation(0)),
+            router_target: watch::Sender::new(None),
+            router_log: config.dir.join("router.log"),
+            applied: watch::Sender::default(),
+            wanted: watch::Sender::default(),
             session: Mutex::default(),
             loops: Mutex::default(),
             stopping: CancellationToken::new(),
@@ -171,7 +181,18 @@ impl Agent {
         let report = move |copies| describing.describe(|node| &mut node.extensions.volumes, copies);
         // The first description must be complete, because managers act on the volumes that it omits.
         report(volumes::list(inner.engine.volumes()).unwrap_or_default());
+        let describing = inner.clone();
+        let reports = router::Reports {
+            applied: inner.applied.clone(),
+            wanted: inner.wanted.clone(),
+            status: Box::new(move |status| {
+                describing.describe(|node| &mut node.extensions.router, status);
+            }),
+        };
+        let log = inner.router_log.clone();
+        let router = Router::new(inner.engine.clone(), &config.volatile, log, reports);
         *inner.loops.lock() = vec![
+            tokio::spawn(router.run(inner.router_target.subscribe())),
             tokio::spawn(volumes::watch(inner.engine.clone(), report)),
             tokio::spawn(inner.clone().track_images()),
             tokio::spawn(inner.clone().fetch_copies()),
@@ -213,6 +234,7 @@ impl Agent {
             outbox: self.inner.context.outbox.clone(),
             assignments: self.inner.assignments.clone(),
             applied: self.inner.applied.subscribe(),
+            wanted: self.inner.wanted.subscribe(),
             serve: Box::new(on_request),
             image_dialer: self.inner.context.images.dialer.clone(),
             last_error: self.inner.trouble.clone(),
@@ -242,8 +264,9 @@ impl Agent {
         self.inner.assignments.send_replace(Some(Arc::default()));
         let gone = async {
             // Both watches live as long as the agent.
-            while applied.changed().await.is_ok() && *applied.borrow_and_update() != Generation(0) {
-            }
+            while applied.changed().await.is_ok()
+                && applied.borrow_and_update().generation != Generation(0)
+            {}
             while !self.inner.tasks.lock().is_empty() && changed.changed().await.is_ok() {}
         };
         tokio::select! {
@@ -336,6 +359,15 @@ impl Agent {
         trouble.map(|why| format!("this node has no session with a manager: {why}"))
     }
 
+    /// Streams the router's log on this node. `tail` selects that many of the newest lines.
+    pub fn router_log(
+        &self,
+        tail: Option<u64>,
+        follow: bool,
+    ) -> BoxStream<'static, io::Result<Vec<u8>>> {
+        router::read_log(self.inner.router_log.clone(), tail, follow)
+    }
+
     /// Reports the node's problems. The next resync repairs differences in the datapath.
     pub async fn doctor(&self) -> Diagnosis {
         let datapath = self.inner.engine.datapath();
@@ -354,6 +386,9 @@ impl Agent {
                 .iter()
                 .map(|(port, user)| network::not_published(*port, user)),
         );
+        if let Some(RouterStatus::Failed { reason }) = self.description().extensions.router {
+            findings.push(format!("the router does not work on this node: {reason}"));
+        }
         findings.extend(datapath.diff().await.iter().map(ToString::to_string));
         let warnings = datapath.warnings().await;
         Diagnosis { findings, warnings }

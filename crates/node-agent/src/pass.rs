@@ -88,7 +88,7 @@ pub enum Effect {
     Report(Vec<TaskId>),
     /// Remove the containers and records of tasks that are not in the assignment set.
     Sweep(Arc<Assignments>),
-    /// Tell the manager that this generation is applied.
+    /// Update the router, and then tell the manager that this generation is applied.
     Acknowledge(Generation),
 }
 

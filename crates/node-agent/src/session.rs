@@ -13,7 +13,7 @@ use shoal_transport::{
     session::{self, ReceiveError, SendError},
 };
 use shoal_types::{
-    Desired, Generation, NodeId, TaskId, TaskState, TaskStatus,
+    Desired, Generation, NodeId, ServiceId, TaskId, TaskState, TaskStatus,
     object::NodeDescription,
     text::error_chain,
     wire::{AgentMessage, Assignments, ChangesError, ManagerMessage, ManagerPeer, Open},
@@ -119,6 +119,25 @@ impl Outbox {
     }
 }
 
+/// The newest assignment set that the node has applied.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Applied {
+    pub(crate) generation: Generation,
+    /// The tasks that have left the router's table and still have open requests.
+    pub(crate) busy: Vec<TaskId>,
+}
+
+impl Applied {
+    fn message(self) -> AgentMessage {
+        let (generation, tasks) = (self.generation, self.busy);
+        if tasks.is_empty() {
+            AgentMessage::Applied(generation)
+        } else {
+            AgentMessage::Busy { generation, tasks }
+        }
+    }
+}
+
 /// Keeps a session open for as long as the node belongs to a swarm.
 pub(crate) struct Session {
     pub(crate) node: NodeId,
@@ -126,8 +145,9 @@ pub(crate) struct Session {
     pub(crate) description: watch::Receiver<NodeDescription>,
     pub(crate) outbox: Arc<Outbox>,
     pub(crate) assignments: watch::Sender<Option<Arc<Assignments>>>,
-    /// The generation of the newest set that has been applied.
-    pub(crate) applied: watch::Receiver<Generation>,
+    pub(crate) applied: watch::Receiver<Applied>,
+    /// Every change is sent as [`AgentMessage::Wanted`].
+    pub(crate) wanted: watch::Receiver<Vec<ServiceId>>,
     /// Starts serving a manager's request for logs or the container API. Must not block.
     pub(crate) serve: Box<dyn Fn(u64, Open) + Send + Sync>,
     /// Holds the dialer while the session's manager serves images.
@@ -213,12 +233,14 @@ impl Session {
         let mut unanswered = 0;
         // Managers of older releases do not answer heartbeats.
         let mut answers = false;
-        // The last applied generation that was reported to this manager.
-        let mut known = Generation(0);
+        // The last acknowledgement that was sent to this manager.
+        let mut known = Applied::default();
+        self.wanted.mark_unchanged();
         loop {
-            let applied = *self.applied.borrow_and_update();
-            if std::mem::replace(&mut known, applied) != applied {
-                to_manager.send(&AgentMessage::Applied(applied)).await?;
+            let applied = self.applied.borrow_and_update().clone();
+            if applied != known {
+                known = applied.clone();
+                to_manager.send(&applied.message()).await?;
             }
             let unsent = self.outbox.take_unsent();
             if !unsent.is_empty() {
@@ -250,6 +272,7 @@ impl Session {
                     AgentMessage::Heartbeat
                 }
                 Ok(()) = self.applied.changed() => continue,
+                Ok(()) = self.wanted.changed() => AgentMessage::Wanted(self.wanted.borrow_and_update().clone()),
                 Ok(()) = self.description.changed() => {
                     AgentMessage::Description(self.description.borrow_and_update().clone())
                 }
@@ -402,7 +425,8 @@ mod tests {
             description,
             outbox: outbox.clone(),
             assignments,
-            applied: watch::channel(Generation(0)).1,
+            applied: watch::channel(Applied::default()).1,
+            wanted: watch::channel(Vec::new()).1,
             serve: Box::new(|ticket, open| panic!("{ticket}: {open:?}")),
             image_dialer: watch::Sender::new(None),
             last_error: Arc::default(),

@@ -25,6 +25,7 @@ mod network;
 mod postgres;
 mod process;
 mod registry;
+mod routing;
 mod runbook;
 mod servers;
 mod wait;

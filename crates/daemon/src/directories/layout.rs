@@ -33,7 +33,7 @@ pub(super) const IN_DATA_ROOT: [&str; 10] = [
 ];
 
 /// The entries that a daemon creates in its exec root. `purge` also removes stale sockets there.
-pub(super) const IN_EXEC_ROOT: [&str; 12] = [
+pub(super) const IN_EXEC_ROOT: [&str; 13] = [
     MARK,
     "agent-boot",
     "containers",
@@ -42,6 +42,7 @@ pub(super) const IN_EXEC_ROOT: [&str; 12] = [
     "journal",
     "netns",
     "netns.forwarding",
+    "router",
     "spool",
     "supervisor.lock",
     "supervisor.sock",

@@ -19,6 +19,7 @@ use crate::{
     network,
     pass::{Effect, Progress, View, pass},
     restart,
+    router::Target,
     task::{container_id, mounts, ports},
 };
 
@@ -50,10 +51,10 @@ impl Inner {
             changed.mark_unchanged();
             described.mark_unchanged();
             silent.mark_unchanged();
-            let effects = self.plan(&set, &progress);
+            let (effects, target) = self.plan(&set, &progress);
             let is_partial = matches!(effects.last(), Some(Effect::ReservePorts(_)));
             for effect in effects {
-                let succeeded = self.execute(&effect, &mut workers).await;
+                let succeeded = self.execute(&effect, &target, &mut workers).await;
                 progress.record(effect, succeeded);
             }
             if is_partial {
@@ -105,7 +106,7 @@ impl Inner {
         progress
     }
 
-    fn plan(&self, set: &Arc<Assignments>, progress: &Progress) -> Vec<Effect> {
+    fn plan(&self, set: &Arc<Assignments>, progress: &Progress) -> (Vec<Effect>, Target) {
         let (mut ended, mut host_ports) = (BTreeMap::new(), BTreeMap::new());
         let tasks = self.tasks.lock();
         for task in &set.tasks {
@@ -128,7 +129,7 @@ impl Inner {
         drop(tasks);
         let data_addr = self.description.borrow().data_addr;
         let can_encrypt = self.description.borrow().extensions.tunnel_key.is_some();
-        pass(&View {
+        let view = View {
             set,
             progress,
             data_addr,
@@ -138,11 +139,17 @@ impl Inner {
             workers,
             ended: &ended,
             host_ports: &host_ports,
-        })
+        };
+        (pass(&view), Target::of(&view))
     }
 
     /// Executes an effect, and returns whether it succeeded.
-    async fn execute(self: &Arc<Self>, effect: &Effect, workers: &mut JoinSet<()>) -> bool {
+    async fn execute(
+        self: &Arc<Self>,
+        effect: &Effect,
+        target: &Target,
+        workers: &mut JoinSet<()>,
+    ) -> bool {
         match effect {
             Effect::Save(set) => return self.save(set),
             Effect::ReservePorts(ports) => return self.reserve_ports(ports.clone()).await,
@@ -157,7 +164,8 @@ impl Inner {
             Effect::Start(task, status) => self.start_worker(task, status, workers),
             Effect::ReleaseVolumes => self.release_volumes(),
             Effect::Report(tasks) => self.report(tasks),
-            Effect::Acknowledge(generation) => drop(self.applied.send_replace(*generation)),
+            // The router's loop acknowledges the set once the router has its table.
+            Effect::Acknowledge(_) => drop(self.router_target.send_replace(Some(target.clone()))),
         }
         true
     }

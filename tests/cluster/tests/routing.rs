@@ -1,0 +1,141 @@
+//! The router's processes on a node: their start, confinement, replacement and removal.
+
+use std::{fs, net::Ipv4Addr};
+
+use cluster_tests::{
+    Cluster, Host, field, is_alive,
+    line::{contains_all, shoal, try_shoal},
+    send, wait_for,
+};
+use nix::sys::signal::Signal;
+
+const CREATE: &str = "service create -d --stop-grace-period 0s";
+const WEB: &[&str] = &["http://web.test/"];
+
+#[test]
+fn every_node_routes_to_a_task_on_another_node_while_a_route_exists() {
+    let cluster = Cluster::formed(1, 1);
+    let (manager, client) = (cluster.host(0), cluster.client());
+    assert!(manager.router_pids().is_empty());
+    shoal(manager, "network create -d overlay back");
+    // The first service has no network, so the router uses the ingress network.
+    for (name, options) in [("web", ""), ("api", "--network back")] {
+        let route =
+            format!("--label shoal.route=http://{name}.test:80 --constraint node.role==worker");
+        shoal(
+            manager,
+            &format!("{CREATE} --name {name} {route} {options} shoal/hello"),
+        );
+        for i in 0..cluster.len() {
+            let body = client.wait_routed(cluster.addr(i), &[&format!("http://{name}.test/")]);
+            assert!(field(&body, "task").unwrap().starts_with(name), "{body}");
+        }
+    }
+    client.wait_routed(cluster.addr6(0), WEB);
+
+    let worker = manager.worker_pids()[0];
+    let status = fs::read_to_string(format!("/proc/{worker}/status")).unwrap();
+    let confined = [
+        "Uid:\t65533\t65533\t65533",
+        "CapPrm:\t0000000000000000",
+        "NoNewPrivs:\t1",
+        "Seccomp:\t2",
+    ];
+    contains_all(&status, &confined);
+    assert_eq!(
+        fs::read_dir(format!("/proc/{worker}/root"))
+            .unwrap()
+            .count(),
+        0
+    );
+
+    shoal(manager, "service rm web");
+    let removed = || client.curl_via(cluster.addr(0), WEB).stderr;
+    wait_for("the route to go", removed, |error| error.contains("404"));
+    client
+        .curl_via(cluster.addr(0), &["http://api.test/"])
+        .success("the other route");
+    shoal(manager, "service update -d --label-rm shoal.route api");
+    for host in cluster.hosts() {
+        wait_for("the router to stop", || host.router_pids(), Vec::is_empty);
+        wait_for(
+            "a clean doctor",
+            || try_shoal(host, "doctor"),
+            |output| output.status.success(),
+        );
+    }
+}
+
+#[test]
+fn https_survives_the_death_of_each_process_and_no_key_reaches_the_disk() {
+    let mut cluster = Cluster::formed(1, 1);
+    let route = "--label shoal.route=web.test:80 --constraint node.role==manager";
+    shoal(
+        cluster.host(0),
+        &format!("{CREATE} --name web {route} shoal/hello"),
+    );
+    let request = ["--insecure", "https://web.test/"];
+    cluster.client().wait_routed(cluster.addr(1), &request);
+    let check = |cluster: &Cluster, event: &str| {
+        cluster
+            .client()
+            .curl_via(cluster.addr(1), &request)
+            .success(event);
+    };
+    let kill = |pids: Vec<u32>| {
+        assert_eq!(pids.len(), 1);
+        send(pids[0], Signal::SIGKILL);
+        wait_for("its exit", || is_alive(pids[0]), |is_alive| !is_alive);
+    };
+
+    let first = cluster.host(1).worker_pids();
+    kill(cluster.host(1).holder_pids());
+    check(&cluster, "without the holder");
+    let workers = || cluster.host(1).worker_pids();
+    wait_for("a new worker to replace the first", workers, |pids| {
+        pids.len() == 1 && *pids != first
+    });
+
+    cluster.host_mut(0).kill_daemon();
+    cluster.host_mut(1).kill_daemon();
+    kill(cluster.host(1).worker_pids());
+    check(&cluster, "without the daemon, while the worker restarts");
+
+    let saved = fs::read(format!("{}/agent/assignments", cluster.host(1).data_root())).unwrap();
+    let saved = String::from_utf8_lossy(&saved);
+    assert!(saved.contains("web.test") && !saved.contains("PRIVATE KEY"));
+    let before = cluster.host(1).router_pids();
+    cluster.host_mut(1).start();
+    let status = || cluster.host(1).log();
+    wait_for("the adoption", status, |log| {
+        log.contains("kept the router's table")
+    });
+    check(&cluster, "after a restart without a manager");
+    cluster.host_mut(0).start();
+    cluster.wait_ready(0, 2);
+    check(&cluster, "with a manager");
+    assert_eq!(cluster.host(1).router_pids(), before);
+}
+
+#[test]
+fn a_taken_port_is_reported_until_it_is_free_and_purge_stops_the_router() {
+    let mut host = Host::local();
+    shoal(&host, "run -d --name old -p 443:80 shoal/hello");
+    shoal(
+        &host,
+        &format!("{CREATE} --name web --label shoal.route=http://web.test:80 shoal/hello"),
+    );
+    let cause = "port 443 is in use by container old";
+    let doctor = || try_shoal(&host, "doctor");
+    wait_for("the cause", doctor, |output| output.stdout.contains(cause));
+    let node = || shoal(&host, "route ls");
+    wait_for("the cause on the manager", node, |routes| {
+        routes.contains(cause)
+    });
+
+    shoal(&host, "rm -f old");
+    host.network().wait_routed(Ipv4Addr::LOCALHOST, WEB);
+    assert_eq!(host.router_pids().len(), 2);
+    host.purge().unwrap();
+    wait_for("the router to stop", || host.router_pids(), Vec::is_empty);
+}

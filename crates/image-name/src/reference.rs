@@ -8,6 +8,9 @@ use std::fmt;
 
 use crate::digest::Digest;
 
+/// The name of the built-in image.
+pub const HELLO_REFERENCE: &str = "shoal/hello:latest";
+
 /// The default domain, for names without one.
 pub const HUB: &str = "docker.io";
 pub const HUB_LEGACY: &str = "index.docker.io";

@@ -13,13 +13,10 @@ use crate::{
     image::Image,
     import::{ImportError, document, import_archive},
     platform::Platform,
-    reference::Reference,
+    reference::{HELLO_REFERENCE, Reference},
     registry::RegistryError,
     store::{ImageStore, Inner},
 };
-
-/// The name of the built-in image.
-pub const HELLO_REFERENCE: &str = "shoal/hello:latest";
 
 /// The fully qualified name, without the tag.
 const REPOSITORY: &str = "docker.io/shoal/hello";

@@ -55,7 +55,6 @@ mod load;
 mod locks;
 mod open;
 mod patch;
-pub mod pattern;
 pub mod peer;
 mod platform;
 mod progress;
@@ -70,6 +69,7 @@ pub mod tls;
 mod unpack;
 pub mod words;
 
+pub use shoal_image_name::pattern;
 use shoal_image_name::{digest, reference};
 
 pub use build_cache::{AssembleError, BuildStore, Scratch};
@@ -81,7 +81,7 @@ pub use disk_space::DiskSpace;
 pub use distribution::DistributionInfo;
 pub use document::{CONFIG_SCHEMA, DockerFields, DocumentError, Healthcheck, ImageDocument};
 pub use download::{Download, DownloadError};
-pub use hello::{HELLO_LABEL, HELLO_REFERENCE};
+pub use hello::HELLO_LABEL;
 pub use image::{HistoryEntry, Image};
 pub use import::ImportError;
 pub use index::IndexError;
@@ -94,7 +94,7 @@ pub use progress::{Progress, ProgressSink};
 pub use pull::{PullError, PullProblem};
 pub use push::{Extent, PushError, Pushed};
 pub use record::RecordError;
-pub use reference::{ParseReferenceError, Reference};
+pub use reference::{HELLO_REFERENCE, ParseReferenceError, Reference};
 pub use registry::{
     ConnectionError, FoundRepository, ManifestError, Manifests, ParseAuthError, Proxies,
     RegistryAuth, RegistryConfig, RegistryConfigError, RegistryError, ResolveError,

@@ -5,6 +5,8 @@ mod glob;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+pub use shoal_image_name::dockerfile::abbreviated;
+
 use self::glob::Glob;
 
 /// The maximum nesting depth of `${a:-${b:-…}}`.
@@ -15,8 +17,6 @@ const INSERTED_MAX: usize = 1 << 20;
 const PRODUCED_MAX: usize = 32 << 20;
 /// Character comparisons that the patterns of one [`Expander`] may take in total.
 const COMPARISONS_MAX: usize = 5_000_000;
-/// Characters of a word that an error shows.
-const SHOWN_MAX: usize = 200;
 
 /// A word could not be expanded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -118,14 +118,6 @@ impl Expander {
             return Err(Problem::TooManyComparisons);
         }
         Ok(())
-    }
-}
-
-/// Truncates a text that is too long for a message.
-pub fn abbreviated(text: &str) -> String {
-    match text.char_indices().nth(SHOWN_MAX) {
-        Some((end, _)) => format!("{}…", &text[..end]),
-        None => text.to_owned(),
     }
 }
 

@@ -11,7 +11,7 @@ use shoal_buildkit::{
     client::{Directories, Logins},
     messages::CredentialsResponse,
 };
-use shoal_image::dockerfile::{IMAGE_SCHEME, context_name, is_remote};
+use shoal_image_name::dockerfile::{IMAGE_SCHEME, context_name, is_remote};
 
 use super::files::{MemoryFiles, PartialDirectory};
 use crate::{
@@ -37,7 +37,7 @@ impl LocalDirectories {
         let paths = self.on_disk.values().map(|path| path.canonicalize().ok());
         let paths: Vec<_> = paths.collect();
         let all = format!("{:?} {paths:?}", nix::unistd::gethostname());
-        shoal_image::Digest::of(all.as_bytes()).to_string()
+        shoal_image_name::digest::Digest::of(all.as_bytes()).to_string()
     }
 
     pub(super) fn into_directories(self) -> Directories {

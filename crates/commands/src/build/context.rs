@@ -48,7 +48,7 @@ impl Sources {
                 return Ok(Self::piped(Context::Nothing, text));
             }
             Context::Archive(head)
-        } else if shoal_image::dockerfile::is_remote(path) {
+        } else if shoal_image_name::dockerfile::is_remote(path) {
             Context::Remote(path.to_owned())
         } else if Path::new(path).is_dir() {
             Context::Directory(path.into())

@@ -14,7 +14,7 @@ use std::{
 };
 
 use shoal_buildkit::{client::Selection, directory::Directory, messages::Stat};
-use shoal_image::pattern::{Ignored, Pattern};
+use shoal_image_name::pattern::{Ignored, Pattern};
 
 use crate::{
     error::{CliError, lower_os},

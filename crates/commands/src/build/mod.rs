@@ -30,7 +30,7 @@ use shoal_buildkit::{
     messages::{RpcStatus, SolveRequest, TypedAttributes},
     protocol,
 };
-use shoal_image::dockerfile::{self, Lines};
+use shoal_image_name::dockerfile::{self, Lines};
 
 pub(crate) use self::args::BuildArgs;
 use self::{

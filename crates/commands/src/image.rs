@@ -224,6 +224,8 @@ pub(crate) async fn pull_to(
 pub(crate) async fn open(path: &Path) -> Result<tokio::fs::File> {
     let file = if path.is_dir() {
         Err(std::io::ErrorKind::IsADirectory.into())
+    } else if path == Path::new(STDIN) {
+        crate::platform::duplicate(std::io::stdin())
     } else {
         tokio::fs::File::open(path).await
     };

@@ -27,6 +27,7 @@ mod inspect;
 mod json;
 mod login;
 mod logs;
+#[cfg(target_os = "linux")]
 mod manifest;
 mod manual;
 mod names;
@@ -140,6 +141,7 @@ async fn run(session: &Session, command: TopCommand) -> Result {
         TopCommand::Config(command) => object::run_config(session, command).await,
         TopCommand::Container(command) => container::run(session, command).await,
         TopCommand::Image(command) => image::run(session, command).await,
+        #[cfg(target_os = "linux")]
         TopCommand::Manifest(command) => manifest::run(session, command).await,
         TopCommand::Network(command) => network::run(session, command).await,
         TopCommand::Node(command) => node::run(session, command).await,

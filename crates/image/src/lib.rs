@@ -102,4 +102,4 @@ pub use registry::{
 pub use remove::{ImageUser, Removal, RemoveError, Removed};
 pub use save::SaveError;
 pub use store::{ImageStore, TagError};
-pub use unpack::{TarError, UnpackError, UnpackLimits, begins_an_archive};
+pub use unpack::{TarError, UnpackError, UnpackLimits};

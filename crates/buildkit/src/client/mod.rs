@@ -6,5 +6,5 @@ mod ssh_agent;
 
 pub use self::{
     control::Builder,
-    session::{Directories, Logins, Receiver, Selection, Session},
+    session::{Archive, Directories, Logins, Receiver, Selection, Session},
 };

@@ -5,7 +5,7 @@ use std::{collections::HashMap, io, path::PathBuf, sync::Arc};
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::net::UnixStream;
+use tokio::io::{AsyncRead, DuplexStream};
 
 use super::ssh_agent;
 use crate::{
@@ -22,8 +22,14 @@ use crate::{
 /// The size limit of request metadata. It is large because it includes the lines of a `.dockerignore`.
 const METADATA_MAX: u32 = 16 << 20;
 
+/// The size of the buffer between the daemon's output and its [`Receiver`].
+const OUTPUT_BUFFER: usize = 256 << 10;
+
+/// A build context that is streamed to the daemon.
+pub type Archive = Box<dyn AsyncRead + Send + Unpin>;
+
 /// Consumes the output of a build.
-pub type Receiver = Box<dyn FnOnce(UnixStream) -> BoxFuture<'static, io::Result<()>> + Send>;
+pub type Receiver = Box<dyn FnOnce(DuplexStream) -> BoxFuture<'static, io::Result<()>> + Send>;
 
 /// The part of a directory that a build requests.
 #[derive(Debug, Default)]
@@ -50,7 +56,7 @@ pub struct Session {
     /// The sockets of SSH agents, by the ID that a Dockerfile uses.
     pub agents: HashMap<String, PathBuf>,
     /// The archives that the build can request. Each can be read only once.
-    pub archives: Mutex<HashMap<String, UnixStream>>,
+    pub archives: Mutex<HashMap<String, Archive>>,
     pub output: Mutex<Option<Receiver>>,
 }
 
@@ -129,7 +135,7 @@ impl Session {
     async fn receive_output(&self, mut messages: Messages) -> Result<(), Status> {
         let receiver = self.output.lock().take();
         let receiver = receiver.ok_or_else(|| Status::not_found("no output was requested"))?;
-        let (writer, reader) = UnixStream::pair()?;
+        let (writer, reader) = tokio::io::duplex(OUTPUT_BUFFER);
         let copying = async move { messages.copy_to(writer).await };
         let (copied, received) = tokio::join!(copying, receiver(reader));
         received?;

@@ -7,9 +7,12 @@ use std::{
 };
 
 use bytes::{Buf, Bytes, BytesMut};
+#[cfg(unix)]
+use tokio::net::UnixStream as Agent;
+#[cfg(windows)]
+use tokio::net::windows::named_pipe::{ClientOptions, NamedPipeClient as Agent};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::UnixStream,
     sync::mpsc,
 };
 
@@ -43,7 +46,10 @@ async fn relay(
 ) -> Result<(), Status> {
     let failed =
         |error: io::Error| Status::unknown(format!("ssh agent {}: {error}", socket.display()));
-    let mut agent = UnixStream::connect(socket).await.map_err(failed)?;
+    #[cfg(unix)]
+    let mut agent = Agent::connect(socket).await.map_err(failed)?;
+    #[cfg(windows)]
+    let mut agent = ClientOptions::new().open(socket).map_err(failed)?;
     let mut buffer = BytesMut::new();
     while let Some(BytesMessage { data }) = messages.next().await? {
         buffer.extend_from_slice(&data);
@@ -63,7 +69,7 @@ async fn relay(
     Ok(())
 }
 
-async fn exchange(agent: &mut UnixStream, request: &[u8]) -> io::Result<Bytes> {
+async fn exchange(agent: &mut Agent, request: &[u8]) -> io::Result<Bytes> {
     agent.write_all(request).await?;
     let mut buffer = BytesMut::new();
     loop {

@@ -3,7 +3,6 @@
 use std::{
     collections::BTreeMap,
     fs, io,
-    os::unix::fs::FileTypeExt as _,
     path::{Path, PathBuf},
 };
 
@@ -19,7 +18,7 @@ use crate::{
     credentials,
     error::{CliError, Result},
     json::text,
-    output,
+    output, platform,
 };
 
 const IGNORE_FILE: &str = ".dockerignore";
@@ -36,7 +35,7 @@ impl LocalDirectories {
     pub(super) fn key(&self) -> String {
         let paths = self.on_disk.values().map(|path| path.canonicalize().ok());
         let paths: Vec<_> = paths.collect();
-        let all = format!("{:?} {paths:?}", nix::unistd::gethostname());
+        let all = format!("{:?} {paths:?}", platform::host_name());
         shoal_image_name::digest::Digest::of(all.as_bytes()).to_string()
     }
 
@@ -133,7 +132,7 @@ pub(super) fn agent(text: &str) -> Result<(String, PathBuf)> {
         ))
     })?;
     let metadata = fs::metadata(&path).map_err(CliError::path(&path))?;
-    if !metadata.file_type().is_socket() {
+    if cfg!(unix) && !platform::is_socket(&metadata) {
         return Err(CliError::message(format!(
             "--ssh {text}: {} is not a socket: add the key to an SSH agent with `ssh-add`, and pass the agent's socket",
             path.display()

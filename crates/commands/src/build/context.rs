@@ -2,16 +2,15 @@
 
 use std::{
     io::{self, Read, Write as _},
-    os::unix::net::UnixStream,
     path::{Path, PathBuf},
 };
 
-use shoal_image::begins_an_archive;
+use shoal_buildkit::client::Archive;
 
 use super::files::MemoryFiles;
 use crate::{
     error::{CliError, Result},
-    input_files,
+    input_files, platform,
 };
 
 const DOCKERFILE: &str = "Dockerfile";
@@ -90,6 +89,21 @@ impl Sources {
     }
 }
 
+/// Whether `head` is the start of a tar archive, or of data that is compressed with gzip, zstd, bzip2 or xz.
+fn begins_an_archive(head: &[u8]) -> bool {
+    let is_compressed = matches!(
+        head,
+        [0x1f, 0x8b, ..]
+            | [0x28, 0xb5, 0x2f, 0xfd, ..]
+            | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..]
+            | [b'B', b'Z', b'h', ..]
+            | [0xfd, b'7', b'z', b'X', b'Z', 0, ..]
+    );
+    let mut archive = tar::Archive::new(head);
+    let first = archive.entries().map(|entries| entries.raw(true).next());
+    is_compressed || matches!(first, Ok(Some(Ok(_))))
+}
+
 fn default_dockerfile(root: &Path) -> PathBuf {
     let [usual, lowercase] = [DOCKERFILE, "dockerfile"].map(|name| root.join(name));
     if !usual.exists() && lowercase.exists() {
@@ -127,16 +141,29 @@ fn read_stdin(count: Option<u64>) -> Result<Vec<u8>> {
 }
 
 /// Returns a stream of `head` followed by the rest of standard input.
-pub(super) fn whole_stdin(head: Vec<u8>) -> Result<tokio::net::UnixStream> {
-    let pair = UnixStream::pair().and_then(|(ours, theirs)| {
-        ours.set_nonblocking(true)?;
-        Ok((tokio::net::UnixStream::from_std(ours)?, theirs))
-    });
+pub(super) fn whole_stdin(head: Vec<u8>) -> Result<Archive> {
+    let pair = io::pipe().and_then(|(ours, theirs)| Ok((platform::async_reader(ours)?, theirs)));
     let (ours, mut theirs) = pair.map_err(CliError::file("failed to send the build context"))?;
     std::thread::spawn(move || {
         let sent = theirs.write_all(&head);
         // After an error, the daemon reports a truncated archive.
         let _ = sent.and_then(|()| io::copy(&mut io::stdin(), &mut theirs));
     });
-    Ok(ours)
+    Ok(Box::new(ours))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn archives_are_distinguished_from_dockerfiles() {
+        let mut header = tar::Header::new_ustar();
+        header.set_size(0);
+        header.set_cksum();
+        assert!(begins_an_archive(header.as_bytes()) && begins_an_archive(b"\x1f\x8b\x08"));
+        for text in [String::new(), "FROM a\n".repeat(100)] {
+            assert!(!begins_an_archive(text.as_bytes()));
+        }
+    }
 }

@@ -2,14 +2,9 @@
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
-    ffi::OsStr,
     fs::{self, File, Metadata},
     hash::{DefaultHasher, Hash as _, Hasher as _},
     io::{self, Read},
-    os::unix::{
-        ffi::{OsStrExt, OsStringExt},
-        fs::{MetadataExt, OpenOptionsExt},
-    },
     path::{Path, PathBuf},
 };
 
@@ -19,6 +14,7 @@ use shoal_image_name::pattern::{Ignored, Pattern};
 use crate::{
     error::{CliError, lower_os},
     input_files,
+    platform::{self, FileInfo},
 };
 
 /// The most links that are followed for one path, as in path_resolution(7).
@@ -99,7 +95,7 @@ impl PartialDirectory {
     }
 
     fn local_path(&self, path: &[u8]) -> PathBuf {
-        self.root.join(OsStr::from_bytes(path))
+        self.root.join(platform::path_from_bytes(path))
     }
 
     fn failed(&self, path: &[u8]) -> impl FnOnce(io::Error) -> io::Error {
@@ -137,10 +133,10 @@ impl PartialDirectory {
                     if links > LINKS_MAX {
                         return None;
                     }
-                    if target.is_absolute() {
+                    if target.has_root() {
                         real.clear();
                     }
-                    left.extend(names(target.as_os_str().as_bytes()));
+                    left.extend(names(&platform::path_to_bytes(target)));
                 }
             }
         }
@@ -169,8 +165,8 @@ impl PartialDirectory {
             let entries = fs::read_dir(self.local_path(&directory));
             for entry in entries.into_iter().flatten().flatten() {
                 let name = entry.file_name();
-                if pattern.matches(name.as_bytes()) {
-                    self.choose(&join(&directory, name.as_bytes()), &mut chosen);
+                if pattern.matches(name.as_encoded_bytes()) {
+                    self.choose(&join(&directory, name.as_encoded_bytes()), &mut chosen);
                 }
             }
         }
@@ -194,13 +190,8 @@ impl Directory for PartialDirectory {
 
     fn open(&self, path: &[u8]) -> io::Result<Box<dyn Read + '_>> {
         // It may have become a link or a pipe since it was listed.
-        let mut options = File::options();
-        options
-            .read(true)
-            .custom_flags(nix::libc::O_NOFOLLOW | nix::libc::O_NONBLOCK);
-        let file = options
-            .open(self.local_path(path))
-            .map_err(self.failed(path))?;
+        let file =
+            platform::open_regular_file(&self.local_path(path)).map_err(self.failed(path))?;
         Ok(Box::new(file))
     }
 }
@@ -215,7 +206,7 @@ impl Walk<'_> {
         let mut entries = entries.map_err(part.failed(directory))?;
         entries.sort_unstable_by(|a, b| a.0.cmp(&b.0));
         for (name, entry) in entries {
-            let path = join(directory, name.as_bytes());
+            let path = join(directory, name.as_encoded_bytes());
             let is_whole = is_whole || self.chosen.whole.contains(&path);
             if !is_whole && !self.chosen.parents.contains(&path) {
                 continue;
@@ -248,12 +239,12 @@ impl Walk<'_> {
         if metadata.is_symlink() {
             let target = fs::read_link(self.part.local_path(&stat.path));
             let target = target.map_err(self.part.failed(&stat.path))?;
-            stat.link = target.into_os_string().into_vec();
+            stat.link = platform::path_to_bytes(target);
         } else if !metadata.is_file() {
             // Devices, pipes and sockets are skipped.
             return Ok(());
-        } else if metadata.nlink() > 1 {
-            let first = self.names.entry((metadata.dev(), metadata.ino()));
+        } else if let Some(id) = platform::hard_link_id(metadata) {
+            let first = self.names.entry(id);
             let first = first.or_insert_with(|| stat.path.clone());
             if *first != stat.path {
                 stat.link.clone_from(first);
@@ -269,25 +260,28 @@ impl Walk<'_> {
 }
 
 fn stat(path: Vec<u8>, metadata: &Metadata) -> Stat {
-    let seconds = metadata.mtime().saturating_mul(1_000_000_000);
+    let info = platform::file_info(metadata);
+    let (seconds, nanoseconds) = info.modified;
     Stat {
         path,
-        mode: Stat::mode_of(metadata.mode()),
+        mode: Stat::mode_of(info.mode),
         size: i64::try_from(metadata.len()).unwrap_or(i64::MAX),
-        modified: seconds.saturating_add(metadata.mtime_nsec()),
-        version: version(metadata, jiff::Timestamp::now().as_second()),
+        modified: seconds
+            .saturating_mul(1_000_000_000)
+            .saturating_add(nanoseconds),
+        version: version(&info, jiff::Timestamp::now().as_second()),
         ..Stat::default()
     }
 }
 
 /// Returns a value that changes with every change, even one that preserves size and modification time, like `cp -p`. A recently
 /// changed file could change again within the same timestamp, so it gets a random version.
-fn version(metadata: &Metadata, now: i64) -> u64 {
-    if metadata.ctime() + TIMESTAMP_RESOLUTION >= now {
+fn version(info: &FileInfo, now: i64) -> u64 {
+    if info.changed.0 + TIMESTAMP_RESOLUTION >= now {
         return rand::random::<u64>() | 1;
     }
     let mut hasher = DefaultHasher::new();
-    (metadata.ino(), metadata.ctime(), metadata.ctime_nsec()).hash(&mut hasher);
+    (info.id, info.changed).hash(&mut hasher);
     hasher.finish() | 1
 }
 

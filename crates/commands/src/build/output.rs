@@ -3,7 +3,6 @@
 use std::{
     fs::File,
     io::{self, IsTerminal as _, Read, Write},
-    os::unix::net::UnixStream as StdUnixStream,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -13,7 +12,10 @@ use std::{
 
 use shoal_buildkit::client::Receiver;
 use tar::EntryType;
-use tokio::net::UnixStream;
+use tokio::{
+    io::{AsyncReadExt, DuplexStream},
+    runtime::Handle,
+};
 
 use crate::error::{CliError, Result};
 
@@ -99,7 +101,7 @@ impl Output {
 
     /// Sets `is_pipe_closed` if the reader of standard output has exited.
     pub(super) fn receiver(&self, is_pipe_closed: Arc<AtomicBool>) -> Option<Receiver> {
-        let write: Box<dyn FnOnce(StdUnixStream) -> io::Result<()> + Send> = match self.clone() {
+        let write: Box<dyn FnOnce(BlockingReader) -> io::Result<()> + Send> = match self.clone() {
             Self::Image => return None,
             Self::Directory(directory) => Box::new(move |archive| unpack(archive, &directory)),
             Self::Archive(_, Some(path)) => Box::new(move |mut archive| {
@@ -113,10 +115,9 @@ impl Output {
                 })
             }),
         };
-        Some(Box::new(|archive: UnixStream| {
+        Some(Box::new(|archive: DuplexStream| {
             Box::pin(async move {
-                let archive = archive.into_std()?;
-                archive.set_nonblocking(false)?;
+                let archive = BlockingReader(archive, Handle::current());
                 let writing = tokio::task::spawn_blocking(move || write(archive));
                 writing.await.map_err(io::Error::other)?
             })
@@ -124,7 +125,16 @@ impl Output {
     }
 }
 
-/// Not `io::copy`: its `splice` holds a pipe while it waits for the socket, and the progress may go to that pipe too.
+/// Reads an async stream on a blocking thread.
+struct BlockingReader(DuplexStream, Handle);
+
+impl Read for BlockingReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.1.block_on(self.0.read(buffer))
+    }
+}
+
+/// Like `io::copy`, with a larger buffer.
 fn copy(archive: &mut impl Read, to: &mut impl Write) -> io::Result<()> {
     let mut buffer = vec![0; 128 << 10];
     loop {

@@ -11,7 +11,6 @@ use crate::{
     context::ContextCommand,
     image::{self, ImageCommand},
     login::LoginArgs,
-    manifest::ManifestCommand,
     network::NetworkCommand,
     node::NodeCommand,
     object::{ConfigCommand, SecretCommand},
@@ -86,8 +85,9 @@ pub(crate) enum TopCommand {
     #[command(subcommand)]
     Image(ImageCommand),
     /// Inspect image manifests and manifest lists in a registry
+    #[cfg(target_os = "linux")]
     #[command(subcommand)]
-    Manifest(ManifestCommand),
+    Manifest(crate::manifest::ManifestCommand),
     /// Manage networks
     #[command(subcommand)]
     Network(NetworkCommand),

@@ -3,7 +3,6 @@
 use std::convert::Infallible;
 
 use shoal_api_types::client::{Call, Client, PendingExit};
-use tokio::signal::unix::{SignalKind, signal};
 
 use super::{
     relay::{End, Relay},
@@ -11,7 +10,7 @@ use super::{
 };
 use crate::{
     error::{CliError, Result},
-    output,
+    output, platform,
 };
 
 /// Attaches to a container, starts it, and relays its streams until they close. Returns its pending exit, or `None` if the user
@@ -92,7 +91,7 @@ pub(super) async fn resize(call: Call<()>, [rows, columns]: [u16; 2]) {
 
 /// Keeps a container's terminal at the size of the local one. `call` returns the resize call.
 pub(super) async fn follow_window(call: impl Fn() -> Call<()>) -> Infallible {
-    let mut changes = signal(SignalKind::window_change()).ok();
+    let mut changes = platform::window_changes();
     loop {
         if let Some(size) = terminal::window() {
             resize(call(), size).await;

@@ -3,8 +3,6 @@
 use std::{
     fs,
     io::{self, Write},
-    os::fd::OwnedFd,
-    os::unix::fs::FileTypeExt,
     path::{Path, PathBuf},
     sync::{
         Arc, OnceLock,
@@ -21,7 +19,6 @@ use shoal_api_types::{
 };
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWriteExt},
-    net::unix::pipe,
     sync::oneshot,
 };
 use tokio_util::io::StreamReader;
@@ -30,6 +27,7 @@ use super::{find, relay::Output};
 use crate::{
     error::{CliError, Result, lower_os},
     output::{self, human},
+    platform,
     session::Session,
 };
 
@@ -70,7 +68,7 @@ pub(super) async fn cp(session: &Session, args: &CopyArgs) -> Result {
 /// Splits `CONTAINER:PATH`. A path that begins with `/` or `.` is local even if it contains a colon.
 fn split(text: &str) -> Option<(&str, &str)> {
     let pair = text.split_once(':');
-    pair.filter(|_| !text.starts_with(['/', '.']))
+    pair.filter(|_| !text.starts_with(['/', '.']) && !Path::new(text).is_absolute())
 }
 
 /// The type of a file.
@@ -254,8 +252,7 @@ async fn unpack_as(body: ByteStream, directory: &Path, name: &str, is_bare: bool
 async fn unpack(mut body: ByteStream, directory: &Path) -> Result<u64> {
     let failed = || CliError::file(format!("copy to {}", directory.display()));
     let (reader, writer) = io::pipe().map_err(failed())?;
-    let writer = pipe::Sender::from_owned_fd(OwnedFd::from(writer));
-    let mut writer = writer.map_err(failed())?;
+    let mut writer = platform::async_writer(writer).map_err(failed())?;
     let into = directory.to_owned();
     let unpacking = tokio::task::spawn_blocking(move || extract(reader, &into));
     let mut size = 0;
@@ -316,7 +313,7 @@ async fn send(session: &Session, args: &CopyArgs, container: &str, path: &str) -
                 "destination \"{container}:{path}\" must be a directory"
             )));
         }
-        let stdin = tokio::fs::File::open("/dev/stdin").await;
+        let stdin = platform::duplicate(io::stdin());
         let stdin = stdin.map_err(CliError::file("standard input"))?;
         return Ok(put(&target).tar(stdin).await?);
     }
@@ -395,7 +392,7 @@ impl Upload {
                 _ => Ok(Bytes::new()),
             }
         });
-        let reader = pipe::Receiver::from_owned_fd(OwnedFd::from(reader))?;
+        let reader = platform::async_reader(reader)?;
         Ok(reader.chain(StreamReader::new(last.boxed())))
     }
 }
@@ -437,7 +434,7 @@ fn archive(writer: impl Write, source: &Path, name: &Path, follows: bool) -> io:
         };
         let metadata = metadata.map_err(named(&path))?;
         // Sockets are skipped, because a copy would not accept connections.
-        if metadata.file_type().is_socket() {
+        if platform::is_socket(&metadata) {
             continue;
         }
         if metadata.is_dir() {

@@ -12,7 +12,7 @@ mod life;
 mod list;
 mod logs;
 mod networks;
-pub(crate) mod relay;
+mod relay;
 mod request;
 mod run;
 mod show;

@@ -1,12 +1,8 @@
 //! Copies bytes between the standard streams of this process and those of a container.
 
-use std::{
-    io::{self, IsTerminal},
-    os::fd::AsFd,
-};
+use std::io::{self, IsTerminal};
 
 use futures_util::TryStreamExt;
-use nix::sys::signal::Signal;
 use shoal_api_types::{
     DetachKeys,
     client::{ByteStream, Call, Client, Hijacked, HijackedReader, HijackedWriter},
@@ -21,7 +17,10 @@ use super::{
     signals::{Signals, ended_by},
     terminal::RawMode,
 };
-use crate::error::{CliError, Result};
+use crate::{
+    error::{CliError, Result},
+    platform::{self, duplicate},
+};
 
 /// The size of the read buffer.
 const BUFFER_SIZE: usize = 128 << 10;
@@ -67,14 +66,9 @@ impl Relay {
         let is_raw = self.terminal && self.input && io::stdin().is_terminal();
         let _raw = is_raw.then(RawMode::begin).transpose()?;
         // The default action of these signals would leave the terminal in raw mode.
-        let fatal = [
-            Signal::SIGHUP,
-            Signal::SIGINT,
-            Signal::SIGQUIT,
-            Signal::SIGTERM,
-        ];
+        let fatal = platform::FATAL_SIGNALS;
         let is_fatal = is_raw && !self.forwards_signals;
-        let mut signals = Signals::catch(if is_fatal { &fatal } else { &[] });
+        let mut signals = Signals::catch(if is_fatal { fatal } else { &[] });
         let bytes = async {
             let mut outgoing = std::pin::pin!(self.write_output(reader));
             let input = tokio::select! {
@@ -131,11 +125,6 @@ impl Relay {
             }
         }
     }
-}
-
-/// Opens a standard stream without buffering. Its I/O runs on a blocking thread, so slow output does not block input.
-pub(crate) fn duplicate(stream: impl AsFd) -> io::Result<File> {
-    Ok(File::from_std(stream.as_fd().try_clone_to_owned()?.into()))
 }
 
 /// Writes a container's output to the standard streams.

@@ -2,42 +2,24 @@
 
 use std::task::Poll;
 
-use nix::sys::signal::Signal as Name;
 use shoal_api_types::client::Client;
-use tokio::{
-    signal::unix::{Signal, SignalKind, signal},
-    sync::oneshot,
-};
+use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     error::{CliError, Result},
     output::human,
+    platform::{self, Signal, SignalName as Name},
 };
-
-/// The signals to forward. SIGWINCH is excluded: a terminal is resized separately, and some servers treat it as a request to
-/// exit.
-const CAUGHT: [Name; 9] = [
-    Name::SIGALRM,
-    Name::SIGCONT,
-    Name::SIGHUP,
-    Name::SIGINT,
-    Name::SIGQUIT,
-    Name::SIGTERM,
-    Name::SIGTSTP,
-    Name::SIGUSR1,
-    Name::SIGUSR2,
-];
 
 /// Caught signals, which no longer have their default action.
 pub(super) struct Signals(Vec<(Name, Signal)>);
 
 impl Signals {
     pub(super) fn catch(names: &[Name]) -> Self {
-        let caught = names.iter().filter_map(|name| {
-            let kind = SignalKind::from_raw(*name as i32);
-            Some((*name, signal(kind).ok()?))
-        });
+        let caught = names
+            .iter()
+            .filter_map(|name| Some((*name, platform::catch_signal(*name).ok()?)));
         Self(caught.collect())
     }
 
@@ -81,10 +63,10 @@ impl Forwarding {
     const MAX_SIGNALS: u32 = 3;
 
     pub(super) fn begin(api: &Client, container: &str) -> Self {
-        let interrupts = Signals::catch(&[Name::SIGINT, Name::SIGTERM]);
+        let interrupts = Signals::catch(platform::INTERRUPT_SIGNALS);
         let id = container.to_owned();
         let (api, container) = (api.clone(), container.to_owned());
-        let mut signals = Signals::catch(&CAUGHT);
+        let mut signals = Signals::catch(platform::FORWARDED_SIGNALS);
         let (sender, gave_up) = oneshot::channel();
         let task = tokio::spawn(async move {
             let mut failures = 0;

@@ -2,32 +2,28 @@
 
 use std::io::{self, IsTerminal};
 
-use rustix::termios::{self, OptionalActions, Termios};
-
-use crate::error::{CliError, Result};
+use crate::{
+    error::{CliError, Result},
+    platform::{self, TerminalMode},
+};
 
 /// Puts the terminal in raw mode, so that every key reaches the container. Dropping it restores the mode, also on a panic.
 pub struct RawMode {
-    before: Termios,
+    before: TerminalMode,
 }
 
 impl RawMode {
     pub fn begin() -> Result<Self> {
-        let begin = || {
-            let before = termios::tcgetattr(io::stdin())?;
-            let mut raw = before.clone();
-            raw.make_raw();
-            termios::tcsetattr(io::stdin(), OptionalActions::Now, &raw)?;
-            io::Result::Ok(Self { before })
-        };
-        begin().map_err(CliError::file("unable to set IO streams as raw terminal"))
+        let before = platform::make_terminal_raw()
+            .map_err(CliError::file("unable to set IO streams as raw terminal"))?;
+        Ok(Self { before })
     }
 }
 
 impl Drop for RawMode {
     fn drop(&mut self) {
         // The terminal may be gone; then its mode does not matter.
-        let _ = termios::tcsetattr(io::stdin(), OptionalActions::Now, &self.before);
+        let _ = platform::restore_terminal(&self.before);
     }
 }
 
@@ -41,6 +37,5 @@ pub(super) fn check(input: bool, terminal: bool) -> Result {
 
 /// The height and width of the output terminal, if there is one.
 pub(super) fn window() -> Option<[u16; 2]> {
-    let size = termios::tcgetwinsize(io::stdout()).ok()?;
-    Some([size.ws_row, size.ws_col]).filter(|size| *size != [0, 0])
+    platform::window_size(io::stdout()).filter(|size| *size != [0, 0])
 }

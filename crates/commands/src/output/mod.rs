@@ -83,8 +83,8 @@ pub(crate) fn is_terminal() -> bool {
 
 /// The width of the terminal, if standard output is one.
 pub(crate) fn columns() -> Option<usize> {
-    let size = rustix::termios::tcgetwinsize(io::stdout()).ok()?;
-    (size.ws_col > 0).then_some(size.ws_col.into())
+    let [_, columns] = crate::platform::window_size(io::stdout())?;
+    (columns > 0).then_some(columns.into())
 }
 
 /// Asks a yes-or-no question. Any answer except `y` means no.

@@ -1,13 +1,135 @@
 //! Linux and macOS.
 
 use std::{
-    fs::{self, DirBuilder, File},
-    io,
-    os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt},
+    ffi::{OsStr, OsString},
+    fs::{self, DirBuilder, File, Metadata},
+    io::{self, PipeReader, PipeWriter},
+    os::{
+        fd::AsFd,
+        unix::{
+            ffi::{OsStrExt, OsStringExt},
+            fs::{DirBuilderExt, FileTypeExt, MetadataExt, OpenOptionsExt},
+        },
+    },
     path::{Path, PathBuf},
 };
 
-use tokio::process::Command;
+pub(crate) use nix::sys::signal::Signal as SignalName;
+pub(crate) use rustix::termios::Termios as TerminalMode;
+use rustix::termios::{self, OptionalActions};
+pub(crate) use tokio::signal::unix::Signal;
+use tokio::{
+    net::unix::pipe,
+    process::Command,
+    signal::unix::{SignalKind, signal},
+};
+
+use super::file_info::FileInfo;
+
+/// The signals to forward to a container. SIGWINCH is excluded: a terminal is resized separately, and some servers treat it as a request to
+/// exit.
+pub(crate) const FORWARDED_SIGNALS: &[SignalName] = &[
+    SignalName::SIGALRM,
+    SignalName::SIGCONT,
+    SignalName::SIGHUP,
+    SignalName::SIGINT,
+    SignalName::SIGQUIT,
+    SignalName::SIGTERM,
+    SignalName::SIGTSTP,
+    SignalName::SIGUSR1,
+    SignalName::SIGUSR2,
+];
+
+/// The signals with which a user asks this process to exit.
+pub(crate) const INTERRUPT_SIGNALS: &[SignalName] = &[SignalName::SIGINT, SignalName::SIGTERM];
+
+/// The common signals whose default action ends this process.
+pub(crate) const FATAL_SIGNALS: &[SignalName] = &[
+    SignalName::SIGHUP,
+    SignalName::SIGINT,
+    SignalName::SIGQUIT,
+    SignalName::SIGTERM,
+];
+
+/// Replaces the default action of a signal.
+pub(crate) fn catch_signal(name: SignalName) -> io::Result<Signal> {
+    signal(SignalKind::from_raw(name as i32))
+}
+
+/// Reports changes of the terminal's size.
+pub(crate) fn window_changes() -> Option<Signal> {
+    signal(SignalKind::window_change()).ok()
+}
+
+/// Returns the rows and columns of a terminal.
+pub(crate) fn window_size(stream: impl AsFd) -> Option<[u16; 2]> {
+    let size = termios::tcgetwinsize(stream).ok()?;
+    Some([size.ws_row, size.ws_col])
+}
+
+/// Puts the terminal in raw mode, and returns the previous mode.
+pub(crate) fn make_terminal_raw() -> io::Result<TerminalMode> {
+    let before = termios::tcgetattr(io::stdin())?;
+    let mut raw = before.clone();
+    raw.make_raw();
+    termios::tcsetattr(io::stdin(), OptionalActions::Now, &raw)?;
+    Ok(before)
+}
+
+pub(crate) fn restore_terminal(mode: &TerminalMode) -> io::Result<()> {
+    Ok(termios::tcsetattr(io::stdin(), OptionalActions::Now, mode)?)
+}
+
+/// Opens a standard stream without buffering. Its I/O runs on a blocking thread, so slow output does not block input.
+pub(crate) fn duplicate(stream: impl AsFd) -> io::Result<tokio::fs::File> {
+    Ok(File::from(stream.as_fd().try_clone_to_owned()?).into())
+}
+
+pub(crate) fn async_reader(reader: PipeReader) -> io::Result<pipe::Receiver> {
+    pipe::Receiver::from_owned_fd(reader.into())
+}
+
+pub(crate) fn async_writer(writer: PipeWriter) -> io::Result<pipe::Sender> {
+    pipe::Sender::from_owned_fd(writer.into())
+}
+
+pub(crate) fn host_name() -> Option<OsString> {
+    nix::unistd::gethostname().ok()
+}
+
+/// Converts a path with `/` as the separator.
+pub(crate) fn path_from_bytes(bytes: &[u8]) -> PathBuf {
+    OsStr::from_bytes(bytes).into()
+}
+
+/// Returns a path with `/` as the separator.
+pub(crate) fn path_to_bytes(path: PathBuf) -> Vec<u8> {
+    path.into_os_string().into_vec()
+}
+
+pub(crate) fn file_info(metadata: &Metadata) -> FileInfo {
+    FileInfo {
+        mode: metadata.mode(),
+        id: metadata.ino(),
+        modified: (metadata.mtime(), metadata.mtime_nsec()),
+        changed: (metadata.ctime(), metadata.ctime_nsec()),
+    }
+}
+
+/// Returns the device and inode of a file that has more than one name.
+pub(crate) fn hard_link_id(metadata: &Metadata) -> Option<(u64, u64)> {
+    (metadata.nlink() > 1).then(|| (metadata.dev(), metadata.ino()))
+}
+
+pub(crate) fn is_socket(metadata: &Metadata) -> bool {
+    metadata.file_type().is_socket()
+}
+
+/// Opens a file for reading. It neither follows a symbolic link nor waits for the writer of a pipe.
+pub(crate) fn open_regular_file(path: &Path) -> io::Result<File> {
+    let flags = nix::libc::O_NOFOLLOW | nix::libc::O_NONBLOCK;
+    File::options().read(true).custom_flags(flags).open(path)
+}
 
 pub(crate) fn home_directory() -> Option<PathBuf> {
     std::env::var_os("HOME").map(PathBuf::from)

@@ -133,7 +133,9 @@ pub(crate) fn registry_auth(
 /// Returns whether `pinned` is `name@ID`, and the name now refers to another image that is in no registry.
 pub(crate) async fn is_rebuilt(api: &Client, pinned: &str) -> bool {
     let parts = pinned.split_once('@');
-    let Some((name, id)) = parts.filter(|(name, _)| *name != shoal_image_name::reference::HELLO_REFERENCE) else {
+    let Some((name, id)) =
+        parts.filter(|(name, _)| *name != shoal_image_name::reference::HELLO_REFERENCE)
+    else {
         return false;
     };
     let Ok(new) = api.image(name).await else {

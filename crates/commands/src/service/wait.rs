@@ -7,10 +7,7 @@ use std::{
 
 use clap::Args;
 use shoal_api_types::client::{Client, Filters};
-use tokio::{
-    signal::unix::{Signal, SignalKind, signal},
-    time::Instant,
-};
+use tokio::time::Instant;
 
 use super::{
     progress::{last_failed, view},
@@ -23,6 +20,7 @@ use crate::{
         self, human,
         progress::{Board, POLL},
     },
+    platform::{self, Signal, SignalName},
 };
 
 /// A task that is `starting` for longer than this is waiting for a health check, which may come from its image.
@@ -50,7 +48,8 @@ pub(crate) async fn wait(
         return Ok(());
     }
     let mut board = Board::new(flags.quiet);
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(CliError::file("SIGINT"))?;
+    let mut interrupt =
+        platform::catch_signal(SignalName::SIGINT).map_err(CliError::file("SIGINT"))?;
     converge(api, service, operation, &mut board, &mut interrupt).await?;
     // Both branches are cancel-safe.
     tokio::select! {

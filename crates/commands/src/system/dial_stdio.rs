@@ -10,8 +10,8 @@ use shoal_api_types::client::{ClientError, Endpoint};
 use tokio::io::{self, AsyncWriteExt};
 
 use crate::{
-    container::relay::duplicate,
     error::{CliError, Result},
+    platform::duplicate,
 };
 
 /// Connects standard input and output to the daemon, until the daemon closes the connection.

@@ -38,7 +38,7 @@ const MORE_IS_EXTENDED: usize = 504;
 const SPARSE_ENTRY: usize = 24;
 
 /// Whether the first bytes are the start of compressed data or a tar header.
-pub fn begins_an_archive(start: &[u8]) -> bool {
+pub(crate) fn begins_an_archive(start: &[u8]) -> bool {
     let is_header = |block| Header::new(block).is_ok();
     Compression::of(start) != Compression::None || start.first_chunk().is_some_and(is_header)
 }

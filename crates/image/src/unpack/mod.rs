@@ -38,7 +38,7 @@ use self::{
 use crate::digest::Digest;
 pub(crate) use decode::{Compression, compress_gzip, compress_zstd};
 pub use error::{TarError, UnpackError};
-pub use header::begins_an_archive;
+pub(crate) use header::begins_an_archive;
 pub use member::{Extent, Kind, Member};
 pub(crate) use root::{hides_all, is_opaque, read_xattrs};
 pub use tar_reader::TarReader;

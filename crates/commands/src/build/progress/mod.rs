@@ -81,9 +81,10 @@ pub(super) async fn show<T, E>(
 
 /// Columns and rows of the terminal.
 fn size() -> (usize, usize) {
-    let size = rustix::termios::tcgetwinsize(io::stderr()).ok();
-    let size = size.filter(|size| size.ws_col > 0 && size.ws_row > 0);
-    size.map_or((80, 24), |size| (size.ws_col.into(), size.ws_row.into()))
+    match crate::platform::window_size(io::stderr()) {
+        Some([rows, columns]) if rows > 0 && columns > 0 => (columns.into(), rows.into()),
+        _ => (80, 24),
+    }
 }
 
 #[cfg(test)]

@@ -115,6 +115,8 @@ impl Router {
     pub(crate) async fn run(mut self, mut targets: watch::Receiver<Option<Target>>) {
         let mut reconciled = None;
         let (mut retry_at, mut activity_at) = (None, Instant::now());
+        // The services that had requests in the last interval. Every report has them, because it replaces the previous one.
+        let mut active = Vec::new();
         while targets.wait_for(Option::is_some).await.is_ok() {
             let Some(target) = targets.borrow_and_update().clone() else {
                 continue;
@@ -128,7 +130,7 @@ impl Router {
             }
             self.acknowledge(&target);
             let sleepers = target.sleepers();
-            self.report_wanted(&sleepers, Vec::new());
+            self.report_wanted(&sleepers, &active);
             // Every branch is cancel-safe.
             tokio::select! {
                 _ = targets.changed() => {}
@@ -142,8 +144,7 @@ impl Router {
                 () = time::sleep_until(retry_at.unwrap_or(activity_at)), if retry_at.is_some() => reconciled = None,
                 () = time::sleep_until(activity_at), if !sleepers.is_empty() => {
                     activity_at = Instant::now() + ACTIVITY_INTERVAL;
-                    let active = self.processes.take_active().await;
-                    self.report_wanted(&sleepers, active);
+                    active = self.processes.take_active().await;
                 }
             }
         }
@@ -250,9 +251,9 @@ impl Router {
     }
 
     /// Reports those of `sleepers` that are `active` or have held requests.
-    fn report_wanted(&self, sleepers: &BTreeSet<ServiceId>, active: Vec<String>) {
+    fn report_wanted(&self, sleepers: &BTreeSet<ServiceId>, active: &[String]) {
         let held = self.processes.statuses().flat_map(|status| &status.wanted);
-        let requested = parse_ids(held.chain(&active));
+        let requested = parse_ids(held.chain(active));
         let wanted: Vec<ServiceId> = sleepers.intersection(&requested).copied().collect();
         if !wanted.is_empty() {
             self.reports.wanted.send_replace(wanted);

@@ -18,7 +18,7 @@ fn every_node_routes_to_a_task_on_another_node_while_a_route_exists() {
     let (manager, client) = (cluster.host(0), cluster.client());
     assert!(manager.router_pids().is_empty());
     shoal(manager, "network create -d overlay back");
-    // The first service has no network, so the router uses the ingress network.
+    // The first service is in the default network.
     for (name, options) in [("web", ""), ("api", "--network back")] {
         let route =
             format!("--label shoal.route=http://{name}.test:80 --constraint node.role==worker");

@@ -332,15 +332,11 @@ fn runs_this_build(pid: i32) -> bool {
 fn create_namespace() -> io::Result<OwnedFd> {
     let create = || -> io::Result<OwnedFd> {
         unshare(CloneFlags::CLONE_NEWNET)?;
-        // The namespace joins several networks, and must not forward between them. The other settings let the router open many
-        // short connections. Best effort, because `/proc/sys` may be read-only; no network has a route through the router.
-        for (name, value) in [
-            ("ip_forward", "0"),
-            ("tcp_tw_reuse", "1"),
-            ("ip_local_port_range", "1024 65535"),
-        ] {
-            let _ = fs::write(format!("/proc/sys/net/ipv4/{name}"), value);
-        }
+        // The namespace joins several networks and must not forward between them, but it inherits the host's setting.
+        fs::write("/proc/sys/net/ipv4/ip_forward", "0")?;
+        // These optional settings let the router open many short connections.
+        let _ = fs::write("/proc/sys/net/ipv4/tcp_tw_reuse", "1");
+        let _ = fs::write("/proc/sys/net/ipv4/ip_local_port_range", "1024 65535");
         Ok(File::open("/proc/thread-self/ns/net")?.into())
     };
     let thread = std::thread::Builder::new().spawn(create)?;

@@ -65,6 +65,7 @@ mod registry;
 mod released;
 mod renumbering;
 mod rollouts;
+mod route_lifecycle;
 mod routing;
 mod run_options;
 mod safe_updates;

@@ -153,6 +153,7 @@ async fn run(session: &Session, command: TopCommand) -> Result {
         TopCommand::Swarm(command) => swarm::run(session, command).await,
         TopCommand::System(command) => system::run(session, command).await,
         TopCommand::Volume(command) => volume::run(session, command).await,
+        TopCommand::Deploy(args) => Box::pin(stack::project::run(session, &args)).await,
         TopCommand::Doctor(format) => system::doctor(session, &format).await,
         TopCommand::Events(args) => system::events(session, &args).await,
         TopCommand::Info(format) => system::info(session, &format).await,

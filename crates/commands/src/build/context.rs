@@ -80,6 +80,16 @@ impl Sources {
         })
     }
 
+    /// Uses `text` as the Dockerfile. `path` is a directory or a URL.
+    pub(super) fn inline(path: &str, text: String) -> Self {
+        let context = if shoal_image_name::dockerfile::is_remote(path) {
+            Context::Remote(path.to_owned())
+        } else {
+            Context::Directory(path.into())
+        };
+        Self::piped(context, text.into_bytes())
+    }
+
     fn piped(context: Context, text: Vec<u8>) -> Self {
         Self {
             context,

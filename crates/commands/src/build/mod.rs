@@ -32,9 +32,8 @@ use shoal_buildkit::{
 };
 use shoal_image_name::dockerfile::{self, Lines};
 
-pub(crate) use self::args::BuildArgs;
+pub(crate) use self::args::{BuildArgs, Progress};
 use self::{
-    args::Progress,
     attachments::LocalDirectories,
     context::{Context, Sources},
     files::MemoryFiles,
@@ -49,6 +48,16 @@ use crate::{
 
 /// The session's name for the archive on standard input.
 const PIPED: &str = "stdin";
+/// The exporter's key for the ID of the image.
+const IMAGE_ID: &str = "containerimage.digest";
+
+/// The inputs of a build that are in memory instead of in files.
+#[derive(Default)]
+pub(crate) struct Inline {
+    pub(crate) dockerfile: Option<String>,
+    /// The content of each secret, by ID.
+    pub(crate) secrets: HashMap<String, Vec<u8>>,
+}
 
 pub(crate) async fn run(session: &Session, args: &BuildArgs) -> Result {
     for name in &args.tag {
@@ -68,24 +77,7 @@ pub(crate) async fn run(session: &Session, args: &BuildArgs) -> Result {
         _ if args.quiet || args.check => Progress::Quiet,
         shown => shown,
     };
-    let (request, mut provider, key) = prepare(session, args, &output)?;
-    let is_pipe_closed = Arc::new(AtomicBool::new(false));
-    provider.output = Mutex::new(output.receiver(Arc::clone(&is_pipe_closed)));
-    let api = &session.api;
-    let (session_connection, control_connection) = tokio::try_join!(
-        api.build_session(&request.session, &key),
-        api.build_control(),
-    )?;
-    tokio::spawn(provider.serve(session_connection.into_inner()));
-    let builder = Builder::connect(control_connection.into_inner())
-        .await
-        .map_err(ClientError::Lost)?;
-    let steps = builder.status(&request.reference).await.map_err(failure)?;
-    let built = progress::show(shown, steps, builder.solve(&request)).await;
-    if is_pipe_closed.load(Ordering::Relaxed) {
-        return Err(CliError::Output(io::ErrorKind::BrokenPipe.into()));
-    }
-    let exported = built.map_err(failure)?.exporter;
+    let exported = solve(session, args, Inline::default(), output, shown).await?;
     let exported = |key: &str| exported.get(key).map_or("", String::as_str);
     if args.check {
         terminal::write(exported("result.txt"))?;
@@ -94,7 +86,7 @@ pub(crate) async fn run(session: &Session, args: &BuildArgs) -> Result {
             _ => Err(CliError::SAID),
         };
     }
-    let id = exported("containerimage.digest");
+    let id = exported(IMAGE_ID);
     if shown == Progress::Quiet && !id.is_empty() {
         terminal::line(id)?;
     }
@@ -118,6 +110,40 @@ pub(crate) async fn run(session: &Session, args: &BuildArgs) -> Result {
     Ok(())
 }
 
+/// Builds an image, and returns its ID.
+pub(crate) async fn image(session: &Session, args: &BuildArgs, inline: Inline) -> Result<String> {
+    let mut exported = solve(session, args, inline, Output::Image, args.progress).await?;
+    Ok(exported.remove(IMAGE_ID).unwrap_or_default())
+}
+
+/// Runs a build and shows its progress. Returns the exporter's response.
+async fn solve(
+    session: &Session,
+    args: &BuildArgs,
+    inline: Inline,
+    output: Output,
+    shown: Progress,
+) -> Result<HashMap<String, String>> {
+    let (request, mut provider, key) = prepare(session, args, inline, &output)?;
+    let is_pipe_closed = Arc::new(AtomicBool::new(false));
+    provider.output = Mutex::new(output.receiver(Arc::clone(&is_pipe_closed)));
+    let api = &session.api;
+    let (session_connection, control_connection) = tokio::try_join!(
+        api.build_session(&request.session, &key),
+        api.build_control(),
+    )?;
+    tokio::spawn(provider.serve(session_connection.into_inner()));
+    let builder = Builder::connect(control_connection.into_inner())
+        .await
+        .map_err(ClientError::Lost)?;
+    let steps = builder.status(&request.reference).await.map_err(failure)?;
+    let built = progress::show(shown, steps, builder.solve(&request)).await;
+    if is_pipe_closed.load(Ordering::Relaxed) {
+        return Err(CliError::Output(io::ErrorKind::BrokenPipe.into()));
+    }
+    Ok(built.map_err(failure)?.exporter)
+}
+
 fn write(path: &Path, text: &str) -> Result {
     std::fs::write(path, text).map_err(CliError::path(path))
 }
@@ -126,12 +152,14 @@ fn write(path: &Path, text: &str) -> Result {
 fn prepare(
     session: &Session,
     args: &BuildArgs,
+    inline: Inline,
     output: &Output,
 ) -> Result<(SolveRequest, client::Session, String)> {
     let proxies = session.config.proxies(&session.api.endpoint().to_string());
     let mut options = options::of(args, &proxies, |name| std::env::var(name).ok())?;
     let mut set = |key: &str, value: String| drop(options.insert(key.to_owned(), value));
     let secrets = args.secret.iter().map(|text| attachments::secret(text));
+    let secrets = secrets.chain(inline.secrets.into_iter().map(Ok));
     let secrets = secrets.collect::<Result<_>>()?;
     let agents = args.ssh.iter().map(|text| attachments::agent(text));
     let agents = agents.collect::<Result<_>>()?;
@@ -143,7 +171,10 @@ fn prepare(
         }
         set(&format!("context:{name}"), value);
     }
-    let sources = Sources::find(&args.path, args.file.as_deref())?;
+    let sources = match inline.dockerfile {
+        Some(text) => Sources::inline(&args.path, text),
+        None => Sources::find(&args.path, args.file.as_deref())?,
+    };
     set("filename", sources.dockerfile);
     if let Some(files) = sources.local_files {
         set("dockerfilekey", "dockerfile".to_owned());

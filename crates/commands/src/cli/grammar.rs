@@ -123,6 +123,8 @@ pub(crate) enum TopCommand {
         #[arg(value_name = "SHELL")]
         shell: Shell,
     },
+    /// Build and deploy the Compose project in the working directory
+    Deploy(crate::stack::project::DeployArgs),
     /// Check that this node's kernel configuration matches the cluster state
     Doctor(ObjectFormat),
     /// Stream events from the daemon in real time

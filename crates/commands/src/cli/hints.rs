@@ -10,7 +10,7 @@ use crate::spelling::nearest;
 
 /// Unknown commands, as typed after `shoal`, and what to use instead.
 const COMMANDS: &[(&str, &str)] = &[
-    ("apply", "stack deploy"),
+    ("apply", "deploy"),
     ("get", "ps, or service ls"),
     ("status", "info"),
     ("ls", "ps"),
@@ -21,8 +21,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("leave", "swarm leave"),
     ("scale", "service scale"),
     ("rollback", "service rollback"),
-    ("deploy", "stack deploy"),
-    ("up", "stack deploy"),
+    ("up", "deploy"),
     ("down", "stack rm"),
     ("prune", "system prune"),
     ("node drain", "node update --availability drain NODE"),
@@ -106,7 +105,7 @@ pub(super) fn command(group: &Command, path: &str, word: &str, words: &[OsString
     let typed = typed.strip_prefix("shoal ").unwrap_or(&typed);
     match typed {
         "compose" => {
-            return "\nDeploy a Compose file with: shoal stack deploy -c FILE STACK\n\
+            return "\nDeploy a Compose file with: shoal deploy\n\
                     Docker Compose works too, with DOCKER_HOST set to Shoal's socket"
                 .to_owned();
         }

@@ -47,7 +47,7 @@ fn wrong_words_are_refused_in_docker_s_way() {
     assert_eq!(second("servce ls"), "Did you mean service?");
     assert_eq!(second("list"), "Did you mean ps?");
     assert_eq!(second("buildx build ."), "Did you mean build?");
-    assert!(second("compose up").contains("shoal stack deploy"));
+    assert!(second("compose up").contains("shoal deploy"));
     assert_eq!(second("frobnicate"), "");
     assert_eq!(
         second("service update --env A=1 u"),

@@ -103,6 +103,14 @@ impl Board {
         }
     }
 
+    /// Removes all lines from a terminal.
+    pub(crate) fn clear(&mut self) {
+        let names: Vec<String> = self.bars.keys().cloned().collect();
+        for name in names {
+            self.remove(&name);
+        }
+    }
+
     /// Freezes the existing lines and prints a message below them.
     pub(crate) fn message(&mut self, text: &str) -> Result {
         if self.quiet {

@@ -13,6 +13,7 @@ mod spec;
 mod unplaced;
 mod update;
 mod wait;
+mod watch;
 
 use clap::Subcommand;
 use shoal_api_types::client::Client;
@@ -91,6 +92,7 @@ pub(crate) use rollout::Operation;
 pub(crate) use spec::no_healthcheck;
 pub(crate) use unplaced::explain_unplaced;
 pub(crate) use wait::{WaitFlags, wait};
+pub(crate) use watch::Watch;
 
 pub(crate) async fn run(session: &Session, command: ServiceCommand) -> Result {
     let api = &session.api;

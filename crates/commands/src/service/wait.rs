@@ -59,7 +59,7 @@ pub(crate) async fn wait(
 }
 
 /// Waits until the service's cluster image would survive the loss of one node, or until no other node can fetch it.
-async fn second_copy(api: &Client, service: &str, board: &mut Board) -> Result {
+pub(super) async fn second_copy(api: &Client, service: &str, board: &mut Board) -> Result {
     loop {
         let copies = match api.image_copies(service).await {
             // Release 0.2.0 has no cluster images, and lacks the endpoint.
@@ -207,7 +207,7 @@ async fn last_failure(api: &Client, service: &str) -> Result<String> {
 }
 
 /// Returns the IDs of the nodes that are not down.
-async fn active_nodes(api: &Client) -> Result<BTreeSet<String>> {
+pub(super) async fn active_nodes(api: &Client) -> Result<BTreeSet<String>> {
     let nodes = api.nodes(&Filters::default()).await?.into_iter();
     Ok(nodes
         .filter(|node| node.status.state != "down")

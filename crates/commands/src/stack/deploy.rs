@@ -94,15 +94,7 @@ pub(super) async fn run(session: &Session, args: &DeployArgs) -> Result {
     if args.plan {
         return Ok(());
     }
-    if args.prune {
-        deployment.prune().await?;
-    }
-    deployment.networks().await?;
-    for kind in DataKind::ALL {
-        deployment
-            .data_objects(kind, existing.replaced.of(kind))
-            .await?;
-    }
+    deployment.prepare(&existing, args.prune).await?;
     let submitter = Submitter {
         session,
         api: &session.api,
@@ -125,7 +117,7 @@ pub(super) async fn run(session: &Session, args: &DeployArgs) -> Result {
 }
 
 /// The stack's name is a prefix of service and network names, so it must follow their rules.
-fn check_new_name(stack: &str) -> Result {
+pub(super) fn check_new_name(stack: &str) -> Result {
     let is_inner = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
     if stack.chars().all(is_inner) && stack.starts_with(|c: char| c.is_ascii_alphanumeric()) {
         return Ok(());
@@ -135,14 +127,14 @@ fn check_new_name(stack: &str) -> Result {
     )))
 }
 
-struct Deployment<'a> {
-    api: &'a Client,
-    stack: Stack<'a>,
-    desired: Desired,
+pub(super) struct Deployment<'a> {
+    pub(super) api: &'a Client,
+    pub(super) stack: Stack<'a>,
+    pub(super) desired: Desired,
 }
 
 impl Deployment<'_> {
-    async fn existing(&self) -> Result<Existing> {
+    pub(super) async fn existing(&self) -> Result<Existing> {
         let own = self.stack.filters();
         Ok(Existing {
             networks: self.api.networks(&Filters::default()).await?,
@@ -154,7 +146,7 @@ impl Deployment<'_> {
     }
 
     /// Fails if the deployment would stop halfway.
-    async fn check(&self, existing: &Existing) -> Result {
+    pub(super) async fn check(&self, existing: &Existing) -> Result {
         self.check_external_networks().await?;
         for kind in DataKind::ALL {
             self.check_external_data(kind).await?;
@@ -165,6 +157,18 @@ impl Deployment<'_> {
         let all = self.api.services(&Filters::default(), false).await?;
         let found = conflicts::find(&self.desired, existing, &all);
         CliError::all(found.into_iter().map(CliError::message).collect())
+    }
+
+    /// Applies all changes that precede those of the stack's services.
+    pub(super) async fn prepare(&self, existing: &Existing, prunes: bool) -> Result {
+        if prunes {
+            self.prune().await?;
+        }
+        self.networks().await?;
+        for kind in DataKind::ALL {
+            self.data_objects(kind, existing.replaced.of(kind)).await?;
+        }
+        Ok(())
     }
 
     /// Removes the services that are no longer in the project.

@@ -14,6 +14,7 @@ mod objects;
 mod order;
 mod plan;
 mod pre_start;
+pub(crate) mod project;
 mod rollout;
 mod submit;
 

@@ -13,6 +13,8 @@ use shoal_types::spec::Route;
 use super::{convert::IMAGE, desired::Desired, order, pre_start};
 use crate::{object, output::printable, template::truth};
 
+pub(super) const NO_CHANGES: &str = "Nothing would change.";
+
 /// The stack's objects in the cluster, and all networks.
 #[derive(Debug, Default)]
 pub(super) struct Existing {
@@ -129,9 +131,15 @@ pub(super) fn show(desired: &Desired, existing: &Existing, prunes: bool) -> Stri
         });
     }
     if lines.is_empty() {
-        return "Nothing would change.".to_owned();
+        return NO_CHANGES.to_owned();
     }
     lines.join("\n")
+}
+
+/// Whether an update from the stored spec `old` to `new` would have no effect.
+pub(super) fn is_same(old: &ServiceSpec, new: &ServiceSpec, networks: &[NetworkInspect]) -> bool {
+    let [old, new] = [old, new].map(|spec| normalized(with_network_names(spec.clone(), networks)));
+    old == new
 }
 
 /// Returns the spec as the cluster would store it. A spec that this build cannot handle is unchanged; another daemon may accept it.
@@ -151,7 +159,7 @@ fn with_network_names(mut spec: ServiceSpec, networks: &[NetworkInspect]) -> Ser
 }
 
 /// Lists the differences between two specs, ignoring the fields that a deployment or the cluster fills in.
-fn changes(old: ServiceSpec, mut new: ServiceSpec) -> Vec<String> {
+pub(super) fn changes(old: ServiceSpec, mut new: ServiceSpec) -> Vec<String> {
     order::keep(&old, &mut new);
     if old.labels.get(IMAGE) == new.labels.get(IMAGE) {
         // The deployed image has a digest.

@@ -6,20 +6,20 @@ use std::collections::BTreeMap;
 
 use shoal_api_types::{
     client::{Client, DataKind},
-    wire::{Service, ServiceSpec},
+    wire::{NetworkInspect, Service, ServiceSpec},
 };
 
 use super::{
     compose::Condition,
     desired::{Desired, DesiredService},
     objects::{self, Kind},
-    pre_start,
+    plan, pre_start,
     submit::Submitter,
 };
 use crate::{
     error::{CliError, Result},
     output,
-    service::{self, Operation, WaitFlags},
+    service::{self, Operation, WaitFlags, Watch},
 };
 
 pub(super) struct Rollout<'a> {
@@ -30,6 +30,8 @@ pub(super) struct Rollout<'a> {
     flags: WaitFlags,
     /// Whether a service succeeded, for those that were waited for or skipped.
     outcomes: BTreeMap<&'a str, bool>,
+    /// See [`Self::watched`].
+    watch: Option<(Watch<'a>, &'a [NetworkInspect])>,
 }
 
 impl<'a> Rollout<'a> {
@@ -45,7 +47,15 @@ impl<'a> Rollout<'a> {
             existing,
             flags,
             outcomes: BTreeMap::new(),
+            watch: None,
         }
+    }
+
+    /// Waits for all services at once, leaves unchanged services alone, and stops at the first failure. `networks` are the
+    /// networks that the existing services use.
+    pub(super) fn watched(mut self, watch: Watch<'a>, networks: &'a [NetworkInspect]) -> Self {
+        self.watch = Some((watch, networks));
+        self
     }
 
     /// Creates or updates each service, unless a dependency or a `pre_start` step fails.
@@ -116,12 +126,10 @@ impl<'a> Rollout<'a> {
         if let Some(succeeded) = self.outcomes.get(name) {
             return Ok(*succeeded);
         }
-        let operation = if self.desired.must_complete(name) {
-            Operation::Completion
-        } else {
-            Operation::Rollout
-        };
-        let succeeded = match self.wait(name, operation).await {
+        if let Some((watch, _)) = &mut self.watch {
+            return watch.wait(name).await.map(|()| true);
+        }
+        let succeeded = match self.wait(name, self.operation(name)).await {
             Ok(()) => true,
             Err(error) if error.is_silent() => return Err(error),
             // Report it now, because the next service may take minutes.
@@ -134,14 +142,24 @@ impl<'a> Rollout<'a> {
         Ok(succeeded)
     }
 
+    fn operation(&self, name: &str) -> Operation {
+        if self.desired.must_complete(name) {
+            Operation::Completion
+        } else {
+            Operation::Rollout
+        }
+    }
+
     /// Returns `false` if a `pre_start` step failed. The service is then unchanged.
     async fn deploy_service(
-        &self,
+        &mut self,
         service: &DesiredService,
         mut spec: ServiceSpec,
         awaits: bool,
     ) -> Result<bool> {
         let old = self.existing.iter().find(|old| old.spec.name == spec.name);
+        let old = old.cloned();
+        let old = old.as_ref();
         let note = self.submitter.pin(old, &mut spec).await?;
         if awaits && old.is_some() && self.desired.must_complete(&spec.name) {
             // Like a job, it runs again with each deployment. Otherwise a failure would be permanent.
@@ -157,8 +175,23 @@ impl<'a> Rollout<'a> {
                 return Ok(false);
             }
         }
-        self.submitter.submit(old, &spec).await?;
-        note.into_iter().for_each(output::note);
+        let operation = self.operation(&spec.name);
+        if let Some((watch, networks)) = &mut self.watch {
+            if let Some(old) = old.filter(|old| is_current(old, &spec, networks)) {
+                watch.add_unchanged(old);
+            } else {
+                self.submitter.submit(old, &spec).await?;
+                watch.add(&spec.name, operation);
+            }
+            // The user knows that a built image is in no registry.
+            let is_pinned = spec.image().contains('@');
+            note.filter(|_| !is_pinned)
+                .into_iter()
+                .for_each(output::note);
+        } else {
+            self.submitter.submit(old, &spec).await?;
+            note.into_iter().for_each(output::note);
+        }
         let mut jobs = Vec::new();
         for name in service.step_names() {
             jobs.extend(self.job(&name).await?.map(|job| (job.spec.name, job.id)));
@@ -169,7 +202,7 @@ impl<'a> Rollout<'a> {
 
     /// Runs the steps in order, and returns whether all succeeded. `current` is the service as it is deployed now.
     async fn run_steps(
-        &self,
+        &mut self,
         steps: &[pre_start::Step],
         service: &ServiceSpec,
         current: Option<&Service>,
@@ -199,7 +232,10 @@ impl<'a> Rollout<'a> {
                 note.into_iter().for_each(output::note);
             }
             self.submitter.submit(old.as_ref(), &job).await?;
-            if let Some(why) = self.job_failure(&job.name).await? {
+            if let Some((watch, _)) = &mut self.watch {
+                watch.add(&job.name, Operation::Completion);
+                watch.wait(&job.name).await?;
+            } else if let Some(why) = self.job_failure(&job.name).await? {
                 output::note(format!(
                     "{}: not deployed, because pre_start step {} failed: {why}\nSee its output with: shoal service logs {}",
                     service.name,
@@ -236,6 +272,14 @@ impl<'a> Rollout<'a> {
         };
         service::wait(self.submitter.api, name, flags, operation).await
     }
+}
+
+/// Whether `old` needs no update to reach `spec`. An update with the same spec resumes a paused rollout and runs a job again.
+pub(super) fn is_current(old: &Service, spec: &ServiceSpec, networks: &[NetworkInspect]) -> bool {
+    let state = old.update_status.as_ref().map(|status| &*status.state);
+    !matches!(state, Some("paused" | "rollback_paused"))
+        && !spec.runs_when_updated()
+        && plan::is_same(&old.spec, spec, networks)
 }
 
 /// Returns the spec with its secrets and configs resolved to IDs.

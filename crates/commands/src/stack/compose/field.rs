@@ -313,7 +313,7 @@ fn sorted_deeply(entries: &[Entry]) -> Vec<(String, Node)> {
 
 /// A field without effect. It is kept if it can be parsed, so that `config` shows it as Docker does.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Ignored<T>(pub(super) T);
+pub(crate) struct Ignored<T>(pub(crate) T);
 
 impl<T: Field> Field for Ignored<T> {
     fn read(node: &Node) -> Result<Self, Faults> {

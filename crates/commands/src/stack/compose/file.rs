@@ -16,6 +16,7 @@ use super::{
     limits::{self, MAX_FILES, MAX_NESTING},
     model::{Include, Project, Service},
     node::{Data, Node, first_document},
+    project_keys::{check_builds, complete_build, keep_private_ports},
     report::Report,
     resets::Resets,
     service_parts::Mount,
@@ -31,6 +32,8 @@ pub(super) struct File<'a> {
     pub(super) directory: &'a Path,
     pub(super) environment: &'a Environment,
     pub(super) interpolates: bool,
+    /// Selects the rules of `shoal deploy`.
+    pub(super) is_project: bool,
     /// The files that include or extend this one, to detect cycles.
     pub(super) within: &'a [PathBuf],
 }
@@ -117,7 +120,15 @@ impl File<'_> {
             report.unparsed(&faults);
         }
         let resets = Resets::take(&mut root);
+        if self.is_project {
+            keep_private_ports(&mut root, &mut warnings);
+        }
         faults.add(check(&mut root, &mut warnings));
+        if self.is_project {
+            let invalid = check_builds(&root, &mut warnings);
+            report.unparsed(&invalid);
+            faults.add(invalid);
+        }
         let mut invalid = Faults::default();
         let project = read_valid_parts(&mut root, &mut invalid);
         report.unparsed(&invalid);
@@ -137,6 +148,10 @@ impl File<'_> {
         for (name, service) in &mut project.services.0 {
             let path = ["services", name.as_str()];
             self.complete_service(&path, service, report);
+            if self.is_project {
+                let is_referenced = !self.within.is_empty();
+                complete_build(&mut service.build.0, self.directory, is_referenced);
+            }
             unsupported::service(&path, service, report);
         }
         for (name, network) in &mut project.networks {
@@ -257,6 +272,7 @@ impl File<'_> {
         let is_drive = mount.source.chars().nth(1) == Some(':');
         if !mount.source.starts_with(['/', '\\']) && !is_drive {
             mount.source = self.absolute(&mount.source);
+            report.relative_sources.insert(mount.source.clone());
         }
     }
 
@@ -287,6 +303,7 @@ impl File<'_> {
             directory,
             environment: self.environment,
             interpolates: self.interpolates,
+            is_project: self.is_project,
             within: &within,
         };
         Some(file.read(report))

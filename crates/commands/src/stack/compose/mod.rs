@@ -16,6 +16,8 @@ mod keys;
 mod limits;
 mod model;
 mod node;
+mod project;
+mod project_keys;
 mod report;
 mod resets;
 mod service_parts;
@@ -39,8 +41,10 @@ use report::Report;
 
 pub(crate) use field::Ignored;
 pub(crate) use model::{
-    Deploy, FileObject, HealthCheck, Network, Project, RestartPolicy, Service, UpdateConfig, Volume,
+    Build, Deploy, FileObject, HealthCheck, Network, Project, RestartPolicy, Service, UpdateConfig,
+    Volume,
 };
+pub(crate) use project::load as load_project;
 pub(crate) use service_parts::{FileUse, Mount, Port};
 pub(crate) use startup::{Condition, Hook};
 pub(crate) use unsupported::SecurityOption;
@@ -57,7 +61,7 @@ const VERSION: &str = "3.13";
 const PROJECT_NAME: &str = "COMPOSE_PROJECT_NAME";
 
 /// The files and options that a project is loaded from.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Sources {
     /// Path to a Compose file, or "-" to read from stdin
     #[arg(
@@ -73,6 +77,9 @@ pub(crate) struct Sources {
     /// Also include the services of this profile (default $COMPOSE_PROFILES)
     #[arg(long, value_name = "list")]
     profile: Vec<String>,
+    /// Selects the rules of `shoal deploy`.
+    #[arg(skip)]
+    is_project: bool,
 }
 
 #[cfg(test)]
@@ -82,6 +89,7 @@ impl Sources {
             compose_file: vec![file.to_string_lossy().into_owned()],
             env_file: Vec::new(),
             profile: Vec::new(),
+            is_project: false,
         }
     }
 }
@@ -93,6 +101,8 @@ pub(crate) struct Loaded {
     /// The name that the first file gives the project.
     pub(crate) name: String,
     pub(crate) report: Report,
+    /// The directory of the first file.
+    pub(crate) directory: PathBuf,
     environment: Environment,
 }
 
@@ -116,6 +126,11 @@ impl Loaded {
             .ok_or_else(|| CliError::message(format!("variable {} is not set", object.environment)))
     }
 
+    /// Returns a variable from the environment or the env files.
+    pub(crate) fn variable(&self, name: &str) -> Option<String> {
+        self.environment.get(name)
+    }
+
     /// The project as one file.
     pub(crate) fn to_yaml(&self) -> String {
         let node = self.project.write();
@@ -129,16 +144,20 @@ impl Loaded {
     }
 }
 
-/// Returns a hint line that names the default Compose file of this directory, or an empty string.
-fn default_file_hint() -> String {
+/// Returns the default Compose file of the working directory.
+fn default_file() -> Option<&'static str> {
     let names = [
         "compose.yaml",
         "compose.yml",
         "docker-compose.yaml",
         "docker-compose.yml",
     ];
-    let found = names.iter().find(|name| Path::new(name).is_file());
-    found.map_or_else(String::new, |name| {
+    names.into_iter().find(|name| Path::new(name).is_file())
+}
+
+/// Returns a hint line that names the default Compose file, or an empty string.
+fn default_file_hint() -> String {
+    default_file().map_or_else(String::new, |name| {
         format!("\nDid you mean --compose-file {name}?")
     })
 }
@@ -179,6 +198,7 @@ pub(crate) fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result
             directory: &directory,
             environment: &environment,
             interpolates,
+            is_project: sources.is_project,
             within: &[],
         };
         let mut document = file.read(&mut report);
@@ -202,6 +222,7 @@ pub(crate) fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result
         project,
         name: whole.name,
         report,
+        directory,
         environment,
     })
 }

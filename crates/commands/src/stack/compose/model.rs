@@ -214,7 +214,7 @@ sections! {
         template_driver: String = "template_driver";
     }
 
-    /// Build options, which a stack ignores.
+    /// Build options. Only `shoal deploy` uses them.
     Build {
         context: String = "context";
         dockerfile: String = "dockerfile";
@@ -224,6 +224,12 @@ sections! {
         extra_hosts: Vec<String> = "extra_hosts" with hosts;
         network: String = "network";
         target: String = "target";
+        additional_contexts: Map = "additional_contexts" with pairs;
+        dockerfile_inline: Option<String> = "dockerfile_inline";
+        no_cache: bool = "no_cache";
+        pull: bool = "pull";
+        secrets: Keyed<FileUse> = "secrets";
+        ssh: Map = "ssh" with pairs;
     }
 
     /// An `include` entry.

@@ -46,6 +46,8 @@ pub(crate) struct Report {
     sources: Vec<Source>,
     /// How often another file was included or extended.
     pub(super) references: usize,
+    /// The resolved sources of the bind mounts that have a relative path.
+    pub(crate) relative_sources: BTreeSet<String>,
     /// Fields that were removed because they could not be parsed.
     unparsed: Vec<Vec<String>>,
 }

@@ -1,0 +1,271 @@
+//! Waits for several services at once, with one progress line for each.
+
+use std::time::Duration;
+
+use futures_util::TryStreamExt;
+use shoal_api_types::{
+    client::{Client, Filters, LogOptions},
+    wire::{Service, Task},
+};
+use tokio::time::{Instant, timeout};
+
+use super::{
+    progress::{Obstacle, Progress, pull_progress, view},
+    rollout::{Operation, Rollout, Status},
+    schedule,
+    wait::{active_nodes, second_copy},
+};
+use crate::{
+    error::{CliError, Result},
+    output::{
+        human,
+        progress::{Board, POLL},
+    },
+};
+
+/// The number of log lines that a failure shows.
+const LOG_LINES: usize = 20;
+/// The logs are on the task's node, which may be unreachable.
+const LOG_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(crate) struct Watch<'a> {
+    api: &'a Client,
+    /// Selects all services that can be added.
+    filters: Filters,
+    board: Board,
+    pending: Vec<Pending>,
+}
+
+struct Pending {
+    name: String,
+    operation: Operation,
+    rollout: Rollout,
+    /// The service has no rollout, so its update status describes an earlier one.
+    is_settled: bool,
+}
+
+/// The state of one service, with its description.
+enum Outcome {
+    InProgress(String),
+    Done(String),
+    /// The task is the one whose logs explain the failure.
+    Failed(String, Option<Box<Task>>),
+}
+
+impl<'a> Watch<'a> {
+    pub(crate) fn new(api: &'a Client, filters: Filters, quiet: bool) -> Self {
+        Self {
+            api,
+            filters,
+            board: Board::new(quiet),
+            pending: Vec::new(),
+        }
+    }
+
+    /// Adds a service that was just created, updated or rolled back.
+    pub(crate) fn add(&mut self, name: &str, operation: Operation) {
+        self.push(name, operation, false);
+    }
+
+    /// Adds a service that keeps its spec. It may still be in the rollout of an interrupted command.
+    pub(crate) fn add_unchanged(&mut self, service: &Service) {
+        let name = &service.spec.name;
+        match update_state(service) {
+            "updating" => self.push(name, Operation::Rollout, false),
+            "rollback_started" => self.push(name, Operation::Rollback, false),
+            _ => self.push(name, Operation::Rollout, true),
+        }
+    }
+
+    fn push(&mut self, name: &str, operation: Operation, is_settled: bool) {
+        self.pending.push(Pending {
+            name: name.to_owned(),
+            operation,
+            rollout: Rollout::new(operation, Instant::now()),
+            is_settled,
+        });
+    }
+
+    /// Returns when the service `name` has succeeded. Fails as soon as any added service has failed.
+    pub(crate) async fn wait(&mut self, name: &str) -> Result {
+        let is_pending = |watch: &Self| watch.pending.iter().any(|other| other.name == name);
+        let mut result = Ok(());
+        while result.is_ok() && is_pending(self) {
+            result = Box::pin(self.poll()).await;
+            if result.is_ok() && is_pending(self) {
+                tokio::time::sleep(POLL).await;
+            }
+        }
+        // The caller prints lines of its own.
+        self.board.clear();
+        result
+    }
+
+    pub(crate) async fn wait_for_all(&mut self) -> Result {
+        while let Some(name) = self.pending.first().map(|first| first.name.clone()) {
+            self.wait(&name).await?;
+        }
+        Ok(())
+    }
+
+    async fn poll(&mut self) -> Result {
+        let api = self.api;
+        let mut services = api.services(&self.filters, true).await?;
+        let active = active_nodes(api).await?;
+        let (mut lines, mut done) = (Vec::new(), Vec::new());
+        for pending in &mut self.pending {
+            let name = pending.name.clone();
+            let Some(service) = services.iter_mut().find(|s| s.spec.name == name) else {
+                return Err(CliError::message(format!(
+                    "{name} was removed during the deployment"
+                )));
+            };
+            if pending.is_settled {
+                service.update_status = None;
+            }
+            let mut filters = Filters::default().with("service", &service.id);
+            // After an automatic rollback, the task that failed is no longer up to date.
+            if !pending.was_rolled_back(service) {
+                filters.add("_up-to-date", "true");
+            }
+            let tasks = api.tasks(&filters).await?;
+            let progress = view(service, &tasks, &active, false)?;
+            match pending.observe(service, &progress, &tasks) {
+                Outcome::InProgress(text) => lines.push((name, text)),
+                Outcome::Done(text) => done.push((name, text)),
+                Outcome::Failed(why, task) => {
+                    let logs = match task {
+                        Some(task) => last_lines(api, &task).await,
+                        None => String::new(),
+                    };
+                    return Err(CliError::message(format!("{name} failed: {why}{logs}")));
+                }
+            }
+        }
+        for (name, text) in done {
+            second_copy(api, &name, &mut self.board).await?;
+            self.board.clear();
+            self.board.message(&format!("{name}: {text}"))?;
+            self.pending.retain(|other| other.name != name);
+        }
+        for (name, text) in lines {
+            self.board.show(&name, &text, None)?;
+        }
+        Ok(())
+    }
+}
+
+impl Pending {
+    fn was_rolled_back(&self, service: &Service) -> bool {
+        self.operation != Operation::Rollback && update_state(service).starts_with("rollback")
+    }
+
+    fn observe(&mut self, service: &Service, progress: &Progress, tasks: &[Task]) -> Outcome {
+        let ended = last_ended(tasks);
+        let failed = |why: String| Outcome::Failed(why, ended.cloned().map(Box::new));
+        let task_failed = |fallback: &str| failed(ended.map_or_else(|| fallback.to_owned(), cause));
+        if self.was_rolled_back(service) {
+            return task_failed("the update was rolled back");
+        }
+        if let Some(schedule) = schedule::status(service) {
+            return Outcome::Done(format!("next run at {}", human::utc(schedule.next_run)));
+        }
+        let status = service.service_status.as_ref();
+        if service.spec.mode.replicas() > Some(0) && status.is_some_and(|s| s.desired_tasks == 0) {
+            return Outcome::Done("asleep until the next request".to_owned());
+        }
+        // A task that exits pauses an update, even with status 0.
+        if progress.desired > 0 && progress.finished == progress.desired {
+            return Outcome::Done("completed".to_owned());
+        }
+        let count = if progress.is_job || self.operation == Operation::Completion {
+            format!("{}/{} completed", progress.finished, progress.desired)
+        } else {
+            format!("{}/{} ready", progress.converged(), progress.desired)
+        };
+        match self.rollout.observe(service, progress, Instant::now()) {
+            Status::Verifying(_) if !self.is_settled || !progress.failures.is_empty() => {
+                Outcome::InProgress(format!("{count}, verifying that the tasks keep running"))
+            }
+            Status::Verifying(_) => Outcome::Done(count),
+            Status::Done(message) if message.is_empty() => Outcome::Done(count),
+            Status::Done(message) => Outcome::Done(message),
+            Status::InProgress | Status::TaskFailed => {
+                let activity = activity(progress, tasks).map(|text| format!(", {text}"));
+                Outcome::InProgress(count + &activity.unwrap_or_default())
+            }
+            Status::Failed(_) if !progress.given_up.is_empty() => task_failed("a task failed"),
+            Status::Failed(why) => failed(why),
+            Status::Aborted(why) => task_failed(&why),
+        }
+    }
+}
+
+fn update_state(service: &Service) -> &str {
+    let status = service.update_status.as_ref();
+    status.map_or("", |status| &status.state)
+}
+
+/// Describes the first task that is not ready.
+fn activity<'a>(progress: &'a Progress, tasks: &'a [Task]) -> Option<&'a str> {
+    if let Some(Obstacle::Unplaced(why) | Obstacle::Rejected(why) | Obstacle::Failed(why)) =
+        &progress.obstacle
+    {
+        return Some(why);
+    }
+    let mut wanted = tasks.iter().filter(|task| task.desired_state != "shutdown");
+    wanted.find_map(|task| match task.status.state.as_str() {
+        "preparing" => pull_progress(task).or(Some("fetching the image")),
+        "starting" => Some("waiting for a task to pass its health check or open its port"),
+        _ => None,
+    })
+}
+
+/// Returns the task that most recently ended without a request to stop.
+fn last_ended(tasks: &[Task]) -> Option<&Task> {
+    let has_ended =
+        |task: &&Task| matches!(&*task.status.state, "complete" | "failed" | "rejected");
+    let ended = tasks.iter().filter(has_ended);
+    ended.max_by_key(|task| task.status.timestamp)
+}
+
+fn cause(task: &Task) -> String {
+    if task.status.err.is_empty() {
+        "the program exited with status 0; if it should run only once, set restart: \"no\""
+            .to_owned()
+    } else {
+        human::task_error(&task.status.err)
+    }
+}
+
+/// Returns the end of a task's output, as lines to append to an error. A task that never started has none.
+async fn last_lines(api: &Client, task: &Task) -> String {
+    if task.status.state == "rejected" {
+        return String::new();
+    }
+    let options = LogOptions {
+        stdout: true,
+        stderr: true,
+        tail: LOG_LINES.to_string(),
+        ..LogOptions::default()
+    };
+    let mut output = Vec::new();
+    let read = async {
+        let mut frames = api.task_logs(&task.id, &options).await?;
+        while let Some(frame) = frames.try_next().await? {
+            output.extend_from_slice(&frame.payload);
+        }
+        Ok::<_, CliError>(())
+    };
+    let is_complete = matches!(timeout(LOG_TIMEOUT, read).await, Ok(Ok(())));
+    let output = String::from_utf8_lossy(&output);
+    let lines: Vec<&str> = output.lines().collect();
+    let command = format!("shoal service logs {}", task.id);
+    if !lines.is_empty() {
+        format!("\nLast output ({command}):\n  | {}", lines.join("\n  | "))
+    } else if is_complete {
+        "\nThe task wrote no output.".to_owned()
+    } else {
+        format!("\nSee its output with: {command}")
+    }
+}

@@ -1,0 +1,58 @@
+//! Finds, names and loads the project of `shoal deploy`, as `docker compose` does.
+
+use std::path::Path;
+
+use super::{Loaded, PROJECT_NAME, Sources, default_file};
+use crate::{
+    error::{CliError, Result},
+    output,
+};
+
+/// Loads the project, and sets [`Loaded::name`] to the name of its stack. `name` is the name on the command line.
+pub(crate) fn load(sources: &Sources, name: Option<&str>) -> Result<Loaded> {
+    let mut sources = sources.clone();
+    sources.is_project = true;
+    if sources.compose_file.is_empty() {
+        let file = default_file().ok_or_else(|| {
+            CliError::message(
+                "no compose.yaml in this directory: change to the project's directory, or pass --file FILE",
+            )
+        })?;
+        let overrides = ["yaml", "yml"].map(|extension| {
+            let stem = file.split('.').next().unwrap_or(file);
+            format!("{stem}.override.{extension}")
+        });
+        if let Some(other) = overrides.iter().find(|name| Path::new(name).is_file()) {
+            output::note(format!(
+                "{other} is ignored, because it usually holds development settings. To use it, pass --file {file} --file {other}"
+            ));
+        }
+        sources.compose_file.push(file.to_owned());
+    }
+    let mut loaded = super::load(&sources, name.unwrap_or_default(), true)?;
+    let name = name.map(str::to_owned);
+    let name = name.or_else(|| loaded.environment.get(PROJECT_NAME));
+    if let Some(name) = name.filter(|name| !name.is_empty()) {
+        loaded.name = name;
+        return Ok(loaded);
+    }
+    let name = name_of(&loaded.directory);
+    if name.is_empty() || sources.compose_file.iter().any(|file| file == "-") {
+        loaded.report.check()?;
+        return Err(CliError::message(
+            "the project has no name: set name in the Compose file, or pass --project-name NAME",
+        ));
+    }
+    // The files can refer to the name.
+    let mut loaded = super::load(&sources, &name, true)?;
+    loaded.name = name;
+    Ok(loaded)
+}
+
+/// Derives a project name from its directory.
+fn name_of(directory: &Path) -> String {
+    let name = directory.file_name().unwrap_or_default();
+    let mut name = name.to_string_lossy().to_lowercase();
+    name.retain(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_');
+    name.trim_start_matches(['-', '_']).to_owned()
+}

@@ -1,0 +1,179 @@
+//! The defaults of `shoal deploy` that differ from those of `stack deploy`. A setting in the Compose file always wins.
+
+use std::collections::BTreeMap;
+
+use shoal_api_types::{
+    convert::options,
+    wire::{Mount, ServiceSpec, UpdateConfig},
+};
+use shoal_types::spec::NetworkSpec;
+
+use crate::stack::{convert::IMAGE, desired::Desired, plan::Existing};
+
+/// How long a new task must run for its update to succeed, in nanoseconds.
+const MONITOR: i64 = 5_000_000_000;
+
+/// The properties of the cluster that the defaults depend on.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Cluster {
+    pub(super) can_encrypt: bool,
+    /// The swarm has a default volume policy.
+    pub(super) has_volume_policy: bool,
+}
+
+/// Applies the defaults, and returns their descriptions, each with the objects that it applies to.
+pub(super) fn apply(desired: &mut Desired, existing: &Existing, cluster: Cluster) -> Vec<String> {
+    let mut applied: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for network in &mut desired.networks {
+        let key = NetworkSpec::ENCRYPTED;
+        if network.driver != "overlay" || network.options.contains_key(key) {
+            continue;
+        }
+        // An existing network cannot change.
+        if let Some(old) = existing
+            .networks
+            .iter()
+            .find(|old| old.name == network.name)
+        {
+            let value = old.options.as_ref().and_then(|options| options.get(key));
+            network
+                .options
+                .extend(value.map(|value| (key.to_owned(), value.clone())));
+        } else if cluster.can_encrypt {
+            network.options.insert(key.to_owned(), String::new());
+            let description = "traffic between nodes is encrypted";
+            applied
+                .entry(description)
+                .or_default()
+                .push(network.name.clone());
+        }
+    }
+    for index in 0..desired.services.len() {
+        let must_complete = desired.must_complete(&desired.services[index].spec.name);
+        let spec = &mut desired.services[index].spec;
+        for description in service(spec, must_complete, cluster) {
+            applied
+                .entry(description)
+                .or_default()
+                .push(spec.name.clone());
+        }
+    }
+    let lines = applied.into_iter();
+    lines
+        .map(|(description, names)| format!("{description}: {}", names.join(", ")))
+        .collect()
+}
+
+/// Keeps the platforms of each unchanged image, because that image is not looked up again.
+pub(super) fn keep_platforms(desired: &mut Desired, existing: &Existing) {
+    for spec in desired.services.iter_mut().map(|service| &mut service.spec) {
+        if let Some(old) = existing.service(&spec.name)
+            && old.spec.labels.get(IMAGE) == spec.labels.get(IMAGE)
+            && let Some(placement) = &old.spec.task_template.placement
+        {
+            let new = spec.task_template.placement.get_or_insert_default();
+            new.platforms.clone_from(&placement.platforms);
+        }
+    }
+}
+
+fn service(spec: &mut ServiceSpec, must_complete: bool, cluster: Cluster) -> Vec<&'static str> {
+    let mut applied = Vec::new();
+    let has_volume = writable(spec).any(|mount| mount.kind == "volume");
+    if has_volume && !cluster.has_volume_policy && !spec.labels.contains_key(options::VOLUMES) {
+        spec.labels
+            .insert(options::VOLUMES.to_owned(), "follow".to_owned());
+        applied.push("tasks wait for their volumes instead of starting without data");
+    }
+    let restart = spec
+        .task_template
+        .restart_policy
+        .clone()
+        .unwrap_or_default();
+    if spec.mode.is_job() || must_complete || restart.condition == "none" {
+        return applied;
+    }
+    if restart.delay.is_none() && !spec.labels.contains_key(options::RESTART_MAX_DELAY) {
+        spec.labels
+            .insert(options::RESTART_MAX_DELAY.to_owned(), "1m".to_owned());
+        applied.push("the restart delay grows to one minute while tasks keep failing");
+    }
+    let (order, description) = if can_overlap(spec) {
+        (
+            "start-first",
+            "updates start the new task before they stop the old one",
+        )
+    } else {
+        (
+            "stop-first",
+            "updates stop the old task first, because two cannot share a volume, port or node",
+        )
+    };
+    let initial = UpdateConfig {
+        parallelism: 1,
+        ..UpdateConfig::default()
+    };
+    let update = spec.update_config.get_or_insert_with(|| initial.clone());
+    if update.order.is_empty() {
+        order.clone_into(&mut update.order);
+        applied.push(description);
+    }
+    if update.monitor == 0 {
+        update.monitor = MONITOR;
+    }
+    // The cluster then recovers even if the client is gone. With `on-failure`, an exit may be a success.
+    if update.failure_action.is_empty() && restart.condition != "on-failure" {
+        "rollback".clone_into(&mut update.failure_action);
+    }
+    let rollback = spec.rollback_config.get_or_insert(initial);
+    if rollback.order.is_empty() {
+        rollback.order.clone_from(&update.order);
+    }
+    if rollback.monitor == 0 {
+        rollback.monitor = update.monitor;
+    }
+    applied
+}
+
+/// Returns the named volumes and bind mounts that a service can write to.
+fn writable(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
+    let containers = spec.task_template.container_spec.iter();
+    containers
+        .flat_map(|container| &container.mounts)
+        .filter(|mount| {
+            let is_storage = matches!(mount.kind.as_str(), "volume" | "bind");
+            is_storage && !mount.source.is_empty() && !mount.read_only
+        })
+}
+
+/// Whether a task's replacement can run beside it.
+fn can_overlap(spec: &ServiceSpec) -> bool {
+    let task = &spec.task_template;
+    let has_several = spec.mode.replicas() > Some(1);
+    let has_own_data = writable(spec).any(|mount| !has_several || mount.source.contains("{{"));
+    let uses_host = spec.ports().iter().any(|port| port.publish_mode == "host")
+        || task.networks.iter().any(|network| network.target == "host");
+    let is_limited = task.placement.as_ref().is_some_and(|p| p.max_replicas > 0);
+    !has_own_data && !uses_host && !is_limited
+}
+
+/// Warns about each volume of a service with several replicas, because Compose would share it between them.
+pub(super) fn shared_volumes(desired: &Desired) -> Vec<String> {
+    let specs = desired.services.iter().map(|service| &service.spec);
+    let mut warnings = Vec::new();
+    for spec in specs.filter(|spec| spec.mode.replicas() > Some(1)) {
+        let is_local = |mount: &&Mount| {
+            let options = mount.volume_options.as_ref();
+            mount.kind == "volume"
+                && !mount.source.contains("{{")
+                && options.is_none_or(|options| options.driver_config.is_none())
+        };
+        warnings.extend(writable(spec).filter(is_local).map(|mount| {
+            format!(
+                "WARNING: replicas of {} share the volume {} only if they run on the same node; use one replica, or an NFS volume",
+                spec.name, mount.source
+            )
+        }));
+    }
+    warnings
+}

@@ -1,0 +1,206 @@
+//! Builds a project's images on the manager, and pins the services to them.
+
+use std::path::Path;
+
+use shoal_image_name::dockerfile::is_remote;
+
+use crate::{
+    build::{self, BuildArgs, Inline, Progress},
+    error::{CliError, Result},
+    opts::reference,
+    output,
+    session::Session,
+    stack::{
+        compose::{Build, Loaded},
+        convert::{IMAGE, Stack},
+        desired::Desired,
+    },
+};
+
+/// The flags that apply to all builds.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Options {
+    pub(super) no_cache: bool,
+    pub(super) pull: bool,
+    pub(super) quiet: bool,
+}
+
+pub(super) struct Request {
+    /// The service's key in the Compose file.
+    service: String,
+    /// The service's image as it is written in its spec.
+    pub(super) image: String,
+    pub(super) args: BuildArgs,
+    pub(super) inline: Inline,
+}
+
+/// Returns the builds of the project, and adds their errors to its report.
+pub(super) fn requests(loaded: &mut Loaded, options: Options) -> Vec<Request> {
+    let mut requests = Vec::new();
+    for (name, service) in loaded.project.services.0.clone() {
+        let build = service.build.0;
+        if build == Build::default() {
+            continue;
+        }
+        match request(loaded, &build, options) {
+            Ok((mut args, inline)) => {
+                args.tag.push(service.image.clone());
+                requests.push(Request {
+                    service: name,
+                    image: service.image,
+                    args,
+                    inline,
+                });
+            }
+            Err(error) => loaded.report.problem(&["services", &name, "build"], error),
+        }
+    }
+    requests
+}
+
+fn request(loaded: &Loaded, build: &Build, options: Options) -> Result<(BuildArgs, Inline)> {
+    let context = match build.context.as_str() {
+        "" => loaded.directory.to_string_lossy().into_owned(),
+        context => context.to_owned(),
+    };
+    let mut file = (!build.dockerfile.is_empty()).then(|| build.dockerfile.clone().into());
+    if !is_remote(&context) {
+        let directory = Path::new(&context);
+        if !directory.is_dir() {
+            return Err(CliError::message(format!(
+                "the context {context} is not a directory; it is relative to the Compose file"
+            )));
+        }
+        let names = match build.dockerfile.as_str() {
+            "" => ["Dockerfile", "dockerfile"],
+            name => [name; 2],
+        };
+        let mut paths = names.into_iter().map(|name| directory.join(name));
+        file = paths.find(|path| path.is_file());
+        if file.is_none() && build.dockerfile_inline.is_none() {
+            return Err(CliError::message(format!(
+                "{context} has no file {}; create it, or set build.dockerfile to a path relative to the context",
+                names[0]
+            )));
+        }
+    }
+    let mut inline = Inline {
+        dockerfile: build.dockerfile_inline.clone(),
+        ..Inline::default()
+    };
+    for used in &build.secrets.0 {
+        let source = &used.source;
+        let object = loaded.project.secrets.get(source);
+        let Some(object) = object.filter(|object| !object.external.external) else {
+            return Err(CliError::message(format!(
+                "the secret {source} needs a file or environment in the top-level secrets section"
+            )));
+        };
+        let id = if used.target.is_empty() {
+            source
+        } else {
+            &used.target
+        };
+        inline.secrets.insert(id.clone(), loaded.content(object)?);
+    }
+    let contexts = &build.additional_contexts;
+    if let Some(other) = contexts.values().find(|path| path.starts_with("service:")) {
+        return Err(CliError::message(format!(
+            "the additional context {other} is not supported; use a stage of the same Dockerfile"
+        )));
+    }
+    let pair = |(name, value): (&String, &String)| format!("{name}={value}");
+    let arguments = build.args.0.iter().filter_map(|(name, value)| {
+        let value = value.clone().or_else(|| loaded.variable(name))?;
+        Some(format!("{name}={value}"))
+    });
+    let host_network = (build.network == "host").then(|| "network.host".to_owned());
+    let args = BuildArgs {
+        add_host: build.extra_hosts.clone(),
+        // As in Compose, the file's own request for the host's network is the permission.
+        allow: host_network.into_iter().collect(),
+        build_arg: arguments.collect(),
+        build_context: contexts.iter().map(pair).collect(),
+        cache_from: build.cache_from.clone(),
+        file,
+        label: build.labels.iter().map(pair).collect(),
+        network: build.network.clone(),
+        no_cache: build.no_cache || options.no_cache,
+        progress: if options.quiet {
+            Progress::Quiet
+        } else {
+            Progress::Auto
+        },
+        pull: build.pull || options.pull,
+        ssh: build.ssh.iter().map(pair).collect(),
+        target: build.target.clone(),
+        path: context,
+        ..BuildArgs::default()
+    };
+    Ok((args, inline))
+}
+
+/// Removes the secrets that only builds use, so that they are not stored in the cluster.
+pub(super) fn drop_build_secrets(loaded: &mut Loaded) {
+    let services = &loaded.project.services.0;
+    loaded.project.secrets.retain(|name, _| {
+        let (mut at_run_time, mut at_build_time) = (false, false);
+        for service in services.values() {
+            at_run_time |= service.secrets.0.iter().any(|used| used.source == *name);
+            at_build_time |= service
+                .build
+                .0
+                .secrets
+                .0
+                .iter()
+                .any(|used| used.source == *name);
+        }
+        at_run_time || !at_build_time
+    });
+}
+
+/// Runs the builds. Each service and `pre_start` step that names a built image then refers to its ID.
+pub(super) async fn build(
+    session: &Session,
+    requests: Vec<Request>,
+    stack: &Stack<'_>,
+    desired: &mut Desired,
+) -> Result {
+    let tagged = |image: &str| reference::parse(image).map(reference::Reference::with_default_tag);
+    let mut built = Vec::new();
+    for request in requests {
+        let name = &request.service;
+        output::line(format!("Building {name}"))?;
+        let id = Box::pin(build::image(session, &request.args, request.inline)).await;
+        let id = id.map_err(|error| {
+            let after = format!("\nfailed to build the image of {name}; nothing was deployed");
+            error.wrap("", after)
+        })?;
+        let digest = id.parse().map_err(|_| {
+            CliError::message(format!("the build of {name} returned no valid image ID"))
+        })?;
+        let tag = tagged(&request.image)?;
+        let pinned = tag.clone().with_digest(digest).familiar();
+        built.push((stack.scope(name), tag.familiar(), pinned));
+    }
+    // Several builds may have the same tag, so a service prefers its own.
+    let pinned = |service: &str, image: &str| {
+        let tag = tagged(image).ok()?.familiar();
+        let matches = built.iter().filter(|(_, other, _)| *other == tag);
+        let best = matches.max_by_key(|(owner, ..)| owner == service);
+        best.map(|(.., pinned)| pinned.clone())
+    };
+    for service in &mut desired.services {
+        let spec = &mut service.spec;
+        for step in &mut service.pre_start {
+            if let Some(image) = pinned(&spec.name, &step.image) {
+                step.image = image;
+            }
+        }
+        if let Some(image) = pinned(&spec.name, spec.image()) {
+            spec.labels.insert(IMAGE.to_owned(), image.clone());
+            spec.container_mut().image = image;
+        }
+    }
+    Ok(())
+}

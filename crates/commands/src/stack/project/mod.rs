@@ -1,0 +1,307 @@
+//! `shoal deploy`: builds the Compose project in the working directory, shows the plan, rolls it out, and checks its URLs.
+
+mod adapt;
+mod defaults;
+mod history;
+mod images;
+mod lease;
+mod probe;
+mod rollback;
+#[cfg(test)]
+mod tests;
+mod transaction;
+mod urls;
+
+use std::io::{self, IsTerminal as _};
+
+use clap::Args;
+use futures_util::FutureExt as _;
+use shoal_api_types::{
+    client::{Client, DataKind, Endpoint},
+    convert::options,
+    wire::DeploymentCheck,
+};
+
+use self::{history::History, rollback::Rollback, transaction::Transaction};
+use super::{
+    compose::{self, Loaded},
+    convert::Stack,
+    deploy::{Deployment, check_new_name},
+    desired::Desired,
+    dry_run, plan,
+    rollout::Rollout,
+    submit::Submitter,
+};
+use crate::{
+    error::{CliError, Result},
+    output,
+    service::{WaitFlags, Watch},
+    session::Session,
+};
+
+#[derive(Debug, Args)]
+#[command(mut_arg("compose_file", |arg| arg
+    .visible_short_alias('f')
+    .visible_alias("file")
+    .help("Path to a Compose file, or \"-\" to read from stdin (default \"compose.yaml\")")))]
+pub(crate) struct DeployArgs {
+    #[command(flatten)]
+    sources: compose::Sources,
+    /// Do not use the cache when building images
+    #[arg(long)]
+    no_cache: bool,
+    /// Do not wait for certificates, and do not look up or request the URLs
+    #[arg(long)]
+    no_check: bool,
+    /// Build the images and show the planned changes without applying them
+    #[arg(long)]
+    plan: bool,
+    /// Name of the stack (default: name in the Compose file, or else the name of its directory)
+    #[arg(short, long, value_name = "string")]
+    project_name: Option<String>,
+    /// Remove the stack's services that are no longer in the Compose files
+    #[arg(long)]
+    prune: bool,
+    /// Look for newer versions of the images and base images in their registries
+    #[arg(long)]
+    pull: bool,
+    /// Suppress progress output
+    #[arg(short, long)]
+    quiet: bool,
+    /// Return to the previous deployment, or to the deployment with this number
+    #[arg(long, value_name = "int", conflicts_with_all = ["no_cache", "prune", "pull"])]
+    #[expect(
+        clippy::option_option,
+        reason = "clap's type for a flag with an optional value"
+    )]
+    rollback: Option<Option<u64>>,
+    /// Send your registry credentials to the nodes, so that they can pull private images
+    #[arg(long)]
+    with_registry_auth: bool,
+    /// Do not prompt for confirmation
+    #[arg(short, long)]
+    yes: bool,
+}
+
+pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
+    let given = args.project_name.as_deref();
+    let Some(number) = args.rollback else {
+        let loaded = compose::load_project(&args.sources, given)?;
+        return deploy(session, args, loaded).boxed_local().await;
+    };
+    // A rollback needs only the name, so errors in the files do not prevent it.
+    let name = match given {
+        Some(name) => name.to_owned(),
+        None => compose::load_project(&args.sources, None)?.name,
+    };
+    check_new_name(&name)?;
+    roll_back(session, args, &Stack(&name), number)
+        .boxed_local()
+        .await
+}
+
+async fn deploy(session: &Session, args: &DeployArgs, mut loaded: Loaded) -> Result {
+    let (api, name) = (&session.api, loaded.name.clone());
+    check_new_name(&name)?;
+    adapt::services(&mut loaded);
+    if !loaded.report.relative_sources.is_empty() {
+        adapt::mounts(&mut loaded, is_local(api).await?);
+    }
+    let options = images::Options {
+        no_cache: args.no_cache,
+        pull: args.pull,
+        quiet: args.quiet,
+    };
+    let builds = images::requests(&mut loaded, options);
+    images::drop_build_secrets(&mut loaded);
+    let stack = Stack(&name);
+    let desired = Desired::of(&mut loaded, &stack)?;
+    loaded.warn();
+    if desired.services.is_empty() {
+        return Err(CliError::message(
+            "the project has no services to deploy: add one under services, or enable its profile with --profile",
+        ));
+    }
+    defaults::shared_volumes(&desired)
+        .iter()
+        .for_each(output::note);
+    let cluster = cluster(api).await?;
+
+    // The cluster's objections come before the builds, which may take minutes.
+    let mut deployment = Deployment {
+        api,
+        stack,
+        desired,
+    };
+    let mut existing = deployment.existing().await?;
+    let defaults = defaults::apply(&mut deployment.desired, &existing, cluster);
+    let requests = dry_run::requests(
+        &deployment.desired,
+        &existing,
+        &deployment.stack,
+        args.prune,
+    );
+    let replaced = dry_run::check(api, &mut loaded, &deployment.stack, requests).await?;
+    loaded.report.check()?;
+    deployment.check(&existing).await?;
+    if !builds.is_empty() {
+        images::build(session, builds, &deployment.stack, &mut deployment.desired).await?;
+        existing = deployment.existing().await?;
+    }
+    existing.replaced = replaced;
+    defaults::keep_platforms(&mut deployment.desired, &existing);
+
+    let (stack, desired) = (&deployment.stack, &deployment.desired);
+    let mut lines = Vec::new();
+    let changes = plan::show(desired, &existing, args.prune);
+    if changes != plan::NO_CHANGES {
+        lines.extend(changes.lines().map(str::to_owned));
+    }
+    if args.pull {
+        lines.push("Update each service whose image has a newer version".to_owned());
+    }
+    if !lines.is_empty() && !args.no_check {
+        lines.extend(urls::dns(desired).await);
+    }
+    let mut new = desired.services.iter();
+    if new.any(|new| existing.service(&new.spec.name).is_none()) && !defaults.is_empty() {
+        lines.push("Defaults that differ from stack deploy:".to_owned());
+        lines.extend(defaults.iter().map(|line| format!("  {line}")));
+    }
+    if !confirm(session, args, &name, &lines)? {
+        return Ok(());
+    }
+
+    let specs = desired.services.iter().map(|service| &service.spec);
+    let lasting =
+        specs.filter(|spec| !spec.runs_when_updated() && !desired.must_complete(&spec.name));
+    let transaction = Transaction {
+        api,
+        stack,
+        planned: &existing.services,
+        history: &History::of(&existing.configs),
+        names: lasting.map(|spec| spec.name.as_str()).collect(),
+        quiet: args.quiet,
+    };
+    let change = async {
+        deployment.prepare(&existing, args.prune).await?;
+        // Only the wait for a step of an earlier deployment uses these flags.
+        let flags = WaitFlags {
+            detach: false,
+            quiet: true,
+        };
+        let watch = Watch::new(api, stack.filters(), args.quiet);
+        let rollout = Rollout::new(
+            submitter(session, args),
+            desired,
+            existing.services.clone(),
+            flags,
+        );
+        let mut rollout = rollout.watched(watch, &existing.networks);
+        rollout.deploy().await?;
+        rollout.finish().await
+    };
+    transaction.run(change.boxed_local()).await?;
+    urls::report(api, stack, !args.no_check, args.quiet).await
+}
+
+async fn roll_back(
+    session: &Session,
+    args: &DeployArgs,
+    stack: &Stack<'_>,
+    number: Option<u64>,
+) -> Result {
+    let api = &session.api;
+    cluster(api).await?;
+    let running = api.services(&stack.filters(), false).await?;
+    let history = History::of(&api.data_objects(DataKind::Config, &stack.filters()).await?);
+    let record = history.target(number, &running)?;
+    let rollback = Rollback::to(api, record, &history, &running).await?;
+    output::line(format!(
+        "Returning to deployment {} from {}. Migrations are not undone.",
+        record.number,
+        record.age().to_lowercase()
+    ))?;
+    if !confirm(session, args, stack.0, &rollback.plan)? {
+        return Ok(());
+    }
+    let transaction = Transaction {
+        api,
+        stack,
+        planned: &running,
+        history: &history,
+        names: record
+            .services
+            .iter()
+            .map(|spec| spec.name.as_str())
+            .collect(),
+        quiet: args.quiet,
+    };
+    let watch = Watch::new(api, stack.filters(), args.quiet);
+    let change = rollback.apply(submitter(session, args), watch);
+    transaction.run(change.boxed_local()).await?;
+    urls::report(api, stack, !args.no_check, args.quiet).await
+}
+
+fn submitter<'a>(session: &'a Session, args: &DeployArgs) -> Submitter<'a> {
+    Submitter {
+        session,
+        api: &session.api,
+        // As with `docker compose up`, a deployment does not upgrade the database unless the user asks for it.
+        resolve_image: if args.pull { "always" } else { "changed" },
+        with_registry_auth: args.with_registry_auth,
+    }
+}
+
+/// Fails unless the daemon is a manager that supports this command.
+async fn cluster(api: &Client) -> Result<defaults::Cluster> {
+    let (endpoint, create) = (api.endpoint(), "create one with shoal node add USER@HOST");
+    let info = api.info().await.map_err(|error| {
+        let next = format!("\nshoal deploy needs a cluster. If you have none, {create}");
+        match CliError::from(error) {
+            error if matches!(endpoint, Endpoint::Unix(_)) => error.wrap("", next),
+            error => error,
+        }
+    })?;
+    if !info.swarm.control_available {
+        return Err(CliError::message(format!(
+            "{endpoint} is not a manager of a cluster. Select a cluster with shoal context use NAME, {create}, or run shoal swarm init"
+        )));
+    }
+    let verdict = match api.check_deployment(&DeploymentCheck::default()).await {
+        Err(error) if matches!(error.status(), Some(404 | 405 | 501)) => {
+            return Err(CliError::message(format!(
+                "the leader of {endpoint} runs Docker or Shoal 0.2.0, which shoal deploy does not support: upgrade the nodes, or use shoal stack deploy"
+            )));
+        }
+        verdict => verdict?,
+    };
+    let labels = api.swarm().await?.spec.labels;
+    Ok(defaults::Cluster {
+        can_encrypt: verdict.can_encrypt,
+        has_volume_policy: labels.is_some_and(|labels| labels.contains_key(options::VOLUMES)),
+    })
+}
+
+/// Whether this machine is the only node of the cluster.
+async fn is_local(api: &Client) -> Result<bool> {
+    Ok(matches!(api.endpoint(), Endpoint::Unix(_)) && api.info().await?.swarm.nodes <= 1)
+}
+
+/// Shows the plan, and returns whether to apply it. Fails if the user declines.
+fn confirm(session: &Session, args: &DeployArgs, stack: &str, plan: &[String]) -> Result<bool> {
+    let place = format!("{stack} on {}", session.api.endpoint());
+    if plan.is_empty() {
+        output::line(format!("No changes to {place}"))?;
+        return Ok(!args.plan);
+    }
+    output::line(format!("\nPlan for {place}:\n  {}\n", plan.join("\n  ")))?;
+    if args.plan || args.yes || output::confirm("Apply this plan?")? {
+        return Ok(!args.plan);
+    }
+    Err(CliError::message(if io::stdin().is_terminal() {
+        "Nothing was deployed."
+    } else {
+        "\nNothing was deployed, because there was no confirmation. Pass --yes to skip the prompt."
+    }))
+}

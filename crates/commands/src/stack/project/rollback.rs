@@ -1,0 +1,119 @@
+//! `shoal deploy --rollback`: restores the services of a recorded deployment.
+
+use shoal_api_types::{
+    client::{Client, DataKind},
+    wire::{Service, ServiceSpec},
+};
+
+use super::history::{History, Record};
+use crate::{
+    error::{CliError, Result},
+    service::{Operation, Watch},
+    stack::{
+        objects::{self, Kind, Object},
+        plan,
+        rollout::is_current,
+        submit::Submitter,
+    },
+};
+
+/// The changes that restore a record.
+pub(super) struct Rollback<'a> {
+    /// Each spec to restore, with its running service.
+    services: Vec<(Option<&'a Service>, ServiceSpec)>,
+    /// The services that later deployments added.
+    removed: Vec<Object>,
+    /// The description of the changes.
+    pub(super) plan: Vec<String>,
+}
+
+impl<'a> Rollback<'a> {
+    pub(super) async fn to(
+        api: &Client,
+        record: &Record,
+        history: &History,
+        running: &'a [Service],
+    ) -> Result<Self> {
+        let (mut services, mut plan) = (Vec::new(), Vec::new());
+        for mut spec in record.services.iter().cloned() {
+            let name = spec.name.clone();
+            let notes = replace_removed_files(api, &mut spec).await?;
+            let old = running.iter().find(|old| old.spec.name == name);
+            if let Some(old) = old {
+                spec.task_template.force_update = old.spec.task_template.force_update;
+                if !is_current(old, &spec, &[]) {
+                    plan.push(format!("Update service {name}"));
+                    let changes = plan::changes(old.spec.clone(), spec.clone());
+                    plan.extend(changes.iter().map(|change| format!("  {change}")));
+                }
+            } else {
+                plan.push(format!("Create service {name}"));
+            }
+            plan.extend(notes);
+            services.push((old, spec));
+        }
+        let mut removed = Vec::new();
+        for service in running {
+            let name = &service.spec.name;
+            if !record.has(name) && history.0.iter().any(|other| other.has(name)) {
+                plan.push(format!("Remove service {name}"));
+                removed.push((name.clone(), service.id.clone()));
+            }
+        }
+        Ok(Self {
+            services,
+            removed,
+            plan,
+        })
+    }
+
+    pub(super) async fn apply(&self, submitter: Submitter<'_>, mut watch: Watch<'_>) -> Result {
+        // They may hold ports or hosts that the restored services need.
+        if !objects::remove(submitter.api, Kind::Service, self.removed.clone()).await? {
+            return Err(CliError::message("failed to remove a service"));
+        }
+        for (old, spec) in &self.services {
+            if let Some(old) = old.filter(|old| is_current(old, spec, &[])) {
+                watch.add_unchanged(old);
+            } else {
+                submitter.submit(*old, spec).await?;
+                watch.add(&spec.name, Operation::Rollout);
+            }
+        }
+        watch.wait_for_all().await
+    }
+}
+
+/// The cluster keeps replaced content only for a service's previous spec. Points `spec` to the current content of each older
+/// secret and config, and returns a plan line for it.
+async fn replace_removed_files(api: &Client, spec: &mut ServiceSpec) -> Result<Vec<String>> {
+    let mut notes = Vec::new();
+    let container = spec.container_mut();
+    let lists = [&mut container.secrets, &mut container.configs];
+    for (kind, files) in DataKind::ALL.into_iter().zip(lists) {
+        for file in files {
+            match api.data_object(kind, file.id()).await {
+                Err(error) if error.is_not_found() => {}
+                found => {
+                    found?;
+                    continue;
+                }
+            }
+            let (noun, name) = (kind.singular(), file.source().to_owned());
+            let current = api.data_object(kind, &name).await.map_err(|error| {
+                CliError::from(error).wrap(
+                    format!("failed to find the {noun} {name} of that deployment: "),
+                    "",
+                )
+            })?;
+            notes.push(format!(
+                "Keep the current content of {noun} {name}, because the old content was removed"
+            ));
+            match kind {
+                DataKind::Secret => file.secret_id = current.id,
+                DataKind::Config => file.config_id = current.id,
+            }
+        }
+    }
+    Ok(notes)
+}

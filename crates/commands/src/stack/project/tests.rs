@@ -1,0 +1,253 @@
+use std::{fs, io, path::Path};
+
+use serde_json::json;
+use shoal_api_types::wire::{Route, RouterNode, Service, ServiceSpec};
+
+use super::{history::Record, probe::Answer, *};
+use crate::{json::typed, stack::plan::Existing};
+
+const OPTIONS: images::Options = images::Options {
+    no_cache: false,
+    pull: false,
+    quiet: false,
+};
+
+/// Loads a project from the directory `My Shop`. Its Compose file is the first of `files`.
+fn load(files: &[(&str, &str)]) -> (tempfile::TempDir, Loaded) {
+    let root = tempfile::tempdir().unwrap();
+    let directory = root.path().join("My Shop");
+    for (name, text) in files {
+        let path = directory.join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, text).unwrap();
+    }
+    let sources = compose::Sources::of(&directory.join(files[0].0));
+    let mut loaded = compose::load_project(&sources, None).unwrap();
+    adapt::services(&mut loaded);
+    (root, loaded)
+}
+
+fn desired(loaded: &mut Loaded) -> Desired {
+    Desired::of(loaded, &Stack("s")).unwrap()
+}
+
+fn spec<'a>(desired: &'a Desired, name: &str) -> &'a ServiceSpec {
+    let mut specs = desired.services.iter().map(|service| &service.spec);
+    specs.find(|spec| spec.name == name).unwrap()
+}
+
+#[test]
+fn a_file_for_docker_compose_keeps_its_meaning() {
+    let (_root, mut loaded) = load(&[
+        (
+            "compose.yaml",
+            r#"
+include: [db/compose.yaml]
+services:
+  web:
+    build: {args: {A: "${COMPOSE_PROJECT_NAME}", FROM_FILE: , UNSET_IN_TEST: }, secrets: [token], target: prod}
+    ports: ["127.0.0.1:9000:9000", {target: 1, published: 1, host_ip: "::1"}, "8000:8000"]
+    depends_on: {migrate: {condition: service_completed_successfully}}
+  migrate: {image: myshop-web}
+secrets: {token: {environment: FROM_FILE}}
+"#,
+        ),
+        (".env", "FROM_FILE=1\n"),
+        ("Dockerfile", "FROM scratch"),
+        (
+            "db/compose.yaml",
+            "services: {db: {build: ., container_name: pg}}",
+        ),
+        ("db/Dockerfile", "FROM scratch"),
+    ]);
+    assert_eq!(loaded.name, "myshop");
+    let builds = images::requests(&mut loaded, OPTIONS);
+    images::drop_build_secrets(&mut loaded);
+    let desired = desired(&mut loaded);
+    let [db, web] = &builds[..] else {
+        panic!("expected two builds");
+    };
+    assert_eq!(Path::new(&db.args.path), loaded.directory.join("db"));
+    assert_eq!((&*web.image, &*web.args.target), ("myshop-web", "prod"));
+    assert_eq!(web.args.build_arg, ["A=myshop", "FROM_FILE=1"]);
+    assert_eq!(web.inline.secrets["token"], b"1");
+    assert!(desired.secrets.is_empty() && desired.must_complete("s_migrate"));
+
+    let ports = spec(&desired, "s_web").ports().iter();
+    assert_eq!(ports.map(|p| p.published_port).collect::<Vec<_>>(), [8000]);
+    assert_eq!(
+        spec(&desired, "s_db").task_template.networks[0].aliases,
+        ["pg", "db"]
+    );
+    let warnings = loaded.report.warnings();
+    assert!(
+        matches!(&warnings[..], [only] if only.contains("loopback")),
+        "{warnings:?}"
+    );
+}
+
+#[test]
+fn files_of_the_project_become_secrets_unless_the_cluster_is_this_machine() {
+    let files = [
+        (
+            "compose.yaml",
+            "services: {a: {image: x, volumes: ['./init.sh:/init.sh:ro', '/etc/ssl:/ssl']}}",
+        ),
+        ("init.sh", "#!/bin/sh\n"),
+    ];
+    for (is_local, mounts, secrets) in [(false, 1, 1), (true, 2, 0)] {
+        let (_root, mut loaded) = load(&files);
+        adapt::mounts(&mut loaded, is_local);
+        let mut desired = desired(&mut loaded);
+        let service = &mut desired.services[0];
+        assert_eq!(service.spec.container_mut().mounts.len(), mounts);
+        assert_eq!(
+            (service.secrets.len(), desired.secrets.len()),
+            (secrets, secrets)
+        );
+        for (file, secret) in service.secrets.iter().zip(&desired.secrets) {
+            assert_eq!((&*file.target, file.mode), ("/init.sh", 0o555));
+            assert_eq!(secret.data, b"#!/bin/sh\n");
+        }
+    }
+}
+
+#[test]
+fn all_errors_name_their_line_and_their_fix() {
+    let text = "services:
+  a: {build: nowhere}
+  b: {build: .}
+  c: {image: x, volumes: ['.:/app']}
+  d: {build: {args: 3}}
+  e: {build: {dockerfile_inline: FROM x, secrets: [nothing]}}
+";
+    let (_root, mut loaded) = load(&[("compose.yaml", text)]);
+    adapt::mounts(&mut loaded, false);
+    images::requests(&mut loaded, OPTIONS);
+    let error = loaded.report.check().unwrap_err().to_string();
+    let expected = [
+        (":2: services.a.build", "relative to the Compose file"),
+        (":3: services.b.build", "set build.dockerfile"),
+        (":4: services.c.volumes.0", "use a named volume"),
+        (":5: services.d.build.args", "must be a mapping or list"),
+        (":6: services.e.build", "top-level secrets"),
+    ];
+    assert_eq!(error.lines().count(), expected.len(), "{error}");
+    for (line, (place, fix)) in error.lines().zip(expected) {
+        assert!(line.contains(place) && line.contains(fix), "{line}");
+    }
+}
+
+#[test]
+fn defaults_fit_each_service_and_never_replace_a_setting() {
+    let text = r#"
+services:
+  web: {image: x, deploy: {replicas: 3}, networks: [default, old]}
+  db: {image: x, volumes: ["data:/data"]}
+  port: {image: x, ports: [{target: 80, published: 80, mode: host}]}
+  once: {image: x, restart: "no"}
+  own:
+    image: x
+    volumes: ["data:/data"]
+    deploy:
+      labels: {shoal.volumes: any, shoal.restart.max-delay: 9s}
+      update_config: {order: start-first, failure_action: pause}
+volumes: {data: }
+networks: {old: }
+"#;
+    let (_root, mut loaded) = load(&[("compose.yaml", text)]);
+    let mut desired = desired(&mut loaded);
+    let existing = Existing {
+        networks: typed(json!([{"Name": "s_old"}])),
+        ..Existing::default()
+    };
+    let cluster = defaults::Cluster {
+        can_encrypt: true,
+        has_volume_policy: false,
+    };
+    let applied = defaults::apply(&mut desired, &existing, cluster);
+    assert!(applied.contains(&"traffic between nodes is encrypted: s_default".to_owned()));
+    let options = desired.networks.iter().map(|network| network.options.len());
+    assert_eq!(options.collect::<Vec<_>>(), [1, 0]);
+    for (name, expected) in [
+        ("s_web", ["start-first", "rollback", "", "1m"]),
+        ("s_db", ["stop-first", "rollback", "follow", "1m"]),
+        ("s_port", ["stop-first", "rollback", "", "1m"]),
+        ("s_once", ["", "", "", ""]),
+        ("s_own", ["start-first", "pause", "any", "9s"]),
+    ] {
+        let spec = spec(&desired, name);
+        let update = spec.update_config.clone().unwrap_or_default();
+        let label = |key: &str| spec.labels.get(key).map_or("", String::as_str);
+        let (volumes, delay) = (label(options::VOLUMES), label(options::RESTART_MAX_DELAY));
+        assert_eq!(
+            [&*update.order, &*update.failure_action, volumes, delay],
+            expected,
+            "{name}"
+        );
+    }
+}
+
+#[test]
+fn a_rollback_selects_the_deployment_before_the_running_one() {
+    let spec =
+        |image: &str| json!({"Name": "web", "TaskTemplate": {"ContainerSpec": {"Image": image}}});
+    let record = |number, image: &str| Record {
+        number,
+        services: vec![typed(spec(image))],
+        ..Record::default()
+    };
+    let history = History(vec![record(4, "a"), record(5, "b"), record(6, "c")]);
+    let target = |number, image: &str| {
+        let running: Vec<Service> = typed(json!([{"Spec": spec(image)}]));
+        history.target(number, &running).map(|record| record.number)
+    };
+    assert_eq!(target(None, "c").unwrap(), 5);
+    assert_eq!(target(None, "interrupted").unwrap(), 6);
+    assert_eq!(target(Some(4), "c").unwrap(), 4);
+    let error = target(Some(1), "c").unwrap_err().to_string();
+    assert!(
+        error.contains("no deployment 1") && error.contains("\n  6"),
+        "{error}"
+    );
+}
+
+#[test]
+fn each_problem_of_a_url_has_a_next_step() {
+    let route: Route = typed(json!({"Host": "shop.example.com", "Service": "s_web"}));
+    let nodes: Vec<RouterNode> = typed(json!([{"Hostname": "node1", "Addr": "192.0.2.1"}]));
+    let failed = |kind: io::ErrorKind| Answer::NoConnection(kind.into());
+    let problems = |answers: Vec<(&str, Answer)>| {
+        let answers = answers.into_iter();
+        let answers: Vec<_> = answers
+            .map(|(at, answer)| (at.parse().unwrap(), answer))
+            .collect();
+        urls::problems(&route, &nodes, &answers).concat()
+    };
+    for (answers, expected) in [
+        (vec![], "Create DNS records"),
+        (
+            vec![("192.0.2.1:443", failed(io::ErrorKind::TimedOut))],
+            "port 443 of node1 (192.0.2.1): timed out. Open 443/tcp",
+        ),
+        (
+            vec![("192.0.2.9:443", failed(io::ErrorKind::ConnectionRefused))],
+            "point the DNS records of shop.example.com to the public addresses of the nodes (in the cluster: 192.0.2.1)",
+        ),
+        (
+            vec![("192.0.2.1:443", Answer::Status(502))],
+            "502. See shoal service logs s_web",
+        ),
+    ] {
+        let text = problems(answers);
+        assert!(text.contains(expected), "{text}");
+    }
+    let without_ipv6 = vec![
+        ("192.0.2.1:443", Answer::Status(401)),
+        (
+            "[2001:db8::1]:443",
+            failed(io::ErrorKind::NetworkUnreachable),
+        ),
+    ];
+    assert_eq!(problems(without_ipv6), "");
+}

@@ -1,0 +1,9 @@
+//! DNS lookups, and the providers that publish the records of DNS-01 challenges.
+
+pub mod cloudflare;
+mod provider;
+mod resolver;
+pub mod rfc2136;
+
+pub use provider::{Edit, ParseProviderError, Provider, TsigAlgorithm, TxtRecord};
+pub use resolver::{Resolver, parse_server};

@@ -11,6 +11,7 @@
 
 mod allocate;
 mod brain;
+mod certify;
 mod clock;
 mod cluster;
 mod control;
@@ -33,6 +34,7 @@ mod testing;
 mod transfer;
 mod volumes;
 
+pub use certify::own_certificate_expiry;
 pub use cluster::{ImageGrant, ImageRead, Missing, NoQuorum};
 pub use control::{
     ClusterSettings, Control, ControlError, DryRun, Rotation, Unavailable, new_unlock_key,

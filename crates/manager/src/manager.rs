@@ -22,6 +22,7 @@ use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
+    certify,
     clock::Clock,
     cluster::{self, ImageRead, MemberAddress, NoQuorum, Port, TlsPeers},
     control::{Claims, Control},
@@ -127,13 +128,17 @@ impl Manager {
             ));
             tasks.spawn(cluster::keep_roles(port.clone(), stop.clone()));
             tasks.spawn(cluster::watch_quorum(port.clone(), stop.clone()));
-            Ok(Self(Arc::new(Inner {
+            let manager = Self(Arc::new(Inner {
                 node: config.node,
                 raft: config.raft,
                 port,
                 stop,
                 tasks,
-            })))
+            }));
+            let Inner { port, stop, .. } = &*manager.0;
+            let certificates = certify::run(manager.control(), port.hub.clone(), stop.clone());
+            manager.0.tasks.spawn(certificates);
+            Ok(manager)
         })
     }
 

@@ -11,6 +11,7 @@ mod handle;
 mod named;
 pub(crate) mod network;
 mod node;
+mod router;
 mod routes;
 pub(crate) mod service;
 pub(crate) mod validate;

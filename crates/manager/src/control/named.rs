@@ -1,9 +1,12 @@
 //! Requests that create, update and remove named objects, such as secrets and configs.
 
 use shoal_raft_store::{Applied, Change, ProposeError, Rejection};
-use shoal_types::{Version, object::AnyNamed};
+use shoal_types::{
+    Version,
+    object::{AnyNamed, Kind},
+};
 
-use super::{error::ControlError, handle::Control, routes};
+use super::{error::ControlError, handle::Control, router::uses_secret, routes};
 
 impl Control {
     pub async fn create_named(&self, object: AnyNamed) -> Result<Applied, ControlError> {
@@ -36,7 +39,14 @@ impl Control {
     }
 
     pub async fn remove_named(&self, object: AnyNamed) -> Result<Applied, ControlError> {
-        let change = Change::remove_named(object.kind(), object.id());
+        let (kind, name) = (object.kind(), object.name());
+        if kind == Kind::Secret && !object.is_replaced() && uses_secret(&self.local_state(), name) {
+            let message = format!(
+                "secret {name} is in use by the router's ACME settings: change them with \"shoal router update\""
+            );
+            return Err(ControlError::InUse { kind, message });
+        }
+        let change = Change::remove_named(kind, object.id());
         self.send(vec![change]).await.map_err(|error| match error {
             // This message is the same as Docker's.
             ProposeError::Rejected(Rejection::InUse { kind, id, user, .. }) => {

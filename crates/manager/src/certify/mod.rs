@@ -1,0 +1,16 @@
+//! Obtains and renews the certificates of routes.
+//!
+//! [`plan::Certifier`] decides, without IO, which step each host needs and what a step's result changes. `execute` performs
+//! a step, and `run` is the leader's loop between the two. Every result that a new leader needs is committed.
+
+mod dns_job;
+mod execute;
+mod plan;
+mod run;
+mod schedule;
+mod served;
+mod step;
+
+pub(crate) use run::run;
+pub use served::own_certificate_expiry;
+pub(crate) use served::{cookie_key, host_tls};

@@ -1,0 +1,121 @@
+//! The times of orders, retries and renewals, and the choice of the challenge.
+
+use std::time::Duration;
+
+use rand::{Rng, RngExt};
+use shoal_acme::{ChallengeKind, Reach, RenewalWindow, Validity};
+use shoal_types::{
+    Timestamp,
+    object::{CertificateState, Cluster, IssuedCertificate, OrderFailure},
+};
+
+pub(super) const HOUR: Duration = Duration::from_hours(1);
+pub(super) const DAY: Duration = Duration::from_hours(24);
+
+/// A delay that doubles with each use. It is in the leader's memory, and applies to steps that use no rate limit.
+#[derive(Default)]
+pub(super) struct Pause {
+    pub(super) until: Timestamp,
+    count: u32,
+}
+
+impl Pause {
+    /// The longest pause between two checks of a name.
+    pub(super) const PROBE: Duration = Duration::from_mins(1);
+    /// The longest pause while a server is unavailable.
+    pub(super) const SERVER: Duration = Duration::from_mins(5);
+
+    /// Starts the next pause. It lasts at most `max`, unless the server's `retry_after` is longer.
+    pub(super) fn start(&mut self, now: Timestamp, max: Duration, retry_after: Duration) {
+        let delay = doubled(Duration::from_secs(1), self.count, max);
+        self.until = now.after(delay.max(retry_after.min(DAY)));
+        self.count = self.count.saturating_add(1);
+    }
+}
+
+fn doubled(first: Duration, times: u32, max: Duration) -> Duration {
+    first.saturating_mul(2_u32.saturating_pow(times)).min(max)
+}
+
+/// Returns the time of the next order after `count` consecutive failures.
+///
+/// Let's Encrypt allows five failed validations per name and hour. These delays lead to at most four, including the orders
+/// that [`blocked_until`] allows early.
+pub(super) fn retry_at(now: Timestamp, count: u32, retry_after: Duration) -> Timestamp {
+    let backoff = doubled(Duration::from_mins(15), count.saturating_sub(1), DAY);
+    now.after(backoff.max(retry_after.min(7 * DAY)))
+}
+
+/// Returns the time before which `failure` allows no order.
+///
+/// A rate limit always applies. Otherwise the backoff ends early if the settings have changed, or if the name did not lead
+/// to the routers then and `is_reachable` now.
+pub(super) fn blocked_until(
+    failure: Option<&OrderFailure>,
+    cluster: &Cluster,
+    is_reachable: bool,
+) -> Timestamp {
+    let applies = |failure: &&OrderFailure| match &failure.limited_by {
+        Some(directory) => directory == cluster.extensions.router.acme.directory_url(),
+        None => {
+            failure.cluster_version == cluster.meta.version
+                && (failure.was_reachable || !is_reachable)
+        }
+    };
+    failure
+        .filter(applies)
+        .map_or(Timestamp::EPOCH, |failure| failure.retry_at)
+}
+
+/// Chooses the challenge for a name that resolves. The two alternate after a failure, because a CDN or a firewall may pass
+/// only one of them.
+pub(super) fn challenge(failure: Option<&OrderFailure>, reach: &Reach) -> ChallengeKind {
+    let use_http = match (failure, reach) {
+        (Some(failure), Reach::Router) if !failure.was_reachable => true,
+        (Some(failure), _) => !failure.was_http,
+        (None, Reach::Missed { only_https, .. }) => !only_https,
+        (None, _) => true,
+    };
+    if use_http {
+        ChallengeKind::Http
+    } else {
+        ChallengeKind::TlsAlpn
+    }
+}
+
+/// Returns the time at two thirds of a new certificate's life. A wrong clock cannot cause more than one order an hour.
+pub(super) fn renew_at(validity: Validity, now: Timestamp) -> Timestamp {
+    let life = validity.not_after.since(validity.not_before);
+    validity.not_after.before(life / 3).max(now.after(HOUR))
+}
+
+/// Returns a random time in the CA's `window`, unless the stored time is already in it.
+pub(super) fn renew_in(
+    issued: &IssuedCertificate,
+    window: &RenewalWindow,
+    rng: &mut impl Rng,
+) -> Timestamp {
+    // A window that ends too late would leave no time for retries.
+    let latest = issued.not_after.before(DAY);
+    let (start, end) = (window.start.min(latest), window.end.min(latest));
+    if window.end <= window.start || (start..=end).contains(&issued.renew_at) {
+        return issued.renew_at;
+    }
+    Timestamp(rng.random_range(start.0..=end.0))
+}
+
+/// Returns the time until which a record is kept without a route. A route that returns then uses none of the CA's limits.
+pub(super) fn keep_until(body: &CertificateState) -> Timestamp {
+    let from_ca = body
+        .issued
+        .as_ref()
+        .filter(|issued| issued.directory.is_some());
+    let times = [
+        from_ca.map(|issued| issued.not_after),
+        body.failure
+            .as_ref()
+            .map(|failure| failure.retry_at.after(HOUR)),
+        body.order.as_ref().map(|order| order.created_at.after(DAY)),
+    ];
+    times.into_iter().flatten().max().unwrap_or_default()
+}

@@ -1,0 +1,52 @@
+//! The keys, certificates and challenges that routers receive.
+
+use shoal_raft_store::State;
+use shoal_types::{
+    Timestamp,
+    object::{AcmeChallenge, Certificate, HostTls, Secret, Sensitive, is_local_host, kind},
+};
+
+/// Returns the TLS data of `host`. `own` is the secret of its `cert=` option.
+pub(crate) fn host_tls(state: &State, host: &str, own: Option<&Secret>) -> HostTls {
+    if let Some(secret) = own {
+        return HostTls {
+            certificate: Some(shoal_acme::split_pem(&secret.body.data)),
+            challenge: None,
+        };
+    }
+    let Some(certificate) = state.get_by_name::<kind::Certificate>(host) else {
+        return HostTls::default();
+    };
+    let challenge = if is_local_host(host) || host.starts_with('*') {
+        None
+    } else if let Some(order) = &certificate.body.order {
+        order.challenge.clone()
+    } else {
+        let (token, response) = probe_challenge(certificate);
+        Some(AcmeChallenge::Http { token, response })
+    };
+    let issued = certificate.body.issued.as_ref();
+    HostTls {
+        certificate: issued.map(|issued| issued.certified.clone()),
+        challenge,
+    }
+}
+
+/// Returns the token and the response with which the leader recognizes its routers before an order. A server that echoes
+/// the path does not produce the response.
+pub(super) fn probe_challenge(certificate: &Certificate) -> (String, String) {
+    let token = certificate.id.to_string();
+    let response = format!("shoal.{token}");
+    (token, response)
+}
+
+/// Returns the key that signs sticky cookies. It is derived, so it exists before the first route without a write.
+pub(crate) fn cookie_key(state: &State) -> Sensitive {
+    let root_key = state.cluster().map(|cluster| &*cluster.trust.root_key);
+    shoal_acme::local::derive_key(root_key.unwrap_or_default(), "sticky cookie")
+}
+
+/// Returns the expiry of the first certificate in the content of a `cert=` secret.
+pub fn own_certificate_expiry(pem: &[u8]) -> Option<Timestamp> {
+    shoal_acme::validity(pem).map(|validity| validity.not_after)
+}

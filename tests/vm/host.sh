@@ -239,7 +239,7 @@ reload() {
     echo '{"labels": ["zone=a"]}' >/etc/shoal/daemon.json
     ok "systemctl reload" systemctl reload shoal
     until_ok "applies daemon.json" labelled
-    echo '{"tlsverify": true}' >/etc/shoal/daemon.json
+    echo '{"rootless": true}' >/etc/shoal/daemon.json
     refused "a reload of a bad file fails" "failed" systemctl reload shoal
     ok "and keeps the settings" labelled
     is "no reload restarts the daemon" "$(daemon)" "$before"

@@ -64,10 +64,11 @@ pub(crate) fn for_code(code: ErrorCode) -> &'static str {
 
 /// Returns the text to append to a failed HTTP exchange.
 pub(crate) fn for_transport(error: &ClientError) -> &'static str {
-    if matches!(error, ClientError::Transport { source, .. } if source.is_parse()) {
-        "\nThat port does not serve the API; port 2377 is only for traffic between nodes"
-    } else {
-        ""
+    match error {
+        ClientError::Transport { source, .. } if source.is_parse() => {
+            "\nThat port does not serve the API; port 2377 is only for traffic between nodes. If the daemon uses TLS, add --tlsverify"
+        }
+        _ => "",
     }
 }
 

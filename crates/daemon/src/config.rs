@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, path::PathBuf};
 use shoal_engine::{defaults::Defaults, image::RegistryConfig, network::NetworkDefaults};
 use shoal_types::spec::{GenericResource, Ipv4Net, LogDriver};
 
-use crate::{listen::Address, logging::LogConfig};
+use crate::{api_tls::ApiTls, listen::Address, logging::LogConfig};
 
 /// The settings of a daemon, from its flags and `daemon.json`.
 pub struct Config {
@@ -14,6 +14,8 @@ pub struct Config {
     pub pidfile: PathBuf,
     /// Where the API listens.
     pub addresses: Vec<Address>,
+    /// If set, the TCP addresses require TLS and a client certificate.
+    pub tls: Option<ApiTls>,
     /// The group that owns the API's Unix sockets, if it exists.
     pub socket_group: String,
     /// Create a single-node swarm without a cluster port, unless the node is already in a swarm.

@@ -10,6 +10,7 @@
 
 mod address;
 mod advertise;
+mod api_tls;
 mod config;
 mod directories;
 mod disk_pressure;
@@ -68,6 +69,7 @@ use self::{
     reload::Reloader,
 };
 pub use self::{
+    api_tls::ApiTls,
     config::{Config, Reload},
     listen::{Address, DEFAULT_SOCKET},
     logging::LogConfig,
@@ -117,7 +119,7 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
     let stop = CancellationToken::new();
     let mut listeners = Vec::new();
     for address in addresses {
-        listeners.push(address.bind(&config.socket_group).await?);
+        listeners.push(address.bind(&config.socket_group, config.tls.as_ref()).await?);
     }
     let _pidfile = Pidfile::write(&config.pidfile)?;
     let mut public: Vec<PathBuf> = addresses.iter().filter_map(Address::socket).collect();

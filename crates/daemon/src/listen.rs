@@ -21,6 +21,8 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use crate::api_tls::{ApiTls, TlsListener};
+
 pub const DEFAULT_SOCKET: &str = "/run/shoal/shoal.sock";
 
 /// Only root and the socket's group may use the API.
@@ -40,7 +42,7 @@ pub enum Address {
 
 pub(crate) enum Bound {
     Unix(UnixListener, SocketFile),
-    Tcp(TcpListener, String),
+    Tcp(TcpListener, String, Option<ApiTls>),
 }
 
 impl Address {
@@ -77,7 +79,7 @@ impl Address {
     }
 
     /// Binds the address. A Unix socket is assigned to `group`, if that group exists.
-    pub(crate) async fn bind(&self, group: &str) -> Result<Bound> {
+    pub(crate) async fn bind(&self, group: &str, tls: Option<&ApiTls>) -> Result<Bound> {
         match self {
             Self::Unix(path) => {
                 remove_stale_socket(path)?;
@@ -95,11 +97,13 @@ impl Address {
                 Ok(Bound::Unix(listener, file))
             }
             Self::Tcp(address) => {
-                warn!(
-                    address,
-                    "the API is open without TLS: anyone who can reach this address has root access to this machine, \
-                     including scripts in a local browser"
-                );
+                if tls.is_none() {
+                    warn!(
+                        address,
+                        "the API is open without TLS: anyone who can reach this address has root access to this machine, \
+                         including scripts in a local browser"
+                    );
+                }
                 let listener = TcpListener::bind(address)
                     .await
                     .with_context(|| format!("failed to listen on {address}"))?;
@@ -108,7 +112,7 @@ impl Address {
                     Ok(bound) if address.ends_with(":0") => bound.to_string(),
                     _ => address.clone(),
                 };
-                Ok(Bound::Tcp(listener, address))
+                Ok(Bound::Tcp(listener, address, tls.cloned()))
             }
         }
     }
@@ -210,13 +214,16 @@ impl Bound {
     pub(crate) async fn serve(self, api: api::Api, stop: CancellationToken) {
         match self {
             Self::Unix(listener, _file) => api::serve(listener, api, stop).await,
-            Self::Tcp(listener, _) => api::serve(listener, api, stop).await,
+            Self::Tcp(listener, _, None) => api::serve(listener, api, stop).await,
+            Self::Tcp(listener, _, Some(tls)) => {
+                api::serve(TlsListener::new(listener, tls), api, stop).await;
+            }
         }
     }
 
     /// Returns Docker's warning about an unencrypted TCP socket, which `info` shows.
     pub(crate) fn warning(&self) -> Option<String> {
-        let Self::Tcp(_, address) = self else {
+        let Self::Tcp(_, address, None) = self else {
             return None;
         };
         Some(format!(
@@ -230,7 +237,7 @@ impl fmt::Display for Bound {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unix(_, file) => write!(f, "unix://{}", file.path.display()),
-            Self::Tcp(_, address) => write!(f, "tcp://{address}"),
+            Self::Tcp(_, address, _) => write!(f, "tcp://{address}"),
         }
     }
 }
@@ -289,17 +296,17 @@ mod tests {
         let address = Address::Unix(path.clone());
         let refusal = async || {
             address
-                .bind("no-such-group")
+                .bind("no-such-group", None)
                 .await
                 .err()
                 .map(|e| e.to_string())
         };
-        let first = address.bind("no-such-group").await.unwrap();
+        let first = address.bind("no-such-group", None).await.unwrap();
         assert!(refusal().await.unwrap().contains("in use"));
         drop(first);
         assert!(!path.exists(), "it goes with its listener");
         drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
-        let second = address.bind("no-such-group").await.unwrap();
+        let second = address.bind("no-such-group", None).await.unwrap();
 
         // Another program replaces the file.
         fs::remove_file(&path).unwrap();
@@ -312,7 +319,7 @@ mod tests {
     #[tokio::test]
     async fn tcp_without_tls_is_warned_of() {
         let address = Address::parse("127.0.0.1:0").unwrap();
-        let bound = address.bind("").await.unwrap();
+        let bound = address.bind("", None).await.unwrap();
         let warning = bound.warning().unwrap();
         assert!(warning.contains("accessible on http://127.0.0.1:") && !warning.contains(":0 "));
     }

@@ -153,7 +153,7 @@ fn defaults_reach_containers_tasks_and_builds_and_a_reload_applies_changes() {
         events.contains("daemon reload")
     });
 
-    configure(&host, &json!({"labels": ["zone=c"], "tlsverify": true}));
+    configure(&host, &json!({"labels": ["zone=c"], "rootless": true}));
     send(host.daemon_pid(), Signal::SIGHUP);
     let has_failed = || host.log().contains("failed to reload the configuration");
     wait_for("the failed reload", has_failed, |has_failed| *has_failed);

@@ -255,10 +255,13 @@ impl Request {
 
         let (method, path) = (self.method, self.path);
         let response = exchange(connection, request).await;
-        let response = response.map_err(|source| ClientError::Transport {
-            method,
-            path,
-            source,
+        let response = response.map_err(|source| match tls_alert(&source) {
+            Some(alert) => ClientError::Rejected { endpoint, alert },
+            None => ClientError::Transport {
+                method,
+                path,
+                source,
+            },
         })?;
         let status = response.status();
         if status.is_success()
@@ -282,6 +285,15 @@ impl Request {
             status,
             body: Box::new(body),
         })
+    }
+}
+
+/// In TLS 1.3 the client's handshake ends first, so the rejection of its certificate arrives in place of the response.
+fn tls_alert(error: &hyper::Error) -> Option<rustls::AlertDescription> {
+    let cause = std::error::Error::source(error)?.downcast_ref::<io::Error>()?;
+    match cause.get_ref()?.downcast_ref::<rustls::Error>()? {
+        rustls::Error::AlertReceived(alert) => Some(*alert),
+        _ => None,
     }
 }
 

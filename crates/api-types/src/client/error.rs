@@ -41,6 +41,13 @@ pub enum ClientError {
         #[source]
         source: io::Error,
     },
+    #[error(
+        "the daemon at {endpoint} rejected the TLS connection ({alert:?}). Check that its CA has signed the client certificate (--tlscert)"
+    )]
+    Rejected {
+        endpoint: Endpoint,
+        alert: rustls::AlertDescription,
+    },
     #[error("error during connect: {method} {path}: {source}")]
     Transport {
         method: Method,

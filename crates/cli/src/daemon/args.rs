@@ -144,6 +144,21 @@ pub(super) struct DaemonArgs {
     /// Default seccomp profile of containers: a file, "builtin" or "unconfined"
     #[arg(long, value_name = "string", default_value = "builtin")]
     pub(super) seccomp_profile: String,
+    /// Use TLS on TCP sockets; implies --tlsverify
+    #[arg(long)]
+    pub(super) tls: bool,
+    /// Trust client certificates signed only by this CA
+    #[arg(long, value_name = "string")]
+    pub(super) tlscacert: Option<String>,
+    /// Path to TLS certificate file
+    #[arg(long, value_name = "string")]
+    pub(super) tlscert: Option<String>,
+    /// Path to TLS key file
+    #[arg(long, value_name = "string")]
+    pub(super) tlskey: Option<String>,
+    /// Use TLS on TCP sockets and require a client certificate
+    #[arg(long, value_name = "bool")]
+    pub(super) tlsverify: Option<bool>,
     /// Unused address range for the links between the host and its networks (default: a /20 in 169.254.0.0/16)
     #[arg(long, value_name = "string", value_parser = values::uplink_pool)]
     pub(super) uplink_pool: Option<Ipv4Net>,

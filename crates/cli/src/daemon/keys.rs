@@ -67,6 +67,11 @@ pub(super) const SUPPORTED: &[(&str, &str, Form)] = &[
     ("registry-mirrors", "registry-mirror", Form::List),
     ("runtimes", "add-runtime", Form::Runtimes),
     ("seccomp-profile", "seccomp-profile", Form::Text),
+    ("tls", "tls", Form::Bool),
+    ("tlscacert", "tlscacert", Form::Text),
+    ("tlscert", "tlscert", Form::Text),
+    ("tlskey", "tlskey", Form::Text),
+    ("tlsverify", "tlsverify", Form::Bool),
     ("uplink-pool", "uplink-pool", Form::Text),
     ("vxlan-nodes-only", "vxlan-nodes-only", Form::Bool),
 ];
@@ -118,8 +123,6 @@ impl Unsupported {
     }
 }
 
-const NO_TLS: &str =
-    "the API would listen without TLS; use the Unix socket, or a TLS proxy in front of it";
 const OWN_RULES: &str =
     "Shoal always forwards, masquerades and publishes ports with its own nftables table";
 
@@ -155,11 +158,6 @@ pub(super) const UNSUPPORTED: &[Unsupported] = &[
         "false",
         "containers would run without SELinux labels",
     ),
-    refused("tls", "false", NO_TLS),
-    refused("tlscacert", "", NO_TLS),
-    refused("tlscert", "", NO_TLS),
-    refused("tlskey", "", NO_TLS),
-    refused("tlsverify", "false", NO_TLS),
     refused(
         "userns-remap",
         "",

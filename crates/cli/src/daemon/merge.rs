@@ -369,11 +369,6 @@ mod tests {
             ),
             (
                 "",
-                r#"{"tlsverify": true}"#,
-                "\"tlsverify\" is not supported",
-            ),
-            (
-                "",
                 r#"{"userns-remap": "default"}"#,
                 "\"userns-remap\" is not supported",
             ),
@@ -387,7 +382,6 @@ mod tests {
                 r#"{"iptables": false}"#,
                 "\"iptables\" is not supported",
             ),
-            ("--tlsverify", "", "--tlsverify is not supported"),
             ("--ipv6", "", "--ipv6 is not supported"),
             ("-b none", "", "--bridge is not supported"),
         ] {

@@ -1,11 +1,11 @@
 //! Validates the daemon's settings and converts them into its [`Config`]. Nothing here changes the host, so
 //! `--validate` and a reload run the same checks as a start.
 
-use std::{collections::BTreeMap, fs, path::PathBuf};
+use std::{collections::BTreeMap, fs, path::{Path, PathBuf}};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use shoal_commands::opts::{generic, list};
-use shoal_daemon::{Address, Config, DEFAULT_SOCKET, LogConfig};
+use shoal_daemon::{Address, ApiTls, Config, DEFAULT_SOCKET, LogConfig};
 use shoal_engine::{
     container::cdi,
     defaults::Defaults,
@@ -30,6 +30,7 @@ pub(super) fn resolve(merged: &Merged) -> Result<Config> {
         exec_root: args.exec_root.clone(),
         pidfile: args.pidfile.clone(),
         addresses: addresses(&args.host)?,
+        tls: tls(args)?,
         socket_group: args.group.clone(),
         local: args.local,
         null_runtime: args.null_runtime,
@@ -67,6 +68,22 @@ fn addresses(hosts: &[String]) -> Result<Vec<Address>> {
         }
     }
     Ok(addresses)
+}
+
+/// Loads the API's certificates. An incomplete configuration is an error, because it would leave the API unauthenticated.
+fn tls(args: &DaemonArgs) -> Result<Option<ApiTls>> {
+    let files = [&args.tlscacert, &args.tlscert, &args.tlskey];
+    let files = files.map(|file| file.as_deref().filter(|file| !file.is_empty()));
+    match (args.tlsverify.unwrap_or(args.tls), files) {
+        (true, [Some(ca), Some(cert), Some(key)]) => {
+            ApiTls::load(Path::new(ca), Path::new(cert), Path::new(key)).map(Some)
+        }
+        (true, _) => bail!("--tlsverify needs --tlscacert, --tlscert and --tlskey"),
+        (false, [None, None, None]) if !args.tls => Ok(None),
+        (false, _) => bail!(
+            "--tls and the certificate files need --tlsverify: without client certificates, anyone would have root access"
+        ),
+    }
 }
 
 fn containers(args: &DaemonArgs) -> Result<Defaults> {

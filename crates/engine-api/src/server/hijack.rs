@@ -175,7 +175,11 @@ pub(crate) async fn multiplex(
         match (stream, bytes) {
             (LogStream::Stdout, []) => stdout = None,
             (_, []) => stderr = None,
-            _ => client.write_all(&stream.frame(bytes)).await?,
+            _ => {
+                client.write_all(&stream.frame(bytes)).await?;
+                // TLS buffers the part of a record that the socket did not accept.
+                client.flush().await?;
+            }
         }
     }
     Ok(())

@@ -29,7 +29,8 @@ pub struct ApiTls(TlsAcceptor);
 impl ApiTls {
     /// Reads the PEM files of `--tlscacert`, `--tlscert` and `--tlskey`.
     pub fn load(ca: &Path, cert: &Path, key: &Path) -> Result<Self> {
-        let failed = |flag: &str, path: &Path| format!("failed to load --{flag} {}", path.display());
+        let failed =
+            |flag: &str, path: &Path| format!("failed to load --{flag} {}", path.display());
         let mut roots = RootCertStore::empty();
         for root in certificates(ca).with_context(|| failed("tlscacert", ca))? {
             roots.add(root).with_context(|| failed("tlscacert", ca))?;

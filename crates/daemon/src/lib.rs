@@ -119,7 +119,11 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
     let stop = CancellationToken::new();
     let mut listeners = Vec::new();
     for address in addresses {
-        listeners.push(address.bind(&config.socket_group, config.tls.as_ref()).await?);
+        listeners.push(
+            address
+                .bind(&config.socket_group, config.tls.as_ref())
+                .await?,
+        );
     }
     let _pidfile = Pidfile::write(&config.pidfile)?;
     let mut public: Vec<PathBuf> = addresses.iter().filter_map(Address::socket).collect();

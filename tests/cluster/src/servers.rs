@@ -168,7 +168,7 @@ impl Server {
         })
     }
 
-    fn sshd_log(&self) -> String {
+    pub fn sshd_log(&self) -> String {
         fs::read_to_string(self.dir.path().join("sshd.log")).unwrap_or_default()
     }
 

@@ -63,6 +63,7 @@ mod python_sdk;
 mod refusals;
 mod registry;
 mod released;
+mod remote;
 mod renumbering;
 mod rollouts;
 mod route_lifecycle;

@@ -1,7 +1,11 @@
 //! Validates the daemon's settings and converts them into its [`Config`]. Nothing here changes the host, so
 //! `--validate` and a reload run the same checks as a start.
 
-use std::{collections::BTreeMap, fs, path::{Path, PathBuf}};
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::{Path, PathBuf},
+};
 
 use anyhow::{Context, Result, bail, ensure};
 use shoal_commands::opts::{generic, list};

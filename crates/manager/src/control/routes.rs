@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 
 use shoal_raft_store::State;
+use shoal_transport::clock;
 use shoal_types::{
     ServiceId,
     format::FeatureLevel,
     object::{AnyNamed, Secret, kind},
     spec::{Route, ServiceMode, ServiceSpec},
+    text::error_chain,
 };
 
 use super::error::ControlError;
@@ -127,6 +129,12 @@ fn check_secret(route: &Route, secret: &Secret) -> Checked {
             "line {line} of secret {name} is not USER:HASH with a bcrypt cost from 4 to 12: create it with \"htpasswd -nB USER\""
         );
         return Err(invalid(route, message));
+    }
+    if is_cert && let Err(error) = shoal_acme::check_own(data, &route.host, clock::now()) {
+        return Err(invalid(
+            route,
+            format!("secret {name}: {}", error_chain(&error)),
+        ));
     }
     Ok(())
 }

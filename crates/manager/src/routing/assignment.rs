@@ -1,14 +1,16 @@
 //! Computes the part of the router's assignment that is the same on all nodes.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use shoal_raft_store::State;
 use shoal_types::{
     TaskState,
     object::{NodeState, Secret, Sensitive, Service, Task, kind},
     spec::Route,
-    wire::{RouteAssignment, RouteBackend, RoutedService, RouterAssignment},
+    wire::{RouteAssignment, RouteBackend, RoutedService, RouterAssignment, RouterCertificate},
 };
+
+use crate::certify;
 
 /// Returns the assignment without addresses. Entries that equal those of `previous` share their allocation, so that each
 /// session can compare them by pointer.
@@ -22,14 +24,32 @@ pub(crate) fn router_assignment(state: &State, previous: &RouterAssignment) -> R
             routed_service(state, service),
         )
     });
+    // If any route of a host has its own certificate, all routes of the host use it.
+    let mut hosts: BTreeMap<&str, Option<&Secret>> = BTreeMap::new();
+    for (_, route) in state.routes().filter(|(_, route)| route.https) {
+        let own = hosts.entry(&route.host).or_default();
+        *own = own.or_else(|| secret(state, route.cert.as_ref()?));
+    }
+    let certificates = hosts.into_iter().map(|(host, own)| {
+        let known = previous
+            .certificates
+            .binary_search_by(|c| c.host.as_str().cmp(host));
+        let certificate = RouterCertificate {
+            host: host.to_owned(),
+            tls: certify::host_tls(state, host, own),
+        };
+        reuse(known.ok().map(|at| &previous.certificates[at]), certificate)
+    });
     let settings = state.cluster().map(|cluster| &cluster.extensions.router);
     let proxies = settings
         .iter()
         .flat_map(|settings| &settings.trusted_proxies);
     RouterAssignment {
         services: services.collect(),
+        certificates: certificates.collect(),
         trusted_proxies: proxies.filter_map(|text| text.parse().ok()).collect(),
         access_log: settings.is_some_and(|settings| settings.access_log),
+        cookie_key: certify::cookie_key(state),
         ..RouterAssignment::default()
     }
 }

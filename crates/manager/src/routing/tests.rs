@@ -247,6 +247,7 @@ fn a_secret_of_a_route_is_checked_protected_and_replaceable() {
     cluster
         .commit(vec![Change::create_named(old.clone())])
         .unwrap();
+    cluster.refuses(1, spec("web", &["a.test:80,cert=users"]), "secret users:");
     cluster
         .write(1, spec("web", &["a.test:80,auth=users"]))
         .unwrap();

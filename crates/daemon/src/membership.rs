@@ -186,6 +186,14 @@ impl Membership for SwarmMembership {
         })
     }
 
+    fn router_log(
+        &self,
+        tail: Option<u64>,
+        follow: bool,
+    ) -> stream::BoxStream<'static, std::io::Result<Vec<u8>>> {
+        self.node.agent().router_log(tail, follow)
+    }
+
     fn doctor(&self) -> BoxFuture<'_, Diagnosis> {
         Box::pin(async {
             let shoal_node_agent::Diagnosis { findings, warnings } =

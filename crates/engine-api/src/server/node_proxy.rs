@@ -102,6 +102,19 @@ pub(super) async fn locate_volume(
     Ok(Some(node.id))
 }
 
+/// Finds the node `reference`. Returns `None` if it is empty or names this node.
+pub(super) fn locate_node(backend: &Backend, reference: &str) -> ApiResult<Option<NodeId>> {
+    if reference.is_empty() {
+        return Ok(None);
+    }
+    let state = backend.manager()?.local_state();
+    let (node, own) = (
+        find::node(&state, reference)?.id,
+        backend.managed_swarm()?.node,
+    );
+    Ok((node != own).then_some(node))
+}
+
 /// Sets [`VOLUME_EPOCH`] if the request is for the current data of a volume that has some.
 pub(super) fn require_current_copy(backend: &Backend, name: &str, headers: &mut HeaderMap) {
     if let Some(control) = backend.membership.control()

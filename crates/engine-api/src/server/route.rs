@@ -18,6 +18,8 @@ pub(super) enum Scope {
     ExecProcess,
     /// The node that has the volume named by `{name}`, or the node in the query parameter `node`.
     Volume,
+    /// The node in the query parameter `node`, or else the node that receives the request.
+    SelectedNode,
     /// The leader. Without a quorum, any manager serves reads from its own copy of the state.
     Cluster,
     /// The leader, even for reads, because only the leader is connected to the agents.

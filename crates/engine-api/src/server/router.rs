@@ -121,6 +121,12 @@ async fn serve_client(
                 return node_proxy::forward(backend, node, request).await;
             }
         }
+        Scope::SelectedNode => {
+            let query = Query::parse(request.uri().query().unwrap_or_default());
+            if let Some(node) = node_proxy::locate_node(backend, query.text("node"))? {
+                return node_proxy::forward(backend, node, request).await;
+            }
+        }
         Scope::Cluster | Scope::Leader => {
             return LeaderRequest::read(backend, route, request)
                 .await?
@@ -143,9 +149,11 @@ async fn serve_manager(backend: &Backend, route: &Route, request: Request) -> Ap
         return node_proxy::send_to_node(backend, node, request).await;
     }
     Ok(match route.scope {
-        Scope::Node | Scope::Container | Scope::ExecProcess | Scope::Volume => {
-            route.handler.call(backend, request).await
-        }
+        Scope::Node
+        | Scope::Container
+        | Scope::ExecProcess
+        | Scope::Volume
+        | Scope::SelectedNode => route.handler.call(backend, request).await,
         Scope::Cluster | Scope::Leader | Scope::NodeAndCluster(_) => {
             leader_proxy::serve_forwarded(backend, &route.handler, request).await
         }

@@ -3,14 +3,14 @@
 use shoal_manager::ObjectChange;
 use shoal_types::{
     NodeId, Timestamp,
-    object::{Node, Service},
+    object::{AnyNamed, Certificate, Node, Service},
     spec::ServiceMode,
 };
 
 use super::container_events::new_event;
 use crate::{
     swarm::Change,
-    wire::{Event, Map},
+    wire::{Event, Map, Time},
 };
 
 /// Returns the events of one commit. As in Docker, tasks and the cluster object have none.
@@ -62,12 +62,41 @@ fn of_object(object: &ObjectChange, at: Timestamp) -> Option<Event> {
             if object.kind() == shoal_types::object::Kind::Volume {
                 return None;
             }
-            let action = action(before.is_some(), after.is_some());
             let (kind, id) = (object.kind().as_str(), object.id().to_string());
+            if let Some(AnyNamed::Certificate(new)) = after {
+                let old = match before {
+                    Some(AnyNamed::Certificate(old)) => Some(&**old),
+                    _ => None,
+                };
+                let (action, key, value) = certificate_change(old, new)?;
+                let mut attributes = named(&new.name);
+                attributes.insert(key.to_owned(), value);
+                return swarm(kind, action, id, attributes);
+            }
+            let action = action(before.is_some(), after.is_some());
             swarm(kind, action, id, named(object.name()))
         }
         ObjectChange::Cluster { .. } | ObjectChange::Task { .. } => None,
     }
+}
+
+/// Returns the action and the attribute for a new certificate or a new error. The steps of an order produce no events.
+fn certificate_change(
+    old: Option<&Certificate>,
+    new: &Certificate,
+) -> Option<(&'static str, &'static str, String)> {
+    let (old, new) = (old.map(|old| &old.body), &new.body);
+    let old_chain = old
+        .and_then(|old| old.issued.as_ref())
+        .map(|issued| &issued.certified.chain);
+    if let Some(issued) = &new.issued
+        && old_chain != Some(&issued.certified.chain)
+    {
+        return Some(("issue", "expires", Time::from(issued.not_after).to_string()));
+    }
+    let error = new.error()?;
+    let is_repeated = old.is_some_and(|old| old.error() == Some(error));
+    (!is_repeated).then(|| ("fail", "error", error.to_owned()))
 }
 
 /// Returns the name that users know a node by.
@@ -147,6 +176,8 @@ fn service_changes(before: Option<&Service>, after: Option<&Service>) -> Map {
             _ => String::new(),
         };
         pair(&mut out, "replicas", &replicas(old), &replicas(new));
+        let asleep = |s: &Service| s.extensions.asleep.to_string();
+        pair(&mut out, "asleep", &asleep(old), &asleep(new));
         let update = |s: &Service| s.update.as_ref().map_or("", |u| u.state.as_str());
         if !update(new).is_empty() {
             pair(&mut out, "updatestate", update(old), update(new));

@@ -6,7 +6,7 @@ use futures_util::{future::BoxFuture, stream::BoxStream};
 use shoal_manager::{ObjectChange, State};
 use shoal_types::{
     NetworkId, NodeId, ServiceId, Timestamp, Version,
-    object::AnyNamed,
+    object::{AnyNamed, RouterSettings},
     spec::{NetworkSpec, NodeSpec, ServiceSpec},
 };
 
@@ -45,6 +45,11 @@ pub trait Control: Send + Sync + 'static {
         &self,
         version: Version,
         settings: ClusterSettings,
+    ) -> BoxFuture<'_, ControlResult<()>>;
+    fn update_router(
+        &self,
+        version: Version,
+        settings: RouterSettings,
     ) -> BoxFuture<'_, ControlResult<()>>;
     /// Replaces the selected join tokens or the unlock key. The old values stop working.
     fn rotate(&self, version: Version, which: Rotation) -> BoxFuture<'_, ControlResult<()>>;

@@ -10,7 +10,7 @@ use futures_util::{
 use shoal_manager::{RecvError, State};
 use shoal_types::{
     NetworkId, NodeId, ServiceId, Version,
-    object::AnyNamed,
+    object::{AnyNamed, RouterSettings},
     spec::{NetworkSpec, NodeSpec, ServiceSpec},
 };
 use tokio_stream::wrappers::WatchStream;
@@ -69,6 +69,14 @@ impl Control for Manager {
         settings: ClusterSettings,
     ) -> BoxFuture<'_, ControlResult<()>> {
         done(Self::update_cluster(self, version, settings))
+    }
+
+    fn update_router(
+        &self,
+        version: Version,
+        settings: RouterSettings,
+    ) -> BoxFuture<'_, ControlResult<()>> {
+        done(Self::update_router(self, version, settings))
     }
 
     fn rotate(&self, version: Version, which: Rotation) -> BoxFuture<'_, ControlResult<()>> {

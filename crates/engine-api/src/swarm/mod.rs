@@ -105,6 +105,13 @@ pub trait Membership: Send + Sync + 'static {
     /// Streams the output of a task from the node that runs or ran it.
     fn task_logs(&self, task: TaskId, options: LogOptions) -> BoxFuture<'_, Result<LogRecords>>;
 
+    /// Streams the last `tail` lines of this node's access log, and with `follow` also the later lines.
+    fn router_log(
+        &self,
+        tail: Option<u64>,
+        follow: bool,
+    ) -> BoxStream<'static, std::io::Result<Vec<u8>>>;
+
     /// Compares the node's actual state with the state that the managers assigned to it.
     fn doctor(&self) -> BoxFuture<'_, wire::Diagnosis>;
 }

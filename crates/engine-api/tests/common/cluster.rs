@@ -15,7 +15,8 @@ use shoal_types::{
     object::{
         AnyNamed, Cluster, Endpoint, EndpointAtBirth, ManagerStatus, Meta, Network,
         NetworkAttachment, Node, NodeDescription, NodeResources, NodeState, NodeStatus,
-        SnapshotSettings, Task, TaskSlot, Trust, UnlockKey, UpdateState, UpdateStatus, VirtualIp,
+        RouterSettings, SnapshotSettings, Task, TaskSlot, Trust, UnlockKey, UpdateState,
+        UpdateStatus, VirtualIp,
     },
     spec::{Availability, NetworkSpec, NodeSpec, Platform, Role, ServiceMode, ServiceSpec},
 };
@@ -357,6 +358,20 @@ impl Control for MemoryCluster {
                 cluster.unlock_key = cluster.unlock_key.map(|_| UnlockKey(random()));
             }
             let cluster = Box::new(cluster);
+            self.apply(vec![Change::UpdateCluster { version, cluster }])?;
+            Ok(())
+        }
+        .boxed()
+    }
+
+    fn update_router(
+        &self,
+        version: Version,
+        settings: RouterSettings,
+    ) -> BoxFuture<'_, ControlResult<()>> {
+        async move {
+            let mut cluster = Box::new((**self.now().cluster().unwrap()).clone());
+            cluster.extensions.router = settings;
             self.apply(vec![Change::UpdateCluster { version, cluster }])?;
             Ok(())
         }

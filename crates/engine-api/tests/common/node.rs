@@ -307,6 +307,14 @@ impl Membership for MemoryNode {
         std::future::ready(Err(SwarmError::Unavailable("no agent is connected".into()))).boxed()
     }
 
+    fn router_log(
+        &self,
+        _: Option<u64>,
+        _: bool,
+    ) -> stream::BoxStream<'static, std::io::Result<Vec<u8>>> {
+        stream::empty().boxed()
+    }
+
     fn task_logs(&self, _task: TaskId, request: LogOptions) -> BoxFuture<'_, Result<LogRecords>> {
         async move { Ok(self.output(request)) }.boxed()
     }

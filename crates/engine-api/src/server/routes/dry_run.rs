@@ -8,6 +8,7 @@ use shoal_types::object::kind;
 
 use super::{
     named::{Resource, new_object, validated},
+    route_labels,
     secrets::{FileKind, is_same_stack},
     services::Resolve,
 };
@@ -133,12 +134,18 @@ fn service(run: &mut DryRun, service: wire::DeployedService) -> ApiResult<()> {
             file.config_id = id?.to_string();
         }
     }
-    let spec = convert::service_spec(spec, None, &Resolve(run.state()))?;
-    let result = match &service.id {
-        Some(id) => {
-            let id = find::service(run.state(), id)?.id;
-            run.update_service(id, spec)
-        }
+    let mut spec = convert::service_spec(spec, None, &Resolve(run.state()))?;
+    let current = service
+        .id
+        .map(|id| find::service(run.state(), &id).cloned());
+    let current = current.transpose()?;
+    route_labels::apply(run.state(), current.as_deref(), &mut spec)?;
+    // The deployment may create these secrets or replace their content.
+    for route in &mut spec.extensions.routes {
+        (route.auth, route.cert) = (None, None);
+    }
+    let result = match current {
+        Some(current) => run.update_service(current.id, spec),
         None => run.create_service(spec),
     };
     Ok(result?)

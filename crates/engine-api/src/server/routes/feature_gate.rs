@@ -7,6 +7,7 @@ use axum::{Extension, response::Response};
 use shoal_api_types::convert::options;
 use shoal_types::format::FeatureLevel;
 
+use super::route_labels;
 use crate::{
     server::{backend::Backend, error::ApiResult, leader_proxy::LeaderRequest, query::Query},
     swarm::ControlError,
@@ -18,7 +19,16 @@ pub(crate) async fn data(
     backend: Backend,
     Extension(leader): Extension<LeaderRequest>,
 ) -> ApiResult<Response> {
-    require_data(&backend)?;
+    require(&backend, FeatureLevel::DATA)?;
+    leader.send().await
+}
+
+/// Forwards a request that always needs [`FeatureLevel::ROUTES`].
+pub(crate) async fn routes(
+    backend: Backend,
+    Extension(leader): Extension<LeaderRequest>,
+) -> ApiResult<Response> {
+    require(&backend, FeatureLevel::ROUTES)?;
     leader.send().await
 }
 
@@ -29,7 +39,7 @@ pub(crate) async fn replacement(
     Extension(leader): Extension<LeaderRequest>,
 ) -> ApiResult<Response> {
     if query.flag("replace") {
-        require_data(&backend)?;
+        require(&backend, FeatureLevel::DATA)?;
     }
     leader.send().await
 }
@@ -48,15 +58,33 @@ pub(super) fn check_options(backend: &Backend, spec: &[u8]) -> ApiResult<()> {
     let has_options = || {
         json::from_slice::<wire::Labelled>(spec).is_ok_and(|spec| options::has_any(&spec.labels))
     };
-    match require_data(backend) {
+    match require(backend, FeatureLevel::DATA) {
         Err(error) if has_options() => Err(error),
         _ => Ok(()),
     }
 }
 
-fn require_data(backend: &Backend) -> ApiResult<()> {
+/// Requires [`FeatureLevel::ROUTES`] if the spec has route labels that its service does not have yet.
+pub(super) fn check_routes(backend: &Backend, spec: &wire::ServiceSpec) -> ApiResult<()> {
+    if options::route_labels(&spec.labels).next().is_none() {
+        return Ok(());
+    }
+    let state = backend
+        .membership
+        .control()
+        .map(|control| control.local_state());
+    let current = state
+        .as_ref()
+        .and_then(|state| state.service_named(&spec.name));
+    if current.is_some_and(|current| route_labels::are_inherited(current, &spec.labels)) {
+        return Ok(());
+    }
+    require(backend, FeatureLevel::ROUTES)
+}
+
+fn require(backend: &Backend, level: FeatureLevel) -> ApiResult<()> {
     if let Some(control) = backend.membership.control() {
-        let admitted = control.local_state().admit(FeatureLevel::DATA);
+        let admitted = control.local_state().admit(level);
         admitted.map_err(ControlError::from)?;
     }
     Ok(())

@@ -13,7 +13,10 @@ use shoal_types::{
     spec::{Availability, ServiceMode, ServiceSpec, Zone},
 };
 
-use super::images::cluster::{pin_newest_build, set_origin};
+use super::{
+    images::cluster::{pin_newest_build, set_origin},
+    route_labels,
+};
 use crate::{
     convert,
     server::{
@@ -85,7 +88,7 @@ fn show(state: &Cluster, service: &Service, defaults: bool) -> wire::Service {
 }
 
 /// Counts the running, desired and completed tasks.
-fn status(state: &Cluster, service: &Service) -> wire::ServiceStatus {
+pub(super) fn status(state: &Cluster, service: &Service) -> wire::ServiceStatus {
     let is_job = convert::is_job(service.spec.mode);
     let current = state.tasks_of(service.id).filter(|task| {
         if service.spec.extensions.schedule.is_some() {
@@ -105,6 +108,7 @@ fn status(state: &Cluster, service: &Service) -> wire::ServiceStatus {
         completed += u64::from(is_job && task.status.state == TaskState::Complete);
     }
     let desired = match service.spec.mode {
+        _ if service.extensions.asleep => 0,
         ServiceMode::Replicated { replicas } => replicas,
         ServiceMode::Global => total,
         ServiceMode::ReplicatedJob { max_concurrent, .. } => max_concurrent,
@@ -145,6 +149,7 @@ pub(crate) async fn create(
         spec.name = names::random();
     }
     set_origin(&state, &headers, None, &mut spec);
+    route_labels::apply(&state, None, &mut spec)?;
     if let Some(warning) = volume_warning(&state, &spec) {
         warnings.get_or_insert_default().push(warning);
     }
@@ -210,6 +215,9 @@ pub(crate) async fn update(
     if rollback {
         manager.rollback_service(service.id, version).await?;
     } else {
+        if let Some(warning) = route_labels::apply(&state, Some(service), &mut spec)? {
+            warnings.get_or_insert_default().push(warning);
+        }
         manager.update_service(service.id, version, spec).await?;
     }
     Ok(Json(wire::ServiceUpdated { warnings }))

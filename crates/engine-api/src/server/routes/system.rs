@@ -7,7 +7,7 @@ use shoal_api_types::DOCKER_VERSION;
 use shoal_engine::{Selection, container::apparmor, image::RegistryAuth, standalone::Status};
 use shoal_types::spec::LogDriver;
 
-use super::{containers, images, volumes};
+use super::{containers, images, route_status, volumes};
 use crate::{
     NodeInfo, convert,
     server::{
@@ -313,7 +313,13 @@ fn active(swarm: ActiveSwarm) -> wire::SwarmInfo {
 
 /// Serves `shoal doctor`. Docker has no such route.
 pub(crate) async fn doctor(backend: Backend) -> ApiResult<Json<wire::Diagnosis>> {
-    Ok(Json(backend.membership.doctor().await))
+    let mut diagnosis = backend.membership.doctor().await;
+    if let Some(control) = backend.membership.control() {
+        let now = shoal_engine::clock::now();
+        let warnings = route_status::certificate_warnings(&control.local_state(), now);
+        diagnosis.warnings.extend(warnings);
+    }
+    Ok(Json(diagnosis))
 }
 
 pub(crate) async fn disk_usage(backend: Backend, query: Query) -> ApiResult<Json<wire::DiskUsage>> {

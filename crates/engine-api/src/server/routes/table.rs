@@ -8,7 +8,7 @@ use super::{
     containers::{self, exec, files, inspect, lifecycle, stats, streams, websocket},
     dry_run, feature_gate,
     images::{self, cluster, transfer},
-    named, networks, nodes, services, swarm, swarm_volumes, system, tasks, volumes,
+    named, networks, nodes, services, swarm, swarm_router, swarm_volumes, system, tasks, volumes,
 };
 use crate::server::{
     auth::Permission::{Admin, Deploy, Exec, Inspect, Read},
@@ -17,7 +17,10 @@ use crate::server::{
     events, logs,
     route::{
         Handler, Route,
-        Scope::{self, Cluster, Container, ExecProcess, Leader, Node, NodeAndCluster, Volume},
+        Scope::{
+            self, Cluster, Container, ExecProcess, Leader, Node, NodeAndCluster, SelectedNode,
+            Volume,
+        },
     },
 };
 
@@ -134,6 +137,11 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         POST   "/swarm/volumes/{name}/move"    both(feature_gate::data), Admin   => swarm_volumes::start_move;
         POST   "/swarm/volumes/{name}/home"    both(feature_gate::data), Admin   => swarm_volumes::set_home;
         POST   "/swarm/volumes/{name}/release" both(feature_gate::data), Admin   => swarm_volumes::release;
+
+        GET    "/swarm/routes"        both(feature_gate::routes), Inspect => swarm_router::routes;
+        GET    "/swarm/router"        both(feature_gate::routes), Inspect => swarm_router::inspect;
+        POST   "/swarm/router/update" both(feature_gate::routes), Admin   => swarm_router::update;
+        GET    "/swarm/router/logs"   SelectedNode,               Read    => swarm_router::logs;
 
         GET    "/nodes"                           Cluster,     Inspect => nodes::list;
         GET    "/nodes/{id}"                      Cluster,     Inspect => nodes::inspect;

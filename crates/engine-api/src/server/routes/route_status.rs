@@ -1,0 +1,257 @@
+//! Derives the state of routes from the cluster state, with the reasons why they do not answer.
+
+use std::time::Duration;
+
+use shoal_manager::{State, own_certificate_expiry};
+use shoal_types::{
+    TaskState, Timestamp,
+    object::{Node, NodeState, Service, is_local_host, kind},
+    spec::Route,
+    wire::RouterStatus,
+};
+
+use super::services;
+use crate::wire::{self, CertificateState, RouteState, Time};
+
+pub(super) const STACK_LABEL: &str = "com.docker.stack.namespace";
+
+/// How long before its expiry a certificate from a secret is reported.
+const EXPIRY_WARNING: Duration = Duration::from_hours(14 * 24);
+
+pub(super) fn route(
+    state: &State,
+    service: &Service,
+    route: &Route,
+    now: Timestamp,
+) -> wire::Route {
+    let mut reasons = Vec::new();
+    let counts = services::status(state, service);
+    let forwards = route.redirect.is_none();
+    let has_routers = check_routers(state, forwards.then_some(service), &mut reasons);
+    let certificate = route.https.then(|| certificate(state, route, now));
+    let has_certificate = certificate
+        .as_ref()
+        .is_none_or(|certificate| certificate.state == CertificateState::Valid);
+    reasons.extend(
+        certificate
+            .as_ref()
+            .and_then(|certificate| certificate_problem(route, certificate, now)),
+    );
+    let is_asleep = forwards && service.extensions.asleep;
+    let lacks_tasks = forwards && !is_asleep && counts.running_tasks == 0;
+    if lacks_tasks && counts.desired_tasks == 0 {
+        reasons.push(format!("service {} has no tasks", service.spec.name));
+    } else if lacks_tasks {
+        reasons.push(task_problem(state, service, route));
+    }
+    wire::Route {
+        url: route.url(),
+        host: route.host.clone(),
+        port: route.port,
+        redirect: route.redirect.clone().unwrap_or_default(),
+        service_id: service.id.to_string(),
+        service: service.spec.name.clone(),
+        stack: service
+            .spec
+            .labels
+            .get(STACK_LABEL)
+            .cloned()
+            .unwrap_or_default(),
+        state: if !has_routers || !has_certificate || lacks_tasks {
+            RouteState::Waiting
+        } else if is_asleep {
+            RouteState::Asleep
+        } else {
+            RouteState::Ready
+        },
+        ready_tasks: counts.running_tasks,
+        desired_tasks: counts.desired_tasks,
+        certificate,
+        reasons,
+    }
+}
+
+/// Returns the reason why a router node serves no requests.
+pub(super) fn node_error(node: &Node) -> Option<&str> {
+    match &node.description.extensions.router {
+        _ if node.status.state == NodeState::Down => Some("the node is down"),
+        Some(RouterStatus::Failed { reason }) => Some(reason),
+        _ => None,
+    }
+}
+
+/// Adds a reason for each router that cannot reach the tasks of `service`. Returns whether one router serves the route and
+/// none is still starting.
+fn check_routers(state: &State, service: Option<&Service>, reasons: &mut Vec<String>) -> bool {
+    if state.router_nodes().next().is_none() {
+        let reason = "no node matches the router's constraints: change them with shoal router update --nodes";
+        reasons.push(reason.to_owned());
+    }
+    let network = service.and_then(|service| state.route_network(service));
+    let (mut is_served, mut is_starting) = (false, false);
+    for node in state.router_nodes() {
+        let name = &node.description.hostname;
+        let addresses = &node.extensions.router_addresses;
+        if let Some(error) = node_error(node) {
+            reasons.push(format!("node {name} serves no routes: {error}"));
+        } else if node.description.extensions.router.is_none() {
+            is_starting = true;
+            reasons.push(format!("the router is starting on node {name}"));
+        } else if let Some(network) = network.filter(|network| !addresses.contains_key(&network.id))
+        {
+            reasons.push(format!(
+                "the router on node {name} has no address in network {}: if this persists, use a larger subnet or fewer router nodes",
+                network.spec.name
+            ));
+        } else {
+            is_served = true;
+        }
+    }
+    is_served && !is_starting
+}
+
+fn task_problem(state: &State, service: &Service, route: &Route) -> String {
+    let name = &service.spec.name;
+    let tasks = || state.tasks_of(service.id);
+    let failed =
+        tasks().filter(|task| task.spec == service.spec.task && !task.status.err.is_empty());
+    if let Some(task) = failed.max_by_key(|task| task.status.at) {
+        format!(
+            "no task of {name} is ready; the last error was: {}",
+            task.status.err
+        )
+    } else if tasks().any(|task| task.status.state == TaskState::Starting) {
+        let port = route.port;
+        format!(
+            "no task of {name} is ready: waiting for port {port} to answer, or for the health check"
+        )
+    } else {
+        format!("no task of {name} is ready: see shoal service ps {name}")
+    }
+}
+
+fn certificate(state: &State, route: &Route, now: Timestamp) -> wire::RouteCertificate {
+    let mut shown = wire::RouteCertificate::default();
+    let mut expiry = None;
+    let source = if let Some(name) = &route.cert {
+        let secret = state.get_by_name::<kind::Secret>(name);
+        expiry = secret.and_then(|secret| own_certificate_expiry(&secret.body.data));
+        if expiry.is_none() {
+            shown.error = format!("secret {name} holds no certificate");
+        }
+        "secret"
+    } else {
+        if let Some(stored) = state.get_by_name::<kind::Certificate>(&route.host) {
+            let body = &stored.body;
+            expiry = body.issued.as_ref().map(|issued| issued.not_after);
+            body.error()
+                .unwrap_or_default()
+                .clone_into(&mut shown.error);
+            let retry_at = body.failure.as_ref().map(|failure| failure.retry_at);
+            shown.retry_at = retry_at.filter(|at| *at > now).map(Time::from);
+        }
+        if is_local_host(&route.host) {
+            "local"
+        } else {
+            "acme"
+        }
+    };
+    source.clone_into(&mut shown.source);
+    shown.expires_at = expiry.map(Time::from);
+    shown.state = match expiry {
+        Some(expiry) if expiry > now => CertificateState::Valid,
+        Some(_) => CertificateState::Expired,
+        None if shown.error.is_empty() => CertificateState::Pending,
+        None => CertificateState::Failed,
+    };
+    shown
+}
+
+fn certificate_problem(
+    route: &Route,
+    certificate: &wire::RouteCertificate,
+    now: Timestamp,
+) -> Option<String> {
+    let (host, error) = (&route.host, &certificate.error);
+    let expiry = certificate.expires_at.unwrap_or_default();
+    let is_expiring = route.cert.is_some() && expiry < Time::from(now.after(EXPIRY_WARNING));
+    let problem = match certificate.state {
+        CertificateState::Pending => format!("the certificate for {host} is being issued"),
+        CertificateState::Failed => format!("failed to get a certificate for {host}"),
+        CertificateState::Expired => format!("the certificate for {host} expired at {expiry}"),
+        CertificateState::Valid if !error.is_empty() => {
+            format!("failed to renew the certificate for {host}, which expires at {expiry}")
+        }
+        CertificateState::Valid if is_expiring => {
+            format!("the certificate for {host} expires at {expiry}")
+        }
+        CertificateState::Valid => return None,
+    };
+    Some(match (&route.cert, certificate.retry_at) {
+        (Some(secret), _) => {
+            format!("{problem}: replace it with shoal secret update {secret} FILE")
+        }
+        _ if error.is_empty() => problem,
+        (None, None) => format!("{problem}: {error}"),
+        (None, Some(Time(at))) => {
+            let second = at.map(|at| Timestamp(at.0 - at.0 % 1_000_000_000));
+            format!("{problem}: {error} (next attempt at {})", Time(second))
+        }
+    })
+}
+
+/// Returns a warning for each certificate that is missing after an error, has not been renewed, or is about to expire.
+pub(super) fn certificate_warnings(state: &State, now: Timestamp) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (_, route) in state.routes().filter(|(_, route)| route.https) {
+        let certificate = certificate(state, route, now);
+        if certificate.state != CertificateState::Pending {
+            warnings.extend(certificate_problem(route, &certificate, now));
+        }
+    }
+    warnings.sort();
+    warnings.dedup();
+    warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY: i64 = 24 * 3600;
+
+    fn problem(route: &str, state: CertificateState, days: i64, error: &str) -> Option<String> {
+        let certificate = wire::RouteCertificate {
+            state,
+            expires_at: Some(Timestamp::from_unix((100 + days) * DAY, 0).into()),
+            error: error.to_owned(),
+            ..wire::RouteCertificate::default()
+        };
+        let now = Timestamp::from_unix(100 * DAY, 0);
+        certificate_problem(&Route::parse("", route).unwrap(), &certificate, now)
+    }
+
+    #[test]
+    fn a_certificate_is_reported_when_it_needs_attention() {
+        use CertificateState::{Expired, Valid};
+        let (managed, own) = ("a.example:80", "a.example:80,cert=pem");
+        assert_eq!(problem(managed, Valid, 1, ""), None);
+        assert_eq!(problem(own, Valid, 15, ""), None);
+        for (found, expected) in [
+            (
+                problem(managed, Valid, 20, "refused"),
+                "failed to renew the certificate for a.example, which expires at 1970-05-01T00:00:00Z: refused",
+            ),
+            (
+                problem(own, Valid, 13, ""),
+                "the certificate for a.example expires at 1970-04-24T00:00:00Z: replace it with shoal secret update pem FILE",
+            ),
+            (
+                problem(managed, Expired, -1, "refused"),
+                "the certificate for a.example expired at 1970-04-10T00:00:00Z: refused",
+            ),
+        ] {
+            assert_eq!(found.as_deref(), Some(expected));
+        }
+    }
+}

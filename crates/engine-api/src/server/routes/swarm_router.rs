@@ -1,0 +1,128 @@
+//! The routes of the cluster, and the router's settings and access log. Docker lacks these endpoints.
+
+use axum::{
+    body::Body,
+    response::{IntoResponse, Response},
+};
+use http::header;
+use shoal_engine::clock::now;
+use shoal_types::object::{AcmeSettings, RouterSettings};
+
+use super::{
+    route_labels,
+    route_status::{self, STACK_LABEL},
+};
+use crate::{
+    convert,
+    server::{
+        backend::Backend,
+        body::Json,
+        error::{ApiError, ApiResult},
+        query::Query,
+    },
+    wire,
+};
+
+pub(crate) async fn routes(backend: Backend, query: Query) -> ApiResult<Json<Vec<wire::Route>>> {
+    let manager = backend.manager()?;
+    let filters = query.filters(&["host", "service", "stack"])?;
+    let state = manager.state().await?;
+    let wanted = state.routes().filter(|(service, route)| {
+        let stack = service.spec.labels.get(STACK_LABEL);
+        filters.any("host", |host| host.eq_ignore_ascii_case(&route.host))
+            && filters.any("service", |name| {
+                name == service.spec.name || name == service.id.as_str()
+            })
+            && filters.exact("stack", stack.map_or("", String::as_str))
+    });
+    let now = now();
+    let routes = wanted.map(|(service, route)| route_status::route(&state, service, route, now));
+    Ok(Json(routes.collect()))
+}
+
+pub(crate) async fn inspect(backend: Backend) -> ApiResult<Json<wire::Router>> {
+    let state = backend.manager()?.state().await?;
+    let cluster = state.cluster().ok_or_else(ApiError::no_swarm)?;
+    let nodes = state.router_nodes().map(|node| wire::RouterNode {
+        id: node.id.to_string(),
+        hostname: node.description.hostname.clone(),
+        addr: node.status.addr.clone(),
+        error: route_status::node_error(node)
+            .unwrap_or_default()
+            .to_owned(),
+    });
+    let local_ca = cluster.extensions.router_keys.local_ca.as_ref();
+    Ok(Json(wire::Router {
+        version: convert::version(&cluster.meta),
+        spec: spec(cluster.extensions.router.clone()),
+        nodes: nodes.collect(),
+        local_ca: local_ca.map(|ca| ca.chain.clone()).unwrap_or_default(),
+    }))
+}
+
+pub(crate) async fn update(
+    backend: Backend,
+    query: Query,
+    Json(spec): Json<wire::RouterSpec>,
+) -> ApiResult<Json<wire::RouterUpdated>> {
+    let manager = backend.manager()?;
+    let version = query.version("router")?;
+    let state = manager.basis().await?;
+    let cluster = state.cluster().ok_or_else(ApiError::no_swarm)?;
+    let warnings = (spec.traefik_labels != cluster.extensions.router.traefik_labels)
+        .then(|| route_labels::traefik_warnings(&state, spec.traefik_labels));
+    manager.update_router(version, settings(spec)).await?;
+    Ok(Json(wire::RouterUpdated { warnings }))
+}
+
+/// Streams this node's access log, which has one JSON object per line.
+pub(crate) async fn logs(backend: Backend, query: Query) -> ApiResult<Response> {
+    let tail = match query.text("tail") {
+        "" | "all" => None,
+        text => Some(text.parse().map_err(|_| {
+            let message = format!("invalid tail {text:?}: expected a number of lines or all");
+            ApiError::bad_request(message).with_field("tail")
+        })?),
+    };
+    let chunks = backend.membership.router_log(tail, query.flag("follow"));
+    let headers = [(header::CONTENT_TYPE, "application/x-ndjson")];
+    Ok((headers, Body::from_stream(chunks)).into_response())
+}
+
+fn spec(settings: RouterSettings) -> wire::RouterSpec {
+    let acme = settings.acme;
+    wire::RouterSpec {
+        constraints: settings.constraints,
+        traefik_labels: settings.traefik_labels,
+        trusted_proxies: settings.trusted_proxies,
+        access_log: settings.access_log,
+        acme: wire::AcmeSpec {
+            directory: acme.directory,
+            roots: acme.roots,
+            email: acme.email,
+            eab_key_id: acme.eab_key_id,
+            eab_secret: acme.eab_secret,
+            dns: acme.dns,
+            resolver: acme.resolver,
+        },
+    }
+}
+
+fn settings(spec: wire::RouterSpec) -> RouterSettings {
+    let acme = spec.acme;
+    RouterSettings {
+        constraints: spec.constraints,
+        traefik_labels: spec.traefik_labels,
+        trusted_proxies: spec.trusted_proxies,
+        access_log: spec.access_log,
+        acme: AcmeSettings {
+            directory: acme.directory,
+            roots: acme.roots,
+            email: acme.email,
+            eab_key_id: acme.eab_key_id,
+            eab_secret: acme.eab_secret,
+            dns: acme.dns,
+            resolver: acme.resolver,
+        },
+    }
+}

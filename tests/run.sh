@@ -28,6 +28,11 @@ need xz xz-utils
 need openssl openssl
 need ssh-agent openssh-client
 need mmdebstrap mmdebstrap
+if [ "${1:-}" = --full ]; then
+    need h2load nghttp2-client
+    need chromium chromium
+    need certutil libnss3-tools
+fi
 if [ "${#packages[@]}" -gt 0 ]; then
     echo "installing ${packages[*]}"
     apt-get update -qq
@@ -87,6 +92,12 @@ done
 # The distribution's docker, whatever other one is installed.
 [ -x "$python/bin/older-docker" ] || extract docker "$python/bin/older-docker" docker-cli docker.io
 
+# A gRPC client and server from conda-forge, for tests/cluster/tests/route_clients_slow.rs.
+grpc_programs() {
+    local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/grpc
+    [ -x "$prefix/bin/grpcurl" ] || micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge grpcurl etcd
+}
+
 tests/images.sh programs
 tests/images.sh postgres
 case ${1:-} in
@@ -95,6 +106,7 @@ case ${1:-} in
     # A failure in one phase does not hide the results of the next.
     status=0
     phase "images of the slow tier" tests/images.sh systems
+    phase "gRPC programs of the slow tier" grpc_programs || status=1
     phase "tests of both tiers" cargo xtask test "$@" || status=1
     phase "virtual machine" tests/vm.sh --tests encrypted::with_wireguard,isolation:: || status=1
     exit "$status"

@@ -69,12 +69,16 @@ pub fn program_tar(directory: &Path, source: &Path) -> Result<PathBuf> {
     Ok(tar)
 }
 
-/// Returns the root filesystem that `tests/images.sh NAME` built from Debian packages, as a tar file.
-pub fn debian_tar(name: &str) -> Result<PathBuf> {
+/// Returns the directory in which `tests/run.sh` keeps images and programs.
+pub fn cache() -> Result<PathBuf> {
     let home = || std::env::home_dir().map(|home| home.join(".cache"));
     let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
-    let cache = cache.or_else(home).context("HOME is not set")?;
-    let tar = cache.join(format!("shoal-tests/images/{name}.tar"));
+    Ok(cache.or_else(home).context("HOME is not set")?.join("shoal-tests"))
+}
+
+/// Returns the root filesystem that `tests/images.sh NAME` built from Debian packages, as a tar file.
+pub fn debian_tar(name: &str) -> Result<PathBuf> {
+    let tar = cache()?.join(format!("images/{name}.tar"));
     ensure!(
         tar.exists(),
         "{} is missing: tests/images.sh {name} builds it",

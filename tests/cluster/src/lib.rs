@@ -34,7 +34,7 @@ pub use cluster::{Cluster, NodeLine, Role, TaskLine};
 pub use command::Output;
 pub use guarded::GuardedRegistry;
 pub use host::{Host, binary};
-pub use image::{busybox_tar, debian_tar, docker_archive, program_tar};
+pub use image::{busybox_tar, cache, debian_tar, docker_archive, program_tar};
 pub use inside::{addresses, fetch, field, inside};
 pub use leaks::Inventory;
 pub use load::{Answers, Connections, Load};

@@ -66,6 +66,8 @@ mod released;
 mod remote;
 mod renumbering;
 mod rollouts;
+mod route_clients_slow;
+mod route_commands;
 mod route_lifecycle;
 mod routing;
 mod run_options;

@@ -305,3 +305,49 @@ fn volume_features_are_refused_with_the_name_of_a_node_of_an_older_release() {
         output.status.success()
     });
 }
+
+#[test]
+#[ignore = "needs SHOAL_RELEASES"]
+fn routes_are_refused_beside_an_older_release_whose_route_labels_never_block_an_update() {
+    let programs = tempfile::tempdir().unwrap();
+    let released = last_release(programs.path());
+    // The old node leads, so it would accept the labels and ignore them.
+    let mut cluster = Cluster::with_hosts(2, |i, mut host| {
+        if i == 0 {
+            host.set_binary(&released);
+        }
+        Ok(host)
+    });
+    cluster.form(2);
+    for (name, route) in [("odd", "north"), ("valid", "http://valid.test:80")] {
+        let create = format!("service create -d --name {name} --label shoal.route={route} shoal/hello");
+        cluster.host(0).docker(&create.split(' ').collect::<Vec<_>>());
+    }
+    cluster.wait_running(1, "valid", 1);
+    let host = cluster.host(1);
+    for line in [
+        "service create -d --route a.test:80 shoal/hello",
+        "service create -d --label shoal.route=a.test:80 shoal/hello",
+        "service update -d --label-add shoal.route=a.test:80 odd",
+        "route ls",
+        "router update --traefik-labels",
+    ] {
+        let error = try_shoal(host, line).refusal(line);
+        contains_all(&error, &["node node1", "upgrade that node first"]);
+    }
+    shoal(host, "service scale -d odd=2 valid=2");
+
+    cluster.is_upgraded();
+    let old = cluster.host_mut(0);
+    old.stop_daemon();
+    old.set_binary(&binary());
+    old.start();
+    let host = cluster.host(1);
+    let routes = || try_shoal(host, "route ls -q");
+    let listed = wait_for("the route list", routes, |output| output.status.success());
+    assert_eq!(listed.stdout, "");
+    let scaled = try_shoal(host, "service scale -d odd=1 valid=1");
+    contains_all(&scaled.stderr, &["the shoal.route labels have no effect"]);
+    scaled.success("scale");
+    assert_eq!(routes().stdout, "http://valid.test\n");
+}

@@ -73,7 +73,10 @@ pub fn program_tar(directory: &Path, source: &Path) -> Result<PathBuf> {
 pub fn cache() -> Result<PathBuf> {
     let home = || std::env::home_dir().map(|home| home.join(".cache"));
     let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
-    Ok(cache.or_else(home).context("HOME is not set")?.join("shoal-tests"))
+    Ok(cache
+        .or_else(home)
+        .context("HOME is not set")?
+        .join("shoal-tests"))
 }
 
 /// Returns the root filesystem that `tests/images.sh NAME` built from Debian packages, as a tar file.

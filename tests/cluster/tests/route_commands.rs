@@ -17,7 +17,9 @@ const USERS: &str = "ann:$2b$04$ZcSncQZui/uWIIVlkeQyr.llNhH365n4rCppf2j6aya4IYiD
 #[track_caller]
 pub(crate) fn wait_ready(host: &Host, count: usize) {
     let states = || shoal(host, "route ls --format {{.Status}}{{.Reasons}}");
-    wait_for("ready routes", states, |states| *states == "ready\n".repeat(count));
+    wait_for("ready routes", states, |states| {
+        *states == "ready\n".repeat(count)
+    });
 }
 
 /// Saves the local CA's certificate, and returns its path.
@@ -33,44 +35,89 @@ fn flags_define_routes_that_curl_reaches_and_the_commands_report() {
     let (host, client, worker) = (cluster.host(0), cluster.client(), cluster.addr(1));
     refused(&try_shoal(host, "router ca"), "no local CA yet");
     shoal(host, "router update --access-log");
-    shoal(host, &format!("{CREATE} --name web --route web.test:81 shoal/hello"));
-    wait_for("the reason", || shoal(host, "route ls"), |table| {
-        table.contains("waiting") && table.contains("port 81")
-    });
-    shoal(host, "service update -d --route-add web.test:80 --route-add web.test/api:80,strip web");
+    shoal(
+        host,
+        &format!("{CREATE} --name web --route web.test:81 shoal/hello"),
+    );
+    wait_for(
+        "the reason",
+        || shoal(host, "route ls"),
+        |table| table.contains("waiting") && table.contains("port 81"),
+    );
+    shoal(
+        host,
+        "service update -d --route-add web.test:80 --route-add web.test/api:80,strip web",
+    );
     wait_ready(host, 2);
-    contains_all(&shoal(host, "route ls"), &["https://web.test/api", "1/1", "(local)"]);
+    contains_all(
+        &shoal(host, "route ls"),
+        &["https://web.test/api", "1/1", "(local)"],
+    );
 
     let ca = save_ca(host);
     for (flag, version) in [("--http1.1", "1.1"), ("--http2", "2")] {
-        let follow = ["--cacert", &ca, flag, "-L", "-w", "%{http_version} %{url_effective}"];
+        let follow = [
+            "--cacert",
+            &ca,
+            flag,
+            "-L",
+            "-w",
+            "%{http_version} %{url_effective}",
+        ];
         let body = client.wait_routed(worker, &[&follow[..], &["http://web.test/api/x"]].concat());
         assert_eq!(field(&body, "path"), Some("/x"), "{body}");
-        assert!(body.ends_with(&format!("\n{version} https://web.test/api/x")), "{body}");
+        assert!(
+            body.ends_with(&format!("\n{version} https://web.test/api/x")),
+            "{body}"
+        );
     }
-    let logged = |log: &String| log.lines().any(|l| l.starts_with("node2 | {") && l.contains("/api/x"));
-    wait_for("the worker's access log", || shoal(host, "router logs"), logged);
+    let logged = |log: &String| {
+        log.lines()
+            .any(|l| l.starts_with("node2 | {") && l.contains("/api/x"))
+    };
+    wait_for(
+        "the worker's access log",
+        || shoal(host, "router logs"),
+        logged,
+    );
     assert_eq!(shoal(host, "router logs --tail 1 node2").lines().count(), 1);
-    let events = shoal(host, "events --since 10m --until 0s --filter type=certificate");
+    let events = shoal(
+        host,
+        "events --since 10m --until 0s --filter type=certificate",
+    );
     contains_all(&events, &["certificate issue", "name=web.test"]);
 
     let other = format!("{CREATE} --name other --route web.test/other:80 shoal/hello");
     refused(&try_shoal(host, &other), "service web");
     let no_port = format!("{CREATE} --label shoal.route=other.test shoal/hello");
-    refused(&try_shoal(host, &no_port), "invalid shoal.route: the route has no port");
-    refused(&try_shoal(host, "router update --trusted-proxy nowhere"), "nowhere");
+    refused(
+        &try_shoal(host, &no_port),
+        "invalid shoal.route: the route has no port",
+    );
+    refused(
+        &try_shoal(host, "router update --trusted-proxy nowhere"),
+        "nowhere",
+    );
 
     // The docker CLI keeps the routes, and a rollback restores one.
     docker(host, "service update -d --label-add tier=front web");
     shoal(host, "service update -d --route-rm web.test/api web");
     assert_eq!(shoal(host, "route ls -q"), "https://web.test\n");
     shoal(host, "service rollback -d web");
-    assert_eq!(shoal(host, "route ls -q --filter service=web").lines().count(), 2);
+    assert_eq!(
+        shoal(host, "route ls -q --filter service=web")
+            .lines()
+            .count(),
+        2
+    );
     assert_eq!(shoal(host, "route ls -q --filter host=other.test"), "");
 
     shoal(host, "router update --nodes node.role==worker");
     let format = "{{.Spec.AccessLog}}{{range .Nodes}}/{{.Hostname}}{{end}}";
-    assert_eq!(host.shoal(&["router", "inspect", "-f", format]), "true/node2\n");
+    assert_eq!(
+        host.shoal(&["router", "inspect", "-f", format]),
+        "true/node2\n"
+    );
 }
 
 #[test]
@@ -108,23 +155,38 @@ secrets:
     };
     write("");
     let plan = shoal(&host, &format!("{deploy} --plan shop"));
-    contains_all(&plan, &["Create service shop_admin\n  route: + http://admin.test:80,auth=shop_users\n"]);
+    contains_all(
+        &plan,
+        &["Create service shop_admin\n  route: + http://admin.test:80,auth=shop_users\n"],
+    );
     shoal(&host, &format!("{deploy} shop"));
-    assert_eq!(shoal(&host, "route ls -q --filter stack=shop"), "http://admin.test\n");
+    assert_eq!(
+        shoal(&host, "route ls -q --filter stack=shop"),
+        "http://admin.test\n"
+    );
     let network = host.network();
     network.wait_routed(LOCAL, &["-u", "ann:sesame", "http://admin.test/"]);
-    contains_all(&network.curl_via(LOCAL, &["http://admin.test/"]).stderr, &["401"]);
+    contains_all(
+        &network.curl_via(LOCAL, &["http://admin.test/"]).stderr,
+        &["401"],
+    );
     refused(&try_shoal(&host, &format!("{deploy} copy")), "stack shop");
     assert_eq!(shoal(&host, "stack ls --format {{.Name}}"), "shop\n");
 
     let enabled = try_shoal(&host, "router update --traefik-labels");
-    contains_all(&enabled.stderr, &["service shop_web gets its routes at its next update"]);
+    contains_all(
+        &enabled.stderr,
+        &["service shop_web gets its routes at its next update"],
+    );
     let login = "traefik.http.middlewares.login.forwardauth.address";
     write(&format!("- {login}=http://login"));
     refused(&try_shoal(&host, &format!("{deploy} shop")), login);
     write("");
     shoal(&host, &format!("{deploy} shop"));
     wait_ready(&host, 2);
-    let body = network.wait_routed(LOCAL, &["--cacert", &save_ca(&host), "-L", "http://web.test/app/x"]);
+    let body = network.wait_routed(
+        LOCAL,
+        &["--cacert", &save_ca(&host), "-L", "http://web.test/app/x"],
+    );
     assert_eq!(field(&body, "path"), Some("/x"), "{body}");
 }

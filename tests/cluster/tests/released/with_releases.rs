@@ -320,8 +320,11 @@ fn routes_are_refused_beside_an_older_release_whose_route_labels_never_block_an_
     });
     cluster.form(2);
     for (name, route) in [("odd", "north"), ("valid", "http://valid.test:80")] {
-        let create = format!("service create -d --name {name} --label shoal.route={route} shoal/hello");
-        cluster.host(0).docker(&create.split(' ').collect::<Vec<_>>());
+        let create =
+            format!("service create -d --name {name} --label shoal.route={route} shoal/hello");
+        cluster
+            .host(0)
+            .docker(&create.split(' ').collect::<Vec<_>>());
     }
     cluster.wait_running(1, "valid", 1);
     let host = cluster.host(1);

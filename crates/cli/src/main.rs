@@ -1,66 +1,36 @@
 //! The `shoal` binary: the API client, the daemon, the supervisor and an OCI runtime behind one command line.
+//! On other operating systems it is only the client.
 
+#[cfg(target_os = "linux")]
 mod daemon;
+#[cfg(target_os = "linux")]
 mod heap;
+#[cfg(target_os = "linux")]
+mod linux;
+#[cfg(target_os = "linux")]
 mod oci;
+#[cfg(target_os = "linux")]
 mod router;
-#[cfg(test)]
+#[cfg(all(test, target_os = "linux"))]
 mod tests;
 
-use std::{ffi::OsString, io, process::ExitCode};
+use std::process::ExitCode;
 
-use shoal_commands::error::{CliError, Result};
-
-/// The first argument of the supervisor process. The runtime starts it; users never do.
-const SUPERVISOR: &str = "supervisor";
-
-// The commands that do not call the API. A doc comment here would replace the program's description in the help.
-#[derive(Debug, clap::Subcommand)]
-enum LocalCommand {
-    /// Run the Shoal daemon
-    Daemon(daemon::DaemonFlags),
-    /// Run containers as an OCI runtime, without a daemon
-    #[command(version = oci::VERSION)]
-    Oci(Box<oci::OciArgs>),
-    /// Remove everything that a daemon created, without confirmation: containers, images, volumes, networks and state
-    Purge(daemon::PurgeArgs),
-}
-
+#[cfg(target_os = "linux")]
 fn main() -> ExitCode {
-    let mut words: Vec<OsString> = std::env::args_os().collect();
-    // Checked first, because the supervisor must stay small and single-threaded.
-    if words.get(1).is_some_and(|word| word == SUPERVISOR) {
-        return shoal_runtime::supervisor_main(words.into_iter().skip(2));
-    }
-    if let Some(code) = router::run(&words) {
-        return code;
-    }
-    oci::expand_program_name(&mut words);
-    if words.get(1).is_some_and(|word| word == oci::COMMAND)
-        && let Some(code) = oci::run_directly(&words[1..])
-    {
-        return code;
-    }
-    shoal_commands::run_command_line(&words, run)
+    linux::main()
 }
 
-fn run(command: LocalCommand) -> Result {
-    match command {
-        LocalCommand::Daemon(flags) => daemon::run(flags).map_err(with_root_hint),
-        LocalCommand::Oci(args) => oci::run(*args),
-        LocalCommand::Purge(args) => daemon::purge(&args).map_err(with_root_hint),
-    }
-}
+#[cfg(not(target_os = "linux"))]
+fn main() -> ExitCode {
+    #[derive(clap::Subcommand)]
+    enum NoCommand {}
 
-fn with_root_hint(error: anyhow::Error) -> CliError {
-    let is_denied = error
-        .chain()
-        .filter_map(|cause| cause.downcast_ref::<io::Error>())
-        .any(|cause| cause.kind() == io::ErrorKind::PermissionDenied);
-    let hint = if is_denied && !rustix::process::geteuid().is_root() {
-        "\nThis command needs root"
-    } else {
-        ""
-    };
-    CliError::message(format!("{error:#}{hint}"))
+    // The main thread's stack has only 1 MiB on Windows.
+    let client = std::thread::Builder::new().stack_size(8 << 20).spawn(|| {
+        let words: Vec<_> = std::env::args_os().collect();
+        shoal_commands::run_command_line(&words, |command: NoCommand| match command {})
+    });
+    let status = client.ok().and_then(|client| client.join().ok());
+    status.unwrap_or(ExitCode::FAILURE)
 }

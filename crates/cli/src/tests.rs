@@ -3,7 +3,7 @@
 use clap::Subcommand;
 
 fn command() -> clap::Command {
-    shoal_commands::command(crate::LocalCommand::augment_subcommands)
+    shoal_commands::command(crate::linux::LocalCommand::augment_subcommands)
 }
 
 #[test]

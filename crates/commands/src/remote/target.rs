@@ -230,7 +230,8 @@ fn secure_port(address: &str, given: &str) -> String {
 }
 
 fn default_endpoint(shoal: &Path, docker: &Path) -> Endpoint {
-    let path = if !shoal.exists() && docker.exists() {
+    // Elsewhere, that socket belongs to Docker Desktop.
+    let path = if cfg!(target_os = "linux") && !shoal.exists() && docker.exists() {
         docker
     } else {
         shoal

@@ -1,0 +1,61 @@
+//! The entry point on Linux, which has the daemon and the OCI runtime beside the client.
+
+use std::{ffi::OsString, io, process::ExitCode};
+
+use shoal_commands::error::{CliError, Result};
+
+use crate::{daemon, oci, router};
+
+/// The first argument of the supervisor process. The runtime starts it; users never do.
+const SUPERVISOR: &str = "supervisor";
+
+// The commands that do not call the API. A doc comment here would replace the program's description in the help.
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum LocalCommand {
+    /// Run the Shoal daemon
+    Daemon(daemon::DaemonFlags),
+    /// Run containers as an OCI runtime, without a daemon
+    #[command(version = oci::VERSION)]
+    Oci(Box<oci::OciArgs>),
+    /// Remove everything that a daemon created, without confirmation: containers, images, volumes, networks and state
+    Purge(daemon::PurgeArgs),
+}
+
+pub(crate) fn main() -> ExitCode {
+    let mut words: Vec<OsString> = std::env::args_os().collect();
+    // Checked first, because the supervisor must stay small and single-threaded.
+    if words.get(1).is_some_and(|word| word == SUPERVISOR) {
+        return shoal_runtime::supervisor_main(words.into_iter().skip(2));
+    }
+    if let Some(code) = router::run(&words) {
+        return code;
+    }
+    oci::expand_program_name(&mut words);
+    if words.get(1).is_some_and(|word| word == oci::COMMAND)
+        && let Some(code) = oci::run_directly(&words[1..])
+    {
+        return code;
+    }
+    shoal_commands::run_command_line(&words, run)
+}
+
+fn run(command: LocalCommand) -> Result {
+    match command {
+        LocalCommand::Daemon(flags) => daemon::run(flags).map_err(with_root_hint),
+        LocalCommand::Oci(args) => oci::run(*args),
+        LocalCommand::Purge(args) => daemon::purge(&args).map_err(with_root_hint),
+    }
+}
+
+fn with_root_hint(error: anyhow::Error) -> CliError {
+    let is_denied = error
+        .chain()
+        .filter_map(|cause| cause.downcast_ref::<io::Error>())
+        .any(|cause| cause.kind() == io::ErrorKind::PermissionDenied);
+    let hint = if is_denied && !rustix::process::geteuid().is_root() {
+        "\nThis command needs root"
+    } else {
+        ""
+    };
+    CliError::message(format!("{error:#}{hint}"))
+}

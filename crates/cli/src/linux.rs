@@ -4,7 +4,7 @@ use std::{ffi::OsString, io, process::ExitCode};
 
 use shoal_commands::error::{CliError, Result};
 
-use crate::{daemon, oci, router};
+use crate::{daemon, node_probe, oci, router};
 
 /// The first argument of the supervisor process. The runtime starts it; users never do.
 const SUPERVISOR: &str = "supervisor";
@@ -29,6 +29,9 @@ pub(crate) fn main() -> ExitCode {
     }
     if let Some(code) = router::run(&words) {
         return code;
+    }
+    if words.len() == 2 && words[1] == shoal_commands::probe::COMMAND {
+        return shoal_commands::output::finish(node_probe::run().map_err(with_root_hint));
     }
     oci::expand_program_name(&mut words);
     if words.get(1).is_some_and(|word| word == oci::COMMAND)

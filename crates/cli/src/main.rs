@@ -8,6 +8,8 @@ mod heap;
 #[cfg(target_os = "linux")]
 mod linux;
 #[cfg(target_os = "linux")]
+mod node_probe;
+#[cfg(target_os = "linux")]
 mod oci;
 #[cfg(target_os = "linux")]
 mod router;

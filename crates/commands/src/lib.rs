@@ -37,6 +37,7 @@ mod object;
 pub mod opts;
 pub mod output;
 mod platform;
+pub mod probe;
 mod prune;
 mod remote;
 mod route;

@@ -1,5 +1,7 @@
 //! `shoal node …`.
 
+mod add;
+
 use base64::{Engine, engine::general_purpose::STANDARD};
 use clap::{Args, Subcommand};
 use shoal_api_types::{
@@ -18,6 +20,8 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
+    /// Install or upgrade Shoal on servers over SSH, and join them to a swarm
+    Add(add::AddArgs),
     /// Demote one or more managers to workers
     Demote(Nodes),
     /// Display detailed information on one or more nodes
@@ -89,6 +93,7 @@ pub(crate) struct UpdateArgs {
 pub(crate) async fn run(session: &Session, command: NodeCommand) -> Result {
     let api = &session.api;
     match command {
+        NodeCommand::Add(args) => Box::pin(add::run(session, &args)).await,
         NodeCommand::Demote(args) => set_role(api, &args.nodes, "worker").await,
         NodeCommand::Promote(args) => set_role(api, &args.nodes, "manager").await,
         NodeCommand::Inspect(args) => inspect_nodes(session, &args).await,

@@ -203,6 +203,18 @@ fn is_uplink(ip: IpAddr) -> bool {
 
 /// Lists the addresses of interfaces that are up, IPv4 first, except loopback and container interfaces.
 pub(crate) fn interfaces() -> Vec<(String, IpAddr)> {
+    without_uplinks(all_interfaces())
+}
+
+/// Lists the addresses at which other machines may reach this one, including those of a VPN in 100.64.0.0/10.
+pub fn host_addresses() -> Vec<(String, IpAddr)> {
+    let mut all = all_interfaces();
+    let is_link_local = |ip: &IpAddr| matches!(ip, IpAddr::V4(ip) if ip.is_link_local());
+    all.retain(|(name, ip)| !is_uplink_interface(name) && !is_link_local(ip));
+    all
+}
+
+fn all_interfaces() -> Vec<(String, IpAddr)> {
     let Ok(all) = getifaddrs() else {
         return Vec::new();
     };
@@ -214,7 +226,7 @@ pub(crate) fn interfaces() -> Vec<(String, IpAddr)> {
         let ip = ip_of(entry.address?).filter(|_| up);
         Some((entry.interface_name, ip?))
     });
-    let mut usable = without_uplinks(usable.collect());
+    let mut usable: Vec<_> = usable.collect();
     usable.sort_by_key(|(_, ip)| ip.is_ipv6());
     usable
 }

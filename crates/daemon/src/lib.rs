@@ -69,6 +69,7 @@ use self::{
     reload::Reloader,
 };
 pub use self::{
+    address::host_addresses,
     api_tls::ApiTls,
     config::{Config, Reload},
     listen::{Address, DEFAULT_SOCKET},

@@ -53,6 +53,8 @@ mod log_drivers;
 mod logs;
 mod network_mesh;
 mod network_ports;
+mod node_add;
+mod node_add_slow;
 mod node_loss;
 mod oci;
 mod older_docker;

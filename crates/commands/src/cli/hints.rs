@@ -30,7 +30,6 @@ const COMMANDS: &[(&str, &str)] = &[
     ("node label", "node update --label-add KEY=VALUE NODE"),
     ("node leave", "swarm leave"),
     ("node join", "swarm join"),
-    ("node add", "swarm join-token worker"),
     ("cluster", "swarm"),
     ("swarm info", "info"),
     ("swarm ps", "node ls"),

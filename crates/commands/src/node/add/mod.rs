@@ -1,0 +1,331 @@
+//! `shoal node add`: installs Shoal on servers over SSH and joins them to a swarm.
+//!
+//! The command checks all servers before it installs anything. It derives each step from the servers' current state, so a
+//! repeated run continues an interrupted one, repairs installations, or upgrades them.
+
+mod addresses;
+mod context;
+mod firewall;
+mod network;
+mod plan;
+mod program;
+mod server;
+mod survey;
+mod swarm;
+
+use std::{
+    net::{IpAddr, Ipv4Addr},
+    path::PathBuf,
+    time::Duration,
+};
+
+use futures_util::{FutureExt, future::join_all};
+use shoal_api_types::wire::{Node, SwarmInfo};
+
+use self::{
+    context::Selection,
+    network::{Host, Network, VXLAN_PORT},
+    plan::{Role, Standing},
+    program::Program,
+    server::{Server, all},
+    swarm::{LOCKED, Swarm},
+};
+use crate::{
+    error::{CliError, Result},
+    output,
+    remote::address::SshAddress,
+    session::Session,
+};
+
+const MAX_SERVERS: usize = 50;
+/// The time that a new node needs to notice that a peer does not answer its probes.
+const PEER_DETECTION: Duration = Duration::from_secs(2);
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct AddArgs {
+    /// Linux program to install (default: the one that came with this client)
+    #[arg(long, value_name = "file")]
+    binary: Option<PathBuf>,
+    /// Network interface for traffic between nodes (default: a private network, if the servers share one)
+    #[arg(long, value_name = "string")]
+    interface: Option<String>,
+    /// Ignore the selected swarm, and save the servers' swarm as this context
+    #[arg(long, value_name = "string")]
+    name: Option<String>,
+    /// Role of new nodes ("manager", "worker") (default: manager if that makes three managers)
+    #[arg(long, value_name = "string", hide_possible_values = true)]
+    role: Option<Role>,
+    // Parsed later, because the parser's errors repeat the argument, which may contain a password.
+    #[arg(required = true, value_name = "USER@HOST")]
+    servers: Vec<String>,
+}
+
+pub(super) async fn run(session: &Session, args: &AddArgs) -> Result {
+    let addresses = parse(&args.servers)?;
+    let selection = Selection::of(session, args.name.as_deref(), &addresses).await?;
+    let servers = connect(addresses).await?;
+    let mut programs: Vec<Program> = Vec::new();
+    let mut program_of = Vec::new();
+    for server in &servers {
+        let machine = &server.survey.machine;
+        let known = programs.iter().position(|own| own.machine == *machine);
+        program_of.push(known.unwrap_or(programs.len()));
+        if known.is_none() {
+            programs.push(Program::read(args.binary.as_deref(), machine)?);
+        }
+    }
+    let programs: Vec<&Program> = program_of.into_iter().map(|at| &programs[at]).collect();
+    let result = add(session, args, selection, &servers, &programs).boxed_local();
+    let result = result.await;
+    join_all(servers.iter().map(Server::remove_upload)).await;
+    result
+}
+
+fn parse(servers: &[String]) -> Result<Vec<SshAddress>> {
+    if servers.len() > MAX_SERVERS {
+        return Err(CliError::message(format!(
+            "too many servers: add at most {MAX_SERVERS} with one command"
+        )));
+    }
+    let mut addresses = Vec::new();
+    for text in servers {
+        let address: SshAddress = text.parse()?;
+        if address.socket.is_some() {
+            return Err(CliError::message(format!(
+                "{address}: a server has no path. Write USER@HOST[:PORT]"
+            )));
+        }
+        addresses.push(address);
+    }
+    Ok(addresses)
+}
+
+/// Logs in to one server after the other, so that their prompts do not mix. Reports the problems of all servers.
+async fn connect(addresses: Vec<SshAddress>) -> Result<Vec<Server>> {
+    let (mut servers, mut errors) = (Vec::<Server>::new(), Vec::new());
+    for address in addresses {
+        match Server::connect(address).boxed_local().await {
+            Ok(server) => {
+                let is_same = |other: &&Server| other.survey.identity == server.survey.identity;
+                if let Some(other) = servers.iter().find(is_same) {
+                    let text = format!("this is the same server as {}. List it once", other.name());
+                    errors.push(server.error(&text));
+                }
+                servers.push(server);
+            }
+            Err(error) => errors.push(error),
+        }
+    }
+    CliError::all(errors).map(|()| servers)
+}
+
+/// Uploads the program, and returns the server's swarm state.
+async fn prepare(server: &Server, program: &Program) -> Result<SwarmInfo> {
+    server.upload(program).await?;
+    if !server.survey.program.is_empty()
+        && let Ok(info) = server.api.info().await
+    {
+        return Ok(info.swarm);
+    }
+    if !server.survey.has_swarm_data {
+        return Ok(SwarmInfo::default());
+    }
+    // Only a running daemon can report its swarm.
+    server.progress("starting the stopped daemon");
+    server.install(false).await?;
+    let info = server.api.info().await;
+    Ok(info.map_err(server.failed("reach the daemon"))?.swarm)
+}
+
+/// Returns the swarm to join, or `None` if it must be created.
+async fn find_swarm(
+    session: &Session,
+    selection: &Selection,
+    servers: &[Server],
+    states: &[SwarmInfo],
+) -> Result<Option<Swarm>> {
+    if selection.uses_session {
+        let swarm = Swarm::read(&session.api).await.map_err(|error| {
+            let before = format!(
+                "failed to read the swarm of context {:?}: ",
+                session.context
+            );
+            error.wrap(before, "\nTo create another swarm, add --name CONTEXT")
+        });
+        return swarm.map(Some);
+    }
+    let Some(at) = states.iter().position(|state| state.control_available) else {
+        return Ok(None);
+    };
+    let swarm = Swarm::read(&servers[at].api).await;
+    swarm
+        .map(Some)
+        .map_err(servers[at].failed("read the swarm"))
+}
+
+/// Returns the node of each server that is a member. Fails if a server cannot join.
+fn members<'a>(
+    servers: &[Server],
+    states: &[SwarmInfo],
+    nodes: &'a [Node],
+) -> Result<Vec<Option<&'a Node>>> {
+    let (mut members, mut errors) = (Vec::new(), Vec::new());
+    for (server, state) in servers.iter().zip(states) {
+        match plan::standing(state, nodes) {
+            Standing::New => members.push(None),
+            Standing::Member(node) => members.push(Some(node)),
+            Standing::Locked => errors.push(server.error(LOCKED)),
+            Standing::OtherSwarm => errors.push(server.error(
+                "it is in another swarm. Select that swarm with --context, or run \"shoal swarm leave\" on the server",
+            )),
+        }
+    }
+    CliError::all(errors).map(|()| members)
+}
+
+/// Gives each server its role. A new server has no address yet.
+fn place<'a>(
+    servers: &'a [Server],
+    members: &[Option<&Node>],
+    managers: usize,
+    role: Option<Role>,
+) -> Vec<Host<'a>> {
+    let new = members.iter().filter(|node| node.is_none()).count();
+    let mut roles = plan::roles(managers, new, role).into_iter();
+    let host = |(server, node): (&'a Server, Option<&Node>)| {
+        let address = node.and_then(|node| node.status.addr.parse().ok());
+        Host {
+            server,
+            role: match node {
+                Some(node) if node.spec.role == "manager" => Role::Manager,
+                Some(_) => Role::Worker,
+                None => roles.next().unwrap_or(Role::Worker),
+            },
+            is_member: node.is_some(),
+            address: address.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)),
+        }
+    };
+    servers
+        .iter()
+        .zip(members.iter().copied())
+        .map(host)
+        .collect()
+}
+
+/// `programs` has the program for each server.
+async fn add(
+    session: &Session,
+    args: &AddArgs,
+    selection: Selection,
+    servers: &[Server],
+    programs: &[&Program],
+) -> Result {
+    let uploads = servers.iter().zip(programs);
+    let uploads = uploads.map(|(server, program)| prepare(server, program).boxed_local());
+    let states = all(uploads.collect()).await?;
+    let existing = find_swarm(session, &selection, servers, &states).await?;
+    let nodes = existing.as_ref().map(|swarm| swarm.nodes.clone());
+    let nodes = nodes.unwrap_or_default();
+    let members = members(servers, &states, &nodes)?;
+    let managers = existing.as_ref().map_or(0, Swarm::managers);
+    let mut hosts = place(servers, &members, managers, args.role);
+    let network = match &existing {
+        Some(swarm) => swarm.network(),
+        None => Network {
+            managers: Vec::new(),
+            vxlan: VXLAN_PORT,
+        },
+    };
+    let interface = args.interface.as_deref();
+    let usable = hosts.iter();
+    let usable = usable.map(|host| network.usable_addresses(host, interface).boxed_local());
+    let usable = all(usable.collect()).await?;
+    let (listed_members, is_new_swarm) = (members.iter().flatten().count(), existing.is_none());
+    if listed_members < hosts.len() {
+        network.choose_addresses(&mut hosts, &usable).await?;
+    }
+
+    // Members are upgraded first, because an older manager may not admit a newer node.
+    if let Some(swarm) = &existing {
+        upgrade(swarm, servers, programs, &members).await?;
+    }
+    let new = hosts.iter().filter(|host| !host.is_member);
+    let installs = new.map(|host| host.server.install(true).boxed_local());
+    all(installs.collect()).await?;
+    let swarm = match existing {
+        Some(swarm) => swarm,
+        None => Swarm::create(&hosts[0], addresses::overlay_pool(&usable)).await?,
+    };
+    let remotes = swarm.network().managers;
+    for (index, host) in hosts.iter_mut().enumerate() {
+        if host.is_member {
+            continue;
+        }
+        if index > 0 || !is_new_swarm {
+            swarm.join(host, &remotes).await?;
+        }
+        host.is_member = true;
+        let role = if host.role == Role::Manager {
+            "manager"
+        } else {
+            "worker"
+        };
+        let (name, address) = (host.server.name(), host.address);
+        output::line(format!("{name}: joined as a {role} at {address}"))?;
+    }
+
+    let with_role = |role: Role| -> Vec<SshAddress> {
+        let hosts = hosts.iter().filter(|host| host.role == role);
+        hosts.map(|host| host.server.address().clone()).collect()
+    };
+    selection.save(
+        &with_role(Role::Manager),
+        &with_role(Role::Worker),
+        is_new_swarm,
+    )?;
+    if listed_members < nodes.len() && listed_members < hosts.len() {
+        report_findings(servers).await;
+    }
+    if listed_members > 0 {
+        network.verify(&hosts).await?;
+    }
+    Ok(())
+}
+
+/// Runs the installer on one member at a time, and stops at the first that does not become healthy.
+async fn upgrade(
+    swarm: &Swarm,
+    servers: &[Server],
+    programs: &[&Program],
+    members: &[Option<&Node>],
+) -> Result {
+    let mut order: Vec<usize> = (0..servers.len())
+        .filter(|at| members[*at].is_some())
+        .collect();
+    order.sort_by_key(|at| members[*at].and_then(plan::upgrade_order));
+    for at in order {
+        let server = &servers[at];
+        server.install(false).await?;
+        swarm.wait_until_healthy(server).await?;
+        let result = if server.has(programs[at]) {
+            "up to date"
+        } else if server.survey.is_packaged() {
+            "not upgraded, because a package provides its program"
+        } else {
+            "upgraded"
+        };
+        output::line(format!("{}: {result}", server.name()))?;
+    }
+    Ok(())
+}
+
+/// Unlisted nodes take no part in the port test. The daemons' own probes show whether those nodes are reachable.
+async fn report_findings(servers: &[Server]) {
+    tokio::time::sleep(PEER_DETECTION).await;
+    for server in servers {
+        let findings = server.api.doctor().await.map(|report| report.findings);
+        for finding in findings.unwrap_or_else(|error| vec![error.to_string()]) {
+            server.warn(&finding);
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! Creates the swarm, joins nodes to it, and waits for them. Tokens travel only in API requests.
+
+use std::{
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
+
+use shoal_api_types::{
+    client::{Client, Filters},
+    wire::{InitRequest, JoinRequest, Node},
+};
+use tokio::time::{Instant, sleep};
+
+use super::{
+    network::{CLUSTER_PORT, Host, Network, VXLAN_PORT},
+    plan::{self, Role},
+    server::Server,
+};
+use crate::error::Result;
+
+const READY_TIMEOUT: Duration = Duration::from_mins(1);
+
+/// A swarm, as one of its managers reported it.
+pub(super) struct Swarm {
+    api: Client,
+    pub(super) nodes: Vec<Node>,
+    details: shoal_api_types::wire::Swarm,
+}
+
+fn listen_address(address: IpAddr) -> String {
+    let any = if address.is_ipv4() { "0.0.0.0" } else { "[::]" };
+    format!("{any}:{CLUSTER_PORT}")
+}
+
+impl Swarm {
+    pub(super) async fn read(api: &Client) -> Result<Self> {
+        let filters = Filters::default();
+        let (details, nodes) =
+            tokio::try_join!(api.swarm().into_future(), api.nodes(&filters).into_future())?;
+        let api = api.clone();
+        Ok(Self {
+            api,
+            nodes,
+            details,
+        })
+    }
+
+    /// Creates a swarm with `host` as its manager. An empty `pool` selects the default one.
+    pub(super) async fn create(host: &Host<'_>, pool: Vec<String>) -> Result<Self> {
+        let request = InitRequest {
+            listen_addr: listen_address(host.address),
+            advertise_addr: host.address.to_string(),
+            default_addr_pool: pool,
+            subnet_size: 24,
+            ..InitRequest::default()
+        };
+        let server = host.server;
+        let created = server.api.init_swarm(&request).await;
+        created.map_err(server.failed("create the swarm"))?;
+        let swarm = Self::read(&server.api).await?;
+        swarm.wait_until_healthy(server).await?;
+        Ok(swarm)
+    }
+
+    /// An unreachable manager is left out, so that it does not prevent adding its replacement.
+    pub(super) fn network(&self) -> Network {
+        let managers = self
+            .nodes
+            .iter()
+            .filter_map(|node| node.manager_status.as_ref());
+        let managers = managers.filter(|manager| manager.reachability == "reachable");
+        let port = u16::try_from(self.details.data_path_port).ok();
+        Network {
+            managers: managers.filter_map(|own| own.addr.parse().ok()).collect(),
+            vxlan: port.filter(|port| *port != 0).unwrap_or(VXLAN_PORT),
+        }
+    }
+
+    pub(super) fn managers(&self) -> usize {
+        let nodes = self.nodes.iter();
+        nodes.filter(|node| node.spec.role == "manager").count()
+    }
+
+    pub(super) async fn join(&self, host: &Host<'_>, managers: &[SocketAddr]) -> Result {
+        let tokens = &self.details.join_tokens;
+        let request = JoinRequest {
+            listen_addr: listen_address(host.address),
+            advertise_addr: host.address.to_string(),
+            remote_addrs: managers.iter().map(ToString::to_string).collect(),
+            join_token: match host.role {
+                Role::Manager => tokens.manager.clone(),
+                Role::Worker => tokens.worker.clone(),
+            },
+            ..JoinRequest::default()
+        };
+        let joined = host.server.api.join_swarm(&request).await;
+        joined.map_err(host.server.failed("join the swarm"))?;
+        self.wait_until_healthy(host.server).await
+    }
+
+    /// Waits until both the server and the managers report that its node is working.
+    pub(super) async fn wait_until_healthy(&self, server: &Server) -> Result {
+        let deadline = Instant::now() + READY_TIMEOUT;
+        loop {
+            let reason = match server.api.info().await.map(|info| info.swarm) {
+                Ok(info) if info.local_node_state == "locked" => return Err(server.error(LOCKED)),
+                Ok(info) if info.local_node_state != "active" || !info.error.is_empty() => {
+                    format!("it is {}: {}", info.local_node_state, info.error)
+                }
+                Ok(info) => match self.api.node(&info.node_id).await {
+                    Ok(node) if plan::is_healthy(&node) => return Ok(()),
+                    Ok(node) if node.status.state == "ready" => {
+                        "its manager is unreachable".to_owned()
+                    }
+                    Ok(node) => format!("its status is {}", node.status.state),
+                    Err(error) => error.to_string(),
+                },
+                Err(error) => error.to_string(),
+            };
+            if Instant::now() >= deadline {
+                let log = if server.survey.has_systemd {
+                    "journalctl -u shoal"
+                } else {
+                    "/var/log/shoal.log"
+                };
+                return Err(server.error(&format!(
+                    "the node is not ready after a minute ({reason}). See {log} there, then run the command again"
+                )));
+            }
+            sleep(Duration::from_millis(250)).await;
+        }
+    }
+}
+
+pub(super) const LOCKED: &str =
+    "the manager is locked. Run \"shoal swarm unlock\" there, then run the command again";

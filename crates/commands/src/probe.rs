@@ -1,0 +1,76 @@
+//! The JSON messages between `shoal node add` and `shoal node-probe`, which it runs on each server.
+//!
+//! The client uploads the program that answers, so both sides belong to the same release.
+
+use std::{
+    fmt,
+    net::{IpAddr, SocketAddr},
+};
+
+use serde::{Deserialize, Serialize};
+
+/// The hidden command. It reads a [`Request`] from standard input and writes a [`Response`] to standard output.
+pub const COMMAND: &str = "node-probe";
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Request {
+    /// The ports to report if they are in use.
+    pub ports: Vec<Port>,
+    /// This server's address in `paths`. If it is `None`, no path is tested.
+    pub local: Option<IpAddr>,
+    /// The paths to test. All servers receive the same list at the same time.
+    pub paths: Vec<Path>,
+    /// A random number that identifies the datagrams of this test.
+    pub nonce: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Response {
+    /// Interface names and their addresses, except loopback, link-local and Shoal's own.
+    pub addresses: Vec<(String, IpAddr)>,
+    pub ports_in_use: Vec<Port>,
+    /// Indexes into [`Request::paths`]. The sender confirms a TCP path, and the receiver confirms a UDP path.
+    pub open_paths: Vec<usize>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Port {
+    pub number: u16,
+    pub is_tcp: bool,
+}
+
+impl Port {
+    pub(crate) const fn tcp(number: u16) -> Self {
+        let is_tcp = true;
+        Self { number, is_tcp }
+    }
+
+    pub(crate) const fn udp(number: u16) -> Self {
+        let is_tcp = false;
+        Self { number, is_tcp }
+    }
+
+    pub(crate) fn protocol(self) -> &'static str {
+        if self.is_tcp { "tcp" } else { "udp" }
+    }
+}
+
+impl fmt::Display for Port {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.number, self.protocol())
+    }
+}
+
+/// Traffic in one direction that the swarm needs.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Path {
+    pub from: IpAddr,
+    pub to: IpAddr,
+    pub port: Port,
+}
+
+impl Path {
+    pub fn destination(&self) -> SocketAddr {
+        SocketAddr::new(self.to, self.port.number)
+    }
+}

@@ -6,6 +6,7 @@
 #   tests/vm.sh --shoal FILE       takes that program
 #   tests/vm.sh --tests A,B        also runs the end-to-end tests whose names contain A or B: isolation,health,…
 #   tests/vm.sh --only A,B         only these parts of host.sh, after the installation: firewalls,users_containers,…
+#   tests/vm.sh --only node_add    only the installation by "shoal node add"
 #   tests/vm.sh --prepare          only installs what is missing and makes the image
 #
 # Needs root, a Debian or Ubuntu machine, 3 GB of disk and, without hardware virtualisation, about half an hour; with
@@ -21,7 +22,7 @@ ACCEL=${ACCEL:-tcg}
 # Emulated CPUs wait for each other on a busy host, and newer instruction sets are slow to emulate.
 case $ACCEL in tcg*) MODEL=Westmere DEFAULT_CPUS=1 ;; *) MODEL=max DEFAULT_CPUS=2 ;; esac
 # What a user's host may have; those that would start something are disabled.
-PACKAGES=systemd-sysv,libpam-systemd,dbus,kmod,procps,iproute2,nftables,curl,ca-certificates,busybox-static,python3-minimal,ufw,firewalld,crun,runc,apparmor
+PACKAGES=systemd-sysv,libpam-systemd,dbus,kmod,procps,iproute2,nftables,curl,ca-certificates,busybox-static,python3-minimal,ufw,firewalld,crun,runc,apparmor,openssh-server
 KERNEL=linux-image-cloud-amd64
 
 die() { echo "tests/vm.sh: $*" >&2; exit 1; }
@@ -44,7 +45,7 @@ prepare() {
     cp "$root"/boot/vmlinuz-* "$VM_DIR/vmlinuz"
     cp "$root"/boot/initrd.img-* "$VM_DIR/initrd"
     echo host >"$root/etc/hostname"
-    for service in firewalld ufw nftables apt-daily.timer apt-daily-upgrade.timer; do
+    for service in firewalld ufw nftables ssh apt-daily.timer apt-daily-upgrade.timer; do
         chroot "$root" systemctl disable --quiet "$service" 2>/dev/null || true
     done
     # It unpacks what the machine is given, runs it, and says on the console how it ended.

@@ -477,6 +477,48 @@ removal() {
     is "processes" "$(pgrep -a shoal)" ""
 }
 
+# The machine is both the laptop and the empty server.
+node_add() {
+    local said before pid
+    laptop() { debug/shoal --config /tmp/laptop "$@"; }
+    ip link add lan0 type veth peer name lan1
+    ip address add 10.0.0.2/24 dev lan0
+    ip link set lan0 up
+    ip link set lan1 up
+    mkdir -p -m 700 /root/.ssh
+    ssh-keygen -q -N '' -t ed25519 -f /root/.ssh/id_ed25519
+    cp /root/.ssh/id_ed25519.pub /root/.ssh/authorized_keys
+    echo "* $(cat /etc/ssh/ssh_host_ed25519_key.pub)" >/root/.ssh/known_hosts
+    ok "sshd" systemctl start ssh
+
+    said=$(laptop node add root@10.0.0.2 2>&1) || fail "node add: $said"
+    has "node add creates a swarm" "$said" "joined as a manager at 10.0.0.2"
+    is "node add warns of nothing" "$(grep WARNING <<<"$said")" ""
+    is "the unit is enabled and running" "$(systemctl is-enabled shoal) $(systemctl is-active shoal)" "enabled active"
+    is "the context reaches the swarm" "$(laptop context show) $(laptop node ls --format '{{.ManagerStatus}}')" "10.0.0.2 Leader"
+    ok "the VXLAN filter" eval "nft list ruleset | grep -q 'chain vxlan'"
+    create --name web --publish 8080:80 shoal/hello
+    until_ok "a task" run web 1
+
+    before=$(daemon) pid=$(pids web)
+    has "node add again" "$(laptop node add root@10.0.0.2 2>&1)" "up to date"
+    is "does not restart the daemon" "$(daemon)" "$before"
+    systemctl disable --quiet --now shoal
+    has "node add with a stopped daemon" "$(laptop node add root@10.0.0.2 2>&1)" "starting the stopped daemon"
+    is "repairs the unit" "$(systemctl is-enabled shoal) $(systemctl is-active shoal)" "enabled active"
+    before=$(daemon)
+    { cat debug/shoal; echo another build; } >/tmp/newer
+    has "node add with another build" "$(laptop node add --binary /tmp/newer root@10.0.0.2 2>&1)" ": upgraded"
+    ok "restarts the daemon" [ "$(daemon)" != "$before" ]
+    is "and keeps the task" "$(pids web)" "$pid"
+
+    ok "leave" shoal swarm leave --force
+    ok "uninstall" deploy/uninstall.sh --yes
+    systemctl stop ssh
+    ip link delete lan0
+    rm -rf /etc/shoal /root/.ssh /tmp/laptop /tmp/newer
+}
+
 # What cloud-init would write: cloud PATH
 cloud() {
     mkdir -p "$(dirname "$1")"
@@ -518,7 +560,7 @@ if [ ! -e rebooted ]; then
             fail "$test"
         fi
     done
-    installation
+    grep -qsx node_add only || installation
     if [ -e only ]; then
         for part in $(cat only); do "$part"; done
         say "$passed passed, $failed failed"
@@ -551,6 +593,7 @@ else
     docker_names
     removal
     cloud_init
+    node_add
     debian_package
 fi
 say "$passed passed, $failed failed"

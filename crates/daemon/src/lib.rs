@@ -57,6 +57,13 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+pub use self::{
+    address::host_addresses,
+    api_tls::ApiTls,
+    config::{Config, Reload},
+    listen::{Address, DEFAULT_SOCKET},
+    logging::LogConfig,
+};
 use self::{
     advertise::Addresses,
     directories::Directories,
@@ -67,13 +74,6 @@ use self::{
     node::Node,
     pidfile::Pidfile,
     reload::Reloader,
-};
-pub use self::{
-    address::host_addresses,
-    api_tls::ApiTls,
-    config::{Config, Reload},
-    listen::{Address, DEFAULT_SOCKET},
-    logging::LogConfig,
 };
 
 /// The timeout for a graceful shutdown. After it, the daemon exits abruptly, which does not lose data either.

@@ -14,11 +14,12 @@ use super::{
     objects::{self, Kind, failed},
     plan::{self, Existing},
     rollout::Rollout,
+    route_order,
     submit::Submitter,
 };
 use crate::{
     error::{CliError, Result},
-    output,
+    output, router,
     service::WaitFlags,
     session::Session,
 };
@@ -77,12 +78,13 @@ pub(super) async fn run(session: &Session, args: &DeployArgs) -> Result {
             "this node is not a swarm manager. Use \"shoal swarm init\" or \"shoal swarm join\" to connect this node to swarm and try again",
         ));
     }
-    let deployment = Deployment {
+    let mut deployment = Deployment {
         api: &session.api,
         stack,
         desired,
     };
     let mut existing = deployment.existing().await?;
+    route_order::apply(&mut deployment.desired.services, &existing.services);
     let stack = &deployment.stack;
     let requests = dry_run::requests(&deployment.desired, &existing, stack, args.prune);
     existing.replaced = dry_run::check(&session.api, &mut loaded, stack, requests).await?;
@@ -148,6 +150,13 @@ impl Deployment<'_> {
     /// Fails if the deployment would stop halfway.
     pub(super) async fn check(&self, existing: &Existing) -> Result {
         self.check_external_networks().await?;
+        // Docker and older releases store the labels without effect.
+        if self.desired.routes().next().is_some()
+            && let Err(error) = self.api.router().await
+            && error.status() == Some(404)
+        {
+            output::note(format!("WARNING: {}", router::explain(error)));
+        }
         for kind in DataKind::ALL {
             self.check_external_data(kind).await?;
         }

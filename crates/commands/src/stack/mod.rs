@@ -16,6 +16,7 @@ mod plan;
 mod pre_start;
 pub(crate) mod project;
 mod rollout;
+mod route_order;
 mod submit;
 
 use std::collections::{BTreeMap, BTreeSet};

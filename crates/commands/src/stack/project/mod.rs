@@ -30,6 +30,7 @@ use super::{
     desired::Desired,
     dry_run, plan,
     rollout::Rollout,
+    route_order,
     submit::Submitter,
 };
 use crate::{
@@ -134,6 +135,7 @@ async fn deploy(session: &Session, args: &DeployArgs, mut loaded: Loaded) -> Res
         desired,
     };
     let mut existing = deployment.existing().await?;
+    route_order::apply(&mut deployment.desired.services, &existing.services);
     let defaults = defaults::apply(&mut deployment.desired, &existing, cluster);
     let requests = dry_run::requests(
         &deployment.desired,

@@ -12,7 +12,10 @@ use super::desired::DesiredService;
 /// weight. `depends_on` takes precedence.
 pub(super) fn apply(services: &mut Vec<DesiredService>, existing: &[Service]) {
     let routes = |spec: &ServiceSpec| options::routes(&spec.labels).unwrap_or_default();
-    let held: Vec<_> = existing.iter().map(|old| (&old.spec.name, routes(&old.spec))).collect();
+    let held: Vec<_> = existing
+        .iter()
+        .map(|old| (&old.spec.name, routes(&old.spec)))
+        .collect();
     let mut ordered = Vec::with_capacity(services.len());
     while !services.is_empty() {
         let is_pending = |name: &String| services.iter().any(|service| service.spec.name == *name);
@@ -34,7 +37,9 @@ pub(super) fn apply(services: &mut Vec<DesiredService>, existing: &[Service]) {
 
 fn conflict(held: &[Route], wanted: &[Route]) -> bool {
     held.iter().any(|a| {
-        let mut same = wanted.iter().filter(|b| a.host == b.host && a.path == b.path);
+        let mut same = wanted
+            .iter()
+            .filter(|b| a.host == b.host && a.path == b.path);
         same.any(|b| a.weight.is_none() || b.weight.is_none())
     })
 }
@@ -51,23 +56,33 @@ mod tests {
 
     #[test]
     fn a_canary_and_its_dependants_follow_the_service_that_gets_a_weight() {
-        let spec = |name: &str, route: &str| json!({"Name": name, "Labels": {"shoal.route": route}});
+        let spec =
+            |name: &str, route: &str| json!({"Name": name, "Labels": {"shoal.route": route}});
         let order = |old_route: &str| {
             let mut services = Vec::from(
-                [("canary", "a.test:80,weight=1"), ("client", "b.test:80"), ("web", "a.test:80,weight=9")].map(
-                    |(name, route)| DesiredService {
-                        spec: typed(spec(name, route)),
-                        ..DesiredService::default()
-                    },
-                ),
+                [
+                    ("canary", "a.test:80,weight=1"),
+                    ("client", "b.test:80"),
+                    ("web", "a.test:80,weight=9"),
+                ]
+                .map(|(name, route)| DesiredService {
+                    spec: typed(spec(name, route)),
+                    ..DesiredService::default()
+                }),
             );
             services[1].depends_on.push(Dependency {
                 service: "canary".to_owned(),
                 condition: Condition::Started,
                 is_required: true,
             });
-            apply(&mut services, &[typed(json!({"Spec": spec("web", old_route)}))]);
-            services.into_iter().map(|s| s.spec.name).collect::<Vec<_>>()
+            apply(
+                &mut services,
+                &[typed(json!({"Spec": spec("web", old_route)}))],
+            );
+            services
+                .into_iter()
+                .map(|s| s.spec.name)
+                .collect::<Vec<_>>()
         };
         assert_eq!(order("a.test:80"), ["web", "canary", "client"]);
         assert_eq!(order("a.test:80,weight=5"), ["canary", "client", "web"]);

@@ -332,13 +332,13 @@ fn routes_are_refused_beside_an_older_release_whose_route_labels_never_block_an_
         "service create -d --route a.test:80 shoal/hello",
         "service create -d --label shoal.route=a.test:80 shoal/hello",
         "service update -d --label-add shoal.route=a.test:80 odd",
-        "route ls",
         "router update --traefik-labels",
     ] {
         let error = try_shoal(host, line).refusal(line);
         contains_all(&error, &["node node1", "upgrade that node first"]);
     }
     shoal(host, "service scale -d odd=2 valid=2");
+    assert_eq!(shoal(host, "route ls -q"), "");
 
     cluster.is_upgraded();
     let old = cluster.host_mut(0);
@@ -346,11 +346,12 @@ fn routes_are_refused_beside_an_older_release_whose_route_labels_never_block_an_
     old.set_binary(&binary());
     old.start();
     let host = cluster.host(1);
-    let routes = || try_shoal(host, "route ls -q");
-    let listed = wait_for("the route list", routes, |output| output.status.success());
-    assert_eq!(listed.stdout, "");
+    let router = || try_shoal(host, "router inspect");
+    wait_for("support for routes", router, |output| {
+        output.status.success()
+    });
     let scaled = try_shoal(host, "service scale -d odd=1 valid=1");
     contains_all(&scaled.stderr, &["the shoal.route labels have no effect"]);
     scaled.success("scale");
-    assert_eq!(routes().stdout, "http://valid.test\n");
+    assert_eq!(shoal(host, "route ls -q"), "http://valid.test\n");
 }

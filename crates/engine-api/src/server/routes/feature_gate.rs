@@ -3,13 +3,18 @@
 //! The leader's store makes the same check, but the leader may be the old node. It would store an option as a plain label
 //! without effect, or answer a new route with "page not found".
 
-use axum::{Extension, response::Response};
+use axum::{
+    Extension,
+    response::{IntoResponse, Response},
+};
 use shoal_api_types::convert::options;
 use shoal_types::format::FeatureLevel;
 
 use super::route_labels;
 use crate::{
-    server::{backend::Backend, error::ApiResult, leader_proxy::LeaderRequest, query::Query},
+    server::{
+        backend::Backend, body::Json, error::ApiResult, leader_proxy::LeaderRequest, query::Query,
+    },
     swarm::ControlError,
     wire::{self, json},
 };
@@ -29,6 +34,17 @@ pub(crate) async fn routes(
     Extension(leader): Extension<LeaderRequest>,
 ) -> ApiResult<Response> {
     require(&backend, FeatureLevel::ROUTES)?;
+    leader.send().await
+}
+
+/// Forwards the request for the list of routes. While a node lacks routes, the list is empty.
+pub(crate) async fn route_list(
+    backend: Backend,
+    Extension(leader): Extension<LeaderRequest>,
+) -> ApiResult<Response> {
+    if require(&backend, FeatureLevel::ROUTES).is_err() {
+        return Ok(Json(Vec::<wire::Route>::new()).into_response());
+    }
     leader.send().await
 }
 

@@ -138,7 +138,7 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         POST   "/swarm/volumes/{name}/home"    both(feature_gate::data), Admin   => swarm_volumes::set_home;
         POST   "/swarm/volumes/{name}/release" both(feature_gate::data), Admin   => swarm_volumes::release;
 
-        GET    "/swarm/routes"        both(feature_gate::routes), Inspect => swarm_router::routes;
+        GET    "/swarm/routes"    both(feature_gate::route_list), Inspect => swarm_router::routes;
         GET    "/swarm/router"        both(feature_gate::routes), Inspect => swarm_router::inspect;
         POST   "/swarm/router/update" both(feature_gate::routes), Admin   => swarm_router::update;
         GET    "/swarm/router/logs"   SelectedNode,               Read    => swarm_router::logs;

@@ -59,6 +59,9 @@ extract() {
 }
 command -v docker >/dev/null || extract docker /usr/local/bin/docker docker-cli docker.io
 command -v docker-registry >/dev/null || extract docker-registry /usr/local/bin/docker-registry docker-registry
+for program in pebble pebble-challtestsrv; do
+    command -v "$program" >/dev/null || extract "$program" "/usr/local/bin/$program" pebble
+done
 
 # sshd and sudo for the empty servers of tests/cluster/src/servers.rs. Only their libraries are installed.
 server=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/server

@@ -9,6 +9,8 @@ mod plan;
 mod run;
 mod schedule;
 mod served;
+#[cfg(test)]
+mod simulation;
 mod step;
 
 pub(crate) use run::run;

@@ -1,0 +1,218 @@
+//! Seeded simulations of orders, failures and renewals. The models also check invariants in every step.
+
+mod ca;
+mod world;
+
+use std::time::Duration;
+
+use rand::{RngExt, seq::IndexedRandom as _};
+use shoal_acme::ChallengeKind;
+
+use self::{
+    ca::{LIFE, Status},
+    world::{Dns, World},
+};
+use super::schedule::{DAY, HOUR};
+
+const MINUTE: Duration = Duration::from_mins(1);
+const HOST: &str = "a.example.com";
+
+#[test]
+fn certificates_arrive_and_stay_valid_after_any_faults() {
+    let hosts = [
+        HOST,
+        "b.example.com",
+        "c.example.com",
+        "*.example.org",
+        "a.test",
+    ];
+    let records = [
+        Dns::Routers,
+        Dns::Missing,
+        Dns::Elsewhere,
+        Dns::Nat,
+        Dns::Firewall,
+    ];
+    for seed in 0..40 {
+        println!("seed {seed}");
+        let mut world = World::new(seed);
+        world.update_settings(|acme| "cloudflare,secret=token".clone_into(&mut acme.dns));
+        for host in hosts {
+            let dns = *records.choose(&mut world.rng).unwrap();
+            world.add_route(host, dns);
+        }
+        world.leader_deaths = 0.2;
+        for _ in 0..40 {
+            let host = *hosts.choose(&mut world.rng).unwrap();
+            let dns = *records.choose(&mut world.rng).unwrap();
+            match world.rng.random_range(0..6) {
+                0 => world.ca.is_down = world.rng.random_bool(0.3),
+                1 => world.change_leader(),
+                2 => {
+                    world
+                        .ca
+                        .limits
+                        .insert(host.to_owned(), world.now.after(2 * HOUR));
+                }
+                3 => {
+                    world.remove_route(host);
+                    world.run(MINUTE);
+                    world.add_route(host, dns);
+                }
+                _ => {
+                    world.dns.insert(host.to_owned(), dns);
+                }
+            }
+            let seconds = 1 << world.rng.random_range(0..11);
+            world.run(Duration::from_secs(seconds));
+        }
+        world.ca.is_down = false;
+        for dns in world
+            .dns
+            .values_mut()
+            .filter(|dns| [Dns::Missing, Dns::Elsewhere].contains(dns))
+        {
+            *dns = Dns::Routers;
+        }
+        world.run(3 * DAY);
+        for host in &hosts[..4] {
+            // No certificate is lost with a leader.
+            assert_eq!(world.ca.issued(host), 1, "{host}: {:?}", world.record(host));
+        }
+        for _ in 0..60 {
+            assert!(hosts.iter().all(|host| world.is_valid(host)));
+            world.run(DAY);
+        }
+        assert!(hosts[..4].iter().all(|host| world.ca.issued(host) == 3));
+        assert_eq!(world.ca.orders_of("a.test").count(), 0);
+    }
+}
+
+#[test]
+fn a_wrong_record_is_explained_blocks_no_other_name_and_needs_no_command_after_its_fix() {
+    let mut world = World::new(0);
+    world.add_route(HOST, Dns::Missing);
+    world.add_route("b.example.com", Dns::Routers);
+    world.run(DAY);
+    assert!(world.is_valid("b.example.com"));
+    assert!(
+        world
+            .error(HOST)
+            .starts_with("a.example.com does not resolve")
+    );
+    assert_eq!(world.ca.orders_of(HOST).count(), 0);
+
+    world.dns.insert(HOST.to_owned(), Dns::Elsewhere);
+    world.run(DAY);
+    assert!(world.error(HOST).contains("points to 192.0.2.1"));
+    // After 0, 15, 45, 105, 225, 465 and 945 minutes.
+    assert_eq!(world.ca.orders_of(HOST).count(), 7);
+
+    world.dns.insert(HOST.to_owned(), Dns::Routers);
+    world.run(2 * MINUTE);
+    assert!(world.is_valid(HOST) && world.error(HOST).is_empty());
+    let version = world.state.version();
+    world.run(HOUR / 2);
+    assert_eq!(world.state.version(), version);
+}
+
+#[test]
+fn the_challenges_alternate_and_an_update_ends_the_backoff() {
+    let mut world = World::new(0);
+    world.add_route(HOST, Dns::Firewall);
+    world.run(10 * MINUTE);
+    assert_eq!(world.error(HOST), "the validation failed");
+    world.update_settings(|_| {});
+    world.run(MINUTE);
+    assert!(world.is_valid(HOST));
+    let challenges: Vec<_> = world
+        .ca
+        .orders
+        .iter()
+        .map(|order| order.challenge)
+        .collect();
+    assert_eq!(challenges, [ChallengeKind::Http, ChallengeKind::TlsAlpn]);
+}
+
+#[test]
+fn a_rate_limit_outlasts_leaders_and_updates_but_not_a_change_of_the_ca() {
+    for changes_ca in [false, true] {
+        let mut world = World::new(0);
+        world
+            .ca
+            .limits
+            .insert(HOST.to_owned(), world.now.after(2 * DAY));
+        world.add_route(HOST, Dns::Routers);
+        world.run(MINUTE);
+        world.ca.limits.clear();
+        world.change_leader();
+        let directory = if changes_ca {
+            "https://ca.test/dir"
+        } else {
+            ""
+        };
+        world.update_settings(|acme| directory.clone_into(&mut acme.directory));
+        world.run(DAY);
+        assert_eq!(world.is_valid(HOST), changes_ca);
+        world.run(DAY + MINUTE);
+        assert!(world.is_valid(HOST));
+    }
+}
+
+#[test]
+fn renewal_follows_the_cas_window_or_else_two_thirds_of_the_life() {
+    let mut world = World::new(0);
+    world.add_route(HOST, Dns::Routers);
+    world.run(MINUTE);
+    let issued = |world: &World| world.record(HOST).unwrap().issued.clone().unwrap();
+    let first = issued(&world);
+    assert_eq!(first.not_after.since(first.renew_at), LIFE / 3);
+    world.run((LIFE / 2).saturating_sub(HOUR));
+    assert_eq!(world.ca.issued(HOST), 1);
+    world.run(DAY + 2 * HOUR);
+    assert_eq!(world.ca.issued(HOST), 2);
+    world.ca.revoked.push(issued(&world).certified.chain);
+    world.run(7 * HOUR);
+    assert_eq!(world.ca.issued(HOST), 3);
+
+    world.ca.is_down = true;
+    world.run(LIFE.saturating_sub(2 * DAY));
+    assert!(world.is_valid(HOST));
+    assert_eq!(world.error(HOST), "the CA is down");
+    world.ca.is_down = false;
+    world.run(10 * MINUTE);
+    assert_eq!((world.ca.issued(HOST), world.error(HOST)), (4, ""));
+    assert!(
+        world
+            .ca
+            .orders
+            .iter()
+            .all(|order| order.status != Status::Pending)
+    );
+}
+
+#[test]
+fn a_removed_routes_certificate_stays_until_it_expires() {
+    let mut world = World::new(0);
+    for _ in 0..10 {
+        world.add_route(HOST, Dns::Routers);
+        world.run(HOUR);
+        world.remove_route(HOST);
+        world.run(HOUR);
+    }
+    world.run(LIFE.saturating_sub(DAY));
+    assert!(world.is_valid(HOST));
+    world.run(DAY);
+    assert_eq!((world.record(HOST), world.ca.orders.len()), (None, 1));
+}
+
+#[test]
+fn a_wildcard_waits_for_a_dns_provider() {
+    let mut world = World::new(0);
+    world.add_route("*.example.com", Dns::Missing);
+    world.run(DAY);
+    assert!(world.error("*.example.com").contains("--acme-dns"));
+    world.update_settings(|acme| "cloudflare,secret=token".clone_into(&mut acme.dns));
+    world.run(MINUTE);
+    assert!(world.is_valid("*.example.com"));
+}

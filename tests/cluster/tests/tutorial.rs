@@ -9,7 +9,7 @@ use cluster_tests::{
 /// A block: how its first line begins, and what its output shows.
 type Step<'a> = (&'a str, &'a [&'a str]);
 
-const TUTORIAL: &[Step] = &[
+const TOUR: &[Step] = &[
     (
         "start the daemon and create the cluster",
         &["is now a manager.", "Ready     Active         Leader"],
@@ -89,7 +89,7 @@ const TUTORIAL: &[Step] = &[
     ),
     ("make the node available again", &[]),
     (
-        "remove everything that the tutorial created",
+        "remove everything that the tour created",
         &[
             "Removing service shop_api\n",
             "Removing network shop_default\n",
@@ -170,7 +170,7 @@ fn every_command_of_the_manual_does_what_its_page_says() {
     from_swarm(&mut cluster);
     troubleshooting(cluster.host_mut(0));
     cluster.host(0).shoal(&["swarm", "leave", "--force"]);
-    tutorial(cluster.host_mut(0));
+    tour(cluster.host_mut(0));
 }
 
 fn readme(cluster: &mut Cluster) {
@@ -411,9 +411,9 @@ fn troubleshooting(host: &mut Host) {
     page.close();
 }
 
-fn tutorial(host: &mut Host) {
-    let mut page = Reading::open("docs/tutorial.md");
-    page.follow(host, &[], TUTORIAL);
+fn tour(host: &mut Host) {
+    let mut page = Reading::open("docs/tour.md");
+    page.follow(host, &[], TOUR);
     page.close();
 }
 
@@ -434,7 +434,7 @@ fn what_the_manual_mentions_exists() {
         // By `state`.
         "docs/state.md",
         "docs/troubleshooting.md",
-        "docs/tutorial.md",
+        "docs/tour.md",
         // By `upgrade`, too.
         "docs/upgrade.md",
     ];

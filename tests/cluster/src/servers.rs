@@ -95,6 +95,10 @@ impl Servers {
         &self.laptop
     }
 
+    pub fn laptop_address() -> Ipv4Addr {
+        Switch::client_address()
+    }
+
     /// The home directory of the laptop's user.
     pub fn home(&self) -> &Path {
         self.home.path()

@@ -433,8 +433,10 @@ fn what_the_manual_mentions_exists() {
         "docs/services.md",
         // By `state`.
         "docs/state.md",
-        "docs/troubleshooting.md",
         "docs/tour.md",
+        "docs/troubleshooting.md",
+        // By `two_commands`.
+        "docs/tutorial.md",
         // By `upgrade`, too.
         "docs/upgrade.md",
     ];

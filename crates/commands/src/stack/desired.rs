@@ -337,7 +337,7 @@ fn check_steps(
 fn check_image(service: &Service) -> Result<(), BadValue> {
     match service.image.as_str() {
         "" if service.build != Ignored::default() => Err(BadValue::new(
-            "no image specified: stacks do not build images. Build it with shoal build, then set image",
+            "no image specified: stack deploy does not build images. Use shoal deploy, or build it with shoal build and set image",
         )),
         "" => Err(BadValue::new("no image specified")),
         image => reference::parse_or(image, "invalid reference format").map(drop),

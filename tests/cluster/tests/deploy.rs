@@ -77,7 +77,11 @@ fn a_failed_deployment_is_undone_and_a_rollback_restores_a_pruned_version() {
     refused(&project.try_deploy("--quiet"), "Pass --yes");
     contains_all(
         &project.deploy("--yes"),
-        &["Create service app_a", "app_b: 1/1 ready", "Deployed app (deployment 1)"],
+        &[
+            "Create service app_a",
+            "app_b: 1/1 ready",
+            "Deployed app (deployment 1)",
+        ],
     );
     let again = project.deploy("--quiet");
     contains_all(&again, &["No changes to app", "(deployment 1)"]);
@@ -87,7 +91,10 @@ fn a_failed_deployment_is_undone_and_a_rollback_restores_a_pruned_version() {
     project.set_version(2, "b");
     let failed = project.try_deploy("--yes");
     refused(&failed, "back at their previous versions");
-    contains_all(&failed.stderr, &["app_b failed: ", "(3)", "  | no such table"]);
+    contains_all(
+        &failed.stderr,
+        &["app_b failed: ", "(3)", "  | no such table"],
+    );
     assert!(project.log().contains("a-2\n"));
     runs(1);
 
@@ -101,7 +108,10 @@ fn a_failed_deployment_is_undone_and_a_rollback_restores_a_pruned_version() {
         try_shoal(&project.0, &format!("rm {container}"));
     }
     shoal(&project.0, "image prune --all --force");
-    refused(&project.try_deploy("--rollback 9"), "there is no deployment 9");
+    refused(
+        &project.try_deploy("--rollback 9"),
+        "there is no deployment 9",
+    );
     contains_all(&project.deploy("--rollback 1 --yes"), &["(deployment 4)"]);
     runs(1);
 }
@@ -112,8 +122,14 @@ fn one_deployment_runs_at_a_time_and_an_interrupted_one_is_finished() {
     let project = Project::new(&COMPOSE.replace("build", step));
     project.set_version(1, "");
     let mut first = project.0.in_network(binary());
-    first.args(["--host", &project.0.socket()]).args(project.line("--yes").split(' '));
-    let mut first = first.env("USER", "ci").stdout(Stdio::null()).spawn().unwrap();
+    first
+        .args(["--host", &project.0.socket()])
+        .args(project.line("--yes").split(' '));
+    let mut first = first
+        .env("USER", "ci")
+        .stdout(Stdio::null())
+        .spawn()
+        .unwrap();
     wait_for("the step", || project.log(), |log| log == "step\n");
     refused(&project.try_deploy("--yes"), "ci is deploying app now");
 
@@ -122,5 +138,8 @@ fn one_deployment_runs_at_a_time_and_an_interrupted_one_is_finished() {
     project.write("go", "");
     project.deploy("--yes");
     assert_eq!(project.log(), "step\na-1\nb-1\n");
-    assert_eq!(shoal(&project.0, "config ls --format {{.Name}}"), "app_deployment-1\n");
+    assert_eq!(
+        shoal(&project.0, "config ls --format {{.Name}}"),
+        "app_deployment-1\n"
+    );
 }

@@ -54,7 +54,10 @@ impl Laptop {
 
     /// Sets the records of the domain, for the laptop and for the CA.
     fn point(&self, addresses: &[Ipv4Addr]) {
-        let lines: Vec<String> = addresses.iter().map(|ip| format!("{ip} {DOMAIN}\n")).collect();
+        let lines: Vec<String> = addresses
+            .iter()
+            .map(|ip| format!("{ip} {DOMAIN}\n"))
+            .collect();
         fs::write(self.servers.home().join("hosts"), lines.concat()).unwrap();
         self.pebble.point(DOMAIN, addresses);
     }
@@ -66,8 +69,14 @@ impl Laptop {
             cd shop";
         let mut shell = self.servers.command("sh");
         shell.args(["-euc", &format!("{setup}\n{script}")]);
-        shell.envs([("SERVER1", "node1"), ("SERVER2", "node2"), ("SERVER3", "node3")]);
-        shell.env("DOMAIN", DOMAIN).env("CURL_CA_BUNDLE", self.pebble.root());
+        shell.envs([
+            ("SERVER1", "node1"),
+            ("SERVER2", "node2"),
+            ("SERVER3", "node3"),
+        ]);
+        shell
+            .env("DOMAIN", DOMAIN)
+            .env("CURL_CA_BUNDLE", self.pebble.root());
         shell.env("RESOLV_MULTI", "on");
         let output = shell.stdin(Stdio::null()).output().unwrap();
         Output {
@@ -97,7 +106,8 @@ impl Laptop {
         self.servers.shoal(&update);
 
         let busybox = busybox_tar(self.servers.home()).unwrap();
-        self.servers.shoal(&["import", busybox.to_str().unwrap(), "busybox:musl"]);
+        self.servers
+            .shoal(&["import", busybox.to_str().unwrap(), "busybox:musl"]);
         let postgres = debian_tar("postgres").unwrap();
         self.servers.shoal(&[
             "import",
@@ -112,7 +122,10 @@ impl Laptop {
     fn deploy_with_faults(&self) {
         let deploy = || self.try_run("shoal deploy --quiet");
         self.point(&[]);
-        refused(&deploy(), "shop.example.com does not resolve on this machine. Create DNS records");
+        refused(
+            &deploy(),
+            "shop.example.com does not resolve on this machine. Create DNS records",
+        );
         self.point(&[Servers::laptop_address()]);
         refused(&deploy(), "point the DNS records of shop.example.com to");
         self.point(&self.addresses());
@@ -120,7 +133,10 @@ impl Laptop {
         let server = self.servers.server(1);
         let rule = "chain input { type filter hook input priority 0; tcp dport 443 reject with tcp reset; }";
         server.sh(&format!("nft 'table inet test {{ {rule}; }}'"));
-        let closed = format!("port 443 of node2 ({}): connection refused. Open 443/tcp", server.address());
+        let closed = format!(
+            "port 443 of node2 ({}): connection refused. Open 443/tcp",
+            server.address()
+        );
         refused(&deploy(), &closed);
         server.sh("nft delete table inet test");
     }
@@ -151,6 +167,9 @@ fn the_tutorial_leads_from_empty_servers_to_https() {
         ],
     );
     laptop.follow("return to the first version", &[ready, "Hello, visitor"]);
-    laptop.follow("show the stack", &["3/3", "shop_data", "Removing service shop_web\n"]);
+    laptop.follow(
+        "show the stack",
+        &["3/3", "shop_data", "Removing service shop_web\n"],
+    );
     assert_eq!(laptop.blocks, [""; 0]);
 }

@@ -110,7 +110,7 @@ impl<'a> Watch<'a> {
 
     async fn poll(&mut self) -> Result {
         let api = self.api;
-        let mut services = api.services(&self.filters, true).await?;
+        let mut services = api.services(&self.filters, false).await?;
         let active = active_nodes(api).await?;
         let (mut lines, mut done) = (Vec::new(), Vec::new());
         for pending in &mut self.pending {
@@ -170,8 +170,7 @@ impl Pending {
         if let Some(schedule) = schedule::status(service) {
             return Outcome::Done(format!("next run at {}", human::utc(schedule.next_run)));
         }
-        let status = service.service_status.as_ref();
-        if service.spec.mode.replicas() > Some(0) && status.is_some_and(|s| s.desired_tasks == 0) {
+        if service.asleep {
             return Outcome::Done("asleep until the next request".to_owned());
         }
         // A task that exits pauses an update, even with status 0.

@@ -178,7 +178,7 @@ async fn deploy(session: &Session, args: &DeployArgs, mut loaded: Loaded) -> Res
     let lasting =
         specs.filter(|spec| !spec.runs_when_updated() && !desired.must_complete(&spec.name));
     let transaction = Transaction {
-        api,
+        submitter: submitter(session, args),
         stack,
         planned: &existing.services,
         history: &History::of(&existing.configs),
@@ -228,15 +228,11 @@ async fn roll_back(
         return Ok(());
     }
     let transaction = Transaction {
-        api,
+        submitter: submitter(session, args),
         stack,
         planned: &running,
         history: &history,
-        names: record
-            .services
-            .iter()
-            .map(|spec| spec.name.as_str())
-            .collect(),
+        names: rollback.names(),
         quiet: args.quiet,
     };
     let watch = Watch::new(api, stack.filters(), args.quiet);

@@ -10,9 +10,11 @@ use crate::{
     error::{CliError, Result},
     service::{Operation, Watch},
     stack::{
+        desired::DesiredService,
         objects::{self, Kind, Object},
         plan,
         rollout::is_current,
+        route_order,
         submit::Submitter,
     },
 };
@@ -35,7 +37,13 @@ impl<'a> Rollback<'a> {
         running: &'a [Service],
     ) -> Result<Self> {
         let (mut services, mut plan) = (Vec::new(), Vec::new());
-        for mut spec in record.services.iter().cloned() {
+        let desired = |spec: &ServiceSpec| DesiredService {
+            spec: spec.clone(),
+            ..DesiredService::default()
+        };
+        let mut ordered: Vec<_> = record.services.iter().map(desired).collect();
+        route_order::apply(&mut ordered, running);
+        for DesiredService { mut spec, .. } in ordered {
             let name = spec.name.clone();
             let notes = replace_removed_files(api, &mut spec).await?;
             let old = running.iter().find(|old| old.spec.name == name);
@@ -65,6 +73,12 @@ impl<'a> Rollback<'a> {
             removed,
             plan,
         })
+    }
+
+    /// Returns the names of the services, in the order in which they are restored.
+    pub(super) fn names(&self) -> Vec<&str> {
+        let services = self.services.iter();
+        services.map(|(_, spec)| spec.name.as_str()).collect()
     }
 
     pub(super) async fn apply(&self, submitter: Submitter<'_>, mut watch: Watch<'_>) -> Result {

@@ -1,7 +1,7 @@
 //! Applies a change to a stack under its lease. A successful change is recorded, and a failed one is undone.
 
 use futures_util::future::LocalBoxFuture;
-use shoal_api_types::{client::Client, wire::Service};
+use shoal_api_types::wire::Service;
 
 use super::{history::History, lease::Lease};
 use crate::{
@@ -11,11 +11,12 @@ use crate::{
     stack::{
         convert::Stack,
         objects::{self, Kind, failed},
+        submit::Submitter,
     },
 };
 
 pub(super) struct Transaction<'a> {
-    pub(super) api: &'a Client,
+    pub(super) submitter: Submitter<'a>,
     pub(super) stack: &'a Stack<'a>,
     /// The stack's services when the plan was made.
     pub(super) planned: &'a [Service],
@@ -27,7 +28,7 @@ pub(super) struct Transaction<'a> {
 
 impl Transaction<'_> {
     pub(super) async fn run(&self, change: LocalBoxFuture<'_, Result>) -> Result {
-        let lease = Lease::acquire(self.api, self.stack).await?;
+        let lease = Lease::acquire(self.submitter.api, self.stack).await?;
         // The cluster finishes the requests that it has received, and the next deployment continues from there.
         let result = tokio::select! {
             result = Box::pin(self.apply(change)) => result,
@@ -42,7 +43,11 @@ impl Transaction<'_> {
     }
 
     async fn services(&self) -> Result<Vec<Service>> {
-        Ok(self.api.services(&self.stack.filters(), true).await?)
+        Ok(self
+            .submitter
+            .api
+            .services(&self.stack.filters(), true)
+            .await?)
     }
 
     async fn apply(&self, change: LocalBoxFuture<'_, Result>) -> Result {
@@ -79,7 +84,11 @@ impl Transaction<'_> {
         let specs = self.names.iter().filter_map(|name| find(&services, name));
         let specs: Vec<_> = specs.map(|service| service.spec.clone()).collect();
         let stack = self.stack.0;
-        match self.history.add(self.api, self.stack, &specs).await {
+        match self
+            .history
+            .add(self.submitter.api, self.stack, &specs)
+            .await
+        {
             Ok(number) => output::line(format!("Deployed {stack} (deployment {number})")),
             Err(error) => {
                 output::note(format!(
@@ -92,13 +101,21 @@ impl Transaction<'_> {
 
     /// Restores the services in `before`, and returns a sentence about the result.
     async fn undo(&self, before: &[Service]) -> Result<&'static str> {
-        let (api, now) = (self.api, self.services().await?);
+        let (api, now) = (self.submitter.api, self.services().await?);
         let mut watch = Watch::new(api, self.stack.filters(), self.quiet);
-        let (mut created, mut has_undone) = (Vec::new(), false);
-        for service in self.names.iter().rev().filter_map(|name| find(&now, name)) {
+        let own = self.names.iter().rev().filter_map(|name| find(&now, name));
+        let new = own.clone().filter(|s| find(before, &s.spec.name).is_none());
+        let created: Vec<_> = new.map(|s| (s.spec.name.clone(), s.id.clone())).collect();
+        // The services of a first deployment stay, for their logs and for the next attempt.
+        let keeps = self.history.0.is_empty() && !created.is_empty();
+        let mut has_undone = !keeps && !created.is_empty();
+        // They go first, because they may hold a route or port of an old version.
+        if !keeps {
+            objects::remove(api, Kind::Service, created).await?;
+        }
+        for service in own {
             let name = &service.spec.name;
             let Some(old) = find(before, name) else {
-                created.push((name.clone(), service.id.clone()));
                 continue;
             };
             if service.version == old.version {
@@ -129,22 +146,13 @@ impl Transaction<'_> {
                 watch.add(name, Operation::Rollback);
             }
         }
-        // The services of a first deployment stay, for their logs and for the next attempt.
-        let is_first = self.history.0.is_empty();
-        let keeps = is_first && !created.is_empty();
-        if !is_first {
-            has_undone |= !created.is_empty();
-            objects::remove(api, Kind::Service, created).await?;
-        }
         for old in before
             .iter()
             .filter(|old| find(&now, &old.spec.name).is_none())
         {
             let name = &old.spec.name;
             if !old.spec.runs_when_updated() {
-                output::line(format!("Restoring service {name}"))?;
-                let restored = api.create_service(&old.spec, None).await;
-                restored.map_err(failed("restore", "service", name))?;
+                self.submitter.submit(None, &old.spec).await?;
                 watch.add(name, Operation::Rollout);
                 has_undone = true;
             }

@@ -10,9 +10,9 @@ use std::{
 use futures_util::future::join_all;
 use shoal_api_types::{
     client::{Client, Filters},
+    convert::options,
     wire::{CertificateState, Route, RouteState, RouterNode},
 };
-use shoal_types::spec;
 use tokio::time::{Instant, sleep};
 
 use super::probe::{self, Answer, Request};
@@ -34,12 +34,8 @@ const ATTEMPTS: usize = 3;
 
 /// Returns a plan line with the current addresses of each routed host.
 pub(super) async fn dns(desired: &Desired) -> Vec<String> {
-    let labels = desired
-        .services
-        .iter()
-        .flat_map(|service| &service.spec.labels);
-    let routes = labels
-        .filter_map(|(label, text)| spec::Route::parse(spec::Route::name_in(label)?, text).ok());
+    let specs = desired.services.iter().map(|service| &service.spec);
+    let routes = specs.flat_map(|spec| options::routes(&spec.labels).unwrap_or_default());
     let hosts: BTreeSet<String> = routes.map(|route| route.host).collect();
     let hosts = hosts.iter().filter(|host| !host.starts_with('*'));
     let lines = hosts.map(|host| async move {

@@ -1,0 +1,108 @@
+//! A TCP connection to a backend.
+
+use std::io::ErrorKind;
+use std::os::fd::AsFd;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::BytesMut;
+use nix::sys::socket::{setsockopt, sockopt};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout};
+
+use crate::failure::Failure;
+use crate::limits::CONNECT_TIMEOUT;
+use crate::routing::target::Target;
+use crate::timer::Timer;
+
+const SMALL_READ: usize = 4096;
+const LARGE_READ: usize = 64 * 1024;
+
+/// Sends small writes at once, and detects a vanished peer after 90 seconds of silence.
+/// Accepted sockets inherit these options from their listener.
+pub(crate) fn configure(socket: &impl AsFd) -> nix::Result<()> {
+    setsockopt(socket, sockopt::TcpNoDelay, &true)?;
+    setsockopt(socket, sockopt::KeepAlive, &true)?;
+    setsockopt(socket, sockopt::TcpKeepIdle, &60)?;
+    setsockopt(socket, sockopt::TcpKeepInterval, &10)?;
+    setsockopt(socket, sockopt::TcpKeepCount, &3)
+}
+
+/// Connects to a backend, and starts its backoff if it does not accept.
+pub(crate) async fn connect(target: &Target) -> Result<TcpStream, Failure> {
+    let address = target.backend.address;
+    let result = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
+    match result.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into())) {
+        Ok(stream) => {
+            let _ = configure(&stream);
+            target.record_success();
+            Ok(stream)
+        }
+        Err(error) => {
+            let now = Instant::now();
+            if target.backoff(now).is_none() {
+                let backend = &target.backend.id;
+                tracing::warn!(backend, %address, %error, "failed to connect to a backend");
+            }
+            target.record_failure(now);
+            Err(Failure::Unreachable)
+        }
+    }
+}
+
+/// An HTTP/1.1 connection with its buffers, which all its requests reuse.
+pub(crate) struct Connection {
+    pub(crate) stream: TcpStream,
+    pub(crate) input: BytesMut,
+    pub(crate) output: BytesMut,
+    pub(crate) timer: Timer,
+    /// The backend's [`Target::serial`].
+    pub(crate) serial: u64,
+    pub(crate) idle_since: Instant,
+    /// Grows while reads fill the buffer.
+    read_size: usize,
+}
+
+impl Connection {
+    pub(crate) async fn open(target: &Target) -> Result<Box<Self>, Failure> {
+        Ok(Box::new(Self {
+            stream: connect(target).await?,
+            input: BytesMut::new(),
+            output: BytesMut::new(),
+            timer: Timer::default(),
+            serial: target.serial,
+            idle_since: Instant::now(),
+            read_size: SMALL_READ,
+        }))
+    }
+
+    /// Appends to `input`, and returns the number of bytes.
+    pub(crate) fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<std::io::Result<usize>> {
+        ready!(self.stream.poll_read_ready(cx))?;
+        self.input.reserve(self.read_size);
+        let stream = Pin::new(&mut self.stream);
+        let count = ready!(tokio_util::io::poll_read_buf(stream, cx, &mut self.input))?;
+        if count >= self.read_size {
+            self.read_size = (self.read_size * 4).min(LARGE_READ);
+        }
+        Poll::Ready(Ok(count))
+    }
+
+    /// Returns whether the backend has neither closed this idle connection nor written to it.
+    /// This needs no system call unless the socket has become readable.
+    pub(crate) fn is_usable(&self) -> bool {
+        let result = self.stream.try_read(&mut [0]);
+        result.is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+    }
+
+    /// Frees the buffers that a large body has grown.
+    pub(crate) fn shrink(&mut self) {
+        if self.read_size > SMALL_READ {
+            self.read_size = SMALL_READ;
+            self.input = BytesMut::new();
+        }
+        if self.output.try_reclaim(2 * SMALL_READ) {
+            self.output = BytesMut::new();
+        }
+    }
+}

@@ -1,0 +1,293 @@
+//! The validation of a request head, and the headers that a backend receives.
+
+use std::borrow::Cow;
+use std::net::IpAddr;
+
+use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use http::request::Parts;
+use http::{Method, Version};
+
+use crate::failure::Failure;
+use crate::routing::path;
+use crate::routing::snapshot::Snapshot;
+
+static X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+static X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+
+/// Returns the elements of a comma-separated header value.
+pub(crate) fn elements(value: &[u8]) -> impl DoubleEndedIterator<Item = &[u8]> {
+    value.split(|&byte| byte == b',').map(<[u8]>::trim_ascii)
+}
+
+/// Returns whether a header's value starts with the lowercase `prefix`, in any case.
+pub(crate) fn starts_with(value: Option<&HeaderValue>, prefix: &str) -> bool {
+    let start = value.and_then(|value| value.as_bytes().get(..prefix.len()));
+    start.is_some_and(|start| start.eq_ignore_ascii_case(prefix.as_bytes()))
+}
+
+fn lists(headers: &HeaderMap, name: &HeaderName, element: &str) -> bool {
+    let lines = headers.get_all(name).into_iter();
+    let mut all = lines.flat_map(|line| elements(line.as_bytes()));
+    all.any(|listed| listed.eq_ignore_ascii_case(element.as_bytes()))
+}
+
+/// A request head and its origin.
+pub(crate) struct Head {
+    pub(crate) parts: Parts,
+    /// The client's address. Behind trusted proxies, it comes from `X-Forwarded-For`.
+    pub(crate) client: IpAddr,
+    /// Whether the client used HTTPS, to the router or to a trusted proxy.
+    pub(crate) secure: bool,
+    /// Whether the peer is a trusted proxy.
+    trusted: bool,
+}
+
+/// The host and path that a request names.
+pub(crate) struct Location<'a> {
+    /// The host and port as the client wrote them.
+    pub(crate) authority: &'a str,
+    /// The lowercase host without a port or a trailing dot.
+    pub(crate) host: Cow<'a, str>,
+    /// The normalized path.
+    pub(crate) path: Cow<'a, str>,
+}
+
+impl Head {
+    pub(crate) fn new(parts: Parts, peer: IpAddr, tls: bool, snapshot: &Snapshot) -> Self {
+        let trusted = snapshot.trusts(peer);
+        let (mut client, mut secure) = (peer, tls);
+        if trusted {
+            if let Some(proto) = parts.headers.get(&X_FORWARDED_PROTO) {
+                secure = starts_with(Some(proto), "https");
+            }
+            // Each proxy appends its peer, so entries before the last untrusted one may be forged.
+            let lines = parts.headers.get_all(&X_FORWARDED_FOR).into_iter();
+            for entry in lines.flat_map(|line| elements(line.as_bytes())).rev() {
+                client = parse_address(entry);
+                if !snapshot.trusts(client) {
+                    break;
+                }
+            }
+        }
+        Self {
+            parts,
+            client,
+            secure,
+            trusted,
+        }
+    }
+
+    /// Refuses a body whose length two servers could read differently. `raw` is the received head.
+    ///
+    /// hyper has already refused conflicting lengths. If both headers are present, it removes
+    /// `Content-Length` and closes the connection afterwards, so only `raw` shows the conflict.
+    pub(crate) fn check_framing(&self, raw: &[u8]) -> Result<(), Failure> {
+        let mut codings = self
+            .parts
+            .headers
+            .get_all(header::TRANSFER_ENCODING)
+            .into_iter();
+        let Some(coding) = codings.next() else {
+            return Ok(());
+        };
+        let lines = raw.trim_ascii_start().split(|&byte| byte == b'\n');
+        let mut lines = lines.take_while(|line| !line.trim_ascii().is_empty());
+        let has_length = lines.any(|line| {
+            let name = line.get(..15);
+            name.is_some_and(|name| name.eq_ignore_ascii_case(b"content-length:"))
+        });
+        let chunked = coding.as_bytes().eq_ignore_ascii_case(b"chunked");
+        if has_length || !chunked || codings.next().is_some() {
+            return Err(Failure::Framing);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn location(&self) -> Result<Location<'_>, Failure> {
+        let Parts { uri, headers, .. } = &self.parts;
+        if self.parts.method == Method::CONNECT {
+            return Err(Failure::Connect);
+        }
+        let mut hosts = headers.get_all(header::HOST).into_iter();
+        let host = hosts.next().map(HeaderValue::to_str).transpose();
+        let host = host.or(Err(Failure::Host))?;
+        let authority = uri.authority().map(http::uri::Authority::as_str);
+        let authority = authority.or(host).ok_or(Failure::Host)?;
+        if hosts.next().is_some() || host.is_some_and(|host| !host.eq_ignore_ascii_case(authority))
+        {
+            return Err(Failure::Host);
+        }
+        if authority.starts_with('[') {
+            return Err(Failure::NoRoute);
+        }
+        let (name, port) = authority.split_once(':').unwrap_or((authority, ""));
+        let name = name.strip_suffix('.').unwrap_or(name);
+        let is_valid =
+            |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_');
+        if !(1..=253).contains(&name.len())
+            || name.starts_with('.')
+            || !name.bytes().all(is_valid)
+            || port.len() > 5
+            || !port.bytes().all(|byte| byte.is_ascii_digit())
+        {
+            return Err(Failure::Host);
+        }
+        let host = if name.bytes().any(|byte| byte.is_ascii_uppercase()) {
+            Cow::Owned(name.to_ascii_lowercase())
+        } else {
+            Cow::Borrowed(name)
+        };
+        Ok(Location {
+            authority,
+            host,
+            path: path::normalize(uri.path()).ok_or(Failure::Path)?,
+        })
+    }
+
+    pub(crate) fn is_grpc(&self) -> bool {
+        starts_with(
+            self.parts.headers.get(header::CONTENT_TYPE),
+            "application/grpc",
+        )
+    }
+
+    pub(crate) fn accepts_trailers(&self) -> bool {
+        lists(&self.parts.headers, &header::TE, "trailers")
+    }
+
+    /// Returns the protocol that the client wants to switch to, such as `websocket`.
+    ///
+    /// Other versions of HTTP are ignored: their requests would bypass the routes in a tunnel.
+    pub(crate) fn upgrade(&self) -> Option<&HeaderValue> {
+        let protocol = self.parts.headers.get(header::UPGRADE)?;
+        let is_http = ["h2", "http", "tls"]
+            .iter()
+            .any(|name| starts_with(Some(protocol), name));
+        let allowed = self.parts.version == Version::HTTP_11
+            && lists(&self.parts.headers, &header::CONNECTION, "upgrade")
+            && !protocol.as_bytes().contains(&b',')
+            && !is_http;
+        allowed.then_some(protocol)
+    }
+}
+
+/// Parses an entry of `X-Forwarded-For`. An invalid entry becomes the unspecified address.
+fn parse_address(entry: &[u8]) -> IpAddr {
+    let text = str::from_utf8(entry).unwrap_or_default();
+    let with_port = || {
+        text.parse()
+            .map(|address: std::net::SocketAddr| address.ip())
+    };
+    let address = text.parse().or_else(|_| with_port());
+    address.map_or(IpAddr::V4(std::net::Ipv4Addr::UNSPECIFIED), |address| {
+        address.to_canonical()
+    })
+}
+
+/// A request as a backend receives it.
+pub(crate) struct Outgoing<'a> {
+    pub(crate) head: &'a Head,
+    pub(crate) authority: &'a str,
+    pub(crate) path: &'a str,
+    /// The prefix that was removed from the path, or an empty string.
+    pub(crate) stripped: &'a str,
+    /// The address of the router's peer.
+    pub(crate) peer: &'a str,
+}
+
+impl Outgoing<'_> {
+    /// Passes each header to `emit`, except `Host` and the headers for framing and upgrades.
+    pub(crate) fn headers(&self, emit: &mut dyn FnMut(&str, &[u8])) {
+        let Head { parts, trusted, .. } = self.head;
+        let headers = &parts.headers;
+        let has_options = headers
+            .get_all(header::CONNECTION)
+            .into_iter()
+            .any(|value| value != "keep-alive");
+        // Each header is compared with these options, so a long list is cut short.
+        let options: Vec<_> = if has_options {
+            let lines = headers.get_all(header::CONNECTION).into_iter();
+            lines
+                .flat_map(|line| elements(line.as_bytes()))
+                .take(32)
+                .collect()
+        } else {
+            Vec::new()
+        };
+        let (mut has_cookies, mut has_host) = (false, false);
+        for (name, value) in headers {
+            let name = name.as_str();
+            match name {
+                "host"
+                | "content-length"
+                | "transfer-encoding"
+                | "connection"
+                | "keep-alive"
+                | "proxy-connection"
+                | "proxy-authorization"
+                | "proxy"
+                | "te"
+                | "trailer"
+                | "upgrade"
+                | "http2-settings"
+                | "expect"
+                | "x-forwarded-for"
+                | "x-forwarded-proto"
+                | "x-real-ip"
+                | "content_length"
+                | "transfer_encoding" => {}
+                "x-forwarded-prefix" if !self.stripped.is_empty() => {}
+                _ if options
+                    .iter()
+                    .any(|option| option.eq_ignore_ascii_case(name.as_bytes())) => {}
+                _ if is_forwarding_header(name) && (!trusted || name.contains('_')) => {}
+                "cookie" => has_cookies = true,
+                _ => {
+                    has_host |= name == "x-forwarded-host";
+                    emit(name, value.as_bytes());
+                }
+            }
+        }
+        if has_cookies {
+            // HTTP/2 clients split this header, and HTTP/1.1 allows only one line.
+            emit("cookie", &join(headers, &header::COOKIE, b"; "));
+        }
+        if *trusted && headers.contains_key(&X_FORWARDED_FOR) {
+            let earlier = join(headers, &X_FORWARDED_FOR, b", ");
+            emit(
+                "x-forwarded-for",
+                &[&earlier, &b", "[..], self.peer.as_bytes()].concat(),
+            );
+            emit("x-real-ip", self.head.client.to_string().as_bytes());
+        } else {
+            emit("x-forwarded-for", self.peer.as_bytes());
+            emit("x-real-ip", self.peer.as_bytes());
+        }
+        let scheme = if self.head.secure { "https" } else { "http" };
+        emit("x-forwarded-proto", scheme.as_bytes());
+        if !has_host {
+            emit("x-forwarded-host", self.authority.as_bytes());
+        }
+        if !self.stripped.is_empty() {
+            emit("x-forwarded-prefix", self.stripped.as_bytes());
+        }
+    }
+}
+
+/// Returns whether only proxies may set this header. CGI-style servers read `_` as `-`.
+fn is_forwarding_header(name: &str) -> bool {
+    let Some(rest) = name.strip_prefix("x-").or_else(|| name.strip_prefix("x_")) else {
+        return name == "forwarded";
+    };
+    rest.starts_with("forwarded") || rest == "real-ip" || rest == "real_ip"
+}
+
+fn join<'a>(headers: &'a HeaderMap, name: &HeaderName, separator: &[u8]) -> Cow<'a, [u8]> {
+    let mut values = headers.get_all(name).into_iter().map(HeaderValue::as_bytes);
+    let mut joined = Cow::Borrowed(values.next().unwrap_or_default());
+    for value in values {
+        joined.to_mut().extend_from_slice(separator);
+        joined.to_mut().extend_from_slice(value);
+    }
+    joined
+}

@@ -1,0 +1,58 @@
+//! One HTTP request to a backend, for readiness checks.
+
+use std::io;
+use std::pin::pin;
+
+use bytes::BytesMut;
+use futures_util::future::{Either, select};
+use http::{HeaderValue, Request, Uri};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tokio::task::{LocalSet, spawn_blocking};
+
+use crate::backend::{framing, http2};
+use crate::client::upload::Reader;
+
+/// Sends `GET path` on `stream` and returns the response's status. The caller applies a timeout.
+pub async fn probe(mut stream: TcpStream, host: &str, path: &str, h2c: bool) -> io::Result<u16> {
+    HeaderValue::from_str(host).map_err(io::Error::other)?;
+    let uri = Uri::builder().scheme("http").authority(host);
+    let uri = uri.path_and_query(path).build().map_err(io::Error::other)?;
+    if h2c {
+        return probe_http2(stream, uri).await;
+    }
+    let request = format!("GET {path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).await?;
+    let mut input = BytesMut::with_capacity(4096);
+    while stream.read_buf(&mut input).await? > 0 {
+        while let Some(head) = framing::parse_head(&mut input, false).map_err(io::Error::other)? {
+            if !head.status.is_informational() {
+                return Ok(head.status.as_u16());
+            }
+        }
+    }
+    Err(io::ErrorKind::UnexpectedEof.into())
+}
+
+/// The router's HTTP/2 client is not `Send`, so it runs on a blocking thread until the caller leaves.
+async fn probe_http2(stream: TcpStream, uri: Uri) -> io::Result<u16> {
+    let (_waiting, cancelled) = oneshot::channel::<()>();
+    let status = spawn_blocking(move || {
+        let exchange = pin!(async {
+            let mut request = Request::new(Reader::default());
+            *request.uri_mut() = uri;
+            let response = http2::handshake(stream)
+                .await?
+                .send_request(request)
+                .await?;
+            hyper::Result::Ok(response.status().as_u16())
+        });
+        match Handle::current().block_on(LocalSet::new().run_until(select(exchange, cancelled))) {
+            Either::Left((status, _)) => status.map_err(io::Error::other),
+            Either::Right(_) => Err(io::ErrorKind::Interrupted.into()),
+        }
+    });
+    status.await?
+}

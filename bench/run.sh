@@ -2,7 +2,7 @@
 # Compares Shoal with crun, runc, dockerd and etcd, and prints a table. Needs root, Debian or Ubuntu, and rustup.
 #   bench/run.sh [--quick] [--only start|swarm|containers|images|network] [--json FILE] [--shoal PATH] [--baseline PATH]
 #   bench/run.sh --cluster [--quick] [--case CASE,…] [--json FILE] [--shoal PATH]
-# --cluster     runs the multi-node cases: failover, writes, services and traffic. Takes about 55 minutes.
+# --cluster     runs the multi-node cases: failover, writes, services, traffic and the router. Takes about 60 minutes.
 # --shoal PATH  measures that binary instead of the one built here.
 # --baseline PATH  compares with that shoal binary instead of the other engines.
 # Other arguments are passed to shoal-bench. A single-node run takes about ten minutes (five with --quick) plus the build.
@@ -55,10 +55,13 @@ trap clean EXIT
 trap 'exit 130' INT
 trap 'exit 143' TERM
 
+wants() { [ -n "$cluster" ] && case ",${case:-$1}," in *",$1,"*) true ;; *) false ;; esac; }
+
 # Unpack missing packages instead of installing them, so that no service is configured or started.
 echo "bench/run.sh: downloading the peers" >&2
 peers=(docker.io docker-registry crun runc iptables busybox-static)
 [ -z "$cluster" ] || peers+=(etcd-server)
+! wants router || peers+=(nginx haproxy nghttp2-client)
 missing() {
     apt-get --simulate --yes --no-install-recommends install "${peers[@]}" | awk '$1 == "Inst" { print $2 }'
 }
@@ -82,6 +85,14 @@ if [ -x "$work/tools/usr/sbin/xtables-nft-multi" ]; then
     done
 fi
 
+# Debian has no Traefik, and an old Caddy.
+if wants router; then
+    command -v micromamba >/dev/null || die "the router case takes Caddy and Traefik from conda-forge: install micromamba, or choose other cases with --case"
+    micromamba create --quiet --yes --prefix "$work/conda" --channel conda-forge caddy traefik >&2
+    mkdir -p "$work/tools/bin"
+    ln -s "$work/conda/bin/caddy" "$work/conda/bin/traefik" "$work/tools/bin"
+fi
+
 compose=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/python/bin/docker-compose
 if [ -x "$compose" ]; then
     mkdir -p "$work/tools/bin"
@@ -98,7 +109,6 @@ target=$(cargo metadata --no-deps --format-version 1 --locked | sed 's/.*"target
 cc -O2 -static -o "$work/stamp" "$here/stamp.c"
 
 # Two measurements are programs in other crates.
-wants() { [ -n "$cluster" ] && case ",${case:-$1}," in *",$1,"*) true ;; *) false ;; esac; }
 # Appends a program's output to the report as a code block.
 append() {
     local title=$1 file=$work/appendix-$2

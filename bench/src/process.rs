@@ -99,6 +99,26 @@ pub(crate) fn processor_time_of(pids: &[u32]) -> Duration {
         .sum()
 }
 
+/// Returns the CPU time of the running threads of these processes, with the scheduler's resolution.
+pub(crate) fn thread_time(pids: &[u32]) -> Duration {
+    let threads = pids.iter().filter_map(|pid| fs::read_dir(proc(*pid, "task")).ok());
+    let times = threads.flatten().flatten().filter_map(|thread| {
+        let statistics = fs::read_to_string(thread.path().join("schedstat")).ok()?;
+        statistics.split(' ').next()?.parse().ok()
+    });
+    times.map(Duration::from_nanos).sum()
+}
+
+/// Returns the descendants of `init` whose first argument starts with `prefix`.
+pub(crate) fn with_argument(init: u32, prefix: &str) -> Vec<u32> {
+    let matches = |pid: &u32| {
+        let line = fs::read_to_string(proc(*pid, "cmdline")).unwrap_or_default();
+        let first = line.split('\0').nth(1);
+        first.is_some_and(|first| first.starts_with(prefix)) && descends_from(*pid, init)
+    };
+    all().filter(matches).collect()
+}
+
 /// The total memory of a set of processes, in MiB.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(crate) struct Memory {

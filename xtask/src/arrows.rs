@@ -105,7 +105,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ),
     (
         "shoal-bench",
-        &["shoal-network", "shoal-router", "shoal-runtime"],
+        &["shoal-network", "shoal-runtime"],
     ),
     ("cluster-tests", &[]),
     (

@@ -13,6 +13,7 @@ mod images;
 mod loss;
 mod machines;
 mod node;
+mod router;
 mod tasks;
 mod traffic;
 mod volume;
@@ -54,6 +55,8 @@ pub(crate) enum Case {
     Images,
     /// A 1 GiB volume moves to another node, compared with tar.
     Volume,
+    /// The router, compared with nginx, HAProxy, Caddy and Traefik.
+    Router,
     /// Hundreds of agents on three managers.
     Agents,
 }
@@ -126,6 +129,12 @@ pub(crate) async fn measure(plan: &Plan, report: &mut Report) {
                     Case::Creates
                 ));
             }
+        }
+    }
+    if plan.wants(Case::Router) {
+        eprintln!("bench: {:?}", Case::Router);
+        if let Err(error) = router::measure(plan, &ours, report).await {
+            report.note(format!("{:?}: {error:#}", Case::Router));
         }
     }
     let mut many = Vec::new();
@@ -274,7 +283,7 @@ async fn one_swarm(
                 (stored, Vec::new())
             }
             // These cases create their own swarms.
-            Case::Agents | Case::Creates => continue,
+            Case::Agents | Case::Creates | Case::Router => continue,
             Case::Traffic => {
                 let (rounds, span) = if plan.quick { (5, 500) } else { (20, 500) };
                 let span = Duration::from_millis(span);

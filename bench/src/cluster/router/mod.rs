@@ -1,0 +1,224 @@
+//! The router's CPU time per request and its idle memory, compared with other reverse proxies.
+//!
+//! Every proxy runs on one CPU. It receives requests over loopback, and reaches the same backend through the same overlay network.
+
+mod peers;
+mod updates;
+
+use std::{fs, net::SocketAddr, process::Command, time::Duration};
+
+use anyhow::{Context, Result, ensure};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use serde_json::{Value, json};
+
+use super::{
+    Plan,
+    machines::{Machines, NETWORK},
+    node::{Node, Side},
+    tasks,
+};
+use crate::{
+    http::Engine,
+    process,
+    report::Report,
+    stats::{Series, Unit},
+    swarm::daemon::text,
+};
+use peers::Launcher;
+
+const HTTP_HOST: &str = "plain.bench.test";
+const HTTPS_HOST: &str = "secure.bench.test";
+const BACKEND_PORT: u16 = 9000;
+/// The CPU of the proxy that is measured.
+const PROXY_CPU: usize = 0;
+/// The CPU of the client and the backend.
+const LOAD_CPU: usize = 1;
+
+/// One kind of load.
+struct Load {
+    case: &'static str,
+    tls: bool,
+    requests: u32,
+    /// The arguments of h2load.
+    arguments: &'static [&'static str],
+}
+
+const LOADS: [Load; 4] = [
+    Load {
+        case: "router: CPU time per HTTP/1.1 request",
+        tls: false,
+        requests: 16_000,
+        arguments: &["--h1", "-c32"],
+    },
+    Load {
+        case: "router: CPU time per HTTP/1.1 request with TLS",
+        tls: true,
+        requests: 16_000,
+        arguments: &["--h1", "-c32"],
+    },
+    Load {
+        case: "router: CPU time per HTTP/2 request",
+        tls: true,
+        requests: 16_000,
+        arguments: &["-c8", "-m4"],
+    },
+    Load {
+        case: "router: CPU time per new TLS connection",
+        tls: true,
+        requests: 128,
+        arguments: &["--h1", "-c128"],
+    },
+];
+
+/// A proxy and its results.
+struct Proxy {
+    name: &'static str,
+    pids: Vec<u32>,
+    /// A process in the network namespace in which the proxy listens.
+    namespace: u32,
+    /// The ports for HTTP and HTTPS.
+    ports: [u16; 2],
+    /// One series per load, then the idle memory.
+    series: Vec<Series>,
+}
+
+impl Proxy {
+    fn new(name: &'static str, pids: Vec<u32>, namespace: u32, ports: [u16; 2]) -> Self {
+        let mut series: Vec<_> = LOADS
+            .iter()
+            .map(|load| Series::new(load.case, Unit::Micros))
+            .collect();
+        let memory = process::memory(&pids);
+        for (kind, size) in [("RSS", memory.rss), ("PSS", memory.pss)] {
+            let mut idle = Series::new(format!("router: idle memory, {kind}"), Unit::Mebibytes);
+            idle.samples.push(size);
+            series.push(idle);
+        }
+        Self {
+            name,
+            pids,
+            namespace,
+            ports,
+            series,
+        }
+    }
+
+    /// Sends the load, and returns the proxy's CPU time per request in microseconds.
+    fn sample(&self, launcher: &Launcher<'_>, load: &Load) -> Result<f64> {
+        let port = self.ports[usize::from(load.tls)];
+        let url = if load.tls {
+            format!("https://{HTTPS_HOST}:{port}/")
+        } else {
+            format!("http://{HTTP_HOST}:{port}/")
+        };
+        let before = process::thread_time(&self.pids);
+        let output = launcher
+            .command("h2load", self.namespace, LOAD_CPU)?
+            .args(["--groups=X25519", "--tls13-ciphers=TLS_AES_128_GCM_SHA256"])
+            .args(["--connection-inactivity-timeout=30", &url])
+            .arg(format!("--connect-to=127.0.0.1:{port}"))
+            .arg(format!("--requests={}", load.requests))
+            .args(load.arguments)
+            .output()?;
+        let summary = String::from_utf8_lossy(&output.stdout);
+        let is_complete = summary.contains(&format!(" {} 2xx", load.requests));
+        ensure!(is_complete, "{}: requests failed: {summary}", self.name);
+        // Closing the connections is part of the work.
+        std::thread::sleep(Duration::from_millis(50));
+        let used = process::thread_time(&self.pids).saturating_sub(before);
+        Ok(used.as_secs_f64() * 1e6 / f64::from(load.requests))
+    }
+}
+
+pub(super) async fn measure(plan: &Plan, side: &Side, report: &mut Report) -> Result<()> {
+    let mut machines = Machines::form(side, &plan.dir.join("router"), 3, 0, &plan.image).await?;
+    let launcher = Launcher {
+        tools: &plan.tools,
+        dir: plan.dir.join("proxies"),
+    };
+    fs::create_dir(&launcher.dir)?;
+    let mut engine = machines.engine(0);
+    let secret = json!({ "Name": "bench", "Data": BASE64_STANDARD.encode(launcher.certificate()?) });
+    engine.post("/secrets/create", &secret).await?;
+    let (backend_namespace, address) = idle_task(&mut machines, "backend").await?;
+    let (namespace, _) = idle_task(&mut machines, "proxies").await?;
+    let _backend = launcher.backend(backend_namespace, LOAD_CPU)?;
+
+    let mut servers = Vec::new();
+    for (name, port) in peers::NAMES.into_iter().zip((8000..).step_by(10)) {
+        let server = launcher.proxy(name, (namespace, PROXY_CPU), port, address)?;
+        servers.push((name, server, port));
+        report.peers.push(launcher.version(name)?);
+    }
+    // The router inherits the daemon's CPUs, and starts one thread for each.
+    let sandbox = machines.nodes[0].sandbox()?;
+    let (daemon, host) = (sandbox.daemon()?.to_string(), sandbox.init());
+    set_cpus(&daemon, &PROXY_CPU.to_string())?;
+    let routes = [
+        ("plain", format!("http://{HTTP_HOST}:{BACKEND_PORT}")),
+        ("secure", format!("{HTTPS_HOST}:{BACKEND_PORT},cert=bench")),
+    ];
+    for (name, route) in routes {
+        let (path, spec) = with_route(&mut engine, name, &route).await?;
+        engine.post(&path, &spec).await?;
+    }
+    updates::wait_until_live(&machines, HTTP_HOST)?;
+    set_cpus(&daemon, &format!("{PROXY_CPU},{LOAD_CPU}"))?;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+
+    let router = process::with_argument(host, "router");
+    ensure!(!router.is_empty(), "the router is not running");
+    let mut proxies = vec![Proxy::new("shoal", router, host, [80, 443])];
+    for (name, server, port) in &servers {
+        proxies.push(Proxy::new(name, vec![server.pid()], namespace, [*port, port + 1]));
+    }
+    // The first round warms up the connection pools and is not recorded.
+    for round in 0..=if plan.quick { 3 } else { 9 } {
+        for (index, load) in LOADS.iter().enumerate() {
+            for proxy in &mut proxies {
+                let sample = proxy.sample(&launcher, load)?;
+                proxy.series[index].samples.extend((round > 0).then_some(sample));
+            }
+        }
+    }
+    for peer in &proxies[1..] {
+        report.compare(peer.name, &proxies[0].series, &peer.series);
+    }
+    drop(servers);
+    let trials = if plan.quick { 5 } else { 20 };
+    report.compare("", &updates::measure(&mut machines, trials).await?, &[]);
+    Ok(())
+}
+
+/// Starts a task that only holds a network namespace on the first node. Returns its PID and the backend's address in it.
+async fn idle_task(machines: &mut Machines, name: &str) -> Result<(u32, SocketAddr)> {
+    let mut spec = tasks::sleepers(name, &machines.image, 1);
+    let constraint = format!("node.hostname=={}", Node::hostname(0));
+    spec["TaskTemplate"]["Networks"] = json!([{ "Target": NETWORK }]);
+    spec["TaskTemplate"]["Placement"] = json!({ "Constraints": [constraint] });
+    let node = &mut machines.nodes[0];
+    node.engine.post("/services/create", &spec).await?;
+    let task = tasks::wait_running(&mut node.engine, name, 1).await?.remove(0);
+    let pid = task["Status"]["ContainerStatus"]["PID"].as_u64();
+    let pid = u32::try_from(pid.context("the task has no PID")?)?;
+    let address = text(&task["NetworksAttachments"][0]["Addresses"][0]);
+    let (address, _) = address.split_once('/').context("the task has no address")?;
+    let address = SocketAddr::new(address.parse()?, BACKEND_PORT);
+    Ok((node.sandbox()?.outer(pid)?, address))
+}
+
+/// Returns the path and body of the request that sets one route of the backend's service.
+async fn with_route(engine: &mut Engine, name: &str, route: &str) -> Result<(String, Value)> {
+    let mut service = engine.get("/services/backend").await?;
+    let path = format!("/services/backend/update?version={}", service["Version"]["Index"]);
+    service["Spec"]["Labels"][format!("shoal.route.{name}")] = route.into();
+    Ok((path, service["Spec"].take()))
+}
+
+fn set_cpus(pid: &str, cpus: &str) -> Result<()> {
+    let arguments = ["--all-tasks", "--pid", "--cpu-list", cpus, pid];
+    let output = Command::new("taskset").args(arguments).output()?;
+    let error = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "taskset: {error}");
+    Ok(())
+}

@@ -156,7 +156,9 @@ fn assign_tasks(view: &View, set: &Assignments, effects: &mut Vec<Effect>) -> Ve
             continue;
         }
         let state = if let Some(worker) = view.workers.get(&task.id) {
-            if worker.desired != Some(task.desired) {
+            // A corrected route must reach the readiness probe.
+            let has_new_routes = worker.task.extensions.routes != task.extensions.routes;
+            if worker.desired != Some(task.desired) || has_new_routes {
                 effects.push(Effect::Update(task.clone()));
             }
             worker.state

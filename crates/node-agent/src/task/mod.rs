@@ -9,6 +9,7 @@ pub(crate) mod mounts;
 pub(crate) mod payload;
 pub(crate) mod ports;
 pub(crate) mod pull_progress;
+pub(crate) mod readiness;
 pub(crate) mod requests;
 pub(crate) mod resources;
 pub(crate) mod worker;

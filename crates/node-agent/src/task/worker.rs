@@ -1,6 +1,7 @@
 //! The [`Workload`] of a task: performs the actions that [`machine`] chooses and reports the task's status.
 
 mod prepare;
+mod ready;
 mod removal;
 mod status;
 
@@ -28,7 +29,7 @@ use shoal_types::{
 use tokio::sync::watch;
 use tracing::warn;
 
-use super::{blueprint, machine, ports, requests::Requests};
+use super::{blueprint, machine, ports, readiness::{Probe, Readiness}, requests::Requests};
 use crate::{network, saved::Saved, session::Outbox};
 
 /// The parts of the node that all workers share.
@@ -76,7 +77,7 @@ pub(crate) struct LocalStatus {
     pub(crate) status: TaskStatus,
     pub(crate) image: Option<Arc<Image>>,
     pub(crate) health: Option<Health>,
-    /// The container has been healthy, possibly under a previous agent.
+    /// The container has been healthy or ready, possibly under a previous agent.
     pub(crate) was_healthy: bool,
     /// The task has ended, and its container no longer exists.
     pub(crate) is_removed: bool,
@@ -142,6 +143,9 @@ pub(crate) struct Worker {
     /// Incremented whenever `local` changes.
     changed: watch::Sender<u64>,
     requests: Arc<Requests>,
+    probe: Option<Probe>,
+    /// A previous agent saw the task healthy or ready.
+    ran_before: bool,
 }
 
 /// The steps that the driver leaves to the worker.
@@ -195,6 +199,7 @@ impl Workload for Worker {
             machine::remove(task.desired, state, container)
         } else {
             let health = observed.health.as_ref().map(|health| health.status);
+            let health = self.readiness().combine(health);
             machine::decide(task.desired, state, container, health)
         };
         let exists = is_running || container == machine::Container::Created;
@@ -268,20 +273,20 @@ impl Workload for Worker {
         } else {
             self.update_local(|local| local.health = Some(health.clone()));
         }
-        if health.status == HealthStatus::Healthy && !self.local().was_healthy {
-            self.local().was_healthy = true;
-            if let Err(error) = self.context.saved.store_healthy(&self.id) {
-                let error = error_chain(&error);
-                warn!(error, "failed to save that the task is healthy");
-            }
+        if health.status == HealthStatus::Healthy {
+            self.mark_healthy();
         }
     }
 
     fn settled(&mut self, observed: &Observation) {
-        if observed.running().is_some() {
+        if let Some(process) = observed.running() {
+            self.update_probe(process.pid);
             let (set, _) = self.context.newest();
             let unpublished = network::unpublished(&self.task(), &set, &self.taken.borrow());
-            let unhealthy = self.local().health_error();
+            let unhealthy = match self.readiness() {
+                Readiness::Waiting(cause) if !cause.is_empty() => Some(cause),
+                _ => self.local().health_error(),
+            };
             let unhealthy = unhealthy.filter(|_| unpublished.is_empty());
             self.set_error(unhealthy.unwrap_or(unpublished));
         } else {
@@ -293,9 +298,16 @@ impl Workload for Worker {
     }
 
     async fn changed(&mut self) {
+        let probed = async {
+            match &mut self.probe {
+                Some(probe) => probe.changed().await,
+                None => std::future::pending().await,
+            }
+        };
         // The channels close only when the agent shuts down, which aborts this worker.
         tokio::select! {
             () = self.requests.woken() => {}
+            () = probed => {}
             Ok(()) = self.taken.changed() => {}
             Ok(()) = self.updates.changed() => {}
         }
@@ -310,9 +322,9 @@ impl Worker {
         changed: watch::Sender<u64>,
         requests: Arc<Requests>,
     ) -> Self {
-        let (task, ended) = {
+        let (task, ended, ran_before) = {
             let local = local.lock();
-            (local.task.clone(), local.status.state.is_terminal())
+            (local.task.clone(), local.status.state.is_terminal(), local.was_healthy)
         };
         let engine = &context.engine;
         let image = engine.images().get(&task.spec.container.image).ok();
@@ -331,6 +343,8 @@ impl Worker {
             local,
             changed,
             requests,
+            probe: None,
+            ran_before,
         }
     }
 

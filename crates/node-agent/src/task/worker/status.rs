@@ -6,14 +6,17 @@ use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
 use super::Worker;
-use crate::task::machine::Transition;
+use crate::task::{machine::Transition, readiness::Readiness};
 
 impl Worker {
     /// Advances the task's state. `phase` is the current phase of its container.
     pub(super) async fn enter(&mut self, mut transition: Transition, phase: Option<&Phase>) {
-        if transition.unhealthy {
-            transition.err += &self.local().check_output();
+        match self.readiness() {
+            Readiness::TimedOut(error) if transition.unhealthy => transition.err = error,
+            _ if transition.unhealthy => transition.err += &self.local().check_output(),
+            _ => {}
         }
+        self.probe = None;
         let has_ended = transition.state.is_terminal();
         if has_ended {
             self.detach().await;

@@ -1,0 +1,258 @@
+//! The readiness probe of a task with routes. The task stays in Starting, and gets no requests, until all routed ports answer.
+
+use std::{
+    collections::BTreeSet,
+    fs::{self, File},
+    io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    sync::Arc,
+    thread,
+    time::Duration,
+};
+
+use nix::sched::{CloneFlags, setns};
+use shoal_engine::container::health::HealthStatus;
+use shoal_types::spec::TaskRoute;
+use tokio::{
+    net::{TcpSocket, TcpStream},
+    sync::watch,
+    task::spawn_blocking,
+    time::{self, Instant},
+};
+use tokio_util::task::AbortOnDropHandle;
+
+/// A task that is not ready within this time fails.
+const TIMEOUT: Duration = Duration::from_mins(5);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Most programs need a moment to start, so earlier failures are not reported.
+const REPORT_AFTER: Duration = Duration::from_secs(5);
+const MIN_INTERVAL: Duration = Duration::from_millis(10);
+const MAX_INTERVAL: Duration = Duration::from_secs(1);
+/// The most listening addresses that a message names.
+const MAX_LISTED: usize = 5;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Readiness {
+    /// Holds the message for the task's status, which is empty at first.
+    Waiting(String),
+    Ready,
+    /// Holds the error with which the task fails.
+    TimedOut(String),
+}
+
+impl Readiness {
+    /// Returns the health to decide with: a task must be both ready and healthy to enter Running.
+    pub(crate) fn combine(&self, health: Option<HealthStatus>) -> Option<HealthStatus> {
+        match (self, health) {
+            (Self::TimedOut(_), _) | (_, Some(HealthStatus::Unhealthy)) => Some(HealthStatus::Unhealthy),
+            (Self::Waiting(_), _) => Some(HealthStatus::Starting),
+            (Self::Ready, health) => health,
+        }
+    }
+}
+
+/// Probes one container until it is ready, the timeout expires, or this value is dropped.
+pub(crate) struct Probe {
+    pub(crate) routes: Vec<TaskRoute>,
+    readiness: watch::Receiver<Readiness>,
+    _task: AbortOnDropHandle<()>,
+}
+
+impl Probe {
+    /// Connects to `addr` from the network namespace of the process `pid`, so it also works on nodes without a router.
+    pub(crate) fn start(pid: u32, addr: Ipv4Addr, routes: Vec<TaskRoute>) -> Self {
+        let (sender, readiness) = watch::channel(Readiness::Waiting(String::new()));
+        let probed: Arc<[TaskRoute]> = routes.clone().into();
+        let attempt = move || {
+            let routes = probed.clone();
+            async move {
+                for route in &*routes {
+                    check(pid, addr, route).await?;
+                }
+                Ok(())
+            }
+        };
+        Self {
+            routes,
+            readiness,
+            _task: AbortOnDropHandle::new(tokio::spawn(repeat(attempt, sender))),
+        }
+    }
+
+    pub(crate) fn latest(&self) -> Readiness {
+        self.readiness.borrow().clone()
+    }
+
+    /// Resolves when the readiness changes. It is cancel-safe.
+    pub(crate) async fn changed(&mut self) {
+        if self.readiness.changed().await.is_err() {
+            std::future::pending().await
+        }
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+enum NotReady {
+    #[error("port {port} of its route refuses connections; {}", advice(*port, listening))]
+    Refused { port: u16, listening: BTreeSet<SocketAddr> },
+    #[error("GET {path} on port {port} returned status {status}")]
+    Status { port: u16, path: String, status: u16 },
+    #[error("failed to probe port {port}: {error}")]
+    Io { port: u16, error: io::Error },
+}
+
+async fn repeat<F>(attempt: impl Fn() -> F, sender: watch::Sender<Readiness>)
+where
+    F: Future<Output = Result<(), NotReady>>,
+{
+    let began = Instant::now();
+    let last = loop {
+        let Err(error) = attempt().await else {
+            break Readiness::Ready;
+        };
+        let waited = began.elapsed();
+        if waited >= TIMEOUT {
+            let minutes = TIMEOUT.as_secs() / 60;
+            break Readiness::TimedOut(format!("the task was not ready within {minutes} minutes: {error}"));
+        }
+        let waiting = Readiness::Waiting(format!("the task is not ready yet: {error}"));
+        if waited >= REPORT_AFTER && *sender.borrow() != waiting {
+            sender.send_replace(waiting);
+        }
+        // The interval adds at most 5 % to the program's start time.
+        time::sleep((waited / 20).clamp(MIN_INTERVAL, MAX_INTERVAL)).await;
+    };
+    sender.send_replace(last);
+}
+
+async fn check(pid: u32, addr: Ipv4Addr, route: &TaskRoute) -> Result<(), NotReady> {
+    let port = route.port;
+    let request = async {
+        let stream = connect(pid, (addr, port).into()).await?;
+        let Some(path) = &route.ready else {
+            return Ok(None);
+        };
+        let status = shoal_router::probe(stream, &route.host, path, route.h2c).await?;
+        Ok((status >= 400).then(|| (path.clone(), status)))
+    };
+    let result = time::timeout(ATTEMPT_TIMEOUT, request).await;
+    match result.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut))) {
+        Ok(None) => Ok(()),
+        Ok(Some((path, status))) => Err(NotReady::Status { port, path, status }),
+        Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
+            let listening = spawn_blocking(move || listening(pid)).await;
+            let listening = listening.unwrap_or_default();
+            Err(NotReady::Refused { port, listening })
+        }
+        Err(error) => Err(NotReady::Io { port, error }),
+    }
+}
+
+async fn connect(pid: u32, addr: SocketAddr) -> io::Result<TcpStream> {
+    let (sender, socket) = tokio::sync::oneshot::channel();
+    // A new thread, because it stays in the container's namespace.
+    thread::Builder::new().spawn(move || {
+        let created = File::open(format!("/proc/{pid}/ns/net")).and_then(|namespace| {
+            setns(namespace, CloneFlags::CLONE_NEWNET)?;
+            TcpSocket::new_v4()
+        });
+        drop(sender.send(created));
+    })?;
+    socket.await.map_err(io::Error::other)??.connect(addr).await
+}
+
+/// Returns the TCP addresses that are listened on in the network namespace of `pid`, except that of Shoal's DNS server.
+fn listening(pid: u32) -> BTreeSet<SocketAddr> {
+    let tables = ["tcp", "tcp6"].map(|name| fs::read_to_string(format!("/proc/{pid}/net/{name}")));
+    let lines = tables.iter().flatten().flat_map(|table| table.lines());
+    let all = lines.filter_map(parse_listener);
+    all.filter(|addr| addr.ip() != Ipv4Addr::new(127, 0, 0, 11)).collect()
+}
+
+/// Parses a line of `/proc/net/tcp` or `tcp6`, where an address consists of 32-bit words in the host's byte order.
+fn parse_listener(line: &str) -> Option<SocketAddr> {
+    const LISTEN: &str = "0A";
+    let mut fields = line.split_whitespace();
+    let (addr, port) = fields.nth(1)?.split_once(':')?;
+    fields.nth(1).filter(|state| *state == LISTEN)?;
+    let mut bytes = Vec::new();
+    for start in (0..addr.len()).step_by(8) {
+        let word = u32::from_str_radix(addr.get(start..start + 8)?, 16).ok()?;
+        bytes.extend(word.to_ne_bytes());
+    }
+    let ip: IpAddr = match <[u8; 4]>::try_from(bytes) {
+        Ok(octets) => octets.into(),
+        Err(bytes) => Ipv6Addr::from(<[u8; 16]>::try_from(bytes).ok()?).to_canonical(),
+    };
+    Some(SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?))
+}
+
+/// Explains a refused connection to `port`, and names the fix.
+fn advice(port: u16, listening: &BTreeSet<SocketAddr>) -> String {
+    let on_port = listening.iter().find(|addr| addr.port() == port);
+    let all: Vec<_> = listening.iter().take(MAX_LISTED).map(SocketAddr::to_string).collect();
+    match on_port {
+        Some(addr) => format!("the program listens only on {addr}, so make it listen on 0.0.0.0:{port}"),
+        None if all.is_empty() => "the program listens on no port".to_owned(),
+        None => format!("the program listens on {}, so check the route's port", all.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn a_task_starts_only_when_it_is_ready_and_healthy() {
+        use HealthStatus::{Healthy, Starting, Unhealthy};
+        let all = [None, Some(Starting), Some(Healthy), Some(Unhealthy)];
+        let combined = |readiness: Readiness| all.map(|health| readiness.combine(health));
+        assert_eq!(combined(Readiness::Ready), all);
+        assert_eq!(
+            combined(Readiness::Waiting(String::new())),
+            [Starting, Starting, Starting, Unhealthy].map(Some)
+        );
+        assert_eq!(combined(Readiness::TimedOut(String::new())), [Some(Unhealthy); 4]);
+    }
+
+    #[test]
+    fn listeners_are_read_from_the_kernel() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        assert!(listening(std::process::id()).contains(&listener.local_addr().unwrap()));
+        let line = |state| format!("0: {}:1F90 {0}:0000 {state} 0:0", "0".repeat(32));
+        assert_eq!(parse_listener(&line("0A")), "[::]:8080".parse().ok());
+        assert_eq!(parse_listener(&line("01")), None);
+    }
+
+    #[test]
+    fn a_refused_connection_is_explained() {
+        let advice = |addrs: &[&str]| advice(80, &addrs.iter().map(|addr| addr.parse().unwrap()).collect());
+        assert_eq!(advice(&[]), "the program listens on no port");
+        assert_eq!(
+            advice(&["0.0.0.0:3000", "127.0.0.1:80"]),
+            "the program listens only on 127.0.0.1:80, so make it listen on 0.0.0.0:80"
+        );
+        assert_eq!(
+            advice(&["0.0.0.0:3000", "[::]:3000"]),
+            "the program listens on 0.0.0.0:3000, [::]:3000, so check the route's port"
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_cause_is_reported_after_five_seconds_and_the_task_fails_after_five_minutes() {
+        let (sender, mut readiness) = watch::channel(Readiness::Waiting(String::new()));
+        let (began, port, status) = (Instant::now(), 80, 503);
+        let attempt = move || std::future::ready(Err(NotReady::Status { port, path: "/up".to_owned(), status }));
+        tokio::spawn(repeat(attempt, sender));
+        let mut seen = Vec::new();
+        while readiness.changed().await.is_ok() {
+            seen.push((began.elapsed().as_secs(), readiness.borrow().clone()));
+        }
+        let cause = "GET /up on port 80 returned status 503";
+        let waiting = Readiness::Waiting(format!("the task is not ready yet: {cause}"));
+        let failed = Readiness::TimedOut(format!("the task was not ready within 5 minutes: {cause}"));
+        assert_eq!(seen, [(5, waiting), (300, failed)]);
+    }
+}

@@ -1,0 +1,50 @@
+//! Runs the [readiness probe](crate::task::readiness) while a task with routes is starting.
+
+use shoal_types::{TaskState, text::error_chain};
+use tracing::warn;
+
+use super::Worker;
+use crate::task::readiness::{Probe, Readiness};
+
+impl Worker {
+    pub(super) fn readiness(&self) -> Readiness {
+        match &self.probe {
+            Some(probe) => probe.latest(),
+            None if self.needs_probe() => Readiness::Waiting(String::new()),
+            None => Readiness::Ready,
+        }
+    }
+
+    /// A task that a previous agent saw running is not probed again, because a failure would stop a task that serves.
+    fn needs_probe(&self) -> bool {
+        let local = self.local();
+        local.status.state == TaskState::Starting
+            && !self.ran_before
+            && !local.task.extensions.routes.is_empty()
+            && !local.task.attachments.is_empty()
+            && !self.context.engine.runtime().is_fake()
+    }
+
+    /// Starts, replaces or stops the probe of the running container whose first process is `pid`.
+    pub(super) fn update_probe(&mut self, pid: u32) {
+        let task = self.task();
+        let routes = &task.extensions.routes;
+        match task.attachments.first().filter(|_| self.needs_probe()) {
+            Some(_) if self.probe.as_ref().is_some_and(|probe| probe.routes == *routes) => {}
+            Some(first) => self.probe = Some(Probe::start(pid, first.addr, routes.clone())),
+            None => self.probe = None,
+        }
+        if self.state() == TaskState::Running && !routes.is_empty() {
+            self.mark_healthy();
+        }
+    }
+
+    /// Records that the task may keep its traffic when the agent restarts.
+    pub(super) fn mark_healthy(&self) {
+        let was_healthy = std::mem::replace(&mut self.local().was_healthy, true);
+        if !was_healthy && let Err(error) = self.context.saved.store_healthy(&self.id) {
+            let error = error_chain(&error);
+            warn!(error, "failed to save that the task is healthy");
+        }
+    }
+}

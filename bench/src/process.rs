@@ -101,7 +101,9 @@ pub(crate) fn processor_time_of(pids: &[u32]) -> Duration {
 
 /// Returns the CPU time of the running threads of these processes, with the scheduler's resolution.
 pub(crate) fn thread_time(pids: &[u32]) -> Duration {
-    let threads = pids.iter().filter_map(|pid| fs::read_dir(proc(*pid, "task")).ok());
+    let threads = pids
+        .iter()
+        .filter_map(|pid| fs::read_dir(proc(*pid, "task")).ok());
     let times = threads.flatten().flatten().filter_map(|thread| {
         let statistics = fs::read_to_string(thread.path().join("schedstat")).ok()?;
         statistics.split(' ').next()?.parse().ok()

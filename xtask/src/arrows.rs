@@ -103,10 +103,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
             "shoal-types",
         ],
     ),
-    (
-        "shoal-bench",
-        &["shoal-network", "shoal-runtime"],
-    ),
+    ("shoal-bench", &["shoal-network", "shoal-runtime"]),
     ("cluster-tests", &[]),
     (
         "simulation",

@@ -51,6 +51,27 @@ pub struct Load {
     thread: JoinHandle<Vec<String>>,
 }
 
+struct Request {
+    to: SocketAddr,
+    /// The request line and the headers, except `Connection`.
+    head: String,
+    connections: Connections,
+    connect_timeout: Duration,
+    read_timeout: Duration,
+}
+
+impl Request {
+    fn hello(to: SocketAddr, connections: Connections) -> Self {
+        Self {
+            to,
+            head: "GET / HTTP/1.1\r\nHost: test".to_owned(),
+            connections,
+            connect_timeout: TIMEOUT,
+            read_timeout: TIMEOUT,
+        }
+    }
+}
+
 /// How a request failed that never had a connection.
 const NO_CONNECTION: &str = "connect: ";
 
@@ -65,21 +86,41 @@ impl Load {
         to: SocketAddr,
         connections: Connections,
     ) -> Self {
-        Self::run(netns(from), to, connections, TIMEOUT)
+        Self::run(netns(from), Request::hello(to, connections))
     }
 
     /// Requests from a host or client that waits for a connection for as long as it takes, and tries on.
     pub fn patient(from: &impl AsRef<Network>, to: SocketAddr, connections: Connections) -> Self {
-        Self::run(netns(from), to, connections, DEADLINE)
+        let request = Request {
+            connect_timeout: DEADLINE,
+            ..Request::hello(to, connections)
+        };
+        Self::run(netns(from), request)
+    }
+
+    /// Sends a request such as `POST /slow` for `host` to a router, which may hold it for a while.
+    pub fn routed(
+        from: &Network,
+        to: SocketAddr,
+        host: &str,
+        request: &str,
+        connections: Connections,
+    ) -> Self {
+        let request = Request {
+            head: format!("{request} HTTP/1.1\r\nHost: {host}\r\nContent-Length: 0"),
+            read_timeout: DEADLINE,
+            ..Request::hello(to, connections)
+        };
+        Self::run(netns(from), request)
     }
 
     /// Requests from the network of the container with this process.
     pub fn from_container(pid: u32, to: SocketAddr, connections: Connections) -> Self {
         let netns = File::open(format!("/proc/{pid}/ns/net")).expect("a network");
-        Self::run(netns, to, connections, TIMEOUT)
+        Self::run(netns, Request::hello(to, connections))
     }
 
-    fn run(netns: File, to: SocketAddr, connections: Connections, patience: Duration) -> Self {
+    fn run(netns: File, request: Request) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let answered = Arc::new(AtomicU64::new(0));
         let (stopping, count) = (stop.clone(), answered.clone());
@@ -88,7 +129,7 @@ impl Load {
             let mut failures = Vec::new();
             let mut kept = None;
             while !stopping.load(Ordering::Relaxed) && failures.len() < 20 {
-                match request(to, connections, patience, &mut kept) {
+                match send(&request, &mut kept) {
                     Ok(()) => {
                         count.fetch_add(1, Ordering::Relaxed);
                     }
@@ -110,13 +151,32 @@ impl Load {
         self.answered.load(Ordering::Relaxed)
     }
 
-    pub fn finish(self) -> Answers {
+    /// Ends the load after the current request, without waiting for it.
+    pub fn stop(&self) {
         self.stop.store(true, Ordering::Relaxed);
+    }
+
+    pub fn finish(self) -> Answers {
+        self.stop();
         let failures = self.thread.join().expect("the load did not panic");
         Answers {
             answered: self.answered.load(Ordering::Relaxed),
             failures,
         }
+    }
+}
+
+impl Network {
+    /// Opens `count` connections from this network.
+    pub fn connect(&self, to: SocketAddr, count: usize) -> std::io::Result<Vec<TcpStream>> {
+        let netns = netns(self);
+        let connecting = thread::spawn(move || {
+            setns(netns, CloneFlags::CLONE_NEWNET)?;
+            (0..count)
+                .map(|_| TcpStream::connect_timeout(&to, DEADLINE))
+                .collect()
+        });
+        connecting.join().expect("the thread did not panic")
     }
 }
 
@@ -126,28 +186,22 @@ pub(crate) fn netns(of: &impl AsRef<Network>) -> File {
 }
 
 /// Sends one request, over the `kept` connection if there is one that is still open.
-fn request(
-    to: SocketAddr,
-    connections: Connections,
-    patience: Duration,
-    kept: &mut Option<TcpStream>,
-) -> Result<(), String> {
+fn send(request: &Request, kept: &mut Option<TcpStream>) -> Result<(), String> {
     let open = kept.take().filter(|stream| !has_ended(stream));
     let mut stream = match open {
         Some(stream) => stream,
-        None => connect(to, patience)?,
+        None => connect(request)?,
     };
-    let header = match connections {
+    let header = match request.connections {
         Connections::New => "close",
         Connections::Kept => "keep-alive",
     };
     let port = stream.local_addr().map_or(0, |address| address.port());
     let told = |what: &str, error: &dyn std::fmt::Display| format!("{what} (port {port}): {error}");
-    write!(
-        stream,
-        "GET / HTTP/1.1\r\nHost: test\r\nConnection: {header}\r\n\r\n"
-    )
-    .map_err(|error| told("send", &error))?;
+    let text = format!("{}\r\nConnection: {header}\r\n\r\n", request.head);
+    stream
+        .write_all(text.as_bytes())
+        .map_err(|error| told("send", &error))?;
     let answer = receive(&mut stream).map_err(|error| told("receive", &error))?;
     if !answer.starts_with("HTTP/1.1 200") || !answer.contains("task: ") {
         return Err(told("answered", &answer));
@@ -159,11 +213,11 @@ fn request(
     Ok(())
 }
 
-fn connect(to: SocketAddr, patience: Duration) -> Result<TcpStream, String> {
-    let stream = TcpStream::connect_timeout(&to, patience)
+fn connect(request: &Request) -> Result<TcpStream, String> {
+    let stream = TcpStream::connect_timeout(&request.to, request.connect_timeout)
         .map_err(|error| format!("{NO_CONNECTION}{error}"))?;
     stream
-        .set_read_timeout(Some(TIMEOUT))
+        .set_read_timeout(Some(request.read_timeout))
         .and_then(|()| stream.set_nodelay(true))
         .map_err(|error| error.to_string())?;
     Ok(stream)

@@ -72,6 +72,8 @@ mod rollouts;
 mod route_clients_slow;
 mod route_commands;
 mod route_lifecycle;
+mod router_load;
+mod router_load_slow;
 mod routing;
 mod run_options;
 mod safe_updates;

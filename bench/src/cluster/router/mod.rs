@@ -138,7 +138,8 @@ pub(super) async fn measure(plan: &Plan, side: &Side, report: &mut Report) -> Re
     };
     fs::create_dir(&launcher.dir)?;
     let mut engine = machines.engine(0);
-    let secret = json!({ "Name": "bench", "Data": BASE64_STANDARD.encode(launcher.certificate()?) });
+    let secret =
+        json!({ "Name": "bench", "Data": BASE64_STANDARD.encode(launcher.certificate()?) });
     engine.post("/secrets/create", &secret).await?;
     let (backend_namespace, address) = idle_task(&mut machines, "backend").await?;
     let (namespace, _) = idle_task(&mut machines, "proxies").await?;
@@ -170,14 +171,21 @@ pub(super) async fn measure(plan: &Plan, side: &Side, report: &mut Report) -> Re
     ensure!(!router.is_empty(), "the router is not running");
     let mut proxies = vec![Proxy::new("shoal", router, host, [80, 443])];
     for (name, server, port) in &servers {
-        proxies.push(Proxy::new(name, vec![server.pid()], namespace, [*port, port + 1]));
+        proxies.push(Proxy::new(
+            name,
+            vec![server.pid()],
+            namespace,
+            [*port, port + 1],
+        ));
     }
     // The first round warms up the connection pools and is not recorded.
     for round in 0..=if plan.quick { 3 } else { 9 } {
         for (index, load) in LOADS.iter().enumerate() {
             for proxy in &mut proxies {
                 let sample = proxy.sample(&launcher, load)?;
-                proxy.series[index].samples.extend((round > 0).then_some(sample));
+                proxy.series[index]
+                    .samples
+                    .extend((round > 0).then_some(sample));
             }
         }
     }
@@ -198,7 +206,9 @@ async fn idle_task(machines: &mut Machines, name: &str) -> Result<(u32, SocketAd
     spec["TaskTemplate"]["Placement"] = json!({ "Constraints": [constraint] });
     let node = &mut machines.nodes[0];
     node.engine.post("/services/create", &spec).await?;
-    let task = tasks::wait_running(&mut node.engine, name, 1).await?.remove(0);
+    let task = tasks::wait_running(&mut node.engine, name, 1)
+        .await?
+        .remove(0);
     let pid = task["Status"]["ContainerStatus"]["PID"].as_u64();
     let pid = u32::try_from(pid.context("the task has no PID")?)?;
     let address = text(&task["NetworksAttachments"][0]["Addresses"][0]);
@@ -210,7 +220,10 @@ async fn idle_task(machines: &mut Machines, name: &str) -> Result<(u32, SocketAd
 /// Returns the path and body of the request that sets one route of the backend's service.
 async fn with_route(engine: &mut Engine, name: &str, route: &str) -> Result<(String, Value)> {
     let mut service = engine.get("/services/backend").await?;
-    let path = format!("/services/backend/update?version={}", service["Version"]["Index"]);
+    let path = format!(
+        "/services/backend/update?version={}",
+        service["Version"]["Index"]
+    );
     service["Spec"]["Labels"][format!("shoal.route.{name}")] = route.into();
     Ok((path, service["Spec"].take()))
 }

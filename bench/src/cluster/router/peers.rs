@@ -171,7 +171,11 @@ impl Launcher<'_> {
             !limit.passed()
         })?;
         let listens = listens.join().map_err(|_| anyhow!("a thread panicked"))??;
-        ensure!(listens, "{name} failed to start: {}", fs::read_to_string(log)?);
+        ensure!(
+            listens,
+            "{name} failed to start: {}",
+            fs::read_to_string(log)?
+        );
         Ok(server)
     }
 

@@ -44,7 +44,9 @@ impl Readiness {
     /// Returns the health to decide with: a task must be both ready and healthy to enter Running.
     pub(crate) fn combine(&self, health: Option<HealthStatus>) -> Option<HealthStatus> {
         match (self, health) {
-            (Self::TimedOut(_), _) | (_, Some(HealthStatus::Unhealthy)) => Some(HealthStatus::Unhealthy),
+            (Self::TimedOut(_), _) | (_, Some(HealthStatus::Unhealthy)) => {
+                Some(HealthStatus::Unhealthy)
+            }
             (Self::Waiting(_), _) => Some(HealthStatus::Starting),
             (Self::Ready, health) => health,
         }
@@ -86,7 +88,7 @@ impl Probe {
     /// Resolves when the readiness changes. It is cancel-safe.
     pub(crate) async fn changed(&mut self) {
         if self.readiness.changed().await.is_err() {
-            std::future::pending().await
+            std::future::pending::<()>().await;
         }
     }
 }
@@ -94,9 +96,16 @@ impl Probe {
 #[derive(Debug, thiserror::Error)]
 enum NotReady {
     #[error("port {port} of its route refuses connections; {}", advice(*port, listening))]
-    Refused { port: u16, listening: BTreeSet<SocketAddr> },
+    Refused {
+        port: u16,
+        listening: BTreeSet<SocketAddr>,
+    },
     #[error("GET {path} on port {port} returned status {status}")]
-    Status { port: u16, path: String, status: u16 },
+    Status {
+        port: u16,
+        path: String,
+        status: u16,
+    },
     #[error("failed to probe port {port}: {error}")]
     Io { port: u16, error: io::Error },
 }
@@ -113,7 +122,9 @@ where
         let waited = began.elapsed();
         if waited >= TIMEOUT {
             let minutes = TIMEOUT.as_secs() / 60;
-            break Readiness::TimedOut(format!("the task was not ready within {minutes} minutes: {error}"));
+            break Readiness::TimedOut(format!(
+                "the task was not ready within {minutes} minutes: {error}"
+            ));
         }
         let waiting = Readiness::Waiting(format!("the task is not ready yet: {error}"));
         if waited >= REPORT_AFTER && *sender.borrow() != waiting {
@@ -166,7 +177,8 @@ fn listening(pid: u32) -> BTreeSet<SocketAddr> {
     let tables = ["tcp", "tcp6"].map(|name| fs::read_to_string(format!("/proc/{pid}/net/{name}")));
     let lines = tables.iter().flatten().flat_map(|table| table.lines());
     let all = lines.filter_map(parse_listener);
-    all.filter(|addr| addr.ip() != Ipv4Addr::new(127, 0, 0, 11)).collect()
+    all.filter(|addr| addr.ip() != Ipv4Addr::new(127, 0, 0, 11))
+        .collect()
 }
 
 /// Parses a line of `/proc/net/tcp` or `tcp6`, where an address consists of 32-bit words in the host's byte order.
@@ -190,11 +202,20 @@ fn parse_listener(line: &str) -> Option<SocketAddr> {
 /// Explains a refused connection to `port`, and names the fix.
 fn advice(port: u16, listening: &BTreeSet<SocketAddr>) -> String {
     let on_port = listening.iter().find(|addr| addr.port() == port);
-    let all: Vec<_> = listening.iter().take(MAX_LISTED).map(SocketAddr::to_string).collect();
+    let all: Vec<_> = listening
+        .iter()
+        .take(MAX_LISTED)
+        .map(SocketAddr::to_string)
+        .collect();
     match on_port {
-        Some(addr) => format!("the program listens only on {addr}, so make it listen on 0.0.0.0:{port}"),
+        Some(addr) => {
+            format!("the program listens only on {addr}, so make it listen on 0.0.0.0:{port}")
+        }
         None if all.is_empty() => "the program listens on no port".to_owned(),
-        None => format!("the program listens on {}, so check the route's port", all.join(", ")),
+        None => format!(
+            "the program listens on {}, so check the route's port",
+            all.join(", ")
+        ),
     }
 }
 
@@ -214,7 +235,10 @@ mod tests {
             combined(Readiness::Waiting(String::new())),
             [Starting, Starting, Starting, Unhealthy].map(Some)
         );
-        assert_eq!(combined(Readiness::TimedOut(String::new())), [Some(Unhealthy); 4]);
+        assert_eq!(
+            combined(Readiness::TimedOut(String::new())),
+            [Some(Unhealthy); 4]
+        );
     }
 
     #[test]
@@ -228,7 +252,12 @@ mod tests {
 
     #[test]
     fn a_refused_connection_is_explained() {
-        let advice = |addrs: &[&str]| advice(80, &addrs.iter().map(|addr| addr.parse().unwrap()).collect());
+        let advice = |addrs: &[&str]| {
+            advice(
+                80,
+                &addrs.iter().map(|addr| addr.parse().unwrap()).collect(),
+            )
+        };
         assert_eq!(advice(&[]), "the program listens on no port");
         assert_eq!(
             advice(&["0.0.0.0:3000", "127.0.0.1:80"]),
@@ -244,7 +273,13 @@ mod tests {
     async fn the_cause_is_reported_after_five_seconds_and_the_task_fails_after_five_minutes() {
         let (sender, mut readiness) = watch::channel(Readiness::Waiting(String::new()));
         let (began, port, status) = (Instant::now(), 80, 503);
-        let attempt = move || std::future::ready(Err(NotReady::Status { port, path: "/up".to_owned(), status }));
+        let attempt = move || {
+            std::future::ready(Err(NotReady::Status {
+                port,
+                path: "/up".to_owned(),
+                status,
+            }))
+        };
         tokio::spawn(repeat(attempt, sender));
         let mut seen = Vec::new();
         while readiness.changed().await.is_ok() {
@@ -252,7 +287,8 @@ mod tests {
         }
         let cause = "GET /up on port 80 returned status 503";
         let waiting = Readiness::Waiting(format!("the task is not ready yet: {cause}"));
-        let failed = Readiness::TimedOut(format!("the task was not ready within 5 minutes: {cause}"));
+        let failed =
+            Readiness::TimedOut(format!("the task was not ready within 5 minutes: {cause}"));
         assert_eq!(seen, [(5, waiting), (300, failed)]);
     }
 }

@@ -29,7 +29,11 @@ use shoal_types::{
 use tokio::sync::watch;
 use tracing::warn;
 
-use super::{blueprint, machine, ports, readiness::{Probe, Readiness}, requests::Requests};
+use super::{
+    blueprint, machine, ports,
+    readiness::{Probe, Readiness},
+    requests::Requests,
+};
 use crate::{network, saved::Saved, session::Outbox};
 
 /// The parts of the node that all workers share.
@@ -324,7 +328,11 @@ impl Worker {
     ) -> Self {
         let (task, ended, ran_before) = {
             let local = local.lock();
-            (local.task.clone(), local.status.state.is_terminal(), local.was_healthy)
+            (
+                local.task.clone(),
+                local.status.state.is_terminal(),
+                local.was_healthy,
+            )
         };
         let engine = &context.engine;
         let image = engine.images().get(&task.spec.container.image).ok();

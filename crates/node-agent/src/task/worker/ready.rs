@@ -30,7 +30,11 @@ impl Worker {
         let task = self.task();
         let routes = &task.extensions.routes;
         match task.attachments.first().filter(|_| self.needs_probe()) {
-            Some(_) if self.probe.as_ref().is_some_and(|probe| probe.routes == *routes) => {}
+            Some(_)
+                if self
+                    .probe
+                    .as_ref()
+                    .is_some_and(|probe| probe.routes == *routes) => {}
             Some(first) => self.probe = Some(Probe::start(pid, first.addr, routes.clone())),
             None => self.probe = None,
         }

@@ -1,0 +1,211 @@
+//! No request fails while tasks are replaced, daemons are killed or upgraded, or other clients stall.
+
+use std::{
+    io::{Read, Write},
+    net::{SocketAddr, TcpStream},
+    path::{Path, PathBuf},
+};
+
+use cluster_tests::{
+    Cluster, Connections, DEADLINE, Load, another_build, binary, line::shoal, program_tar, wait_for,
+};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+
+/// Two routed services on a cluster, with requests to one and open WebSockets to the other through every node.
+pub(crate) struct Site {
+    cluster: Cluster,
+    loads: Vec<Load>,
+    websockets: Vec<TcpStream>,
+    other_build: PathBuf,
+}
+
+impl Site {
+    /// The application has no health check, starts in two seconds and exits at once on SIGTERM.
+    pub(crate) fn start(managers: usize, workers: usize) -> Self {
+        let cluster = Cluster::formed(managers, workers);
+        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("programs/server.c");
+        cluster.import("server", |directory| program_tar(directory, &source));
+        for (name, replicas) in [("chat", 1), ("web", cluster.len())] {
+            let route = format!("--route http://{name}.test:8000 --replicas {replicas}");
+            shoal(
+                cluster.host(0),
+                &format!(
+                    "service create -d --name {name} {route} --update-monitor 1ms server /program"
+                ),
+            );
+        }
+        cluster.wait_running(0, "chat", 1);
+        cluster.wait_running(0, "web", cluster.len());
+        let (mut loads, mut websockets) = (Vec::new(), Vec::new());
+        for i in 0..cluster.len() {
+            let (client, router) = (cluster.client(), SocketAddr::from((cluster.addr(i), 80)));
+            wait_for(
+                "the router to listen",
+                || client.connect(router, 1).err(),
+                Option::is_none,
+            );
+            // The router may retry a GET request, but not a POST request that it has sent.
+            for request in ["GET /", "POST /", "POST /slow"] {
+                for connections in [Connections::New, Connections::Kept] {
+                    loads.push(Load::routed(
+                        client,
+                        router,
+                        "web.test",
+                        request,
+                        connections,
+                    ));
+                }
+            }
+            websockets.push(upgrade(client.connect(router, 1).unwrap().remove(0)));
+        }
+        let other_build = another_build(cluster.host(0).dir()).unwrap();
+        Self {
+            cluster,
+            loads,
+            websockets,
+            other_build,
+        }
+    }
+
+    pub(crate) fn update(&self, round: usize) {
+        let order = ["stop-first", "start-first"][round % 2];
+        shoal(
+            self.cluster.host(0),
+            &format!("service update --quiet --force --update-order {order} web"),
+        );
+    }
+
+    pub(crate) fn kill_daemon(&mut self, round: usize) {
+        let i = round % self.cluster.len();
+        self.cluster.host_mut(i).kill_daemon();
+        self.wait_for_quick_answers();
+        self.cluster.host_mut(i).start();
+        self.cluster.wait_ready(0, self.cluster.len());
+    }
+
+    /// Restarts a daemon with the build that it does not run, and waits until a router process runs that build.
+    pub(crate) fn upgrade(&mut self, round: usize) {
+        let (i, turn) = (round % self.cluster.len(), round / self.cluster.len());
+        let build = [self.other_build.clone(), binary()][turn % 2].clone();
+        let host = self.cluster.host_mut(i);
+        let before = host.router_pids();
+        host.stop_daemon();
+        host.set_binary(&build);
+        host.start();
+        wait_for(
+            "a new router process",
+            || host.router_pids(),
+            |pids| pids.iter().any(|pid| !before.contains(pid)),
+        );
+        self.cluster.wait_ready(0, self.cluster.len());
+        self.wait_for_quick_answers();
+    }
+
+    /// Opens connections that stall before the request, in its head, and in the TLS handshake.
+    pub(crate) fn stall(&self, count: usize) -> Vec<TcpStream> {
+        let (_, most) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
+        setrlimit(Resource::RLIMIT_NOFILE, most, most).unwrap();
+        let starts: [(u16, &[u8]); 4] = [
+            (80, b""),
+            (80, b"GET / HTTP/1.1\r\nHost: we"),
+            (443, b""),
+            (443, b"\x16\x03\x01"),
+        ];
+        let mut all = Vec::new();
+        for (port, start) in starts {
+            let router = SocketAddr::from((self.cluster.addr(0), port));
+            for mut stream in self
+                .cluster
+                .client()
+                .connect(router, count / starts.len())
+                .unwrap()
+            {
+                stream.write_all(start).unwrap();
+                all.push(stream);
+            }
+        }
+        all
+    }
+
+    fn wait_for_quick_answers(&self) {
+        let load = &self.loads[0];
+        let before = load.answered();
+        wait_for(
+            "more answers",
+            || load.answered(),
+            |count| *count > before + 20,
+        );
+    }
+
+    /// Checks that every request was answered, and that every WebSocket is still open.
+    pub(crate) fn finish(self) {
+        for load in &self.loads {
+            load.stop();
+        }
+        for load in self.loads {
+            let answers = load.finish();
+            assert!(
+                answers.failures.is_empty() && answers.answered > 0,
+                "{answers:#?}"
+            );
+        }
+        for mut websocket in self.websockets {
+            let mut echo = [0; 4];
+            websocket.write_all(b"ping").unwrap();
+            websocket
+                .read_exact(&mut echo)
+                .expect("the WebSocket is open");
+            assert_eq!(&echo, b"ping");
+        }
+    }
+}
+
+fn upgrade(mut stream: TcpStream) -> TcpStream {
+    let request = "GET /echo HTTP/1.1\r\nHost: chat.test\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n";
+    stream.set_read_timeout(Some(DEADLINE)).unwrap();
+    stream.write_all(request.as_bytes()).unwrap();
+    let (mut head, mut byte) = (String::new(), [0]);
+    while !head.ends_with("\r\n\r\n") {
+        stream.read_exact(&mut byte).unwrap();
+        head.push(byte[0].into());
+    }
+    assert!(head.starts_with("HTTP/1.1 101"), "{head}");
+    stream
+}
+
+#[test]
+fn no_request_fails_in_an_update_a_daemon_kill_an_upgrade_or_beside_5000_stalled_clients() {
+    let mut site = Site::start(1, 1);
+    let _stalled = site.stall(5000);
+    site.update(0);
+    site.kill_daemon(1);
+    site.upgrade(0);
+    site.finish();
+}
+
+#[test]
+fn a_task_on_the_wrong_port_stays_starting_and_names_the_right_one() {
+    let host = cluster_tests::Host::local();
+    shoal(
+        &host,
+        "service create -d --name web --route http://web.test:8000 shoal/hello",
+    );
+    let status = || {
+        shoal(
+            &host,
+            "service ps --no-trunc --format {{.CurrentState}}:{{.Error}} web",
+        )
+    };
+    let shown = wait_for("the cause", status, |shown| shown.contains("not ready yet"));
+    assert!(
+        shown.starts_with("Starting") && shown.contains(":80, so check the route's port"),
+        "{shown}"
+    );
+    let task = shoal(&host, "service ps -q web");
+    shoal(
+        &host,
+        "service update -d --route-add http://web.test:80 web",
+    );
+    host.wait_running("web", 1);
+    assert_eq!(shoal(&host, "service ps -q web"), task);
+}

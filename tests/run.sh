@@ -111,6 +111,7 @@ case ${1:-} in
     phase "images of the slow tier" tests/images.sh systems
     phase "gRPC programs of the slow tier" grpc_programs || status=1
     phase "tests of both tiers" cargo xtask test "$@" || status=1
+    phase "clients for macOS and Windows" tests/clients.sh || status=1
     phase "virtual machine" tests/vm.sh --tests encrypted::with_wireguard,isolation:: || status=1
     exit "$status"
     ;;

@@ -60,6 +60,20 @@ fn both_packages_hold_program_unit_completions_pages_and_manual() {
         .arg("Depends"));
     assert!(depends.contains("ca-certificates"), "{depends}");
 
+    // A laptop's archive has the Linux program under the name that `node add` looks for.
+    let clients = directory.path().join("clients");
+    run(Command::new(root().join("deploy/package-client.sh"))
+        .arg("windows-x86_64")
+        .args([program, made(".tar.gz")])
+        .env("OUT", &clients));
+    let archive = fs::read_dir(clients).unwrap().next().unwrap().unwrap();
+    let files = run(Command::new("tar").arg("-tf").arg(archive.path()));
+    let linux = format!("/shoal-linux-{}\n", std::env::consts::ARCH);
+    assert!(
+        files.contains("/shoal.exe\n") && files.contains(&linux),
+        "{files}"
+    );
+
     // The archive installs itself, below a directory here.
     let target = directory.path().join("target");
     run(Command::new("tar")

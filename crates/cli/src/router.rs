@@ -2,7 +2,7 @@
 
 use std::{ffi::OsString, path::Path, process::ExitCode};
 
-use shoal_router::process::{HOLDER, Hooks, holder_main};
+use shoal_router::process::{HOLDER, Hooks, WORKER, holder_main, worker_main};
 
 const HOOKS: Hooks = Hooks {
     // The filter of a container without capabilities.
@@ -15,6 +15,10 @@ pub(crate) fn run(words: &[OsString]) -> Option<ExitCode> {
     match words {
         [_, role, directory, log] if role == HOLDER => {
             Some(holder_main(Path::new(directory), Path::new(log), HOOKS))
+        }
+        [_, role, directory] if role == WORKER => {
+            shoal_daemon::log_warnings_as_json();
+            Some(worker_main(Path::new(directory), HOOKS))
         }
         _ => None,
     }

@@ -62,7 +62,7 @@ pub use self::{
     api_tls::ApiTls,
     config::{Config, Reload},
     listen::{Address, DEFAULT_SOCKET},
-    logging::LogConfig,
+    logging::{LogConfig, log_warnings_as_json},
 };
 use self::{
     advertise::Addresses,

@@ -39,6 +39,16 @@ impl Logging {
     }
 }
 
+/// Sends the warnings and errors of a helper process to its standard error.
+pub fn log_warnings_as_json() {
+    // The process also works without a log.
+    let _ = Logging::start(&LogConfig {
+        level: "warn".to_owned(),
+        debug: false,
+        json: true,
+    });
+}
+
 fn filter(config: &LogConfig) -> Result<EnvFilter> {
     let level = match config.level.as_str() {
         _ if config.debug => "debug",

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitCode, ExitStatus};
 use std::time::Duration;
 
+use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sched::{CloneFlags, setns};
 use tokio::net::unix::pipe;
 use tokio::process::{Child, Command};
@@ -124,7 +125,9 @@ impl Holder {
 
     async fn spawn_worker(&self) -> io::Result<(Child, i32)> {
         let output = log::open_fifo(&self.directory)?;
-        let errors = output.try_clone()?;
+        // Warnings come from the threads that serve clients, so they are dropped while the FIFO is full.
+        let errors = log::open_fifo(&self.directory)?;
+        fcntl(&errors, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
         // A worker that does not start is killed when its handle is dropped.
         let configure = |command: &mut Command| {
             command.stdout(output).stderr(errors).kill_on_drop(true);

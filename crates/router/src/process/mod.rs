@@ -14,15 +14,18 @@
 
 mod channel;
 mod client;
+mod confine;
 mod directory;
 mod holder;
 mod log;
 mod protocol;
 mod spawn;
+mod worker;
 
 pub use self::{
     client::{ProcessError, Processes},
     holder::holder_main,
     log::rotated_log,
     spawn::{HOLDER, Hooks, WORKER},
+    worker::worker_main,
 };

@@ -1,0 +1,157 @@
+//! The worker: serves clients, and receives tables from the daemon.
+
+use std::io;
+use std::num::NonZero;
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use tokio::net::UnixListener;
+use tokio::time::{self, Instant};
+
+use super::channel::{Channel, Frame};
+use super::confine::confine;
+use super::directory::empty_root;
+use super::protocol::{Message, Sockets, unexpected};
+use super::spawn::{self, Hooks};
+use crate::table::{Status, Table};
+use crate::{Config, Limits, Router};
+
+/// How long a retired worker keeps its remaining connections.
+const RETIREMENT: Duration = Duration::from_hours(24);
+/// Every thread costs idle memory and has its own connection pool.
+const MAX_THREADS: usize = 16;
+/// The pause after accepting a control connection has failed, for example for lack of descriptors.
+const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+
+/// Runs a worker until it is killed, or is retired and has no connections. `directory` holds the control sockets.
+pub fn worker_main(directory: &Path, hooks: Hooks) -> ExitCode {
+    // The holder reports a worker that fails to start.
+    match spawn::detach().and_then(|runtime| runtime.block_on(run(directory, hooks))) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(_) => ExitCode::FAILURE,
+    }
+}
+
+async fn run(directory: &Path, hooks: Hooks) -> io::Result<()> {
+    let mut inherited = spawn::inherit().await?;
+    let started = start(directory, hooks, &inherited.sockets, inherited.table);
+    let error = started.as_ref().err().map(ToString::to_string);
+    let reply = Message::Started { error };
+    // The worker serves even if the holder was killed in the meantime.
+    let _ = inherited.parent.send(&reply, &[], &[]).await;
+    let worker = Worker {
+        router: started?,
+        sockets: Some(inherited.sockets),
+        deadline: Instant::now(),
+        reported: Status::default(),
+    };
+    (hooks.release_program)();
+    worker.serve(&inherited.control).await;
+    Ok(())
+}
+
+fn start(directory: &Path, hooks: Hooks, sockets: &Sockets, table: Vec<u8>) -> io::Result<Router> {
+    let threads = std::thread::available_parallelism().map_or(1, NonZero::get);
+    let connections = confine(&empty_root(directory), hooks)?;
+    let config = Config {
+        http: vec![sockets.http.try_clone()?.into()],
+        https: vec![sockets.https.try_clone()?.into()],
+        threads: threads.min(MAX_THREADS),
+        limits: Limits {
+            connections,
+            ..Limits::default()
+        },
+        access_log: Some(Box::new(io::stdout())),
+    };
+    Router::start(config, parse(table)?)
+}
+
+/// The error omits serde's message, which may quote a secret.
+fn parse(table: Vec<u8>) -> io::Result<Table> {
+    serde_json::from_slice(&table).map_err(|_| unexpected())
+}
+
+struct Worker {
+    router: Router,
+    /// `None` once the worker is retired.
+    sockets: Option<Sockets>,
+    /// When a retired worker exits at the latest.
+    deadline: Instant,
+    /// The status that the daemon knows.
+    reported: Status,
+}
+
+impl Worker {
+    async fn serve(mut self, control: &UnixListener) {
+        let mut daemon = None;
+        loop {
+            let is_retired = self.sockets.is_none();
+            // Every branch is cancel-safe.
+            let served = tokio::select! {
+                accepted = control.accept() => {
+                    let Ok((stream, _)) = accepted else {
+                        time::sleep(ACCEPT_RETRY).await;
+                        continue;
+                    };
+                    self.greet(daemon.insert(Channel::to_parent(stream))).await
+                }
+                frame = Channel::receive_from(daemon.as_mut()) => match (frame, &mut daemon) {
+                    (Ok(frame), Some(channel)) => self.execute(frame, channel).await,
+                    _ => Err(io::ErrorKind::UnexpectedEof.into()),
+                },
+                () = self.router.changed() => match &mut daemon {
+                    Some(channel) => self.report(channel).await,
+                    None => Ok(()),
+                },
+                () = self.router.stopped(), if is_retired => return,
+                () = time::sleep_until(self.deadline), if is_retired => return,
+            };
+            match served {
+                Ok(()) => {}
+                // A worker that cannot read its table would keep serving removed routes.
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => return,
+                Err(_) => daemon = None,
+            }
+        }
+    }
+
+    async fn greet(&mut self, daemon: &mut Channel) -> io::Result<()> {
+        let fds = self.sockets.as_ref().map(Sockets::fds).unwrap_or_default();
+        daemon.send(&Message::Hello, &[], &fds).await?;
+        self.reported = Status::default();
+        self.report(daemon).await
+    }
+
+    async fn execute(&mut self, frame: Frame, daemon: &mut Channel) -> io::Result<()> {
+        match frame.message {
+            Message::Table => {
+                self.router.set_table(parse(frame.body)?);
+                self.reported = self.router.status();
+                let reply = Message::Applied(self.reported.clone());
+                daemon.send(&reply, &[], &[]).await
+            }
+            Message::TakeActive => {
+                let reply = Message::Active(self.router.take_active());
+                daemon.send(&reply, &[], &[]).await
+            }
+            Message::Retire => {
+                if self.sockets.take().is_some() {
+                    self.deadline = Instant::now() + RETIREMENT;
+                    self.router.shutdown();
+                }
+                Ok(())
+            }
+            _ => Err(unexpected()),
+        }
+    }
+
+    async fn report(&mut self, daemon: &mut Channel) -> io::Result<()> {
+        let status = self.router.status();
+        if status == self.reported {
+            return Ok(());
+        }
+        self.reported = status.clone();
+        daemon.send(&Message::Changed(status), &[], &[]).await
+    }
+}

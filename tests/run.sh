@@ -63,18 +63,23 @@ for program in pebble pebble-challtestsrv; do
     command -v "$program" >/dev/null || extract "$program" "/usr/local/bin/$program" pebble
 done
 
-# sshd and sudo for the empty servers of tests/cluster/src/servers.rs. Only their libraries are installed.
-server=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/server
-if [ ! -d "$server" ]; then
-    echo "unpacking sshd and sudo"
+# Unpacks packages into a directory of the cache. Only their libraries are installed.
+#   unpack DIRECTORY PACKAGE...
+unpack() {
+    local directory=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/$1 libraries
+    shift
+    [ ! -d "$directory" ] || return 0
+    echo "unpacking $*"
     apt-get update -qq
-    mapfile -t libraries < <(apt-cache depends openssh-server sudo | sed -n 's/^ *Depends: \(lib.*[0-9].*\)/\1/p' | sort -u)
+    mapfile -t libraries < <(apt-cache depends "$@" | sed -n 's/^ *Depends: \(lib.*[0-9].*\)/\1/p' | sort -u)
     DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends --no-upgrade "${libraries[@]}" >/dev/null
-    rm -rf "$server.new"
-    mkdir -p "$server.new"
-    (cd "$server.new" && apt-get download -qq openssh-server sudo 2>/dev/null && for file in *.deb; do dpkg -x "$file" .; done)
-    mv "$server.new" "$server"
-fi
+    rm -rf "$directory.new"
+    mkdir -p "$directory.new"
+    (cd "$directory.new" && apt-get download -qq "$@" 2>/dev/null && for file in *.deb; do dpkg -x "$file" .; done)
+    mv "$directory.new" "$directory"
+}
+# For the empty servers of tests/cluster/src/servers.rs.
+unpack server openssh-server sudo
 
 # Docker's Python SDK and Compose in an environment of their own. Without a way to PyPI their tests fail.
 python=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/python
@@ -106,6 +111,7 @@ tests/images.sh postgres
 case ${1:-} in
 --prepare) ;;
 --full)
+    unpack knot knot
     # A failure in one phase does not hide the results of the next.
     status=0
     phase "images of the slow tier" tests/images.sh systems

@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
+mod acme;
+mod acme_slow;
 mod advice;
 mod agents;
 mod any_role;

@@ -13,12 +13,18 @@ const SHOP: &str = "shop.example.com";
 /// Selects `ca`, with further `flags` of `router update`.
 #[track_caller]
 pub(crate) fn use_ca(host: &Host, ca: &Pebble, flags: &str) {
-    shoal(host, format!("router update {} {flags}", ca.flags().join(" ")).trim_end());
+    shoal(
+        host,
+        format!("router update {} {flags}", ca.flags().join(" ")).trim_end(),
+    );
 }
 
 #[track_caller]
 pub(crate) fn create_web(host: &Host, route: &str) {
-    shoal(host, &format!("service create -d --stop-grace-period 0s --name web --route {route} shoal/hello"));
+    shoal(
+        host,
+        &format!("service create -d --stop-grace-period 0s --name web --route {route} shoal/hello"),
+    );
 }
 
 #[track_caller]
@@ -59,10 +65,23 @@ fn a_certificate_arrives_on_all_nodes_once_the_name_points_to_one() {
     wait_reason(manager, "externalAccountRequired");
     assert_eq!(ca.orders_and_certificates(), (0, 0));
     create_secret(manager, "eab", Pebble::EAB_KEY);
-    use_ca(manager, &ca, &format!("--acme-eab-key-id {} --acme-eab-secret eab", Pebble::EAB_KEY_ID));
+    use_ca(
+        manager,
+        &ca,
+        &format!(
+            "--acme-eab-key-id {} --acme-eab-secret eab",
+            Pebble::EAB_KEY_ID
+        ),
+    );
     refused(&try_shoal(manager, "secret rm eab"), "ACME settings");
     let reasons = wait_reason(manager, &format!("points to {}", cluster.client_addr()));
-    contains_all(&reasons, &["port 80 is unreachable", "in the last order, the CA reports"]);
+    contains_all(
+        &reasons,
+        &[
+            "port 80 is unreachable",
+            "in the last order, the CA reports",
+        ],
+    );
 
     ca.point(SHOP, &[cluster.addr(1)]);
     wait_https(&cluster, &ca, SHOP);
@@ -71,7 +90,12 @@ fn a_certificate_arrives_on_all_nodes_once_the_name_points_to_one() {
     wait_https(&cluster, &ca, SHOP);
     assert_eq!(ca.orders_and_certificates(), (2, 1));
 
-    let visible = [manager.log(), cluster.host(1).log(), shoal(manager, "router inspect")].concat();
+    let visible = [
+        manager.log(),
+        cluster.host(1).log(),
+        shoal(manager, "router inspect"),
+    ]
+    .concat();
     assert!(!visible.contains("PRIVATE KEY") && !visible.contains(Pebble::EAB_KEY));
 }
 
@@ -79,9 +103,19 @@ fn a_certificate_arrives_on_all_nodes_once_the_name_points_to_one() {
 fn a_node_whose_port_80_is_closed_answers_the_challenge_on_port_443() {
     let cluster = Cluster::formed(1, 0);
     let host = cluster.host(0);
-    let nft = |rules| assert!(host.in_network("nft").arg(rules).status().unwrap().success());
-    nft("add table inet closed; add chain inet closed input { type filter hook input priority 0; }; \
-         add rule inet closed input iifname { eth0, lo } tcp dport 80 reject with tcp reset");
+    let nft = |rules| {
+        assert!(
+            host.in_network("nft")
+                .arg(rules)
+                .status()
+                .unwrap()
+                .success()
+        )
+    };
+    nft(
+        "add table inet closed; add chain inet closed input { type filter hook input priority 0; }; \
+         add rule inet closed input iifname { eth0, lo } tcp dport 80 reject with tcp reset",
+    );
     let ca = Pebble::start(cluster.client(), cluster.client_addr());
     ca.point(SHOP, &[cluster.addr(0)]);
     use_ca(host, &ca, "");
@@ -101,7 +135,9 @@ fn an_own_certificate_is_checked_served_and_replaced() {
             "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={file} \
              -addext subjectAltName=DNS:{name} -keyout {both} -out {certificate}"
         );
-        let created = Command::new("openssl").args(request.split_whitespace()).output();
+        let created = Command::new("openssl")
+            .args(request.split_whitespace())
+            .output();
         assert!(created.unwrap().status.success());
         let parts = [&certificate, &both].map(|path| fs::read_to_string(path).unwrap());
         fs::write(&both, parts.concat()).unwrap();
@@ -110,7 +146,10 @@ fn an_own_certificate_is_checked_served_and_replaced() {
     let (first, second) = (create("first", "*.example.com"), create("second", SHOP));
     shoal(&host, &format!("secret create tls {}", first.1));
     let wrong_host = "service create -d --route example.org:80,cert=tls shoal/hello";
-    refused(&try_shoal(&host, wrong_host), "valid for [*.example.com], not for example.org");
+    refused(
+        &try_shoal(&host, wrong_host),
+        "valid for [*.example.com], not for example.org",
+    );
     create_web(&host, &format!("{SHOP}:80,cert=tls"));
     let wait_served = |root: &str| {
         let request = ["--cacert", root, "https://shop.example.com/"];

@@ -40,7 +40,10 @@ fn one_order_survives_the_leaders_death_in_each_phase() {
         let other = (leader + 1) % 3;
         ca.point(&name, &[cluster.addr(other)]);
         ca.hold(path, forward, || {
-            shoal(cluster.host(leader), &format!("service update -d --route-add {name}:80 web"));
+            shoal(
+                cluster.host(leader),
+                &format!("service update -d --route-add {name}:80 web"),
+            );
         });
         cluster.host_mut(leader).kill_daemon();
         cluster.wait_new_leader(other, leader);
@@ -111,8 +114,11 @@ fn a_wildcard_is_validated_by_a_signed_update_behind_a_cname() {
          zone:\n  - domain: example.com\n    storage: {path}\n    acl: acme\n"
     );
     fs::write(format!("{path}/knot.conf"), config).unwrap();
-    let mut knot = cluster.client().command(cache().unwrap().join("knot/usr/sbin/knotd"));
-    knot.args(["-c", &format!("{path}/knot.conf")]).stdin(Stdio::null());
+    let mut knot = cluster
+        .client()
+        .command(cache().unwrap().join("knot/usr/sbin/knotd"));
+    knot.args(["-c", &format!("{path}/knot.conf")])
+        .stdin(Stdio::null());
     let _knot = Knot(knot.spawn().unwrap());
 
     let ca = Pebble::start_with(cluster.client(), addr, false, 53);
@@ -129,7 +135,9 @@ fn a_wildcard_is_validated_by_a_signed_update_behind_a_cname() {
     assert_eq!(ca.orders_and_certificates(), (1, 1));
     // Each accepted update increments the serial: one adds the record, and one removes it.
     let zone = || fs::read_to_string(format!("{path}/example.com.zone")).unwrap();
-    wait_for("the record's removal", zone, |zone| zone.contains(" 3 60 60 60 60") && !zone.contains("TXT"));
+    wait_for("the record's removal", zone, |zone| {
+        zone.contains(" 3 60 60 60 60") && !zone.contains("TXT")
+    });
 }
 
 #[test]
@@ -156,9 +164,17 @@ wget -qO- --post-data "{{\"host\":\"$2\",\"value\":\"$3\"}}" "http://{addr}:8055
     use_ca(host, &ca, "--acme-dns job,image=dns:1,secret=token");
     create_web(host, "*.example.com:80");
     let reasons = wait_reason(host, "the DNS job failed");
-    let command = reasons.split('"').find_map(|part| part.strip_prefix("shoal service logs "));
-    let logs = || host.try_shoal(&["service", "logs", command.unwrap()]).stdout;
-    contains_all(&wait_for("the job's log", logs, |logs| !logs.is_empty()), &["wrong token"]);
+    let command = reasons
+        .split('"')
+        .find_map(|part| part.strip_prefix("shoal service logs "));
+    let logs = || {
+        host.try_shoal(&["service", "logs", command.unwrap()])
+            .stdout
+    };
+    contains_all(
+        &wait_for("the job's log", logs, |logs| !logs.is_empty()),
+        &["wrong token"],
+    );
 
     fs::write(host.path("token"), "right").unwrap();
     shoal(host, &format!("secret update token {}", host.path("token")));

@@ -1,6 +1,6 @@
 //! Validates a spec's routes, and the secrets that they use.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, net::Ipv4Addr};
 
 use shoal_raft_store::State;
 use shoal_transport::clock;
@@ -61,6 +61,8 @@ pub(super) fn validate(state: &State, id: Option<ServiceId>, spec: &ServiceSpec)
             Some("a job cannot have routes: use a replicated or global service")
         } else if forwards && spec.task.host_network {
             Some("the router cannot reach the host network: attach the service to another network")
+        } else if route.https && route.host.parse::<Ipv4Addr>().is_ok() {
+            Some("HTTPS needs a host name: use a name, or put http:// before the address")
         } else if !names.insert(&route.name) || !locations.insert((&route.host, &route.path)) {
             Some("another route of this service has the same name, or the same host and path")
         } else if sleeps && !matches!(spec.mode, ServiceMode::Replicated { .. }) {
@@ -76,6 +78,21 @@ pub(super) fn validate(state: &State, id: Option<ServiceId>, spec: &ServiceSpec)
         // A certificate that has expired must not block other updates of its service.
         if stored.contains(route) {
             continue;
+        }
+        if let Some(own) = &route.cert {
+            let others = state.routes().filter(|(service, _)| Some(service.id) != id);
+            let same_host = others
+                .map(|(_, other)| other)
+                .chain(routes)
+                .filter(|other| other.host == route.host);
+            let mut certs = same_host.filter_map(|other| other.cert.as_ref());
+            if let Some(other) = certs.find(|other| !other.eq_ignore_ascii_case(own)) {
+                let message = format!(
+                    "another route of {} has cert={other}, and a host has one certificate",
+                    route.host
+                );
+                return Err(invalid(route, message));
+            }
         }
         for name in route.secrets() {
             let missing = || {

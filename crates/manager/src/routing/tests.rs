@@ -229,6 +229,12 @@ fn routes_that_cannot_work_are_refused() {
         spec("web", &["a.test:80,auth=users"]),
         "secret users not found",
     );
+    cluster.refuses(1, spec("web", &["192.0.2.1:80"]), "put http:// before");
+    cluster.refuses(
+        1,
+        spec("web", &["a.test:80,cert=a", "a.test/x:80,cert=b"]),
+        "has cert=b",
+    );
     let mut other = spec("web", &["a.test:80,idle=1m"]);
     other.mode = ServiceMode::Global;
     cluster.refuses(1, other.clone(), "needs a replicated service");

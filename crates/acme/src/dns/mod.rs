@@ -5,5 +5,5 @@ mod provider;
 mod resolver;
 pub mod rfc2136;
 
-pub use provider::{Edit, ParseProviderError, Provider, TsigAlgorithm, TxtRecord};
-pub use resolver::{Resolver, parse_server};
+pub use provider::{Edit, ParseProviderError, Provider, TsigAlgorithm, TxtRecord, parse_server};
+pub use resolver::Resolver;

@@ -1,8 +1,12 @@
 //! The setting that selects a DNS provider, and the records that providers publish.
 
-use std::{collections::BTreeMap, net::SocketAddr, str::FromStr};
+use std::{collections::BTreeMap, net::{IpAddr, SocketAddr}, str::FromStr};
 
-use super::resolver::parse_server;
+/// Parses an IP address with an optional port. The default port is 53.
+pub fn parse_server(text: &str) -> Option<SocketAddr> {
+    let with_default_port = text.parse::<IpAddr>().map(|ip| (ip, 53).into());
+    with_default_port.or_else(|_| text.parse()).ok()
+}
 
 /// The TXT record of a challenge.
 #[derive(Debug)]

@@ -16,7 +16,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::provider::TxtRecord;
+use super::provider::{TxtRecord, parse_server};
 use crate::{AcmeError, BoxFuture};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -24,12 +24,6 @@ const MAX_ALIASES: usize = 8;
 const MAX_NAME_SERVERS: usize = 8;
 const PROPAGATION_TIMEOUT: Duration = Duration::from_mins(2);
 const PROPAGATION_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Parses an IP address with an optional port. The default port is 53.
-pub fn parse_server(text: &str) -> Option<SocketAddr> {
-    let with_default_port = text.parse::<IpAddr>().map(|ip| (ip, 53).into());
-    with_default_port.or_else(|_| text.parse()).ok()
-}
 
 /// A recursive DNS server; `None` selects the system's resolver.
 #[derive(Debug)]

@@ -104,13 +104,8 @@ fn a_node_whose_port_80_is_closed_answers_the_challenge_on_port_443() {
     let cluster = Cluster::formed(1, 0);
     let host = cluster.host(0);
     let nft = |rules| {
-        assert!(
-            host.in_network("nft")
-                .arg(rules)
-                .status()
-                .unwrap()
-                .success()
-        )
+        let status = host.in_network("nft").arg(rules).status();
+        assert!(status.unwrap().success());
     };
     nft(
         "add table inet closed; add chain inet closed input { type filter hook input priority 0; }; \

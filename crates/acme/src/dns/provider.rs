@@ -1,6 +1,10 @@
 //! The setting that selects a DNS provider, and the records that providers publish.
 
-use std::{collections::BTreeMap, net::{IpAddr, SocketAddr}, str::FromStr};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, SocketAddr},
+    str::FromStr,
+};
 
 /// Parses an IP address with an optional port. The default port is 53.
 pub fn parse_server(text: &str) -> Option<SocketAddr> {

@@ -107,7 +107,11 @@ impl Transaction<'_> {
         let new = own.clone().filter(|s| find(before, &s.spec.name).is_none());
         let created: Vec<_> = new.map(|s| (s.spec.name.clone(), s.id.clone())).collect();
         // The services of a first deployment stay, for their logs and for the next attempt.
-        let keeps = self.history.0.is_empty() && !created.is_empty();
+        let has_updated = before.iter().any(|old| {
+            find(&now, &old.spec.name).is_some_and(|new| new.version != old.version)
+                && self.names.contains(&old.spec.name.as_str())
+        });
+        let keeps = self.history.0.is_empty() && !has_updated && !created.is_empty();
         let mut has_undone = !keeps && !created.is_empty();
         // They go first, because they may hold a route or port of an old version.
         if !keeps {

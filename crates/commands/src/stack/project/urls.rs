@@ -1,7 +1,7 @@
 //! Checks and prints the URLs of a stack.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     io::ErrorKind,
     net::{IpAddr, SocketAddr},
     time::Duration,
@@ -107,27 +107,41 @@ async fn wait_for_routes(
     quiet: bool,
 ) -> Result<Vec<Route>> {
     let (mut board, since) = (Board::new(quiet), Instant::now());
+    let mut is_reachable: BTreeMap<String, bool> = BTreeMap::new();
     loop {
         let routes = match api.routes(&Filters::default().with("stack", stack.0)).await {
             // The manager runs a release without routes.
             Err(error) if error.is_not_found() => Vec::new(),
             routes => routes?,
         };
-        let pending = routes.iter().find_map(|route| {
-            let (reason, timeout) = match route.certificate.as_ref().map(|c| c.state) {
-                Some(CertificateState::Pending) => {
-                    ("waiting for the certificate", CERTIFICATE_TIMEOUT)
+        let mut is_pending = false;
+        for route in routes.iter().filter(|route| waits && is_broken(route)) {
+            let timeout = match route.certificate.as_ref().map(|c| c.state) {
+                Some(CertificateState::Valid) | None => ROUTER_TIMEOUT,
+                Some(CertificateState::Pending) => CERTIFICATE_TIMEOUT,
+                // The user may just have fixed the DNS records or a firewall, and the leader checks again within a minute.
+                Some(CertificateState::Failed) if !route.host.starts_with('*') => {
+                    if !is_reachable.contains_key(&route.host) {
+                        let has_no_problems = visit(route, &[]).await.is_empty();
+                        is_reachable.insert(route.host.clone(), has_no_problems);
+                    }
+                    if !is_reachable[&route.host] {
+                        continue;
+                    }
+                    CERTIFICATE_TIMEOUT
                 }
-                Some(CertificateState::Valid) | None => ("waiting for the router", ROUTER_TIMEOUT),
-                Some(_) => return None,
+                Some(_) => continue,
             };
-            (waits && is_broken(route) && since.elapsed() < timeout).then_some((&route.url, reason))
-        });
-        let Some((url, reason)) = pending else {
+            if since.elapsed() < timeout {
+                is_pending = true;
+                let reason = route.reasons.first().map_or("", String::as_str);
+                board.show(&route.url, &format!("waiting: {reason}"), None)?;
+            }
+        }
+        if !is_pending {
             board.clear();
             return Ok(routes);
-        };
-        board.show(url, reason, None)?;
+        }
         sleep(POLL).await;
     }
 }

@@ -1,6 +1,6 @@
 //! Decides which swarm the servers belong to, and saves the context that leads to it.
 
-use std::time::Duration;
+use std::{env, time::Duration};
 
 use shoal_api_types::{
     client::{Client, Endpoint},
@@ -127,6 +127,18 @@ impl Selection {
         if !self.uses_session {
             self.store.set_current(&context.name)?;
             output::line(format!("The current context is {}.", context.name))?;
+            for name in [
+                "SHOAL_HOST",
+                "SHOAL_CONTEXT",
+                "DOCKER_HOST",
+                "DOCKER_CONTEXT",
+            ] {
+                if env::var(name).is_ok_and(|value| !value.is_empty() && value != context.name) {
+                    output::note(format!(
+                        "WARNING: {name} overrides the current context. Unset it"
+                    ));
+                }
+            }
         }
         Ok(())
     }

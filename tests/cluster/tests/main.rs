@@ -77,6 +77,7 @@ mod route_lifecycle;
 mod router_load;
 mod router_load_slow;
 mod routing;
+mod routing_slow;
 mod run_options;
 mod safe_updates;
 mod schedules;

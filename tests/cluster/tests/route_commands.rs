@@ -189,4 +189,15 @@ secrets:
         &["--cacert", &save_ca(&host), "-L", "http://web.test/app/x"],
     );
     assert_eq!(field(&body, "path"), Some("/x"), "{body}");
+    for (flags, warning) in [
+        (
+            "--label-add traefik.http.middlewares.a.ipallowlist.sourcerange=::1 \
+             --label-add traefik.http.routers.web.middlewares=a",
+            "does not protect /app.php",
+        ),
+        ("--route-add web.test:80", "middlewares have no effect"),
+    ] {
+        let updated = try_shoal(&host, &format!("service update -d {flags} shop_web"));
+        contains_all(&updated.stderr, &[warning]);
+    }
 }

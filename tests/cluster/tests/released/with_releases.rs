@@ -351,7 +351,10 @@ fn routes_are_refused_beside_an_older_release_whose_route_labels_never_block_an_
         output.status.success()
     });
     let scaled = try_shoal(host, "service scale -d odd=1 valid=1");
-    contains_all(&scaled.stderr, &["the shoal.route labels have no effect"]);
+    contains_all(
+        &scaled.stderr,
+        &["labels have no effect", "labels now publish the service"],
+    );
     scaled.success("scale");
     assert_eq!(shoal(host, "route ls -q"), "http://valid.test\n");
 }

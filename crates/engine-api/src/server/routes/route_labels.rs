@@ -27,18 +27,27 @@ pub(super) fn apply(
     }
     let Some(current) = current.filter(|current| are_inherited(current, &spec.labels)) else {
         spec.extensions.routes = options::routes(&spec.labels)?;
-        return Ok(None);
+        let warning = "Traefik's labels and their middlewares have no effect, because the service has its own routes";
+        let has_both = reads_traefik_labels(state) && traefik::has_any(&spec.labels);
+        return Ok(has_both.then(|| warning.to_owned()));
     };
     // Inherited labels never block an update. They take effect as soon as the cluster accepts them.
     let mut try_routes = || -> ApiResult<()> {
         spec.extensions.routes = options::routes(&spec.labels)?;
         Ok(DryRun::new(state).update_service(current.id, spec.clone())?)
     };
-    let error = try_routes().err();
-    Ok(error.map(|error| {
-        spec.extensions.routes.clear();
-        format!("the shoal.route labels have no effect: {}", error.message)
+    Ok(Some(match try_routes() {
+        Ok(()) => "the shoal.route labels now publish the service: see shoal route ls".to_owned(),
+        Err(error) => {
+            spec.extensions.routes.clear();
+            format!("the shoal.route labels have no effect: {}", error.message)
+        }
     }))
+}
+
+fn reads_traefik_labels(state: &State) -> bool {
+    let cluster = state.cluster();
+    cluster.is_some_and(|cluster| cluster.extensions.router.traefik_labels)
 }
 
 fn apply_traefik(
@@ -46,10 +55,14 @@ fn apply_traefik(
     current: Option<&Service>,
     spec: &mut ServiceSpec,
 ) -> convert::Result<Option<String>> {
-    let cluster = state.cluster();
-    if cluster.is_some_and(|cluster| cluster.extensions.router.traefik_labels) {
+    if reads_traefik_labels(state) {
         spec.extensions.routes = traefik::routes(&spec.labels)?;
-        return Ok(None);
+        let mut routes = spec.extensions.routes.iter();
+        let narrower = routes.find(|route| !route.allow.is_empty() && !route.path.is_empty());
+        return Ok(narrower.map(|route| {
+            let path = &route.path;
+            format!("the allow list of {path} protects {path} and the paths below it; unlike in Traefik, it does not protect {path}.php")
+        }));
     }
     let loses_routes = current.is_some_and(has_traefik_routes) && traefik::has_any(&spec.labels);
     let warning = "the routes of the service were removed, because Traefik's labels are disabled: \

@@ -149,8 +149,11 @@ pub(crate) async fn create(
         spec.name = names::random();
     }
     set_origin(&state, &headers, None, &mut spec);
-    route_labels::apply(&state, None, &mut spec)?;
-    if let Some(warning) = volume_warning(&state, &spec) {
+    let route_warning = route_labels::apply(&state, None, &mut spec)?;
+    for warning in route_warning
+        .into_iter()
+        .chain(volume_warning(&state, &spec))
+    {
         warnings.get_or_insert_default().push(warning);
     }
     let id = manager.create_service(spec).await?;

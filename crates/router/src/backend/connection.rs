@@ -15,6 +15,9 @@ use crate::limits::CONNECT_TIMEOUT;
 use crate::routing::target::Target;
 use crate::timer::Timer;
 
+/// How long sent bytes may stay unacknowledged. A node that loses power sends no reset, and its
+/// requests would otherwise wait for the whole response timeout.
+const ACK_TIMEOUT_MS: u32 = 5000;
 const SMALL_READ: usize = 4096;
 const LARGE_READ: usize = 64 * 1024;
 
@@ -35,9 +38,11 @@ pub(crate) async fn connect(target: &Target) -> Result<TcpStream, Failure> {
     match result.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into())) {
         Ok(stream) => {
             let _ = configure(&stream);
+            let _ = setsockopt(&stream, sockopt::TcpUserTimeout, &ACK_TIMEOUT_MS);
             target.record_success();
             Ok(stream)
         }
+        Err(error) if is_local(&error) => Err(Failure::Overloaded),
         Err(error) => {
             let now = Instant::now();
             if target.backoff(now).is_none() {
@@ -48,6 +53,13 @@ pub(crate) async fn connect(target: &Target) -> Result<TcpStream, Failure> {
             Err(Failure::Unreachable)
         }
     }
+}
+
+/// Returns whether the router itself has run out of descriptors, ports or memory.
+fn is_local(error: &std::io::Error) -> bool {
+    use nix::errno::Errno::{self, EADDRNOTAVAIL, EMFILE, ENFILE, ENOMEM};
+    let errno = error.raw_os_error().map(Errno::from_raw);
+    matches!(errno, Some(EADDRNOTAVAIL | EMFILE | ENFILE | ENOMEM))
 }
 
 /// An HTTP/1.1 connection with its buffers, which all its requests reuse.
@@ -61,6 +73,7 @@ pub(crate) struct Connection {
     pub(crate) idle_since: Instant,
     /// Grows while reads fill the buffer.
     read_size: usize,
+    ack_timeout: bool,
 }
 
 impl Connection {
@@ -73,7 +86,17 @@ impl Connection {
             serial: target.serial,
             idle_since: Instant::now(),
             read_size: SMALL_READ,
+            ack_timeout: true,
         }))
+    }
+
+    /// Turns the acknowledgement timeout on or off. It also expires while a backend does not read,
+    /// so it must be off for requests that can fill the backend's socket buffer.
+    pub(crate) fn set_ack_timeout(&mut self, enabled: bool) {
+        if std::mem::replace(&mut self.ack_timeout, enabled) != enabled {
+            let timeout = if enabled { ACK_TIMEOUT_MS } else { 0 };
+            let _ = setsockopt(&self.stream, sockopt::TcpUserTimeout, &timeout);
+        }
     }
 
     /// Appends to `input`, and returns the number of bytes.

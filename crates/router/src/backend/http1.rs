@@ -76,6 +76,8 @@ impl Exchange {
             put_header(output, "upgrade", protocol.as_bytes());
         }
         output.extend_from_slice(b"\r\n");
+        let is_small = length.is_some_and(|length| length <= WRITE_BUFFER as u64);
+        connection.set_ack_timeout(is_small && upgrade.is_none());
         // These schemes authenticate the connection, which another client must not inherit.
         let credentials = parts.headers.get(AUTHORIZATION);
         let private = starts_with(credentials, "ntlm") || starts_with(credentials, "negotiate");

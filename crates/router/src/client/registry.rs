@@ -1,7 +1,7 @@
 //! The client connections of one thread, their activity, and eviction at the connection limit.
 
 use std::cell::{Cell, RefCell};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::rc::Rc;
 use std::task::Waker;
 use std::time::Duration;
@@ -11,6 +11,8 @@ use tokio::time::Instant;
 
 /// How long a request must have waited for its client before the connection can be evicted.
 const MIN_STALL: Duration = Duration::from_millis(500);
+/// The load of an HTTP/2 receive window.
+const UPLOAD_LOAD: usize = 3;
 
 /// The state of one client connection.
 pub(crate) struct Client {
@@ -34,15 +36,31 @@ pub(crate) struct Client {
     pub(crate) evicted: Cell<bool>,
     /// Wakes the connection's task.
     pub(crate) waker: Waker,
-    /// The thread's connections, plus the requests beyond the first on each.
-    load: Rc<Cell<usize>>,
+    /// Whether the connection has had an HTTP/2 request with a body.
+    uploads: Cell<bool>,
+    /// The connection's share of `total_load`.
+    load: Cell<usize>,
+    total_load: Rc<Cell<usize>>,
 }
 
 impl Client {
-    fn is_evictable(&self, now: Instant) -> bool {
+    fn is_idle_or_stalled(&self, now: Instant) -> bool {
         let requests = self.requests.get();
-        let stalled = self.stalled.get() >= requests && self.active_at.get() + MIN_STALL <= now;
-        !self.evicted.get() && (requests == 0 || stalled)
+        requests == 0 || (self.stalled.get() >= requests && self.active_at.get() + MIN_STALL <= now)
+    }
+
+    /// Recomputes the connection's load. One unit is about 128 KiB of buffers at worst.
+    fn update_load(&self) {
+        let uploads = if self.uploads.get() { UPLOAD_LOAD } else { 0 };
+        let load = self.requests.get().max(1) + uploads;
+        let load = if self.evicted.get() { 0 } else { load };
+        self.total_load
+            .update(|total| total + load - self.load.replace(load));
+    }
+
+    fn evict(&self) {
+        self.evicted.set(true);
+        self.update_load();
     }
 }
 
@@ -50,22 +68,20 @@ impl Client {
 pub(crate) struct OpenRequest(pub(crate) Rc<Client>);
 
 impl OpenRequest {
-    pub(crate) fn new(client: &Rc<Client>) -> Self {
-        if client.requests.replace(client.requests.get() + 1) > 0 {
-            client.load.update(|load| load + 1);
-        }
+    pub(crate) fn new(client: &Rc<Client>, is_http2_upload: bool) -> Self {
+        client.requests.update(|requests| requests + 1);
+        client.uploads.update(|uploads| uploads || is_http2_upload);
         client.used.set(true);
+        client.update_load();
         Self(client.clone())
     }
 }
 
 impl Drop for OpenRequest {
     fn drop(&mut self) {
-        let client = &self.0;
-        if client.requests.replace(client.requests.get() - 1) > 1 {
-            client.load.update(|load| load - 1);
-        }
-        client.active_at.set(Instant::now());
+        self.0.requests.update(|requests| requests - 1);
+        self.0.active_at.set(Instant::now());
+        self.0.update_load();
     }
 }
 
@@ -97,8 +113,6 @@ pub(crate) struct Registry {
     clients: RefCell<HashMap<*const Client, Rc<Client>>>,
     load: Rc<Cell<usize>>,
     limit: usize,
-    /// The number of evicted connections that have not closed yet.
-    evicted: Cell<usize>,
     /// The earliest time for another search, after one has found nothing to evict.
     next_search: Cell<Instant>,
 }
@@ -109,16 +123,12 @@ impl Registry {
             clients: RefCell::default(),
             load: Rc::default(),
             limit,
-            evicted: Cell::new(0),
             next_search: Cell::new(Instant::now()),
         }
     }
 
     /// Adds a connection, unless the limit is reached and no other connection can be evicted.
     pub(crate) fn register(&self, address: IpAddr, waker: Waker) -> Option<Registration<'_>> {
-        if !self.reserve() {
-            return None;
-        }
         let now = Instant::now();
         let client = Rc::new(Client {
             address: Cell::new(address),
@@ -131,21 +141,25 @@ impl Registry {
             returned_frame: Cell::new(None),
             evicted: Cell::new(false),
             waker,
-            load: self.load.clone(),
+            uploads: Cell::new(false),
+            load: Cell::new(0),
+            total_load: self.load.clone(),
         });
-        self.load.update(|load| load + 1);
-        let mut clients = self.clients.borrow_mut();
-        clients.insert(Rc::as_ptr(&client), client.clone());
-        Some(Registration {
+        client.update_load();
+        self.clients
+            .borrow_mut()
+            .insert(Rc::as_ptr(&client), client.clone());
+        let registration = Registration {
             registry: self,
             client,
-        })
+        };
+        self.admit(&registration.client).then_some(registration)
     }
 
-    /// Returns whether there is room for another connection or stream. At the limit, it evicts
-    /// the connections that have been idle or stalled the longest.
-    pub(crate) fn reserve(&self) -> bool {
-        if self.load.get() < self.limit + self.evicted.get() {
+    /// Returns whether the load that `newcomer` has just added fits the limit, after evicting other
+    /// connections if necessary. Those that have been idle or stalled the longest go first.
+    pub(crate) fn admit(&self, newcomer: &Client) -> bool {
+        if self.load.get() <= self.limit {
             return true;
         }
         let now = Instant::now();
@@ -153,20 +167,39 @@ impl Registry {
             return false;
         }
         let clients = self.clients.borrow();
-        let evictable = clients.values().filter(|client| client.is_evictable(now));
-        let mut oldest: Vec<_> = evictable.collect();
-        if oldest.is_empty() {
-            self.next_search.set(now + Duration::from_millis(10));
+        let all = clients.values().map(|client| &**client);
+        let others = all.filter(|&client| !client.evicted.get() && !std::ptr::eq(client, newcomer));
+        let mut victims: Vec<_> = others
+            .clone()
+            .filter(|client| client.is_idle_or_stalled(now))
+            .collect();
+        if victims.is_empty() {
+            let mut loads = HashMap::<_, usize>::default();
+            for client in others.clone() {
+                *loads.entry(network(client)).or_default() += client.load.get();
+            }
+            // Busy connections are evicted only from an address that crowds out the others.
+            let own = loads.get(&network(newcomer)).copied().unwrap_or(0);
+            let largest = loads.into_iter().max_by_key(|&(_, load)| load);
+            if let Some((address, load)) = largest
+                && load > (self.limit / 8).max(2 * own)
+            {
+                victims.extend(others.filter(|client| network(client) == address));
+            }
+        }
+        if victims.is_empty() {
+            self.next_search.set(now + Duration::from_millis(2));
             return false;
         }
         // Evicting a batch keeps the cost of the search constant for each new connection.
-        let last = oldest.len() / 64;
-        oldest.select_nth_unstable_by_key(last, |client| client.active_at.get());
-        for client in &oldest[..=last] {
-            client.evicted.set(true);
+        let count = (victims.len() / 64)
+            .max(self.load.get() - self.limit)
+            .min(victims.len());
+        victims.select_nth_unstable_by_key(count - 1, |client| client.active_at.get());
+        for client in &victims[..count] {
+            client.evict();
             client.waker.wake_by_ref();
         }
-        self.evicted.update(|evicted| evicted + last + 1);
         true
     }
 
@@ -187,9 +220,14 @@ impl Drop for Registration<'_> {
     fn drop(&mut self) {
         let Self { registry, client } = self;
         registry.clients.borrow_mut().remove(&Rc::as_ptr(client));
-        registry.load.update(|load| load - 1);
-        if client.evicted.get() {
-            registry.evicted.update(|evicted| evicted - 1);
-        }
+        client.evict();
+    }
+}
+
+/// Returns a client's IPv4 address or IPv6 /64, because one host can use a whole /64.
+fn network(client: &Client) -> IpAddr {
+    match client.address.get() {
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+        address @ IpAddr::V4(_) => address,
     }
 }

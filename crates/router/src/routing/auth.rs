@@ -1,12 +1,12 @@
 //! HTTP basic authentication against an htpasswd file.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
-use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::digest::{self, Digest, SHA256};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use foldhash::HashMap;
+use foldhash::{HashMap, HashSet};
 use http::HeaderValue;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -17,6 +17,8 @@ use crate::failure::Failure;
 const MAX_COST: u32 = 12;
 /// The most requests that wait for a verification against one file.
 const QUEUE: usize = 128;
+/// The most cached logins of one user.
+const CACHED_CLIENTS: usize = 4096;
 /// The longest `Authorization` header in bytes.
 const MAX_HEADER: usize = 1024;
 
@@ -25,22 +27,36 @@ static CPU: Semaphore = Semaphore::const_new(1);
 
 struct User {
     hash: String,
-    /// A salted digest of the last correct password. It saves bcrypt on later requests.
-    verified: Mutex<Option<Digest>>,
+    /// Salted digests of the client addresses and passwords that bcrypt has accepted.
+    ///
+    /// Without the address, anybody could test guesses against this cache at full speed.
+    verified: Mutex<HashSet<Vec<u8>>>,
 }
 
 impl User {
-    fn digest(&self, password: &[u8]) -> Digest {
+    fn digest(&self, client: IpAddr, password: &[u8]) -> Digest {
+        let client = match client {
+            IpAddr::V4(address) => address.to_ipv6_mapped(),
+            IpAddr::V6(address) => address,
+        };
         let mut context = digest::Context::new(&SHA256);
-        context.update(self.hash.as_bytes());
-        context.update(password);
+        for part in [self.hash.as_bytes(), &client.octets(), password] {
+            context.update(part);
+        }
         context.finish()
     }
 
-    fn is_cached(&self, password: &[u8]) -> bool {
-        let digest = self.digest(password);
-        let verified = *self.verified.lock();
-        verified.is_some_and(|old| verify_slices_are_equal(old.as_ref(), digest.as_ref()).is_ok())
+    fn is_cached(&self, client: IpAddr, password: &[u8]) -> bool {
+        let digest = self.digest(client, password);
+        self.verified.lock().contains(digest.as_ref())
+    }
+
+    fn cache(&self, client: IpAddr, password: &[u8]) {
+        let mut verified = self.verified.lock();
+        if verified.len() >= CACHED_CLIENTS {
+            verified.clear();
+        }
+        verified.insert(self.digest(client, password).as_ref().to_vec());
     }
 }
 
@@ -60,7 +76,7 @@ impl Users {
             let cost = hash.parse::<bcrypt::HashParts>().ok()?.get_cost();
             let user = User {
                 hash: hash.to_owned(),
-                verified: Mutex::new(None),
+                verified: Mutex::default(),
             };
             (cost <= MAX_COST && !name.starts_with('#')).then(|| (name.into(), Arc::new(user)))
         });
@@ -72,10 +88,14 @@ impl Users {
     }
 
     /// Checks an `Authorization` header. bcrypt runs on a blocking thread.
-    pub(crate) async fn verify(&self, header: Option<&HeaderValue>) -> Result<(), Failure> {
+    pub(crate) async fn verify(
+        &self,
+        client: IpAddr,
+        header: Option<&HeaderValue>,
+    ) -> Result<(), Failure> {
         let (name, password) = header.and_then(credentials).ok_or(Failure::Unauthorized)?;
         let user = self.by_name.get(&name);
-        let is_cached = || user.is_some_and(|user| user.is_cached(&password));
+        let is_cached = || user.is_some_and(|user| user.is_cached(client, &password));
         if is_cached() {
             return Ok(());
         }
@@ -93,7 +113,7 @@ impl Users {
             let _cpu = cpu;
             let correct = bcrypt::verify(&password, &user.hash).unwrap_or(false) && known;
             if correct {
-                *user.verified.lock() = Some(user.digest(&password));
+                user.cache(client, &password);
             }
             correct
         });

@@ -142,6 +142,21 @@ impl Group {
         })
     }
 
+    /// Returns the target of a redirect, for the share of the requests that such routes have.
+    pub(crate) fn choose_redirect(&self) -> Option<&str> {
+        let mut members = self.members.iter();
+        members
+            .clone()
+            .find(|member| member.route.redirect.is_some())?;
+        let total = members.clone().map(Member::weight).sum::<u64>();
+        let (point, mut sum) = (rand::random_range(0..total.max(1)), 0);
+        let chosen = members.find(|member| {
+            sum += member.weight();
+            point < sum
+        });
+        chosen?.route.redirect.as_deref()
+    }
+
     /// Returns when the first backend ends its backoff, or `None` if there is no backend.
     pub(crate) fn next_available(&self, now: Instant) -> Option<Instant> {
         let members = self.members.iter().filter(|member| member.weight() > 0);

@@ -88,7 +88,7 @@ async fn serve_http1(session: Rc<Session>, mut transport: Transport) {
     };
     transport.recorder = None;
     if let Some((backend, _in_use)) = session.tunnel.take() {
-        let _open = OpenRequest::new(&session.client);
+        let _open = OpenRequest::new(&session.client, false);
         transport.unread = [&unread[..], &transport.unread].concat()[..].into();
         drop(unread);
         Box::pin(tunnel::run(

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderValue};
 use http::{Method, Request, Response, StatusCode, Version};
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
 use tokio::time::{Instant, timeout_at};
 
 use super::local::{Local, Session};
@@ -29,8 +29,9 @@ pub(super) async fn handle(
     request: Request<Incoming>,
 ) -> Result<Response<ResponseBody>, Infallible> {
     let Session { local, client, .. } = &*session;
-    let has_room = client.requests.get() == 0 || local.clients.reserve();
-    let open = OpenRequest::new(client);
+    let is_http2 = request.version() == Version::HTTP_2;
+    let open = OpenRequest::new(client, is_http2 && !request.body().is_end_stream());
+    let has_room = !is_http2 || local.clients.admit(client);
     let (parts, body) = request.into_parts();
     let (head, access_log) = {
         let snapshot = local.snapshot();
@@ -79,7 +80,7 @@ pub(super) async fn handle(
         reply
             .headers
             .insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
-    } else if close && head.parts.version != Version::HTTP_2 {
+    } else if close && !is_http2 {
         reply
             .headers
             .insert(header::CONNECTION, HeaderValue::from_static("close"));
@@ -127,9 +128,10 @@ async fn route(
             .iter()
             .filter_map(|member| member.users.as_ref())
         {
-            Box::pin(users.verify(head.parts.headers.get(header::AUTHORIZATION))).await?;
+            Box::pin(users.verify(head.client, head.parts.headers.get(header::AUTHORIZATION)))
+                .await?;
         }
-        if let Some(target) = routes().find_map(|route| route.redirect.as_ref()) {
+        if let Some(target) = group.choose_redirect() {
             return redirect(
                 head,
                 target,

@@ -12,6 +12,8 @@ mod routing;
 mod serve;
 mod shared;
 pub mod table;
+#[cfg(test)]
+mod tests;
 mod timer;
 
 pub use limits::Limits;

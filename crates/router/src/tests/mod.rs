@@ -1,0 +1,8 @@
+//! Tests of a running router, with clients and backends on the loopback interface.
+
+mod access;
+mod failover;
+mod forwarding;
+mod harness;
+mod limits;
+mod protocols;

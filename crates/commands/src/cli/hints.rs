@@ -229,6 +229,7 @@ fn flag_advice(path: &str, word: &str) -> Option<&'static str> {
         }
         (command, "-y" | "--yes") if command.ends_with("prune") => "Did you mean --force?",
         ("service update", "--host") => return None,
+        (_, "--context") => "This flag goes before the command: shoal --context NAME COMMAND",
         (_, "-H" | "--host") => "This flag goes before the command: shoal --host ADDRESS COMMAND",
         ("stack deploy" | "stack rm", "--wait") => "Did you mean --detach=false?",
         ("stop", "-f" | "--force") => "Use shoal kill to stop a container immediately",

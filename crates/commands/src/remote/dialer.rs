@@ -18,7 +18,7 @@ use tokio::{
 
 use super::ssh::{Ssh, quote};
 use crate::{
-    error::{CliError, Result, USAGE},
+    error::{CliError, Result},
     output,
 };
 
@@ -62,11 +62,13 @@ impl SshDialer {
             Some(NOT_FOUND) => Err(ssh.failure(
                 "shoal is not installed there, or is not in the PATH. Install it with: shoal node add USER@HOST",
             )),
-            Some(code) if code == i32::from(USAGE) => Err(ssh.failure(&format!(
-                "{}\nSSH access needs a release after 0.2.0 on the server",
-                stderr.lines().next().unwrap_or_default()
-            ))),
-            _ => Err(ssh.failure(stderr.trim())),
+            _ => {
+                // 0.2.0 reports an unknown command with the same status as an unreachable daemon.
+                let help = format!("{} --help", self.relay_command(ssh));
+                let has_relay = ssh.run(&help, b"").await?.status.success();
+                let hint = if has_relay { "" } else { "\nIf the server has Shoal 0.2.0 or older, upgrade it with: shoal node add USER@HOST" };
+                Err(ssh.failure(&format!("{}{hint}", stderr.trim())))
+            }
         }
     }
 

@@ -46,7 +46,7 @@ pub(super) fn uses_secret(state: &State, name: &str) -> bool {
 }
 
 fn invalid(field: &str, problem: impl std::fmt::Display) -> ControlError {
-    ControlError::invalid(field, format!("invalid {field}: {problem}"))
+    ControlError::invalid(field, format!("invalid router setting: {problem}"))
 }
 
 fn ensure(is_valid: bool, field: &str, problem: &str) -> Result<(), ControlError> {
@@ -212,11 +212,14 @@ mod tests {
                 "ACME.EABSecret" => &mut settings.acme.eab_secret,
                 _ => &mut settings.acme.dns,
             });
-            let message = validate(&state, &settings).unwrap_err().to_string();
-            assert!(
-                message.starts_with(&format!("invalid {field}: ")),
-                "{message}"
-            );
+            let Err(ControlError::Invalid {
+                field: named,
+                message,
+            }) = validate(&state, &settings)
+            else {
+                panic!("{field} accepts {value:?}");
+            };
+            assert_eq!(named, field, "{message}");
             assert!(!message.contains("hunter2"), "{message}");
         }
     }

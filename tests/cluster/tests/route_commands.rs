@@ -201,3 +201,37 @@ secrets:
         contains_all(&updated.stderr, &[warning]);
     }
 }
+
+#[test]
+fn mistakes_and_certificate_failures_are_reported() {
+    let host = Host::local();
+    let file = host.path("compose.yaml");
+    for (keys, message) in [
+        ("x-routes: [a.test:80,strip]", "quote each route"),
+        ("x-route: [a.test:80]", "x-route has no effect"),
+        ("labels: {shoal.route: 'a.test:80'}", "use x-routes"),
+    ] {
+        fs::write(
+            &file,
+            format!("services:\n  a: {{image: shoal/hello, {keys}}}\n"),
+        )
+        .unwrap();
+        let planned = try_shoal(&host, &format!("stack deploy --plan -c {file} shop"));
+        contains_all(&planned.stderr, &[message]);
+    }
+
+    shoal(&host, "router update --acme-directory https://127.0.0.1:1/");
+    shoal(
+        &host,
+        &format!("{CREATE} --replicas 0 --route *.a.example:80 shoal/hello"),
+    );
+    let cause = "a wildcard certificate needs a DNS provider";
+    wait_for(
+        "the cause",
+        || shoal(&host, "route ls"),
+        |table| table.contains(cause),
+    );
+    contains_all(&try_shoal(&host, "doctor").stderr, &[cause]);
+    let events = || shoal(&host, "events --since 10m --until 0s --filter event=fail");
+    wait_for("the event", events, |events| events.contains(cause));
+}

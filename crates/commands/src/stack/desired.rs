@@ -96,6 +96,11 @@ impl Desired {
             let mut errors = ServiceErrors::default();
             errors.take("pre_start", check_steps(name, service, stack, &project));
             errors.take("image", check_image(service));
+            if let Some((label, _)) = options::route_labels(&service.labels).next() {
+                let path = ["services", name, "labels", label.as_str()];
+                let message = "has no effect on a container: use x-routes";
+                loaded.report.warning_at(&path, message);
+            }
             for text in &service.deploy.placement.constraints {
                 let checked = Constraint::check(text).map_err(|error| error.to_string().into());
                 errors.take("deploy.placement.constraints", checked);

@@ -110,6 +110,10 @@ fn visit(
     warnings: &mut Warnings,
 ) -> bool {
     if entry.key.starts_with("x-") {
+        if matches!(path, "services.*.x-route" | "services.*.deploy.x-routes") {
+            let message = "has no effect: put the routes in the service's x-routes";
+            warnings.add(&entry.key, message, entry.line);
+        }
         return true;
     }
     let found = KEYS.iter().find(|(key, _)| *key == path);

@@ -226,6 +226,10 @@ impl<'a> Stack<'a> {
     fn routes(&self, service: &Service, project: &Project, labels: &mut Map) -> Result<()> {
         let mut routes = Vec::new();
         for text in &service.routes.0 {
+            if !routes.is_empty() && format!("host:1,{text}").parse::<RouteOption>().is_ok() {
+                let message = "an option is listed as a route: inside [...], quote each route that has options";
+                return Err(BadValue::new(message));
+            }
             // Validated first, because the next error would quote a password that was given instead of a secret.
             text.parse::<RouteOption>()?;
             let scoped = text

@@ -116,10 +116,7 @@ fn task_problem(state: &State, service: &Service, route: &Route) -> String {
     let failed =
         tasks().filter(|task| task.spec == service.spec.task && !task.status.err.is_empty());
     if let Some(task) = failed.max_by_key(|task| task.status.at) {
-        format!(
-            "no task of {name} is ready; the last error was: {}",
-            task.status.err
-        )
+        format!("no task of {name} is ready: {}", task.status.err)
     } else if tasks().any(|task| task.status.state == TaskState::Starting) {
         let port = route.port;
         format!(

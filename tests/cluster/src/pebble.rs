@@ -108,7 +108,9 @@ impl Pebble {
     #[track_caller]
     pub fn point(&self, host: &str, addresses: &[Ipv4Addr]) {
         self.set_dns("clear-a", &json!({ "host": host }));
-        self.set_dns("add-a", &json!({ "host": host, "addresses": addresses }));
+        if !addresses.is_empty() {
+            self.set_dns("add-a", &json!({ "host": host, "addresses": addresses }));
+        }
     }
 
     /// Calls the management API of `pebble-challtestsrv`.

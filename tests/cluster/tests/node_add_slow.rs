@@ -149,3 +149,37 @@ fn servers_join_the_selected_swarm_unless_they_are_in_another() {
         "production true ssh://root@node1 ssh://root@node2\nstaging false ssh://root@node3 \n";
     assert!(contexts.ends_with(expected), "{contexts}");
 }
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn public_addresses_are_used_if_the_private_ones_are_not_connected() {
+    let servers = Servers::new(2);
+    for (server, last) in servers.servers().iter().zip(1..) {
+        server.sh(&format!(
+            "ip address add 203.0.113.{last}/24 dev eth0; nft 'add table ip apart; \
+             add chain ip apart input {{ type filter hook input priority 0; }}; \
+             add rule ip apart input ip saddr 10.200.7.0/24 drop'"
+        ));
+    }
+    let output = servers.try_shoal(&["node", "add", "root@node1", "root@node2"]);
+    assert!(output.stderr.contains("use another one"), "{output:?}");
+    let output = output.success("node add");
+    assert!(output.contains("as a worker at 203.0.113.2"), "{output}");
+}
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn a_port_in_use_or_a_newer_release_stops_the_installation() {
+    let servers = Servers::new(1);
+    let server = servers.server(0);
+    server.sh("ip link add other type vxlan id 1 dstport 4789; ip link set other up");
+    let error = refusal(&servers, &["root@node1"]);
+    assert!(error.contains("port 4789/udp is in use"), "{error}");
+    assert_eq!(installed_files(server), "");
+
+    server.write("/usr/local/bin/shoal", "#!/bin/sh\necho shoal 999.0.0\n");
+    server.sh("chmod 755 /usr/local/bin/shoal");
+    let error = refusal(&servers, &["root@node1"]);
+    assert!(error.contains("999.0.0, which is newer"), "{error}");
+    assert_eq!(installed_files(server), "/usr/local/bin/shoal\n");
+}

@@ -98,6 +98,11 @@ impl Network {
                 |path: &Path, host: &Host<'_>| [path.from, path.to].contains(&host.address);
             closed.retain(|path| new().any(|host| touches(path, host)));
             if closed.is_empty() {
+                if first_advice.is_some() {
+                    output::note(
+                        "WARNING: the servers cannot reach each other on the preferred network, so they use another one",
+                    );
+                }
                 return Ok(());
             }
             // If each server has an open path, the network is right and only rules are missing.

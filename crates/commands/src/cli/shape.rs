@@ -207,7 +207,7 @@ pub(crate) fn takes_a_word(flag: &Arg) -> bool {
 }
 
 /// Applies Go's flag syntax. A switch, or a flag with the value name `bool`, is written `--flag[=true|false]`. Any other flag
-/// takes the next word as its value, even if that word starts with a hyphen.
+/// takes the next word as its value, even if that word starts with a hyphen, unless its value is optional.
 fn with_go_syntax(arg: Arg) -> Arg {
     let arg = match arg.get_action() {
         ArgAction::SetTrue => arg
@@ -215,7 +215,10 @@ fn with_go_syntax(arg: Arg) -> Arg {
             .default_value("false")
             .hide_default_value(true),
         action if arg.is_positional() || !action.takes_values() => return arg,
-        _ if value_name(&arg) != "bool" => return arg.allow_hyphen_values(true),
+        _ if value_name(&arg) != "bool" => {
+            let is_optional = arg.get_num_args() == Some((0..=1).into());
+            return arg.allow_hyphen_values(!is_optional);
+        }
         _ => arg,
     };
     arg.num_args(0..=1)

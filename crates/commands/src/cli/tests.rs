@@ -184,6 +184,13 @@ fn flags_repeat_and_take_their_last_value() {
 }
 
 #[test]
+fn a_flag_is_not_taken_as_an_optional_value() {
+    for line in ["deploy --rollback --yes", "deploy --rollback 3 -y"] {
+        assert!(parse(&words(line)).is_ok(), "{line}");
+    }
+}
+
+#[test]
 fn usage_lines_are_generated_from_the_arguments() {
     let root = super::command(std::convert::identity);
     for (path, arguments) in [

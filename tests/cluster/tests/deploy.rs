@@ -16,7 +16,7 @@ x-common: &common
   deploy: {update_config: {monitor: 700ms}}
 services:
   a: {<<: *common, build: ., command: sh /run.sh a}
-  b: {<<: *common, image: app-a, command: sh /run.sh b, depends_on: {a: {condition: service_healthy}}}
+  b: {<<: *common, image: app-a, command: sh /run.sh b, depends_on: [a]}
 ";
 
 struct Project(Host);

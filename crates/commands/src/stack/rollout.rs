@@ -107,8 +107,11 @@ impl<'a> Rollout<'a> {
     async fn failed_dependency(&mut self, service: &'a DesiredService) -> Result<Option<&'a str>> {
         for dependency in &service.depends_on {
             let name = dependency.service.as_str();
-            // A step is not restarted, so it needs its dependencies to be running.
-            let waits = dependency.condition != Condition::Started || !service.pre_start.is_empty();
+            // A step is not restarted, so it needs its dependencies to be running. In a watched rollout, a service that
+            // crashes while its dependency pulls an image would fail the deployment.
+            let waits = dependency.condition != Condition::Started
+                || !service.pre_start.is_empty()
+                || self.watch.is_some();
             let succeeded = if waits {
                 self.outcome(name).await?
             } else {

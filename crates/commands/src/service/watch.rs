@@ -237,10 +237,10 @@ fn cause(task: &Task) -> String {
     }
 }
 
-/// Returns the end of a task's output, as lines to append to an error. A task that never started has none.
+/// Returns the end of a task's output, as lines to append to an error. A task that never started gets a hint instead.
 async fn last_lines(api: &Client, task: &Task) -> String {
     if task.status.state == "rejected" {
-        return String::new();
+        return "\nCheck the service's image, command and mounts. A private image needs shoal login and --with-registry-auth.".to_owned();
     }
     let options = LogOptions {
         stdout: true,

@@ -279,7 +279,10 @@ fn shown(value: &Value) -> String {
     const MOST: usize = 60;
     let text = match value {
         Value::Null => "(none)".to_owned(),
-        Value::String(text) => text.clone(),
+        Value::String(text) => match text.split_once("@sha256:") {
+            Some((image, digest)) => format!("{image}@{}", digest.get(..12).unwrap_or(digest)),
+            None => text.clone(),
+        },
         port if port.get("PublishMode").is_some() => {
             let port: PortConfig = json::from_value(port.clone()).unwrap_or_default();
             let (published, target) = (port.published_port, port.target_port);
@@ -333,6 +336,11 @@ mod tests {
         assert_eq!(
             differences(json!([]), json!([whole])),
             ["Ports: + 8400:80/tcp (ingress)"]
+        );
+        let pinned = |digit: &str| json!(format!("web:1@sha256:{}", digit.repeat(64)));
+        assert_eq!(
+            differences(pinned("a"), pinned("b")),
+            ["Ports: web:1@aaaaaaaaaaaa -> web:1@bbbbbbbbbbbb"]
         );
         let long = "x".repeat(50);
         assert_eq!(

@@ -159,6 +159,11 @@ async fn deploy(session: &Session, args: &DeployArgs, mut loaded: Loaded) -> Res
     if changes != plan::NO_CHANGES {
         lines.extend(changes.lines().map(str::to_owned));
     }
+    for old in existing.services.iter().map(|old| &old.spec) {
+        if desired.must_complete(&old.name) && !old.mode.is_job() {
+            lines.push(format!("Run {} again", old.name));
+        }
+    }
     if args.pull {
         lines.push("Update each service whose image has a newer version".to_owned());
     }

@@ -73,7 +73,7 @@ impl Transaction<'_> {
                     error.wrap("failed to roll back: ", next)
                 })?;
                 Err(CliError::message(format!(
-                    "The deployment failed. {outcome} Fix the error above, and run shoal deploy again."
+                    "The deployment failed. {outcome}\nFix the error above, and run shoal deploy again."
                 )))
             }
         }

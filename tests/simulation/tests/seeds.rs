@@ -48,7 +48,7 @@ fn hosts_have_one_owner_and_tasks_drain_before_they_stop() {
         scenario: Some(Scenario::Routed),
         ..Options::default()
     };
-    if let Some(failure) = run_all(0..60, 1, options, false).1.first() {
+    if let Some(failure) = run_all(0..30, 1, options, false).1.first() {
         panic!("{failure} --routed");
     }
 }

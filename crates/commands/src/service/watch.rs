@@ -18,7 +18,7 @@ use super::{
 use crate::{
     error::{CliError, Result},
     output::{
-        human,
+        human, printable,
         progress::{Board, POLL},
     },
 };
@@ -190,7 +190,8 @@ impl Pending {
             Status::Done(message) if message.is_empty() => Outcome::Done(count),
             Status::Done(message) => Outcome::Done(message),
             Status::InProgress | Status::TaskFailed => {
-                let activity = activity(progress, tasks).map(|text| format!(", {text}"));
+                let activity = activity(progress, tasks).map(printable::one_line);
+                let activity = activity.map(|text| format!(", {text}"));
                 Outcome::InProgress(count + &activity.unwrap_or_default())
             }
             Status::Failed(_) if !progress.given_up.is_empty() => task_failed("a task failed"),
@@ -215,6 +216,7 @@ fn activity<'a>(progress: &'a Progress, tasks: &'a [Task]) -> Option<&'a str> {
     let mut wanted = tasks.iter().filter(|task| task.desired_state != "shutdown");
     wanted.find_map(|task| match task.status.state.as_str() {
         "preparing" => pull_progress(task).or(Some("fetching the image")),
+        "starting" if !task.status.err.is_empty() => Some(task.status.err.as_str()),
         "starting" => Some("waiting for a task to pass its health check or open its port"),
         _ => None,
     })

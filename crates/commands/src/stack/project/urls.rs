@@ -264,7 +264,8 @@ pub(super) fn problems(
                 format!("Check that the DNS records of {host} point to {target}")
             }
             _ => format!(
-                "See shoal service logs {service}. If the request did not arrive, check the connections between the nodes with shoal doctor"
+                "See shoal service logs {service}. If the request did not arrive, check that the program listens on port {}, and that the firewalls allow the cluster's ports between the nodes",
+                route.port
             ),
         };
         Some(format!("{cause}. {next}."))

@@ -479,7 +479,7 @@ removal() {
 
 # The machine is both the laptop and the empty server.
 node_add() {
-    local said before pid
+    local said before pid holder
     laptop() { debug/shoal --config /tmp/laptop "$@"; }
     ip link add lan0 type veth peer name lan1
     ip address add 10.0.0.2/24 dev lan0
@@ -497,8 +497,26 @@ node_add() {
     is "the unit is enabled and running" "$(systemctl is-enabled shoal) $(systemctl is-active shoal)" "enabled active"
     is "the context reaches the swarm" "$(laptop context show) $(laptop node ls --format '{{.ManagerStatus}}')" "10.0.0.2 Leader"
     ok "the VXLAN filter" eval "nft list ruleset | grep -q 'chain vxlan'"
-    create --name web --publish 8080:80 shoal/hello
+    create --name web --route x.test:80 shoal/hello
     until_ok "a task" run web 1
+
+    https() { curl -fsS --max-time 20 --cacert /tmp/ca.pem --resolve x.test:443:10.0.0.2 -o /dev/null https://x.test/; }
+    holder() { pgrep -o -f ' router-holder '; }
+    # uninterrupted WHAT COMMAND...: it succeeds, and so do all requests while it runs
+    uninterrupted() {
+        local requests
+        rm -f /tmp/stop
+        (until [ -e /tmp/stop ]; do https 2>&1; sleep 0.2; done >/tmp/failures) &
+        requests=$!
+        ok "$@"
+        touch /tmp/stop
+        wait "$requests"
+        is "$1: failed requests" "$(cat /tmp/failures; https 2>&1)" ""
+    }
+    until_ok "the router serves HTTPS" eval 'laptop router ca >/tmp/ca.pem && https'
+    holder=$(holder)
+    uninterrupted "systemctl restart" timeout 120 sh -c 'systemctl restart shoal && until shoal node ls; do sleep 1; done'
+    is "the router is the same process" "$(holder)" "${holder:-missing}"
 
     before=$(daemon) pid=$(pids web)
     has "node add again" "$(laptop node add root@10.0.0.2 2>&1)" "up to date"
@@ -508,12 +526,14 @@ node_add() {
     is "repairs the unit" "$(systemctl is-enabled shoal) $(systemctl is-active shoal)" "enabled active"
     before=$(daemon)
     { cat debug/shoal; echo another build; } >/tmp/newer
-    has "node add with another build" "$(laptop node add --binary /tmp/newer root@10.0.0.2 2>&1)" ": upgraded"
+    uninterrupted "node add with another build" laptop node add --binary /tmp/newer root@10.0.0.2
     ok "restarts the daemon" [ "$(daemon)" != "$before" ]
     is "and keeps the task" "$(pids web)" "$pid"
+    until_ok "the router is upgraded too" eval "[ \"\$(holder)\" != $holder ] && https"
 
     ok "leave" shoal swarm leave --force
     ok "uninstall" deploy/uninstall.sh --yes
+    is "processes" "$(pgrep -a shoal; holder)" ""
     systemctl stop ssh
     ip link delete lan0
     rm -rf /etc/shoal /root/.ssh /tmp/laptop /tmp/newer

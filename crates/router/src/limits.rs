@@ -6,6 +6,8 @@ use std::time::Duration;
 pub(crate) const HEAD_SIZE: usize = 64 * 1024;
 /// The most concurrent streams on one HTTP/2 connection.
 pub(crate) const STREAMS: u32 = 100;
+/// The request bytes that one HTTP/2 connection may buffer.
+pub(crate) const RECEIVE_WINDOW: u32 = 512 * 1024;
 /// The largest request body that is kept for a retry.
 pub(crate) const REPLAY_SIZE: usize = 64 * 1024;
 /// The most attempts to forward one request.
@@ -18,7 +20,8 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The limits that apply to all routes.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// The most client connections. Each further request on an HTTP/2 connection counts as one.
+    /// The most client connections. Further HTTP/2 streams and large buffers count as
+    /// connections too, so that each needs at most 128 KiB.
     pub connections: usize,
     /// The timeout for the TLS handshake and for a request head.
     pub head: Duration,

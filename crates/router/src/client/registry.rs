@@ -6,13 +6,14 @@ use std::rc::Rc;
 use std::task::Waker;
 use std::time::Duration;
 
+use bytes::{Buf, Bytes};
 use foldhash::HashMap;
 use tokio::time::Instant;
 
-/// How long a request must have waited for its client before the connection can be evicted.
+/// How long a connection must have waited for its client to count as idle or stalled.
 const MIN_STALL: Duration = Duration::from_millis(500);
-/// The load of an HTTP/2 receive window.
-const UPLOAD_LOAD: usize = 3;
+/// The number of buffered response bytes that count as one connection.
+const UNSENT_PER_LOAD: usize = 64 * 1024;
 
 /// The state of one client connection.
 pub(crate) struct Client {
@@ -36,23 +37,31 @@ pub(crate) struct Client {
     pub(crate) evicted: Cell<bool>,
     /// Wakes the connection's task.
     pub(crate) waker: Waker,
-    /// Whether the connection has had an HTTP/2 request with a body.
-    uploads: Cell<bool>,
+    /// The load of the connection's receive buffers, which never shrink.
+    buffer_load: Cell<usize>,
+    /// The response bytes that hyper holds. With HTTP/2, they can outlive their request.
+    unsent: Cell<usize>,
     /// The connection's share of `total_load`.
     load: Cell<usize>,
     total_load: Rc<Cell<usize>>,
 }
 
 impl Client {
-    fn is_idle_or_stalled(&self, now: Instant) -> bool {
-        let requests = self.requests.get();
-        requests == 0 || (self.stalled.get() >= requests && self.active_at.get() + MIN_STALL <= now)
+    /// Returns whether the connection is idle, or all its requests wait for the client.
+    fn is_waiting(&self) -> bool {
+        self.stalled.get() >= self.requests.get()
     }
 
-    /// Recomputes the connection's load. One unit is about 128 KiB of buffers at worst.
+    /// Counts the connection as `load` more connections from now on, because its buffers can grow.
+    pub(crate) fn reserve_buffers(&self, load: usize) {
+        self.buffer_load.update(|old| old.max(load));
+        self.update_load();
+    }
+
+    /// Recomputes the connection's load. One unit stands for at most 128 KiB of buffers.
     fn update_load(&self) {
-        let uploads = if self.uploads.get() { UPLOAD_LOAD } else { 0 };
-        let load = self.requests.get().max(1) + uploads;
+        let buffers = self.buffer_load.get() + self.unsent.get() / UNSENT_PER_LOAD;
+        let load = self.requests.get().max(1) + buffers;
         let load = if self.evicted.get() { 0 } else { load };
         self.total_load
             .update(|total| total + load - self.load.replace(load));
@@ -68,9 +77,8 @@ impl Client {
 pub(crate) struct OpenRequest(pub(crate) Rc<Client>);
 
 impl OpenRequest {
-    pub(crate) fn new(client: &Rc<Client>, is_http2_upload: bool) -> Self {
+    pub(crate) fn new(client: &Rc<Client>) -> Self {
         client.requests.update(|requests| requests + 1);
-        client.uploads.update(|uploads| uploads || is_http2_upload);
         client.used.set(true);
         client.update_load();
         Self(client.clone())
@@ -82,6 +90,47 @@ impl Drop for OpenRequest {
         self.0.requests.update(|requests| requests - 1);
         self.0.active_at.set(Instant::now());
         self.0.update_load();
+    }
+}
+
+/// Response bytes that count toward the load until they are written.
+pub(crate) struct Unsent {
+    client: Rc<Client>,
+    length: usize,
+    bytes: Bytes,
+}
+
+impl Unsent {
+    pub(crate) fn new(client: &Rc<Client>, bytes: Bytes) -> Self {
+        let length = bytes.len();
+        client.unsent.update(|unsent| unsent + length);
+        client.update_load();
+        Self {
+            client: client.clone(),
+            length,
+            bytes,
+        }
+    }
+}
+
+impl Buf for Unsent {
+    fn remaining(&self) -> usize {
+        self.bytes.len()
+    }
+
+    fn chunk(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    fn advance(&mut self, count: usize) {
+        self.bytes.advance(count);
+    }
+}
+
+impl Drop for Unsent {
+    fn drop(&mut self) {
+        self.client.unsent.update(|unsent| unsent - self.length);
+        self.client.update_load();
     }
 }
 
@@ -141,7 +190,8 @@ impl Registry {
             returned_frame: Cell::new(None),
             evicted: Cell::new(false),
             waker,
-            uploads: Cell::new(false),
+            buffer_load: Cell::new(0),
+            unsent: Cell::new(0),
             load: Cell::new(0),
             total_load: self.load.clone(),
         });
@@ -153,12 +203,13 @@ impl Registry {
             registry: self,
             client,
         };
-        self.admit(&registration.client).then_some(registration)
+        self.make_room(Some(&registration.client))
+            .then_some(registration)
     }
 
-    /// Returns whether the load that `newcomer` has just added fits the limit, after evicting other
-    /// connections if necessary. Those that have been idle or stalled the longest go first.
-    pub(crate) fn admit(&self, newcomer: &Client) -> bool {
+    /// Returns whether the load fits the limit, after evicting connections if necessary.
+    /// `newcomer` is the connection that has just added load.
+    pub(crate) fn make_room(&self, newcomer: Option<&Client>) -> bool {
         if self.load.get() <= self.limit {
             return true;
         }
@@ -167,26 +218,10 @@ impl Registry {
             return false;
         }
         let clients = self.clients.borrow();
-        let all = clients.values().map(|client| &**client);
-        let others = all.filter(|&client| !client.evicted.get() && !std::ptr::eq(client, newcomer));
-        let mut victims: Vec<_> = others
-            .clone()
-            .filter(|client| client.is_idle_or_stalled(now))
-            .collect();
-        if victims.is_empty() {
-            let mut loads = HashMap::<_, usize>::default();
-            for client in others.clone() {
-                *loads.entry(network(client)).or_default() += client.load.get();
-            }
-            // Busy connections are evicted only from an address that crowds out the others.
-            let own = loads.get(&network(newcomer)).copied().unwrap_or(0);
-            let largest = loads.into_iter().max_by_key(|&(_, load)| load);
-            if let Some((address, load)) = largest
-                && load > (self.limit / 8).max(2 * own)
-            {
-                victims.extend(others.filter(|client| network(client) == address));
-            }
-        }
+        let mut others: Vec<&Client> = clients.values().map(|client| &**client).collect();
+        let is_newcomer = |client: &Client| newcomer.is_some_and(|new| std::ptr::eq(client, new));
+        others.retain(|client| !client.evicted.get() && !is_newcomer(client));
+        let mut victims = self.candidates(others, newcomer, now);
         if victims.is_empty() {
             self.next_search.set(now + Duration::from_millis(2));
             return false;
@@ -195,12 +230,45 @@ impl Registry {
         let count = (victims.len() / 64)
             .max(self.load.get() - self.limit)
             .min(victims.len());
-        victims.select_nth_unstable_by_key(count - 1, |client| client.active_at.get());
+        victims.select_nth_unstable_by_key(count - 1, |client| {
+            (!client.is_waiting(), client.active_at.get())
+        });
         for client in &victims[..count] {
             client.evict();
             client.waker.wake_by_ref();
         }
         true
+    }
+
+    /// Returns the connections that may be evicted: those that have been idle or stalled for a while.
+    /// If there are none, an address with a large share of the load loses connections first.
+    fn candidates<'a>(
+        &self,
+        mut clients: Vec<&'a Client>,
+        newcomer: Option<&Client>,
+        now: Instant,
+    ) -> Vec<&'a Client> {
+        let is_stale =
+            |client: &&Client| client.is_waiting() && client.active_at.get() + MIN_STALL <= now;
+        if clients.iter().any(is_stale) {
+            clients.retain(is_stale);
+            return clients;
+        }
+        let mut loads = HashMap::<_, usize>::default();
+        for client in &clients {
+            *loads.entry(network(client)).or_default() += client.load.get();
+        }
+        let own = newcomer.and_then(|client| loads.get(&network(client)).copied());
+        let largest = loads.into_iter().max_by_key(|&(_, load)| load);
+        if let Some((address, load)) = largest.filter(|&(_, load)| load > self.limit / 8) {
+            clients.retain(|client| network(client) == address);
+            // Open requests are interrupted only for a client that has a much smaller share.
+            if load > 2 * own.unwrap_or(0) {
+                return clients;
+            }
+        }
+        clients.retain(|client| client.requests.get() == 0);
+        clients
     }
 
     pub(crate) fn wake_all(&self) {

@@ -16,6 +16,8 @@ use super::registry::Client;
 use super::tls::{ALPN_ACME, ALPN_HTTP2};
 
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0";
+/// This much input at once, or in one head, makes hyper grow its buffer.
+const LARGE_INPUT: usize = 16 * 1024;
 
 trait Stream: AsyncRead + AsyncWrite + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Unpin> Stream for T {}
@@ -108,14 +110,17 @@ impl AsyncRead for Transport {
             buf.put_slice(&self.unread[..count]);
             self.unread = self.unread[count..].into();
         }
-        if let Some(client) = &self.recorder
-            && client.requests.get() == 0
-        {
-            let mut head = client.head.borrow_mut();
-            if head.is_empty() {
-                client.head_started.set(Instant::now());
+        if let Some(client) = &self.recorder {
+            let (mut head, received) = (client.head.borrow_mut(), &buf.filled()[start..]);
+            if client.requests.get() == 0 {
+                if head.is_empty() {
+                    client.head_started.set(Instant::now());
+                }
+                head.extend_from_slice(received);
             }
-            head.extend_from_slice(&buf.filled()[start..]);
+            if head.len().max(received.len()) >= LARGE_INPUT {
+                client.reserve_buffers(2);
+            }
         }
         Poll::Ready(Ok(()))
     }

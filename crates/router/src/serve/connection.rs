@@ -22,7 +22,7 @@ use super::local::{Local, Session};
 use super::{forward, tunnel};
 use crate::client::registry::{Client, OpenRequest, Stall};
 use crate::client::transport::Transport;
-use crate::limits::{HEAD_SIZE, STREAMS};
+use crate::limits::{HEAD_SIZE, RECEIVE_WINDOW, STREAMS};
 use crate::timer::Timer;
 
 /// How long input is discarded before a close. Unread input would reset the connection, and the
@@ -88,7 +88,7 @@ async fn serve_http1(session: Rc<Session>, mut transport: Transport) {
     };
     transport.recorder = None;
     if let Some((backend, _in_use)) = session.tunnel.take() {
-        let _open = OpenRequest::new(&session.client, false);
+        let _open = OpenRequest::new(&session.client);
         transport.unread = [&unread[..], &transport.unread].concat()[..].into();
         drop(unread);
         Box::pin(tunnel::run(
@@ -114,8 +114,8 @@ async fn serve_http2(session: Rc<Session>, transport: Transport) {
     let mut connection = http2::Builder::new(Streams(session.clone()))
         .max_concurrent_streams(STREAMS)
         .max_header_list_size(u32::try_from(HEAD_SIZE).unwrap_or(u32::MAX))
-        .initial_stream_window_size(256 * 1024)
-        .initial_connection_window_size(512 * 1024)
+        .initial_stream_window_size(RECEIVE_WINDOW / 2)
+        .initial_connection_window_size(RECEIVE_WINDOW)
         .max_send_buf_size(64 * 1024)
         .serve_connection(TokioIo::new(transport), service);
     drive(&session, true, &mut |cx, close| {

@@ -19,7 +19,7 @@ use crate::client::registry::OpenRequest;
 use crate::client::request::{Head, Location, Outgoing, starts_with};
 use crate::client::upload::Upload;
 use crate::failure::Failure;
-use crate::limits::ATTEMPTS;
+use crate::limits::{ATTEMPTS, RECEIVE_WINDOW};
 use crate::routing::group::{Choice, Group};
 use crate::routing::target::Lease;
 
@@ -30,8 +30,11 @@ pub(super) async fn handle(
 ) -> Result<Response<ResponseBody>, Infallible> {
     let Session { local, client, .. } = &*session;
     let is_http2 = request.version() == Version::HTTP_2;
-    let open = OpenRequest::new(client, is_http2 && !request.body().is_end_stream());
-    let has_room = !is_http2 || local.clients.admit(client);
+    let open = OpenRequest::new(client);
+    if is_http2 && !request.body().is_end_stream() {
+        client.reserve_buffers(RECEIVE_WINDOW as usize / (128 * 1024));
+    }
+    let has_room = !is_http2 || local.clients.make_room(Some(client));
     let (parts, body) = request.into_parts();
     let (head, access_log) = {
         let snapshot = local.snapshot();

@@ -13,7 +13,7 @@ use crate::access_log::Entry;
 use crate::backend::framing::Decoder;
 use crate::backend::http1::Exchange;
 use crate::backend::http2::Channel;
-use crate::client::registry::OpenRequest;
+use crate::client::registry::{OpenRequest, Unsent};
 use crate::failure::Failure;
 use crate::routing::activity::InUse;
 use crate::routing::target::Lease;
@@ -87,13 +87,13 @@ pub(super) struct ResponseBody {
 }
 
 impl Body for ResponseBody {
-    type Data = Bytes;
+    type Data = Unsent;
     type Error = Failure;
 
     fn poll_frame(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Failure>>> {
+    ) -> Poll<Option<Result<Frame<Unsent>, Failure>>> {
         let this = self.get_mut();
         let mut poll = match &mut this.source {
             Source::Text(text) if text.is_empty() => Poll::Ready(None),
@@ -119,8 +119,9 @@ impl Body for ResponseBody {
                 Err(failure) => log.line.error = Some(failure.to_string()),
             }
         }
-        this.request.0.returned_frame.set(Some(poll.is_ready()));
-        poll
+        let client = &this.request.0;
+        client.returned_frame.set(Some(poll.is_ready()));
+        poll.map_ok(|frame| frame.map_data(|bytes| Unsent::new(client, bytes)))
     }
 
     fn is_end_stream(&self) -> bool {

@@ -15,7 +15,7 @@ use super::connection;
 use super::local::Local;
 use crate::shared::Shared;
 
-/// How often idle backend connections are checked.
+/// How often idle backend connections and the load are checked.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Serves the connections from `inbox`. When the inbox closes, the thread shuts down gracefully,
@@ -54,6 +54,8 @@ async fn prune(local: Rc<Local>) {
     loop {
         tokio::time::sleep(PRUNE_INTERVAL).await;
         let now = Instant::now();
+        // Buffers can grow after their connection was admitted.
+        local.clients.make_room(None);
         local.http1.prune(now);
         local.http2.prune(now);
         // An idle thread also releases the previous table and its keys.

@@ -149,3 +149,38 @@ async fn one_address_cannot_occupy_all_connections() {
     assert_eq!(open[0].0.rest().await, "");
     assert_eq!(proxy.connect_from(1).await.rest().await, "");
 }
+
+#[tokio::test]
+async fn unread_http2_responses_count_toward_the_limit() {
+    let (server, backend) = Manual::new("a").await;
+    let routes = vec![route("", &[&backend])];
+    let proxy = Proxy::with(table(routes), |config| config.limits.connections = 2);
+    // This client opens a window of one byte for each stream, and never reads a body.
+    let stream = hyper_util::rt::TokioIo::new(TcpStream::connect(proxy.http).await.unwrap());
+    let mut builder =
+        hyper::client::conn::http2::Builder::new(hyper_util::rt::TokioExecutor::new());
+    let (mut client, connection) = builder
+        .initial_stream_window_size(1)
+        .handshake(stream)
+        .await
+        .unwrap();
+    tokio::spawn(connection);
+    tokio::spawn(async move {
+        let response = format!(
+            "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 3000\r\n\r\n{}",
+            "a".repeat(3000)
+        );
+        loop {
+            server.request().await.send(&response).await;
+        }
+    });
+    let mut unread = Vec::new();
+    loop {
+        let request = http::Request::get("http://a.test/").body(full(""));
+        match soon(client.send_request(request.unwrap())).await {
+            Ok(response) if response.status() == 200 => unread.push(response),
+            _ => break,
+        }
+    }
+    assert_eq!(unread.len(), 2 * 64 * 1024 / 3000 + 1);
+}

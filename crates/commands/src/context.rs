@@ -71,7 +71,8 @@ const COLUMNS: Columns = Columns {
     kind: "*formatter.clientContextContext",
     titles: &[
         ("Name", "NAME"),
-        ("Current", "CURRENT"),
+        // Empty, so that the header gets no asterisk.
+        ("Current", ""),
         ("Description", "DESCRIPTION"),
         ("DockerEndpoint", "ENDPOINT"),
         ("Fallbacks", "FALLBACKS"),

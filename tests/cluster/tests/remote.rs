@@ -60,6 +60,7 @@ fn both_clients_reach_a_server_through_ssh_and_share_contexts() {
     let script = "shoal context create prod --docker host=ssh://root@node2 --fallback root@node1:9 --fallback root@node1
         shoal context use prod; shoal context ls; shoal node ls";
     let parts = [
+        "NAME  ",
         "prod *",
         "Leader",
         "ssh://root@node2: shoal is not installed",

@@ -44,7 +44,7 @@ impl Laptop {
             servers,
             blocks,
         };
-        laptop.point(&laptop.addresses());
+        laptop.point(DOMAIN, &laptop.addresses());
         laptop
     }
 
@@ -52,14 +52,14 @@ impl Laptop {
         self.servers.servers().iter().map(Server::address).collect()
     }
 
-    /// Sets the records of the domain, for the laptop and for the CA.
-    fn point(&self, addresses: &[Ipv4Addr]) {
+    /// Sets the records of `host`, for the CA and for the laptop. The laptop then knows no other host.
+    fn point(&self, host: &str, addresses: &[Ipv4Addr]) {
         let lines: Vec<String> = addresses
             .iter()
-            .map(|ip| format!("{ip} {DOMAIN}\n"))
+            .map(|ip| format!("{ip} {host}\n"))
             .collect();
         fs::write(self.servers.home().join("hosts"), lines.concat()).unwrap();
-        self.pebble.point(DOMAIN, addresses);
+        self.pebble.point(host, addresses);
     }
 
     /// Runs a script in the project's directory. The mounts are in the command's own namespace.
@@ -118,17 +118,27 @@ impl Laptop {
         ]);
     }
 
+    /// Deploys another project before its DNS records exist, and again afterwards.
+    fn deploy_before_dns(&self) {
+        let file = "services: {page: {image: shoal/hello, x-routes: [www.example.com:80], deploy: {update_config: {monitor: 100ms}}}}";
+        let deploy = || self.try_run(&format!("echo '{file}' | shoal deploy --yes -f - -p www"));
+        let failed = deploy();
+        refused(&failed, "failed to get a certificate for www.example.com");
+        refused(
+            &failed,
+            "does not resolve on this machine. Create DNS records",
+        );
+        self.point("www.example.com", &self.addresses());
+        let ready = "https://www.example.com  1/1 ready, certificate valid\n";
+        contains_all(&deploy().success("shoal deploy"), &[ready]);
+    }
+
     /// Deploys the unchanged project with a fault in DNS or in a firewall.
     fn deploy_with_faults(&self) {
         let deploy = || self.try_run("shoal deploy --quiet");
-        self.point(&[]);
-        refused(
-            &deploy(),
-            "shop.example.com does not resolve on this machine. Create DNS records",
-        );
-        self.point(&[Servers::laptop_address()]);
+        self.point(DOMAIN, &[Servers::laptop_address()]);
         refused(&deploy(), "point the DNS records of shop.example.com to");
-        self.point(&self.addresses());
+        self.point(DOMAIN, &self.addresses());
 
         let server = self.servers.server(1);
         let rule = "chain input { type filter hook input priority 0; tcp dport 443 reject with tcp reset; }";
@@ -172,4 +182,5 @@ fn the_tutorial_leads_from_empty_servers_to_https() {
         &["3/3", "shop_data", "Removing service shop_web\n"],
     );
     assert_eq!(laptop.blocks, [""; 0]);
+    laptop.deploy_before_dns();
 }

@@ -155,6 +155,13 @@ impl<'a> Watch<'a> {
     }
 }
 
+impl Drop for Watch<'_> {
+    /// Lines remain only after Ctrl-C, whose echo has moved the cursor. Redrawing would duplicate them.
+    fn drop(&mut self) {
+        let _ = self.board.leave();
+    }
+}
+
 impl Pending {
     fn was_rolled_back(&self, service: &Service) -> bool {
         self.operation != Operation::Rollback && update_state(service).starts_with("rollback")

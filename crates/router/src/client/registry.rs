@@ -25,6 +25,8 @@ pub(crate) struct Client {
     stalled: Cell<usize>,
     /// When the connection was accepted, last ended a request, or last began to wait.
     pub(crate) active_at: Cell<Instant>,
+    /// When response bytes were last written, on any stream.
+    pub(crate) written_at: Cell<Instant>,
     /// Whether the connection has had a request.
     pub(crate) used: Cell<bool>,
     /// The bytes that have arrived since the last HTTP/1 request ended.
@@ -124,6 +126,7 @@ impl Buf for Unsent {
 
     fn advance(&mut self, count: usize) {
         self.bytes.advance(count);
+        self.client.written_at.set(Instant::now());
     }
 }
 
@@ -149,6 +152,12 @@ impl Stall {
             client: client.clone(),
             since,
         }
+    }
+
+    /// Returns when the client last read a response. The streams of a slow link take turns, so
+    /// progress on one counts for all.
+    pub(crate) fn last_read(&self) -> Instant {
+        self.since.max(self.client.written_at.get())
     }
 }
 
@@ -184,6 +193,7 @@ impl Registry {
             requests: Cell::new(0),
             stalled: Cell::new(0),
             active_at: Cell::new(now),
+            written_at: Cell::new(now),
             used: Cell::new(false),
             head: RefCell::default(),
             head_started: Cell::new(now),

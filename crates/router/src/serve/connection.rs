@@ -157,11 +157,14 @@ async fn drive(
                 let Some(stall) = &stall else {
                     return Poll::Pending;
                 };
-                (stall.since + limits.stall, false)
+                (stall.last_read() + limits.stall, false)
             } else if !client.used.get() {
                 (active_at + limits.head, false)
             } else if let Some(since) = closing_since {
-                (since.max(active_at) + limits.stall, false)
+                (
+                    since.max(active_at).max(client.written_at.get()) + limits.stall,
+                    false,
+                )
             } else if !client.head.borrow().is_empty() {
                 (client.head_started.get() + limits.head, false)
             } else if local.shutting_down.get() {
@@ -208,7 +211,7 @@ async fn run_stream(session: Rc<Session>, mut stream: Pin<Box<dyn Future<Output 
         }
         track_stall(client, &mut stall);
         match &stall {
-            Some(stall) if timer.expired(cx, stall.since + local.shared.limits.stall) => {
+            Some(stall) if timer.expired(cx, stall.last_read() + local.shared.limits.stall) => {
                 Poll::Ready(())
             }
             _ => Poll::Pending,

@@ -1,5 +1,6 @@
 //! Slow clients, large bodies and the connection limit.
 
+use http_body_util::BodyExt;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
@@ -83,6 +84,29 @@ async fn a_client_that_stops_reading_releases_its_backend() {
         }
     }
     assert!(!http2.is_closed(), "only the stream is reset");
+}
+
+#[tokio::test]
+async fn a_stream_may_wait_while_its_connection_makes_progress() {
+    let (server, backend) = Manual::new("a").await;
+    let routes = vec![route("/slow", &[&backend]), route("", &[&echo("b").await])];
+    let proxy = Proxy::with(table(routes), |config| config.limits.stall = SHORT * 5);
+    let mut client = proxy.http2().await;
+    // This response exceeds the client's stream window.
+    let large = http::Request::post("http://a.test/").body(full(&"a".repeat(3 << 20)));
+    let waiting = soon(client.send_request(large.unwrap())).await.unwrap();
+    let _other = client.send_request(
+        http::Request::get("http://a.test/slow")
+            .body(full(""))
+            .unwrap(),
+    );
+    let mut server = server.request().await;
+    server.send("HTTP/1.1 200 OK\r\n\r\n").await;
+    for _ in 0..21 {
+        server.send("a").await;
+        tokio::time::sleep(SHORT / 3).await;
+    }
+    assert!(soon(waiting.into_body().collect()).await.is_ok());
 }
 
 #[tokio::test]

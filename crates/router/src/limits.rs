@@ -14,6 +14,9 @@ pub(crate) const REPLAY_SIZE: usize = 64 * 1024;
 pub(crate) const ATTEMPTS: u8 = 3;
 /// The default for [`Route::timeout`](crate::table::Route::timeout).
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_mins(1);
+/// How long the rest of a refused request is discarded. Closing at once would reset the connection
+/// or stream, and the client could lose the response.
+pub(crate) const LINGER: Duration = Duration::from_secs(2);
 /// The timeout for connecting to a backend. It allows for one lost SYN.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 

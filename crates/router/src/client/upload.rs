@@ -1,6 +1,7 @@
 //! A request body on its way to a backend: its size limit, its timeout, and a copy for retries.
 
 use std::cell::RefCell;
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
@@ -14,11 +15,12 @@ use tokio::time::Instant;
 use super::registry::{Client, Stall};
 use super::request::Head;
 use crate::failure::Failure;
-use crate::limits::REPLAY_SIZE;
+use crate::limits::{LINGER, REPLAY_SIZE};
 use crate::timer::Timer;
 
 struct State {
-    body: Incoming,
+    /// `None` only during the drop.
+    body: Option<Incoming>,
     client: Rc<Client>,
     http2: bool,
     /// The declared length.
@@ -39,10 +41,10 @@ struct State {
 
 impl State {
     fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Failure>> {
-        if self.finished {
+        let Some(body) = self.body.as_mut().filter(|_| !self.finished) else {
             return Poll::Ready(Ok(None));
-        }
-        let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) else {
+        };
+        let Poll::Ready(frame) = Pin::new(&mut *body).poll_frame(cx) else {
             let stall = self.stall.get_or_insert_with(|| Stall::new(&self.client));
             return match self.stall_timeout {
                 Some(timeout) if self.timer.expired(cx, stall.since + timeout) => {
@@ -55,7 +57,7 @@ impl State {
         self.progress_at = Instant::now();
         let frame = frame.transpose().or(Err(Failure::Body))?;
         // hyper reports some resets of an HTTP/2 stream as the end of its body.
-        let reset = frame.is_none() && self.http2 && !self.body.is_end_stream();
+        let reset = frame.is_none() && self.http2 && !body.is_end_stream();
         // Trailers end the body. They are dropped, so they cannot add headers that were filtered.
         let Some(data) = frame.and_then(|frame| frame.into_data().ok()) else {
             self.finished = !reset && self.length.is_none_or(|length| length == self.received);
@@ -77,6 +79,20 @@ impl State {
     }
 }
 
+impl Drop for State {
+    /// Dropping an unfinished HTTP/2 body resets its stream. curl 7.88 then ignores the response.
+    fn drop(&mut self) {
+        if let Some(mut body) = self
+            .body
+            .take_if(|body| self.http2 && !body.is_end_stream())
+        {
+            tokio::task::spawn_local(tokio::time::timeout(LINGER, async move {
+                while let Some(Ok(_)) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {}
+            }));
+        }
+    }
+}
+
 /// A request body. A request without a body allocates nothing.
 pub(crate) struct Upload(Option<Rc<RefCell<State>>>);
 
@@ -87,7 +103,7 @@ impl Upload {
         }
         Self(Some(Rc::new(RefCell::new(State {
             length: body.size_hint().exact(),
-            body,
+            body: Some(body),
             client: client.clone(),
             http2: head.parts.version == http::Version::HTTP_2,
             received: 0,

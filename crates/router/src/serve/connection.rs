@@ -9,7 +9,6 @@ use std::net::IpAddr;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
@@ -22,12 +21,8 @@ use super::local::{Local, Session};
 use super::{forward, tunnel};
 use crate::client::registry::{Client, OpenRequest, Stall};
 use crate::client::transport::Transport;
-use crate::limits::{HEAD_SIZE, RECEIVE_WINDOW, STREAMS};
+use crate::limits::{HEAD_SIZE, LINGER, RECEIVE_WINDOW, STREAMS};
 use crate::timer::Timer;
-
-/// How long input is discarded before a close. Unread input would reset the connection, and the
-/// client could lose the last response.
-const LINGER: Duration = Duration::from_secs(2);
 
 /// Serves a connection until it ends or is evicted.
 pub(super) async fn serve(local: Rc<Local>, socket: TcpStream, peer: IpAddr, tls: bool) {

@@ -167,6 +167,23 @@ async fn a_cancelled_http2_upload_does_not_look_complete() {
 }
 
 #[tokio::test]
+async fn a_refused_http2_upload_is_not_reset() {
+    let proxy = Proxy::new(Vec::new());
+    let (sent, all_sent) = tokio::sync::oneshot::channel();
+    let frame = || Ok(Frame::data(Bytes::from(vec![0; 100_000])));
+    let last = stream::once(async move {
+        sent.send(()).unwrap();
+        frame()
+    });
+    let body = stream::repeat_with(frame).take(10).chain(last);
+    let request = Request::post("http://a.test/").body(BodyExt::boxed(StreamBody::new(body)));
+    let mut client = proxy.http2().await;
+    let response = soon(client.send_request(request.unwrap())).await.unwrap();
+    assert_eq!(response.status(), 404);
+    soon(all_sent).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_websocket_outlives_its_route_and_a_shutdown() {
     let (server, backend) = Manual::new("a").await;
     let proxy = Proxy::new(vec![route("", &[&backend])]);

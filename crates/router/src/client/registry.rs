@@ -42,7 +42,7 @@ pub(crate) struct Client {
     /// The load of the connection's receive buffers, which never shrink.
     buffer_load: Cell<usize>,
     /// The response bytes that hyper holds. With HTTP/2, they can outlive their request.
-    unsent: Cell<usize>,
+    pub(crate) unsent: Cell<usize>,
     /// The connection's share of `total_load`.
     load: Cell<usize>,
     total_load: Rc<Cell<usize>>,

@@ -153,6 +153,8 @@ async fn drive(
                     return Poll::Pending;
                 };
                 (stall.last_read() + limits.stall, false)
+            } else if client.unsent.get() > 0 {
+                (active_at.max(client.written_at.get()) + limits.stall, false)
             } else if !client.used.get() {
                 (active_at + limits.head, false)
             } else if let Some(since) = closing_since {

@@ -174,21 +174,28 @@ async fn one_address_cannot_occupy_all_connections() {
     assert_eq!(proxy.connect_from(1).await.rest().await, "");
 }
 
-#[tokio::test]
-async fn unread_http2_responses_count_toward_the_limit() {
-    let (server, backend) = Manual::new("a").await;
-    let routes = vec![route("", &[&backend])];
-    let proxy = Proxy::with(table(routes), |config| config.limits.connections = 2);
-    // This client opens a window of one byte for each stream, and never reads a body.
+/// Connects with a window of one byte for each stream.
+async fn narrow_http2(
+    proxy: &Proxy,
+) -> hyper::client::conn::http2::SendRequest<super::harness::TestBody> {
     let stream = hyper_util::rt::TokioIo::new(TcpStream::connect(proxy.http).await.unwrap());
     let mut builder =
         hyper::client::conn::http2::Builder::new(hyper_util::rt::TokioExecutor::new());
-    let (mut client, connection) = builder
+    let (client, connection) = builder
         .initial_stream_window_size(1)
         .handshake(stream)
         .await
         .unwrap();
     tokio::spawn(connection);
+    client
+}
+
+#[tokio::test]
+async fn unread_http2_responses_count_toward_the_limit() {
+    let (server, backend) = Manual::new("a").await;
+    let routes = vec![route("", &[&backend])];
+    let proxy = Proxy::with(table(routes), |config| config.limits.connections = 2);
+    let mut client = narrow_http2(&proxy).await;
     tokio::spawn(async move {
         let response = format!(
             "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 3000\r\n\r\n{}",
@@ -207,4 +214,18 @@ async fn unread_http2_responses_count_toward_the_limit() {
         }
     }
     assert_eq!(unread.len(), 2 * 64 * 1024 / 3000 + 1);
+}
+
+#[tokio::test]
+async fn an_unread_last_frame_times_out() {
+    let proxy = Proxy::with(table(Vec::new()), |config| config.limits.stall = SHORT);
+    let mut client = narrow_http2(&proxy).await;
+    let request = http::Request::get("http://a.test/").body(full(""));
+    let _unread = client.send_request(request.unwrap()).await.unwrap();
+    soon(async {
+        while !client.is_closed() {
+            tokio::time::sleep(SHORT / 10).await;
+        }
+    })
+    .await;
 }

@@ -64,23 +64,27 @@ impl Exchange {
         let length = body.length();
         let has_body = length != Some(0);
         let head_request = parts.method == Method::HEAD;
-        let expects_body = !head_request && parts.method != Method::GET;
+        let expects_body = !parts.method.is_safe() && parts.method != Method::DELETE;
         match length {
             None => put_header(output, "transfer-encoding", b"chunked"),
             Some(0) if !expects_body && !parts.headers.contains_key(CONTENT_LENGTH) => {}
             Some(length) => drop(write!(output, "content-length: {length}\r\n")),
         }
         let upgrade = request.head.upgrade().filter(|_| !has_body);
+        // These schemes authenticate the connection, which another client must not inherit.
+        let credentials = parts.headers.get(AUTHORIZATION);
+        let private = starts_with(credentials, "ntlm") || starts_with(credentials, "negotiate");
+        // A server that ignores the body of a GET would read it as the next request.
+        let reusable = !private && (expects_body || !has_body);
         if let Some(protocol) = upgrade {
             put_header(output, "connection", b"upgrade");
             put_header(output, "upgrade", protocol.as_bytes());
+        } else if !reusable {
+            put_header(output, "connection", b"close");
         }
         output.extend_from_slice(b"\r\n");
         let is_small = length.is_some_and(|length| length <= WRITE_BUFFER as u64);
         connection.set_ack_timeout(is_small && upgrade.is_none());
-        // These schemes authenticate the connection, which another client must not inherit.
-        let credentials = parts.headers.get(AUTHORIZATION);
-        let private = starts_with(credentials, "ntlm") || starts_with(credentials, "negotiate");
         Self {
             connection: Some(connection),
             pool,
@@ -88,8 +92,7 @@ impl Exchange {
             chunked: length.is_none(),
             head_request,
             upgrade: upgrade.is_some(),
-            // A server that ignores the body of a GET would read it as the next request.
-            reusable: !private && (expects_body || !has_body),
+            reusable,
             decoder: Decoder::Done,
         }
     }

@@ -213,3 +213,13 @@ async fn surplus_bytes_from_a_backend_reach_no_other_request() {
         .await;
     assert!(client.rest().await.ends_with("until close\r\n0\r\n\r\n"));
 }
+
+#[tokio::test]
+async fn an_unexpected_body_is_the_last_request_of_its_connection() {
+    let proxy = Proxy::new(vec![route("", &[&echo("a").await])]);
+    for method in ["GET", "OPTIONS", "DELETE", "POST"] {
+        let response = proxy.send(&with_body(method, "body")).await.receive().await;
+        let expected = (method != "POST").then_some("close");
+        assert_eq!(response.echoed().header("connection"), expected, "{method}");
+    }
+}

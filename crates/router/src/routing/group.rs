@@ -79,9 +79,11 @@ impl Group {
         }
     }
 
-    /// Returns whether a password or an address list restricts access.
-    pub(crate) fn is_restricted(&self) -> bool {
-        let restricts = |member: &Member| member.users.is_some() || !member.route.allow.is_empty();
+    /// Returns whether a password, an address list or the need for HTTPS restricts a request.
+    pub(crate) fn is_restricted(&self, secure: bool) -> bool {
+        let restricts = |Member { users, route, .. }: &Member| {
+            users.is_some() || !route.allow.is_empty() || (route.https && !secure)
+        };
         self.members.iter().any(restricts)
     }
 

@@ -123,7 +123,12 @@ impl Snapshot {
     ///
     /// A path is refused if a backend could read it as leaving its route's prefix, or as belonging
     /// to a restricted route that did not match. `//admin` must not bypass the login of `/admin`.
-    pub(crate) fn find(&self, host: &str, path: &str) -> Result<&Arc<Group>, Failure> {
+    pub(crate) fn find(
+        &self,
+        host: &str,
+        path: &str,
+        secure: bool,
+    ) -> Result<&Arc<Group>, Failure> {
         let parents = host.match_indices('.').map(|(dot, _)| &host[dot + 1..]);
         let wildcards = parents.filter_map(|parent| self.wildcards.get(parent));
         let mut lenient = None;
@@ -132,9 +137,14 @@ impl Snapshot {
                 if !group.path.is_empty() && path::hides_dot_segments(path) {
                     return Err(Failure::Path);
                 }
+                // URL parsers read `//x/admin` as the host `x` and the path `/admin`.
+                let rest = &path[group.path.len()..];
+                if lenient.is_some() && (rest.starts_with("//") || rest.starts_with("/\\")) {
+                    return Err(Failure::Path);
+                }
                 return Ok(group);
             }
-            if group.is_restricted() {
+            if group.is_restricted(secure) {
                 let lenient = lenient.get_or_insert_with(|| path::lenient(path));
                 if lenient
                     .as_ref()

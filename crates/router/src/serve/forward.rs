@@ -111,7 +111,7 @@ async fn route(
             if let Some(response) = snapshot.http_challenge(&location.host, &location.path) {
                 return Ok(text(head, StatusCode::OK, response.clone()));
             }
-            let group = snapshot.find(&location.host, &location.path)?;
+            let group = snapshot.find(&location.host, &location.path, head.secure)?;
             (group.clone(), snapshot.generation)
         };
         // A request must pass the checks of all routes in the group. Otherwise a canary without

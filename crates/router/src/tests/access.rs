@@ -47,6 +47,8 @@ async fn a_login_protects_its_path_in_every_spelling() {
     for (path, status) in [
         ("/x/../%61dmin/", 401),
         ("//admin", 400),
+        ("//x/admin", 400),
+        ("/\\x/admin", 400),
         ("/ADMIN", 400),
         ("/admin;x", 400),
         ("/admin%2Fx", 400),
@@ -124,7 +126,7 @@ async fn redirects_keep_the_rest_of_the_path() {
     ]);
     for (path, location) in [
         ("/", "http://b.test/"),
-        ("//c.test?q", "http://b.test//c.test?q"),
+        ("/a//c.test?q", "http://b.test/a//c.test?q"),
         ("/old", "https://b.test/new"),
         ("/old/a?q", "https://b.test/new/a?q"),
         ("/secure/a?q", "https://a.test/secure/a?q"),
@@ -135,6 +137,7 @@ async fn redirects_keep_the_rest_of_the_path() {
             (301, Some(location))
         );
     }
+    assert_eq!(proxy.get("/SECURE", "").await.status(), 400);
     let mut post = proxy.send(&get("/", "").replace("GET", "POST")).await;
     assert_eq!(post.receive().await.status(), 308);
 }

@@ -214,6 +214,7 @@ impl Outgoing<'_> {
         } else {
             Vec::new()
         };
+        let is_unusual = |c: char| !c.is_ascii_alphanumeric() && c != '-';
         let (mut has_cookies, mut has_host) = (false, false);
         for (name, value) in headers {
             let name = name.as_str();
@@ -240,7 +241,7 @@ impl Outgoing<'_> {
                 _ if options
                     .iter()
                     .any(|option| option.eq_ignore_ascii_case(name.as_bytes())) => {}
-                _ if is_forwarding_header(name) && (!trusted || name.contains('_')) => {}
+                _ if is_forwarding_header(name) && (!trusted || name.contains(is_unusual)) => {}
                 "cookie" => has_cookies = true,
                 _ => {
                     has_host |= name == "x-forwarded-host";
@@ -274,12 +275,18 @@ impl Outgoing<'_> {
     }
 }
 
-/// Returns whether only proxies may set this header. CGI-style servers read `_` as `-`.
+/// Returns whether only proxies may set this header. CGI-style servers read `_` and `.` as `-`.
 fn is_forwarding_header(name: &str) -> bool {
-    let Some(rest) = name.strip_prefix("x-").or_else(|| name.strip_prefix("x_")) else {
-        return name == "forwarded";
-    };
-    rest.starts_with("forwarded") || rest == "real-ip" || rest == "real_ip"
+    if !name.starts_with(['x', 'f']) {
+        return false;
+    }
+    let mut words = name.split(|c: char| !c.is_ascii_alphanumeric());
+    matches!(
+        [words.next(), words.next(), words.next()],
+        [Some("forwarded"), None, _]
+            | [Some("x"), Some("forwarded"), _]
+            | [Some("x"), Some("real"), Some("ip")]
+    )
 }
 
 fn join<'a>(headers: &'a HeaderMap, name: &HeaderName, separator: &[u8]) -> Cow<'a, [u8]> {

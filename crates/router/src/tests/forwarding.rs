@@ -55,7 +55,7 @@ async fn hop_by_hop_and_forged_headers_are_removed() {
     let proxy = Proxy::new(vec![route("", &[&echo("a").await])]);
     let headers = "connection: x-hop, x-forwarded-for, upgrade\r\nx-hop: 1\r\nupgrade: h2c\r\n\
         x-forwarded-for: 192.0.2.1\r\nx_forwarded_for: 1\r\nx-forwarded-host: b\r\nproxy: 1\r\n\
-        forwarded: for=x\r\nx-real-ip: 1\r\ncookie: a=1\r\ncookie: b=2\r\naccept: */*\r\n";
+        forwarded: for=x\r\nx-real-ip: 1\r\nx.real.ip: 1\r\ncookie: a=1\r\ncookie: b=2\r\naccept: */*\r\n";
     assert_eq!(
         proxy.get("/", headers).await.echoed().head,
         "GET /\nhost: a.test\naccept: */*\ncookie: a=1; b=2\nx-forwarded-for: 127.0.0.1\n\

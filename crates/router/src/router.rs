@@ -101,7 +101,7 @@ impl Router {
         self.shared.status()
     }
 
-    /// Returns the sorted IDs of the routes that have forwarded a request or kept one open,
+    /// Returns the sorted IDs of the routes that have had a request or kept one open,
     /// including a WebSocket, since the previous call.
     pub fn take_active(&self) -> Vec<String> {
         let snapshot = self.shared.snapshot.borrow().clone();

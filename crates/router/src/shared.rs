@@ -86,8 +86,7 @@ impl Shared {
     /// Counts a request that waits for a backend. Returns `None` if too many are waiting.
     pub(crate) fn hold(&self, group: &Group) -> Option<Hold<'_>> {
         let key = (group.host.clone(), group.path.clone());
-        let members = group.members.iter();
-        let empty = members.filter(|member| member.weight() > 0 && member.endpoints.is_empty());
+        let empty = group.without_backends();
         let wanted: Vec<_> = empty.map(|member| member.route.id.clone()).collect();
         let mut all = self.held.lock();
         let held = all.entry(key.clone()).or_default();

@@ -159,6 +159,12 @@ impl Group {
         chosen?.route.redirect.as_deref()
     }
 
+    /// Returns the routes that should receive requests but have no backend.
+    pub(crate) fn without_backends(&self) -> impl Iterator<Item = &Member> {
+        let members = self.members.iter();
+        members.filter(|member| member.weight() > 0 && member.endpoints.is_empty())
+    }
+
     /// Returns when the first backend ends its backoff, or `None` if there is no backend.
     pub(crate) fn next_available(&self, now: Instant) -> Option<Instant> {
         let members = self.members.iter().filter(|member| member.weight() > 0);

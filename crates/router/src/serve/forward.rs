@@ -143,6 +143,10 @@ async fn route(
             );
         }
 
+        // A sleeping service must wake even while its canary takes the requests.
+        for member in group.without_backends() {
+            member.activity.begin();
+        }
         let now = Instant::now();
         let choice = group.choose(&head.parts.headers, avoid, now, &mut rand::rng());
         let Some(choice) = choice else {

@@ -148,3 +148,19 @@ async fn a_shutdown_announces_the_close_to_clients() {
     drop(client);
     soon(proxy.router.stopped()).await;
 }
+
+#[tokio::test]
+async fn a_request_to_a_canary_activates_the_sleeping_service() {
+    let sleeping = |id: &str, weight| Route {
+        id: id.into(),
+        weight: Some(weight),
+        ..route("", &[])
+    };
+    let proxy = Proxy::new(vec![
+        sleeping("main", 95),
+        sleeping("off", 0),
+        route("", &[&echo("a").await]),
+    ]);
+    assert_eq!(proxy.get("/", "").await.status(), 200);
+    assert_eq!(proxy.router.take_active(), ["main", "web"]);
+}

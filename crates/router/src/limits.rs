@@ -1,5 +1,6 @@
 //! Limits and timeouts. `docs/limits.md` lists them for users.
 
+use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 
 /// The largest request or response head in bytes.
@@ -19,6 +20,14 @@ pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_mins(1);
 pub(crate) const LINGER: Duration = Duration::from_secs(2);
 /// The timeout for connecting to a backend. It allows for one lost SYN.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Returns the IPv4 address or IPv6 /64 that counts as one client. One host can use a whole /64.
+pub(crate) fn network(address: IpAddr) -> IpAddr {
+    match address {
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+        IpAddr::V4(_) => address,
+    }
+}
 
 /// The limits that apply to all routes.
 #[derive(Clone, Copy, Debug)]

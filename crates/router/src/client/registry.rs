@@ -1,7 +1,7 @@
 //! The client connections of one thread, their activity, and eviction at the connection limit.
 
 use std::cell::{Cell, RefCell};
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::task::Waker;
 use std::time::Duration;
@@ -302,10 +302,6 @@ impl Drop for Registration<'_> {
     }
 }
 
-/// Returns a client's IPv4 address or IPv6 /64, because one host can use a whole /64.
 fn network(client: &Client) -> IpAddr {
-    match client.address.get() {
-        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
-        address @ IpAddr::V4(_) => address,
-    }
+    crate::limits::network(client.address.get())
 }

@@ -1,7 +1,7 @@
 //! HTTP basic authentication against an htpasswd file.
 
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use aws_lc_rs::digest::{self, Digest, SHA256};
 use base64::Engine;
@@ -12,10 +12,11 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::failure::Failure;
+use crate::limits::network;
 
 /// The highest bcrypt cost. One verification at this cost takes about 250 ms.
 const MAX_COST: u32 = 12;
-/// The most requests that wait for a verification against one file.
+/// The most client addresses that wait for a verification against one file.
 const QUEUE: usize = 128;
 /// The most cached logins of one user.
 const CACHED_CLIENTS: usize = 4096;
@@ -63,7 +64,8 @@ impl User {
 /// The users of one htpasswd file.
 pub(crate) struct Users {
     by_name: HashMap<Vec<u8>, Arc<User>>,
-    queue: Semaphore,
+    /// Admits one request of each client address to `turn`, so that addresses take turns.
+    waiting: Mutex<HashMap<IpAddr, Weak<Semaphore>>>,
     /// Admits one request of this file to [`CPU`], so that files take turns.
     turn: Semaphore,
 }
@@ -82,9 +84,23 @@ impl Users {
         });
         Self {
             by_name: users.collect(),
-            queue: Semaphore::new(QUEUE),
+            waiting: Mutex::default(),
             turn: Semaphore::new(1),
         }
+    }
+
+    fn queue_of(&self, client: IpAddr) -> Result<Arc<Semaphore>, Failure> {
+        let mut waiting = self.waiting.lock();
+        if let Some(queue) = waiting.get(&network(client)).and_then(Weak::upgrade) {
+            return Ok(queue);
+        }
+        waiting.retain(|_, queue| queue.strong_count() > 0);
+        if waiting.len() >= QUEUE {
+            return Err(Failure::TooManyLogins);
+        }
+        let queue = Arc::new(Semaphore::new(1));
+        waiting.insert(network(client), Arc::downgrade(&queue));
+        Ok(queue)
     }
 
     /// Checks an `Authorization` header. bcrypt runs on a blocking thread.
@@ -99,11 +115,12 @@ impl Users {
         if is_cached() {
             return Ok(());
         }
-        let _place = self.queue.try_acquire().or(Err(Failure::TooManyLogins))?;
-        let _turn = self.turn.acquire().await;
+        let queue = self.queue_of(client)?;
+        let _first = queue.acquire().await;
         if is_cached() {
             return Ok(());
         }
+        let _turn = self.turn.acquire().await;
         // An unknown name takes as long as a wrong password.
         let known = user.is_some();
         let user = user.or_else(|| self.by_name.values().next());
@@ -134,4 +151,53 @@ fn credentials(header: &HeaderValue) -> Option<(Vec<u8>, Vec<u8>)> {
     let password = name.split_off(colon + 1);
     name.pop();
     Some((name, password))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use futures_util::future::{join, join_all};
+
+    use super::*;
+
+    async fn login(users: &Users, host: u8, login: &str) -> Result<(), Failure> {
+        let header = format!("Basic {}", STANDARD.encode(login))
+            .try_into()
+            .unwrap();
+        users.verify([192, 0, 2, host].into(), Some(&header)).await
+    }
+
+    fn users() -> Users {
+        Users::parse(&format!("ann:{}", bcrypt::hash("right", 4).unwrap()))
+    }
+
+    #[tokio::test]
+    async fn guesses_from_one_address_do_not_delay_another() {
+        let (users, refused) = (users(), Cell::new(0));
+        let guesses = join_all((0..8).map(|_| async {
+            assert_eq!(
+                login(&users, 1, "ann:wrong").await,
+                Err(Failure::Unauthorized)
+            );
+            refused.update(|count| count + 1);
+        }));
+        let other = async { (login(&users, 2, "ann:right").await, refused.get()) };
+        let (_, (result, refused_before)) = join(guesses, other).await;
+        assert_eq!(result, Ok(()));
+        assert!(refused_before < 8);
+    }
+
+    #[tokio::test]
+    async fn a_full_queue_admits_only_addresses_that_have_logged_in() {
+        let users = users();
+        login(&users, 200, "ann:right").await.unwrap();
+        let queues = (0..128).map(|host| users.queue_of([192, 0, 2, host].into()).unwrap());
+        let _queues: Vec<_> = queues.collect();
+        assert_eq!(login(&users, 200, "ann:right").await, Ok(()));
+        assert_eq!(
+            login(&users, 201, "ann:right").await,
+            Err(Failure::TooManyLogins)
+        );
+    }
 }

@@ -9,7 +9,9 @@ pub(crate) enum Failure {
     Host,
     #[error("the request path is invalid or ambiguous")]
     Path,
-    #[error("the request must have either Content-Length or Transfer-Encoding: chunked")]
+    #[error(
+        "the request must have either Content-Length or Transfer-Encoding: chunked, and a chunked request must not be pipelined"
+    )]
     Framing,
     #[error("the request body is incomplete or malformed")]
     Body,

@@ -81,6 +81,7 @@ impl Head {
     ///
     /// hyper has already refused conflicting lengths. If both headers are present, it removes
     /// `Content-Length` and closes the connection afterwards, so only `raw` shows the conflict.
+    /// A pipelined request is missing from `raw`, so it must not be chunked.
     pub(crate) fn check_framing(&self, raw: &[u8]) -> Result<(), Failure> {
         let mut codings = self
             .parts
@@ -91,13 +92,14 @@ impl Head {
             return Ok(());
         };
         let lines = raw.trim_ascii_start().split(|&byte| byte == b'\n');
-        let mut lines = lines.take_while(|line| !line.trim_ascii().is_empty());
-        let has_length = lines.any(|line| {
-            let name = line.get(..15);
-            name.is_some_and(|name| name.eq_ignore_ascii_case(b"content-length:"))
-        });
+        let lines = lines.take_while(|line| !line.trim_ascii().is_empty());
+        let has = |name: &[u8]| {
+            let mut starts = lines.clone().filter_map(|line| line.get(..name.len()));
+            starts.any(|start| start.eq_ignore_ascii_case(name))
+        };
+        let ambiguous = has(b"content-length:") || !has(b"transfer-encoding:");
         let chunked = coding.as_bytes().eq_ignore_ascii_case(b"chunked");
-        if has_length || !chunked || codings.next().is_some() {
+        if ambiguous || !chunked || codings.next().is_some() {
             return Err(Failure::Framing);
         }
         Ok(())

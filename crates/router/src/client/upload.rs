@@ -143,6 +143,11 @@ impl Upload {
         state.is_none_or(|state| state.received == 0 || state.copy.is_some())
     }
 
+    /// Returns whether the client has sent the complete body.
+    pub(crate) fn is_finished(&self) -> bool {
+        self.0.as_ref().is_none_or(|state| state.borrow().finished)
+    }
+
     /// Returns the error that a reader has reported.
     pub(crate) fn failure(&self) -> Option<Failure> {
         self.0.as_ref()?.borrow().failure

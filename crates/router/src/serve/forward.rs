@@ -65,7 +65,8 @@ pub(super) async fn handle(
         Ok(location) => route(&session, &head, location, &upload, &mut log).await,
         Err(failure) => Err(*failure),
     };
-    let mut close = local.shutting_down.get();
+    // hyper may close a connection with an unread body, so the client must not reuse it.
+    let mut close = local.shutting_down.get() || !upload.is_finished();
     let mut reply = result.unwrap_or_else(|failure| {
         close |= failure.closes_connection();
         if let Some(log) = &mut log {

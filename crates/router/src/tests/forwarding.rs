@@ -98,6 +98,9 @@ async fn ambiguous_requests_are_refused() {
         let mut client = proxy.send(&request).await;
         assert_eq!(client.receive().await.status(), 400, "{rest:?}");
         assert_eq!(client.rest().await, "", "{rest:?}");
+        let mut pipelined = proxy.send(&(get("/", "") + &request)).await;
+        assert_eq!(pipelined.receive().await.status(), 200);
+        assert_eq!(pipelined.receive().await.status(), 400, "{rest:?}");
     }
     for (head, status) in [
         ("GET / HTTP/1.1", 400),
@@ -130,8 +133,8 @@ fn pipelined_requests_keep_their_boundaries() {
     let requests = prop::collection::vec((chunks, any::<bool>()), 1..4);
     proptest!(ProptestConfig::with_cases(64), |(requests in requests, step in 1..200_usize)| {
         let mut wire = String::new();
-        for (chunks, chunked) in &requests {
-            if *chunked {
+        for (index, (chunks, chunked)) in requests.iter().enumerate() {
+            if *chunked && index == 0 {
                 wire += CHUNKED;
                 for chunk in chunks {
                     write!(wire, "{:x};a=b\r\n{chunk}\r\n", chunk.len()).unwrap();
@@ -222,4 +225,16 @@ async fn an_unexpected_body_is_the_last_request_of_its_connection() {
         let expected = (method != "POST").then_some("close");
         assert_eq!(response.echoed().header("connection"), expected, "{method}");
     }
+}
+
+#[tokio::test]
+async fn a_connection_is_reused_only_after_a_complete_body() {
+    let proxy = Proxy::new(vec![route("", &[&echo("a").await])]);
+    let mut client = proxy.connect_from(1).await;
+    for _ in 0..3 {
+        client.send(&format!("{CHUNKED}1\r\na\r\n0\r\n\r\n")).await;
+        assert_eq!(client.receive().await.echoed().body, "a");
+    }
+    client.send(&CHUNKED.replace("a.test", "b.test")).await;
+    assert_eq!(client.receive().await.header("connection"), Some("close"));
 }

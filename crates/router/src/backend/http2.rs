@@ -1,6 +1,7 @@
 //! Requests to backends that speak HTTP/2 without TLS.
 
 use std::cell::RefCell;
+use std::error::Error;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
@@ -77,6 +78,17 @@ impl Pool {
         Ok(channel)
     }
 
+    /// Opens no more streams on `channel`. Its open streams continue.
+    pub(crate) async fn retire(&self, target: &Target, channel: &Channel) {
+        let channels = self.0.borrow().get(&target.serial).cloned();
+        if let Some(channels) = channels {
+            channels
+                .lock()
+                .await
+                .retain(|(other, _)| !Rc::ptr_eq(other, channel));
+        }
+    }
+
     /// Closes the connections that have been unused for too long.
     pub(crate) fn prune(&self, now: Instant) {
         self.0.borrow_mut().retain(|_, channels| {
@@ -136,7 +148,8 @@ pub(crate) async fn send(
     let (start, mut timer) = (Instant::now(), Timer::default());
     poll_fn(|cx| match response.as_mut().poll(cx) {
         Poll::Ready(result) => Poll::Ready(result.map_err(|mut error| {
-            let unsent = error.take_message().map(|_| Failure::Unreachable);
+            let unsent = error.take_message().is_some() || is_unprocessed(error.error());
+            let unsent = unsent.then_some(Failure::Unreachable);
             upload.failure().or(unsent).unwrap_or(Failure::Unanswered)
         })),
         Poll::Pending if timer.expired(cx, upload.response_due_from(start) + timeout) => {
@@ -145,4 +158,18 @@ pub(crate) async fn send(
         Poll::Pending => Poll::Pending,
     })
     .await
+}
+
+/// Returns whether the backend guarantees that it has not processed the request (RFC 9113, section 8.7).
+fn is_unprocessed(error: &hyper::Error) -> bool {
+    let cause = error
+        .source()
+        .and_then(|cause| cause.downcast_ref::<h2::Error>());
+    cause
+        .filter(|cause| cause.is_remote())
+        .is_some_and(|cause| match cause.reason() {
+            Some(h2::Reason::NO_ERROR) => cause.is_go_away(),
+            Some(h2::Reason::REFUSED_STREAM) => cause.is_reset(),
+            _ => false,
+        })
 }

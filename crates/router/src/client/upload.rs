@@ -121,13 +121,21 @@ impl Upload {
     }
 
     /// Returns a reader that starts at the first byte and accepts up to `limit` bytes.
-    pub(crate) fn reader(&self, limit: Option<u64>) -> Result<Reader, Failure> {
+    /// With `keep_copy`, the body can be sent again even if its method is not idempotent.
+    pub(crate) fn reader(&self, limit: Option<u64>, keep_copy: bool) -> Result<Reader, Failure> {
+        // The previous attempt may have read further since the decision to retry.
+        if !self.can_restart() {
+            return Err(Failure::Unanswered);
+        }
         let mut reader = Reader::default();
         if let Some(shared) = &self.0 {
             let mut state = shared.borrow_mut();
             state.limit = limit.unwrap_or(u64::MAX);
             if state.length.unwrap_or(state.received) > state.limit {
                 return Err(Failure::TooLarge);
+            }
+            if keep_copy {
+                state.copy.get_or_insert_default();
             }
             state.attempt += 1;
             reader.attempt = state.attempt;

@@ -244,12 +244,15 @@ async fn attempt(
 ) -> Result<Reply, Failure> {
     let (local, target) = (&session.local, &choice.endpoint.target);
     let timeout = choice.member.timeout();
-    let body = upload.reader(choice.member.route.max_body)?;
+    let body = upload.reader(choice.member.route.max_body, choice.member.route.h2c)?;
     if choice.member.route.h2c {
         return Box::pin(async {
             let channel = local.http2.channel(target).await?;
-            let response = http2::send(&channel, request, body, upload, timeout).await?;
-            let (parts, body) = response.into_parts();
+            let response = http2::send(&channel, request, body, upload, timeout).await;
+            if matches!(response, Err(Failure::Unreachable)) {
+                local.http2.retire(target, &channel).await;
+            }
+            let (parts, body) = response?.into_parts();
             if parts.status.is_informational() {
                 return Err(Failure::BadResponse);
             }

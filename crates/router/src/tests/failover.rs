@@ -1,9 +1,11 @@
 //! Retries, holding, draining and shutdown.
 
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
 use super::harness::{
     Manual, OK, Proxy, SHORT, echo, get, refusing, route, soon, table, with_body,
 };
-use crate::table::Route;
+use crate::table::{Backend, Route};
 
 #[tokio::test]
 async fn an_unsent_request_goes_to_another_backend() {
@@ -36,6 +38,39 @@ async fn a_sent_request_is_retried_only_if_that_is_safe() {
         let response = client.receive().await;
         assert_eq!(response.status(), status, "{method} {answer}");
         assert!(status != 200 || response.echoed().body == body);
+    }
+}
+
+#[tokio::test]
+async fn a_post_is_retried_if_an_http2_backend_has_not_processed_it() {
+    const SETTINGS: &str = "\0\0\0\x04\0\0\0\0\0";
+    let go_away = |last_stream| format!("\0\0\x08\x07\0\0\0\0\0\0\0\0{last_stream}\0\0\0\0");
+    let reset = |code| format!("\0\0\x04\x03\0\0\0\0\x01\0\0\0{code}");
+    for (frame, status) in [
+        (go_away('\0'), 200),
+        (go_away('\x01'), 502),
+        (reset('\x07'), 200),
+        (reset('\x02'), 502),
+    ] {
+        let (server, backend) = Manual::new("a").await;
+        let h2c = |backend: &Backend| {
+            vec![Route {
+                h2c: true,
+                ..route("", &[backend])
+            }]
+        };
+        let proxy = Proxy::new(h2c(&backend));
+        let mut client = proxy.send(&with_body("POST", "message")).await;
+        let (mut server, mut received) = (server.accept().await, Vec::new());
+        while !received.ends_with(b"message") {
+            received.push(soon(server.0.read_u8()).await.unwrap());
+        }
+        proxy.router.set_table(table(h2c(&echo("b").await)));
+        server.send(&format!("{SETTINGS}{frame}")).await;
+        server.0.shutdown().await.unwrap();
+        let response = client.receive().await;
+        assert_eq!(response.status(), status, "{frame:?}");
+        assert!(status != 200 || response.echoed().body == "message");
     }
 }
 

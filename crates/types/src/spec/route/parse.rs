@@ -104,8 +104,8 @@ impl Route {
                 self.allow.push(range);
             }
             ("ready", Some(text)) => {
-                let is_printable = text.bytes().all(|byte| byte.is_ascii_graphic());
-                if !text.starts_with('/') || !is_printable || text.len() > MAX_PATH_BYTES {
+                let is_valid = |byte: u8| byte.is_ascii_graphic() && !b"\"#<>`".contains(&byte);
+                if !text.starts_with('/') || !text.bytes().all(is_valid) || text.len() > MAX_PATH_BYTES {
                     return Err(invalid("ready", text, "a path such as /healthz"));
                 }
                 self.ready = Some(text.to_owned());

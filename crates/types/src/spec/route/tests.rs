@@ -60,6 +60,7 @@ fn errors_name_the_invalid_part() {
         ("a.test:80,allow=10.0.0.0/33", "allow"),
         ("a.test:80,allow=::ffff:10.0.0.1", "allow"),
         ("a.test:80,ready=/a\r\nb", "ready"),
+        ("a.test:80,ready=/a<b", "ready"),
         ("a.test:80,body=99999999999g", "body"),
         ("a.test:80,idle=1s", "idle"),
         ("a.test:80,drain=-1s", "drain"),

@@ -157,7 +157,7 @@ impl Launcher<'_> {
         port: u16,
     ) -> Result<Server> {
         // Traefik chooses the format by the extension, and the others ignore it.
-        let path = self.dir.join(format!("{name}.yml"));
+        let path = self.dir.join(format!("{name}-config.yml"));
         fs::write(&path, config)?;
         let log = path.with_extension("log");
         let output = File::create(&log)?;

@@ -105,7 +105,10 @@ impl Route {
             }
             ("ready", Some(text)) => {
                 let is_valid = |byte: u8| byte.is_ascii_graphic() && !b"\"#<>`".contains(&byte);
-                if !text.starts_with('/') || !text.bytes().all(is_valid) || text.len() > MAX_PATH_BYTES {
+                if !text.starts_with('/')
+                    || !text.bytes().all(is_valid)
+                    || text.len() > MAX_PATH_BYTES
+                {
                     return Err(invalid("ready", text, "a path such as /healthz"));
                 }
                 self.ready = Some(text.to_owned());

@@ -30,13 +30,14 @@ pub(super) async fn measure(machines: &mut Machines, trials: usize) -> Result<Ve
         for number in 0..others {
             let mut spec = tasks::sleepers(&format!("other-{number}"), &machines.image, 0);
             spec["TaskTemplate"]["Networks"] = json!([{ "Target": NETWORK }]);
-            spec["Labels"] =
-                json!({ "shoal.route": format!("http://other-{number}.bench.test:80") });
+            spec["Labels"] = json!({ "shoal.route": format!("other-{number}.bench.test:80") });
             engine.post("/services/create", &spec).await?;
         }
+        // The local CA is still issuing the certificates of the last routes.
+        tokio::time::sleep(Duration::from_secs(5)).await;
         machines.settled().await?;
         let case =
-            format!("router: new route → served by three nodes, {others} other routed services");
+            format!("router: new route → served by three nodes, beside {others} HTTPS services");
         let mut series = Series::new(case, Unit::Millis);
         for trial in 0..trials {
             let host = format!("new-{others}-{trial}.bench.test");

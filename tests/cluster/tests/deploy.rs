@@ -143,3 +143,36 @@ fn one_deployment_runs_at_a_time_and_an_interrupted_one_is_finished() {
         "app_deployment-1\n"
     );
 }
+
+#[test]
+fn a_renamed_service_never_shares_its_volume_with_its_predecessor() {
+    // Each task needs a second to stop. `broken` makes the deployment fail after `new` has started.
+    let compose = |name: &str, other: &str| {
+        let script = format!(
+            "trap 'sleep 1; echo stop {name} >>/out/log; exit' TERM; echo start {name} >>/out/log; sleep 1000 & wait"
+        );
+        let service =
+            format!("image: 'busybox:1', command: [sh, -c, \"{script}\"], volumes: ['.:/out']");
+        format!(
+            "services:\n  {name}: {{{service}, deploy: {{update_config: {{monitor: 300ms}}}}}}\n{other}"
+        )
+    };
+    let project = Project::new(&compose("old", ""));
+    let file = project.0.path("app/compose.yaml");
+    shoal(
+        &project.0,
+        &format!("stack deploy --detach=false -c {file} app"),
+    );
+    let broken = "  broken: {image: 'busybox:1', command: /missing, depends_on: [new]}";
+    project.write("compose.yaml", &compose("new", broken));
+    refused(
+        &project.try_deploy("--yes --prune"),
+        "back at their previous versions",
+    );
+    let log = wait_for(
+        "the restored task",
+        || project.log(),
+        |log| log.lines().count() >= 5,
+    );
+    assert_eq!(log, "start old\nstop old\nstart new\nstop new\nstart old\n");
+}

@@ -202,7 +202,7 @@ async fn rm(session: &Session, args: &RemoveArgs) -> Result {
     }
     if args.detach == Some(false) {
         for stack in args.stacks.iter().filter(|stack| !failed.contains(stack)) {
-            wait_until_ended(&session.api, stack).await?;
+            wait_until_ended(&session.api, stack, None).await?;
         }
     }
     let error = |stack| format!("failed to remove some resources from stack: {stack}");
@@ -221,8 +221,8 @@ async fn warn_empty(session: &Session, stack: &str) {
     output::note(suggest::with_names(&session.api, printed).await.to_string());
 }
 
-/// Waits until all tasks of the stack have ended.
-async fn wait_until_ended(api: &Client, stack: &str) -> Result {
+/// Waits until all tasks of the stack have ended, or only those of the service with the ID `service`.
+async fn wait_until_ended(api: &Client, stack: &str, service: Option<&str>) -> Result {
     const ENDED: [&str; 6] = [
         "complete", "shutdown", "failed", "rejected", "remove", "orphaned",
     ];
@@ -230,6 +230,7 @@ async fn wait_until_ended(api: &Client, stack: &str) -> Result {
         let tasks = api.tasks(&Stack(stack).filters()).await?;
         if tasks
             .iter()
+            .filter(|task| service.is_none_or(|id| task.service_id == id))
             .all(|task| ENDED.contains(&task.status.state.as_str()))
         {
             return Ok(());

@@ -136,7 +136,7 @@ fn service(spec: &mut ServiceSpec, must_complete: bool, cluster: Cluster) -> Vec
 }
 
 /// Returns the named volumes and bind mounts that a service can write to.
-fn writable(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
+pub(super) fn writable(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
     let containers = spec.task_template.container_spec.iter();
     containers
         .flat_map(|container| &container.mounts)

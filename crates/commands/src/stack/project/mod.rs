@@ -6,6 +6,7 @@ mod history;
 mod images;
 mod lease;
 mod probe;
+mod removal;
 mod rollback;
 #[cfg(test)]
 mod tests;
@@ -191,7 +192,14 @@ async fn deploy(session: &Session, args: &DeployArgs, mut loaded: Loaded) -> Res
         quiet: args.quiet,
     };
     let change = async {
-        deployment.prepare(&existing, args.prune).await?;
+        if args.prune {
+            let services = existing.services.iter();
+            let pruned: Vec<_> = services
+                .filter(|s| !desired.has_service(&s.spec.name))
+                .collect();
+            removal::remove(api, stack, &pruned).await?;
+        }
+        deployment.prepare(&existing, false).await?;
         // Only the wait for a step of an earlier deployment uses these flags.
         let flags = WaitFlags {
             detach: false,
@@ -241,7 +249,7 @@ async fn roll_back(
         quiet: args.quiet,
     };
     let watch = Watch::new(api, stack.filters(), args.quiet);
-    let change = rollback.apply(submitter(session, args), watch);
+    let change = rollback.apply(submitter(session, args), stack, watch);
     transaction.run(change.boxed_local()).await?;
     urls::report(api, stack, !args.no_check, args.quiet).await
 }

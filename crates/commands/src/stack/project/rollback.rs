@@ -5,16 +5,15 @@ use shoal_api_types::{
     wire::{Service, ServiceSpec},
 };
 
-use super::history::{History, Record};
+use super::{
+    history::{History, Record},
+    removal,
+};
 use crate::{
     error::{CliError, Result},
     service::{Operation, Watch},
     stack::{
-        desired::DesiredService,
-        objects::{self, Kind, Object},
-        plan,
-        rollout::is_current,
-        route_order,
+        convert::Stack, desired::DesiredService, plan, rollout::is_current, route_order,
         submit::Submitter,
     },
 };
@@ -24,7 +23,7 @@ pub(super) struct Rollback<'a> {
     /// Each spec to restore, with its running service.
     services: Vec<(Option<&'a Service>, ServiceSpec)>,
     /// The services that later deployments added.
-    removed: Vec<Object>,
+    removed: Vec<&'a Service>,
     /// The description of the changes.
     pub(super) plan: Vec<String>,
 }
@@ -65,7 +64,7 @@ impl<'a> Rollback<'a> {
             let name = &service.spec.name;
             if !record.has(name) && history.0.iter().any(|other| other.has(name)) {
                 plan.push(format!("Remove service {name}"));
-                removed.push((name.clone(), service.id.clone()));
+                removed.push(service);
             }
         }
         Ok(Self {
@@ -81,11 +80,14 @@ impl<'a> Rollback<'a> {
         services.map(|(_, spec)| spec.name.as_str()).collect()
     }
 
-    pub(super) async fn apply(&self, submitter: Submitter<'_>, mut watch: Watch<'_>) -> Result {
+    pub(super) async fn apply(
+        &self,
+        submitter: Submitter<'_>,
+        stack: &Stack<'_>,
+        mut watch: Watch<'_>,
+    ) -> Result {
         // They may hold ports or hosts that the restored services need.
-        if !objects::remove(submitter.api, Kind::Service, self.removed.clone()).await? {
-            return Err(CliError::message("failed to remove a service"));
-        }
+        removal::remove(submitter.api, stack, &self.removed).await?;
         for (old, spec) in &self.services {
             if let Some(old) = old.filter(|old| is_current(old, spec, &[])) {
                 watch.add_unchanged(old);

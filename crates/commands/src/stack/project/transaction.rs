@@ -3,16 +3,12 @@
 use futures_util::future::LocalBoxFuture;
 use shoal_api_types::wire::Service;
 
-use super::{history::History, lease::Lease};
+use super::{history::History, lease::Lease, removal};
 use crate::{
     error::{CliError, Result},
     output,
     service::{Operation, Watch},
-    stack::{
-        convert::Stack,
-        objects::{self, Kind, failed},
-        submit::Submitter,
-    },
+    stack::{convert::Stack, objects::failed, submit::Submitter},
 };
 
 pub(super) struct Transaction<'a> {
@@ -105,17 +101,17 @@ impl Transaction<'_> {
         let mut watch = Watch::new(api, self.stack.filters(), self.quiet);
         let own = self.names.iter().rev().filter_map(|name| find(&now, name));
         let new = own.clone().filter(|s| find(before, &s.spec.name).is_none());
-        let created: Vec<_> = new.map(|s| (s.spec.name.clone(), s.id.clone())).collect();
+        let created: Vec<_> = new.collect();
         // The services of a first deployment stay, for their logs and for the next attempt.
-        let has_updated = before.iter().any(|old| {
-            find(&now, &old.spec.name).is_some_and(|new| new.version != old.version)
-                && self.names.contains(&old.spec.name.as_str())
+        let has_changed = before.iter().any(|old| {
+            let is_own = self.names.contains(&old.spec.name.as_str());
+            find(&now, &old.spec.name).is_none_or(|new| is_own && new.version != old.version)
         });
-        let keeps = self.history.0.is_empty() && !has_updated && !created.is_empty();
+        let keeps = self.history.0.is_empty() && !has_changed && !created.is_empty();
         let mut has_undone = !keeps && !created.is_empty();
-        // They go first, because they may hold a route or port of an old version.
+        // They go first, because they may hold a route, port or volume of an old version.
         if !keeps {
-            objects::remove(api, Kind::Service, created).await?;
+            removal::remove(api, self.stack, &created).await?;
         }
         for service in own {
             let name = &service.spec.name;

@@ -124,7 +124,7 @@ async fn deploy(session: &Session, args: &DeployArgs, mut loaded: Loaded) -> Res
             "the project has no services to deploy: add one under services, or enable its profile with --profile",
         ));
     }
-    defaults::shared_volumes(&desired)
+    defaults::volume_warnings(&desired)
         .iter()
         .for_each(output::note);
     let cluster = cluster(api).await?;

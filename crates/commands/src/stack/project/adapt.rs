@@ -40,8 +40,8 @@ pub(super) fn services(loaded: &mut Loaded) {
 }
 
 /// Handles the bind mounts of the project's own files, which other machines lack. A file becomes a secret, because it may hold
-/// a key. `is_local` is true if this machine is the cluster's only node.
-pub(super) fn mounts(loaded: &mut Loaded, is_local: bool) {
+/// a key. `local_node` is this machine's ID if it is the cluster's only node.
+pub(super) fn mounts(loaded: &mut Loaded, local_node: Option<&str>) {
     let (project, report) = (&mut loaded.project, &mut loaded.report);
     for (name, service) in &mut project.services.0 {
         for (index, mut mount) in std::mem::take(&mut service.volumes.0)
@@ -49,9 +49,15 @@ pub(super) fn mounts(loaded: &mut Loaded, is_local: bool) {
             .enumerate()
         {
             let is_own = mount.kind == "bind" && report.relative_sources.contains(&mount.source);
-            if !is_own || is_local {
-                if is_own {
+            if !is_own || local_node.is_some() {
+                if let Some(node) = local_node.filter(|_| is_own) {
                     mount.bind.get_or_insert_default().create_host_path = true;
+                    // On a node that joins later, the task would start with an empty directory.
+                    let constraint = format!("node.id=={node}");
+                    let constraints = &mut service.deploy.placement.constraints;
+                    if !constraints.contains(&constraint) {
+                        constraints.push(constraint);
+                    }
                 }
                 service.volumes.0.push(mount);
                 continue;

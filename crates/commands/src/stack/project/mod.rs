@@ -107,7 +107,7 @@ async fn deploy(session: &Session, args: &DeployArgs, mut loaded: Loaded) -> Res
     check_new_name(&name)?;
     adapt::services(&mut loaded);
     if !loaded.report.relative_sources.is_empty() {
-        adapt::mounts(&mut loaded, is_local(api).await?);
+        adapt::mounts(&mut loaded, local_node(api).await?.as_deref());
     }
     let options = images::Options {
         no_cache: args.no_cache,
@@ -294,9 +294,13 @@ async fn cluster(api: &Client) -> Result<defaults::Cluster> {
     })
 }
 
-/// Whether this machine is the only node of the cluster.
-async fn is_local(api: &Client) -> Result<bool> {
-    Ok(matches!(api.endpoint(), Endpoint::Unix(_)) && api.info().await?.swarm.nodes <= 1)
+/// Returns the node's ID if this machine is the only node of the cluster.
+async fn local_node(api: &Client) -> Result<Option<String>> {
+    if !matches!(api.endpoint(), Endpoint::Unix(_)) {
+        return Ok(None);
+    }
+    let swarm = api.info().await?.swarm;
+    Ok((swarm.nodes <= 1).then_some(swarm.node_id))
 }
 
 /// Shows the plan, and returns whether to apply it. Fails if the user declines.

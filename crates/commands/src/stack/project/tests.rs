@@ -95,12 +95,15 @@ fn files_of_the_project_become_secrets_unless_the_cluster_is_this_machine() {
         ),
         ("init.sh", "#!/bin/sh\n"),
     ];
-    for (is_local, mounts, secrets) in [(false, 1, 1), (true, 2, 0)] {
+    for (local_node, mounts, secrets) in [(None, 1, 1), (Some("n1"), 2, 0)] {
         let (_root, mut loaded) = load(&files);
-        adapt::mounts(&mut loaded, is_local);
+        adapt::mounts(&mut loaded, local_node);
         let mut desired = desired(&mut loaded);
         let service = &mut desired.services[0];
         assert_eq!(service.spec.container_mut().mounts.len(), mounts);
+        let placement = service.spec.task_template.placement.clone();
+        let pinned = Vec::from_iter(local_node.map(|_| "node.id==n1"));
+        assert_eq!(placement.unwrap_or_default().constraints, pinned);
         assert_eq!(
             (service.secrets.len(), desired.secrets.len()),
             (secrets, secrets)
@@ -122,7 +125,7 @@ fn all_errors_name_their_line_and_their_fix() {
   e: {build: {dockerfile_inline: FROM x, secrets: [nothing]}}
 ";
     let (_root, mut loaded) = load(&[("compose.yaml", text)]);
-    adapt::mounts(&mut loaded, false);
+    adapt::mounts(&mut loaded, None);
     images::requests(&mut loaded, OPTIONS);
     let error = loaded.report.check().unwrap_err().to_string();
     let expected = [

@@ -38,3 +38,16 @@ fn the_docker_cli_sends_input_and_receives_later_output() {
     assert_eq!((output.status.code(), output.stdout.len()), (Some(1), 0));
     assert!(String::from_utf8_lossy(&output.stderr).contains(&missing));
 }
+
+#[test]
+fn the_relay_does_not_fall_back_to_dockers_socket() {
+    let script =
+        "mount -t tmpfs tmpfs /run && touch /run/docker.sock && exec \"$0\" system dial-stdio";
+    let mut command = std::process::Command::new("unshare");
+    command
+        .args(["--mount", "--net", "sh", "-c", script])
+        .arg(binary());
+    let output = command.env_remove("DOCKER_HOST").output().unwrap();
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(error.contains("unix:///run/shoal/shoal.sock"), "{error}");
+}

@@ -116,6 +116,8 @@ impl Target<'_> {
                 return Ok((name, endpoint));
             }
             Selection::Host(host) => host,
+            // A remote client must not reach dockerd while Shoal's daemon is stopped.
+            Selection::Default if self.reach == Reach::Local => format!("unix://{SHOAL_SOCKET}"),
             Selection::Context(_) | Selection::Default => default_host(),
         };
         let endpoint = self.endpoint(&host, &[], self.tls_files(config))?;

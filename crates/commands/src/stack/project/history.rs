@@ -80,6 +80,15 @@ impl History {
         })
     }
 
+    /// Returns whether a deployment after `record` created `service`. An older service ran beside that deployment, for example
+    /// from another profile.
+    pub(super) fn was_added_after(&self, record: &Record, service: &Service) -> bool {
+        let name = &service.spec.name;
+        !record.has(name)
+            && service.created_at.to_jiff() > record.created_at.to_jiff()
+            && self.0.iter().any(|other| other.has(name))
+    }
+
     /// Records a deployment unless it equals the newest one, and removes the oldest. Returns its number.
     pub(super) async fn add(
         &self,
@@ -118,7 +127,7 @@ impl Record {
         human::ago(self.created_at.to_jiff(), jiff::Timestamp::now())
     }
 
-    pub(super) fn has(&self, service: &str) -> bool {
+    fn has(&self, service: &str) -> bool {
         self.services.iter().any(|spec| spec.name == service)
     }
 }

@@ -62,7 +62,7 @@ impl<'a> Rollback<'a> {
         let mut removed = Vec::new();
         for service in running {
             let name = &service.spec.name;
-            if !record.has(name) && history.0.iter().any(|other| other.has(name)) {
+            if history.was_added_after(record, service) {
                 plan.push(format!("Remove service {name}"));
                 removed.push(service);
             }

@@ -216,6 +216,30 @@ fn a_rollback_selects_the_deployment_before_the_running_one() {
 }
 
 #[test]
+fn a_rollback_removes_only_the_services_that_later_deployments_created() {
+    let day = |day: u64| json!(format!("2026-01-0{day}T00:00:00Z"));
+    let record = |number, names: &[&str]| Record {
+        number,
+        created_at: typed(day(2 * number)),
+        services: names
+            .iter()
+            .map(|name| typed(json!({"Name": name})))
+            .collect(),
+        ..Record::default()
+    };
+    let history = History(vec![
+        record(1, &["db"]),
+        record(2, &["web"]),
+        record(3, &["web", "cache"]),
+    ]);
+    let removed = [("db", 1), ("web", 3), ("cache", 5), ("manual", 5)].map(|(name, created)| {
+        let service: Service = typed(json!({"CreatedAt": day(created), "Spec": {"Name": name}}));
+        history.was_added_after(&history.0[1], &service)
+    });
+    assert_eq!(removed, [false, false, true, false]);
+}
+
+#[test]
 fn each_problem_of_a_url_has_a_next_step() {
     let route: Route = typed(json!({"Host": "shop.example.com", "Service": "s_web"}));
     let nodes: Vec<RouterNode> = typed(json!([{"Hostname": "node1", "Addr": "192.0.2.1"}]));

@@ -135,6 +135,16 @@ fn service(spec: &mut ServiceSpec, must_complete: bool, cluster: Cluster) -> Vec
     applied
 }
 
+/// Returns whether creating or updating the service runs a one-time command, such as a migration. A service that is never
+/// restarted counts as one, unless it accepts connections from outside.
+pub(super) fn runs_once(spec: &ServiceSpec) -> bool {
+    let policy = spec.task_template.restart_policy.as_ref();
+    let is_server =
+        !spec.ports().is_empty() || options::route_labels(&spec.labels).next().is_some();
+    let ends = policy.is_some_and(|policy| policy.condition == "none") && !is_server;
+    spec.runs_when_updated() || (ends && !spec.mode.is_job())
+}
+
 /// Returns the named volumes and bind mounts that a service can write to.
 pub(super) fn writable(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
     let containers = spec.task_template.container_spec.iter();

@@ -182,7 +182,7 @@ async fn deploy(session: &Session, args: &DeployArgs, mut loaded: Loaded) -> Res
 
     let specs = desired.services.iter().map(|service| &service.spec);
     let lasting =
-        specs.filter(|spec| !spec.runs_when_updated() && !desired.must_complete(&spec.name));
+        specs.filter(|spec| !defaults::runs_once(spec) && !desired.must_complete(&spec.name));
     let transaction = Transaction {
         submitter: submitter(session, args),
         stack,

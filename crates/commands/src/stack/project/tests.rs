@@ -294,3 +294,19 @@ volumes: {data: }
     assert!(lost.contains("s_a gets a new volume at /lost"), "{lost}");
     assert!(split.contains("s_b share the volume s_data"), "{split}");
 }
+
+#[test]
+fn a_service_that_is_never_restarted_is_a_migration_unless_it_serves() {
+    let text = "services:
+  migrate: {image: x, restart: 'no'}
+  job: {image: x, deploy: {mode: replicated-job}}
+  routed: {image: x, restart: 'no', x-routes: ['a.test:80']}
+  published: {image: x, restart: 'no', ports: ['81:80']}
+  worker: {image: x}
+";
+    let (_root, mut loaded) = load(&[("compose.yaml", text)]);
+    let desired = desired(&mut loaded);
+    let names = ["s_migrate", "s_job", "s_routed", "s_published", "s_worker"];
+    let once = names.map(|name| defaults::runs_once(spec(&desired, name)));
+    assert_eq!(once, [true, true, false, false, false]);
+}

@@ -3,7 +3,7 @@
 use futures_util::future::LocalBoxFuture;
 use shoal_api_types::wire::Service;
 
-use super::{history::History, lease::Lease, removal};
+use super::{defaults, history::History, lease::Lease, removal};
 use crate::{
     error::{CliError, Result},
     output,
@@ -151,7 +151,7 @@ impl Transaction<'_> {
             .filter(|old| find(&now, &old.spec.name).is_none())
         {
             let name = &old.spec.name;
-            if !old.spec.runs_when_updated() {
+            if !defaults::runs_once(&old.spec) {
                 self.submitter.submit(None, &old.spec).await?;
                 watch.add(name, Operation::Rollout);
                 has_undone = true;

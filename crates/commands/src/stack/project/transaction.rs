@@ -30,7 +30,10 @@ impl Transaction<'_> {
             result = Box::pin(self.apply(change)) => result,
             error = lease.hold() => Err(error),
             Ok(()) = tokio::signal::ctrl_c() => {
-                output::note("\nInterrupted. Updates that have started continue. Run shoal deploy again to finish, or shoal deploy --rollback to go back.");
+                // If no task has changed yet, `--rollback` without a number would go back one deployment too far.
+                let back = self.history.0.last().map(|last| format!(", or shoal deploy --rollback {} to go back", last.number));
+                let back = back.unwrap_or_default();
+                output::note(format!("\nInterrupted. Updates that have started continue. Run shoal deploy again to finish{back}."));
                 Err(CliError::INTERRUPTED)
             }
         };

@@ -17,6 +17,8 @@ pub(crate) struct Site {
     loads: Vec<Load>,
     websockets: Vec<TcpStream>,
     other_build: PathBuf,
+    /// Holds `other_build`. In a host's directory, it would make the processes of other hosts count as that host's.
+    _directory: tempfile::TempDir,
 }
 
 impl Site {
@@ -58,12 +60,14 @@ impl Site {
             }
             websockets.push(upgrade(client.connect(router, 1).unwrap().remove(0)));
         }
-        let other_build = another_build(cluster.host(0).dir()).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let other_build = another_build(directory.path()).unwrap();
         Self {
             cluster,
             loads,
             websockets,
             other_build,
+            _directory: directory,
         }
     }
 

@@ -156,4 +156,12 @@ fn an_own_certificate_is_checked_served_and_replaced() {
     refused(&without_key, "no unencrypted PEM private key");
     shoal(&host, &format!("secret update tls {}", second.1));
     wait_served(&second.0);
+
+    // Another route of the host uses the same certificate.
+    shoal(
+        &host,
+        &format!("service create -d --name api --route {SHOP}/api:80 shoal/hello"),
+    );
+    let states = || shoal(&host, "route ls --format {{.Status}}");
+    cluster_tests::wait_for("both routes", states, |states| states == "ready\nready\n");
 }

@@ -24,6 +24,7 @@ pub(super) fn route(
     route: &Route,
     now: Timestamp,
 ) -> wire::Route {
+    let route = &with_certificate(state, route);
     let mut reasons = Vec::new();
     let counts = services::status(state, service);
     let forwards = route.redirect.is_none();
@@ -127,6 +128,16 @@ fn task_problem(state: &State, service: &Service, route: &Route) -> String {
     }
 }
 
+/// Returns `route` with the `cert=` of its host, which any route of that host can set.
+fn with_certificate(state: &State, route: &Route) -> Route {
+    let routes = state.routes().map(|(_, other)| other);
+    let mut of_host = routes.filter(|other| other.https && other.host == route.host);
+    Route {
+        cert: of_host.find_map(|other| other.cert.clone()),
+        ..route.clone()
+    }
+}
+
 fn certificate(state: &State, route: &Route, now: Timestamp) -> wire::RouteCertificate {
     let mut shown = wire::RouteCertificate::default();
     let mut expiry = None;
@@ -201,6 +212,7 @@ fn certificate_problem(
 pub(super) fn certificate_warnings(state: &State, now: Timestamp) -> Vec<String> {
     let mut warnings = Vec::new();
     for (_, route) in state.routes().filter(|(_, route)| route.https) {
+        let route = &with_certificate(state, route);
         let certificate = certificate(state, route, now);
         if certificate.state != CertificateState::Pending {
             warnings.extend(certificate_problem(route, &certificate, now));

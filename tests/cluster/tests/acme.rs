@@ -164,4 +164,21 @@ fn an_own_certificate_is_checked_served_and_replaced() {
     );
     let states = || shoal(&host, "route ls --format {{.Status}}");
     cluster_tests::wait_for("both routes", states, |states| states == "ready\nready\n");
+
+    let set = |service: &str, path: &str, secret: &str| {
+        try_shoal(
+            &host,
+            &format!("service update -d --route-add {SHOP}{path}:80,cert={secret} {service}"),
+        )
+    };
+    shoal(&host, &format!("secret create next {}", first.1));
+    refused(&set("api", "/api", "next"), "a host has one certificate");
+    for (service, path, secret) in [
+        ("api", "/api", "tls"),
+        ("web", "", "next"),
+        ("api", "/api", "next"),
+    ] {
+        set(service, path, secret).success("service update");
+    }
+    wait_served(&first.0);
 }

@@ -80,7 +80,15 @@ pub(super) fn validate(state: &State, id: Option<ServiceId>, spec: &ServiceSpec)
             continue;
         }
         if let Some(own) = &route.cert {
-            let others = state.routes().filter(|(service, _)| Some(service.id) != id);
+            // Services switch to a new secret one after the other, so those that still have this service's old one are ignored.
+            let is_old = |other: &Route| {
+                stored
+                    .iter()
+                    .any(|old| (&old.host, &old.cert) == (&other.host, &other.cert))
+            };
+            let others = state
+                .routes()
+                .filter(|(service, other)| Some(service.id) != id && !is_old(other));
             let same_host = others
                 .map(|(_, other)| other)
                 .chain(routes)

@@ -63,7 +63,7 @@ pub(super) async fn remove(api: &Client, kind: Kind, mut objects: Vec<Object>) -
         } else {
             if matches!(kind, Kind::Network) {
                 output::note(
-                    "Waiting for the network's tasks to stop, which takes at most their stop grace period",
+                    "Waiting for the network's tasks to stop, which takes at most their drain time and stop grace period",
                 );
             }
             removal.await

@@ -230,8 +230,17 @@ pub(crate) async fn remove(backend: Backend, Path(id): Path<String>) -> ApiResul
 
 /// The longest time that [`remove`] waits for tasks to stop.
 pub(super) fn removal_timeout(state: &Cluster) -> Duration {
-    let graces = state.tasks().map(|task| task.spec.container.stop_grace);
+    let graces = state.tasks().map(|task| stop_time(task));
     STOP_MARGIN.saturating_add(graces.max().unwrap_or_default())
+}
+
+/// Returns the longest time that a task may take to drain and stop.
+fn stop_time(task: &Task) -> Duration {
+    let drain = task.extensions.routes.iter().map(|route| route.drain).max();
+    task.spec
+        .container
+        .stop_grace
+        .saturating_add(drain.unwrap_or_default())
 }
 
 /// Waits as long as the network's only users are tasks that are stopping. This is needed because `stack rm` removes networks
@@ -240,7 +249,7 @@ async fn wait_for_stopping_tasks(manager: &dyn Control, network: NetworkId) -> A
     let mut changes = manager.changes();
     let graces = |state: &Cluster| {
         let users = state.tasks().filter(|task| is_user(task, network));
-        users.map(|task| task.spec.container.stop_grace).max()
+        users.map(|task| stop_time(task)).max()
     };
     let grace = graces(&*manager.state().await?).unwrap_or_default();
     let mut end = std::pin::pin!(sleep(STOP_MARGIN.saturating_add(grace)));

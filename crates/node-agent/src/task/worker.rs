@@ -277,7 +277,7 @@ impl Workload for Worker {
         } else {
             self.update_local(|local| local.health = Some(health.clone()));
         }
-        if health.status == HealthStatus::Healthy {
+        if health.status == HealthStatus::Healthy && self.readiness() == Readiness::Ready {
             self.mark_healthy();
         }
     }
@@ -418,7 +418,8 @@ impl Worker {
             let error = self.container.explain_port_error(error).await;
             return self.enter_now(TaskState::Failed, "starting", error).await;
         }
-        // After a reboot the task gets a new container, with the service's limits.
+        // After a reboot the task gets a new container, which must become ready and has the service's limits.
+        self.ran_before = false;
         let was_updated = !std::mem::take(&mut self.local().updated).is_empty();
         if was_updated {
             let saved = &self.context.saved;

@@ -21,7 +21,7 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
-/// A task that is not ready within this time fails.
+/// A task that is not ready within this time fails, unless its health check has a longer start period.
 const TIMEOUT: Duration = Duration::from_mins(5);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Most programs need a moment to start, so earlier failures are not reported.
@@ -62,7 +62,12 @@ pub(crate) struct Probe {
 
 impl Probe {
     /// Connects to `addr` from the network namespace of the process `pid`, so it also works on nodes without a router.
-    pub(crate) fn start(pid: u32, addr: Ipv4Addr, routes: Vec<TaskRoute>) -> Self {
+    pub(crate) fn start(
+        pid: u32,
+        addr: Ipv4Addr,
+        routes: Vec<TaskRoute>,
+        start_period: Duration,
+    ) -> Self {
         let (sender, readiness) = watch::channel(Readiness::Waiting(String::new()));
         let probed: Arc<[TaskRoute]> = routes.clone().into();
         let attempt = move || {
@@ -77,7 +82,7 @@ impl Probe {
         Self {
             routes,
             readiness,
-            _task: AbortOnDropHandle::new(tokio::spawn(repeat(attempt, sender))),
+            _task: AbortOnDropHandle::new(tokio::spawn(repeat(attempt, start_period, sender))),
         }
     }
 
@@ -110,18 +115,21 @@ enum NotReady {
     Io { port: u16, error: io::Error },
 }
 
-async fn repeat<F>(attempt: impl Fn() -> F, sender: watch::Sender<Readiness>)
-where
+async fn repeat<F>(
+    attempt: impl Fn() -> F,
+    start_period: Duration,
+    sender: watch::Sender<Readiness>,
+) where
     F: Future<Output = Result<(), NotReady>>,
 {
-    let began = Instant::now();
+    let (began, timeout) = (Instant::now(), TIMEOUT.max(start_period));
     let last = loop {
         let Err(error) = attempt().await else {
             break Readiness::Ready;
         };
         let waited = began.elapsed();
-        if waited >= TIMEOUT {
-            let minutes = TIMEOUT.as_secs() / 60;
+        if waited >= timeout {
+            let minutes = timeout.as_secs() / 60;
             break Readiness::TimedOut(format!(
                 "the task was not ready within {minutes} minutes: {error}"
             ));
@@ -270,25 +278,29 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_cause_is_reported_after_five_seconds_and_the_task_fails_after_five_minutes() {
-        let (sender, mut readiness) = watch::channel(Readiness::Waiting(String::new()));
-        let (began, port, status) = (Instant::now(), 80, 503);
-        let attempt = move || {
-            std::future::ready(Err(NotReady::Status {
-                port,
-                path: "/up".to_owned(),
-                status,
-            }))
-        };
-        tokio::spawn(repeat(attempt, sender));
-        let mut seen = Vec::new();
-        while readiness.changed().await.is_ok() {
-            seen.push((began.elapsed().as_secs(), readiness.borrow().clone()));
+    async fn the_cause_is_reported_early_and_the_task_fails_after_five_minutes_or_its_start_period()
+    {
+        for (start_period, minutes) in [(1, 5), (15, 15)] {
+            let (sender, mut readiness) = watch::channel(Readiness::Waiting(String::new()));
+            let (began, port, status) = (Instant::now(), 80, 503);
+            let attempt = move || {
+                std::future::ready(Err(NotReady::Status {
+                    port,
+                    path: "/up".to_owned(),
+                    status,
+                }))
+            };
+            tokio::spawn(repeat(attempt, Duration::from_mins(start_period), sender));
+            let mut seen = Vec::new();
+            while readiness.changed().await.is_ok() {
+                seen.push((began.elapsed().as_secs(), readiness.borrow().clone()));
+            }
+            let cause = "GET /up on port 80 returned status 503";
+            let waiting = Readiness::Waiting(format!("the task is not ready yet: {cause}"));
+            let failed = Readiness::TimedOut(format!(
+                "the task was not ready within {minutes} minutes: {cause}"
+            ));
+            assert_eq!(seen, [(5, waiting), (60 * minutes, failed)]);
         }
-        let cause = "GET /up on port 80 returned status 503";
-        let waiting = Readiness::Waiting(format!("the task is not ready yet: {cause}"));
-        let failed =
-            Readiness::TimedOut(format!("the task was not ready within 5 minutes: {cause}"));
-        assert_eq!(seen, [(5, waiting), (300, failed)]);
     }
 }

@@ -1,5 +1,6 @@
 //! Runs the [readiness probe](crate::task::readiness) while a task with routes is starting.
 
+use shoal_engine::driver::Workload as _;
 use shoal_types::{TaskState, text::error_chain};
 use tracing::warn;
 
@@ -35,7 +36,15 @@ impl Worker {
                     .probe
                     .as_ref()
                     .is_some_and(|probe| probe.routes == *routes) => {}
-            Some(first) => self.probe = Some(Probe::start(pid, first.addr, routes.clone())),
+            Some(first) => {
+                let start_period = self.health_check().map(|(check, _)| check.start_period);
+                self.probe = Some(Probe::start(
+                    pid,
+                    first.addr,
+                    routes.clone(),
+                    start_period.unwrap_or_default(),
+                ));
+            }
             None => self.probe = None,
         }
         if self.state() == TaskState::Running && !routes.is_empty() {

@@ -189,11 +189,20 @@ fn no_request_fails_in_an_update_a_daemon_kill_an_upgrade_or_beside_5000_stalled
 
 #[test]
 fn a_task_on_the_wrong_port_stays_starting_and_names_the_right_one() {
-    let host = cluster_tests::Host::local();
+    let mut host = cluster_tests::Host::local();
+    cluster_tests::line::load_busybox(&host);
+    let options = "--health-cmd true --health-interval 100ms --stop-grace-period 0s --route http://web.test:8000";
     shoal(
         &host,
-        "service create -d --name web --route http://web.test:8000 shoal/hello",
+        &format!("service create -d --name web {options} busybox:1 busybox httpd -f -p 0.0.0.0:80"),
     );
+    // Neither a passed health check nor a new daemon ends the probe.
+    let containers = || shoal(&host, "ps --format {{.Status}}");
+    wait_for("the health check", containers, |status| {
+        status.contains("(healthy)")
+    });
+    host.kill_daemon();
+    host.start();
     let status = || {
         shoal(
             &host,

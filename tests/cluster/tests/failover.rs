@@ -14,7 +14,7 @@ use cluster_tests::{Cluster, Role, TaskLine, is_alive, start_time, wait_for};
 /// A hiccup that no service may notice.
 const HICCUP: Duration = Duration::from_secs(5);
 
-fn create(cluster: &Cluster, via: usize, name: &str, flags: &[&str]) {
+pub(crate) fn create(cluster: &Cluster, via: usize, name: &str, flags: &[&str]) {
     let head = [
         "service",
         "create",
@@ -30,7 +30,7 @@ fn create(cluster: &Cluster, via: usize, name: &str, flags: &[&str]) {
 }
 
 /// Tasks by what makes them the same ones: id, pid, and when the process was started.
-fn identities(tasks: &[TaskLine]) -> BTreeSet<(String, u32, Option<u64>)> {
+pub(crate) fn identities(tasks: &[TaskLine]) -> BTreeSet<(String, u32, Option<u64>)> {
     let identity = |task: &TaskLine| (task.id.clone(), task.pid, start_time(task.pid));
     tasks.iter().map(identity).collect()
 }
@@ -45,7 +45,12 @@ fn containers(cluster: &Cluster, i: usize) -> usize {
 }
 
 /// Writes through the hosts in turn until `count` writes were acknowledged; their names.
-fn write(cluster: &Cluster, via: &[usize], prefix: &str, count: usize) -> BTreeSet<String> {
+pub(crate) fn write(
+    cluster: &Cluster,
+    via: &[usize],
+    prefix: &str,
+    count: usize,
+) -> BTreeSet<String> {
     let mut acknowledged = BTreeSet::new();
     let end = Instant::now() + cluster_tests::DEADLINE;
     for n in 0.. {
@@ -164,7 +169,7 @@ fn a_leader_that_is_killed_or_cut_off_costs_no_acknowledged_write() {
 }
 
 /// A change that goes all the way to every node and back.
-fn reach_all(cluster: &Cluster, via: usize, name: &str) {
+pub(crate) fn reach_all(cluster: &Cluster, via: usize, name: &str) {
     // Packet loss can cause an election at any time, so each write is repeated until it has taken effect.
     let repeat = |args: &[&str], should_exist: bool| {
         let attempt = || {
@@ -183,7 +188,7 @@ fn reach_all(cluster: &Cluster, via: usize, name: &str) {
 }
 
 /// Waits until these managers have the same services, and all of the `acknowledged` ones.
-fn wait_agreed(cluster: &Cluster, managers: &[usize], acknowledged: &BTreeSet<String>) {
+pub(crate) fn wait_agreed(cluster: &Cluster, managers: &[usize], acknowledged: &BTreeSet<String>) {
     wait_for(
         "all managers to agree",
         || managers.iter().map(|via| services(cluster, *via)).collect(),
@@ -192,61 +197,6 @@ fn wait_agreed(cluster: &Cluster, managers: &[usize], acknowledged: &BTreeSet<St
                 .all(|services| *services == seen[0] && services.is_superset(acknowledged))
         },
     );
-}
-
-#[test]
-fn a_leader_that_is_not_heard_or_does_not_hear_and_a_lossy_network_restart_nothing() {
-    let cluster = Cluster::formed(3, 1);
-    // Twelve seconds of silence, not seven: a machine that does other things as well takes its time for the writes below.
-    cluster
-        .host(0)
-        .shoal(&["swarm", "update", "--dispatcher-heartbeat", "9s"]);
-    create(&cluster, 0, "hello", &["--replicas", "8"]);
-    let tasks = identities(&cluster.wait_running(0, "hello", 8));
-    let mut acknowledged = BTreeSet::new();
-    for is_heard in [false, true] {
-        let leader = cluster.leader(0);
-        let managers: Vec<usize> = (0..3).filter(|i| *i != leader).collect();
-        let others: Vec<usize> = (0..4).filter(|i| *i != leader).collect();
-        let leader = [leader];
-        let (from, to) = if is_heard {
-            (&others[..], &leader[..])
-        } else {
-            (&leader[..], &others[..])
-        };
-        cluster.cut_one_way(from, to);
-        let name = format!("heard-{is_heard}");
-        acknowledged.extend(write(&cluster, &managers, &name, 5));
-        cluster.heal();
-        wait_agreed(&cluster, &[0, 1, 2], &acknowledged);
-        reach_all(&cluster, managers[0], &format!("{name}-after"));
-        let after = identities(&cluster.wait_running(managers[0], "hello", 8));
-        assert_eq!(after, tasks, "the leader was heard: {is_heard}");
-    }
-
-    cluster.lose(20, &[0, 1, 2, 3]);
-    acknowledged.extend(write(&cluster, &[0, 1, 2], "lossy", 10));
-    reach_all(&cluster, 0, "lossy-everywhere");
-    cluster.heal();
-    wait_agreed(&cluster, &[0, 1, 2], &acknowledged);
-    let after = identities(&cluster.wait_running(0, "hello", 8));
-    assert_eq!(after, tasks, "one frame of five was lost");
-
-    // A leader that stands still keeps its connections. The others' agents leave it before they count as lost, and
-    // nothing moves but what ran where it is.
-    let leader = cluster.leader(0);
-    let via = (leader + 1) % 3;
-    let mut stays = cluster.wait_running(via, "hello", 8);
-    stays.retain(|task| task.node != Cluster::hostname(leader));
-    cluster.host(leader).freeze();
-    cluster.wait_status(via, leader, "Down");
-    let now = identities(&cluster.wait_running(via, "hello", 8));
-    cluster.host(leader).resume();
-    cluster.wait_ready(via, 4);
-    let after = identities(&cluster.wait_running(via, "hello", 8));
-    for seen in [now, after] {
-        assert!(seen.is_superset(&identities(&stays)), "{stays:#?}");
-    }
 }
 
 #[test]

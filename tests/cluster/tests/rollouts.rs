@@ -8,7 +8,7 @@ use crate::build::Child;
 
 /// Runs `shoal` with words as a shell splits them, and notes how long that took.
 #[track_caller]
-fn run(host: &Host, line: &str) -> (Output, u64) {
+pub(crate) fn run(host: &Host, line: &str) -> (Output, u64) {
     let begun = Instant::now();
     let mut command: Command = host.in_network("sh");
     let output = command
@@ -30,14 +30,14 @@ fn run(host: &Host, line: &str) -> (Output, u64) {
 }
 
 #[track_caller]
-fn ends(host: &Host, line: &str, status: i32, said: &str) {
+pub(crate) fn ends(host: &Host, line: &str, status: i32, said: &str) {
     let (output, _) = run(host, line);
     assert_eq!(output.status.code(), Some(status), "{line}: {output:?}");
     let all = format!("{}{}", output.stdout, output.stderr);
     assert!(all.contains(said), "{line}: {said:?} is not in {output:?}");
 }
 
-fn with_busybox() -> Host {
+pub(crate) fn with_busybox() -> Host {
     let host = Host::local();
     let tar = docker_archive(host.dir(), "busybox:1").unwrap();
     host.shoal(&["load", "--quiet", "--input", &tar.to_string_lossy()]);
@@ -111,34 +111,6 @@ fn a_command_that_waits_ends_with_the_rollout() {
     ] {
         ends(&host, &line, status, said);
     }
-}
-
-#[test]
-fn a_wait_without_hope_ends() {
-    let host = with_busybox();
-    let (output, seconds) = run(
-        &host,
-        "service create --name stuck --constraint node.labels.x==y --no-resolve-image busybox:1 true",
-    );
-    assert_eq!(output.status.code(), Some(1), "{output:?}");
-    assert!(
-        output.stderr.contains("0 of 1 tasks are running"),
-        "{output:?}"
-    );
-    assert!((25..60).contains(&seconds), "{seconds}");
-}
-
-#[test]
-fn tasks_of_a_global_service_that_have_no_room_name_their_node_and_end_the_wait() {
-    let host = with_busybox();
-    let line =
-        "service create --name big --mode global --reserve-memory 1000T busybox:1 sleep 1000";
-    ends(&host, line, 1, "insufficient resources");
-    assert_eq!(
-        host.tasks("big")[0]["NodeID"],
-        host.json(&["node", "inspect", "self"])[0]["ID"]
-    );
-    assert_eq!(host.shoal(&["node", "ps", "--quiet"]).lines().count(), 1);
 }
 
 #[test]

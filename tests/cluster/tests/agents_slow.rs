@@ -31,6 +31,7 @@ fn hostnames(of: std::ops::Range<usize>) -> BTreeSet<String> {
 }
 
 #[test]
+#[ignore = "slow tier: tests/run.sh --full"]
 fn twenty_agents_follow_their_managers_through_losses_of_both() {
     let all = MANAGERS + AGENTS;
     let mut cluster = Cluster::with_hosts(all, |i, host| {

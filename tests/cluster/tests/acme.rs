@@ -145,7 +145,7 @@ fn an_own_certificate_is_checked_served_and_replaced() {
         &try_shoal(&host, wrong_host),
         "valid for [*.example.com], not for example.org",
     );
-    create_web(&host, &format!("{SHOP}:80,cert=tls"));
+    create_web(&host, &format!("{SHOP}:80,cert=tls,share=api"));
     let wait_served = |root: &str| {
         let request = ["--cacert", root, "https://shop.example.com/"];
         host.network().wait_routed(Ipv4Addr::LOCALHOST, &request);

@@ -163,7 +163,8 @@ fn a_renamed_service_never_shares_its_volume_with_its_predecessor() {
         &project.0,
         &format!("stack deploy --detach=false -c {file} app"),
     );
-    let broken = "  broken: {image: 'busybox:1', command: /missing, depends_on: [new]}";
+    let broken =
+        "  broken: {image: 'busybox:1', pre_start: [{command: /missing}], depends_on: [new]}";
     project.write("compose.yaml", &compose("new", broken));
     refused(
         &project.try_deploy("--yes --prune"),

@@ -304,7 +304,12 @@ fn a_service_is_scaled_updated_rolled_back_and_removed() {
         ],
     );
     assert_eq!(env(&host), "[VERSION=2]\n");
-    assert_eq!(state(&host), "completed\n");
+    // The CLI's own timer ends its wait, possibly just before the leader's timer ends the update.
+    wait_for(
+        "the update to end",
+        || state(&host),
+        |state| state == "completed\n",
+    );
     let logs = docker(&host, "service logs --raw web");
     assert_eq!(logs.matches("version 2\n").count(), 2, "{logs}");
 

@@ -61,8 +61,10 @@ impl FeatureLevel {
     pub const DATA: Self = Self(2);
     /// Nodes run the router, and handle routes, readiness probes and certificates.
     pub const ROUTES: Self = Self(3);
+    /// Nodes handle IPv6 overlays, node-local network drivers, named generic resources and root rotation.
+    pub const NETWORKS: Self = Self(4);
     /// The highest level that this build supports.
-    pub const CURRENT: Self = Self::ROUTES;
+    pub const CURRENT: Self = Self::NETWORKS;
 }
 
 impl fmt::Display for FeatureLevel {

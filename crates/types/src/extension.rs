@@ -26,6 +26,7 @@ use crate::{
         volume::{VolumeClaim, VolumeCopy},
     },
     spec::volume_policy::VolumePolicy,
+    wire::router::{RouterAssignment, RouterRemovals, RouterStatus},
 };
 
 macro_rules! extensions {
@@ -101,7 +102,7 @@ extensions! {
         /// The node's named volumes.
         4 => volumes: BTreeMap<String, VolumeCopy>, level BASE;
         /// `None` while the node's assignments have no router.
-        5 => router: Option<crate::wire::RouterStatus>, level BASE;
+        5 => router: Option<RouterStatus>, level BASE;
     }
 
     /// Extension fields of a [`Service`](crate::object::Service).
@@ -160,9 +161,9 @@ extensions! {
         /// The images that the node must keep, by reference.
         1 => images: BTreeMap<String, ImageRole>, level DATA;
         /// `None` if the node runs no router. In changes, it has only the services and certificates that changed.
-        2 => router: Option<Box<crate::wire::RouterAssignment>>, level ROUTES;
+        2 => router: Option<Box<RouterAssignment>>, level ROUTES;
         /// Used only in changes.
-        3 => router_removals: crate::wire::RouterRemovals, level ROUTES;
+        3 => router_removals: RouterRemovals, level ROUTES;
     }
 }
 

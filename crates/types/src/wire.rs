@@ -20,7 +20,7 @@ use crate::{
 mod assignments;
 mod changes;
 mod images;
-mod router;
+pub(crate) mod router;
 mod volume;
 
 pub use self::{

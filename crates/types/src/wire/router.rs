@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     NetworkId, NodeId, ServiceId, TaskId,
-    object::{HostTls, Sensitive},
+    object::certificate::{HostTls, Sensitive},
     spec::{Cidr, Route},
 };
 

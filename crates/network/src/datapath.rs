@@ -10,7 +10,7 @@ use std::{
     thread,
 };
 
-use shoal_types::{TunnelKey, spec::Ipv4Net};
+use shoal_types::{TunnelKey, spec::{Ipv4Net, Ipv6Net}};
 use tokio::sync::oneshot;
 
 use crate::{
@@ -20,7 +20,6 @@ use crate::{
     netlink::{KernelError, KernelWork},
     reserved::{HostPort, PortUser},
     state::{State, leftovers},
-    subnet6::Ipv6Net,
     tables::Tables,
 };
 

@@ -14,12 +14,12 @@ use std::{
     sync::LazyLock,
 };
 
-use shoal_types::spec::Ipv4Net;
+use shoal_types::spec::{Ipv4Net, Ipv6Net};
 
 use crate::{
     hash::{fnv32, fnv64},
     netlink::Net,
-    subnet6::{Ipv6Net, Subnet6},
+    subnet6::Subnet6,
     sys,
 };
 

@@ -61,5 +61,5 @@ pub use model::{
 };
 pub use netlink::{KernelError, KernelWork, Net};
 pub use reserved::{HostPort, PortUser, hold_port, hold_port_at};
-pub use shoal_types::spec::Ipv4Net;
-pub use subnet6::{Ipv6Net, ParseIpv6NetError, Subnet6};
+pub use shoal_types::spec::{Ipv4Net, Ipv6Net};
+pub use subnet6::Subnet6;

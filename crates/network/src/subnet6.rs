@@ -2,99 +2,10 @@
 
 use std::{
     collections::BTreeMap,
-    fmt,
     net::{Ipv4Addr, Ipv6Addr},
-    str::FromStr,
 };
 
-use serde::{Deserialize, Serialize};
-
-/// An IPv6 network: an address whose host bits are zero, and a prefix length of 0–128.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Ipv6Net {
-    addr: Ipv6Addr,
-    prefix: u8,
-}
-
-impl Ipv6Net {
-    /// Returns the network of `prefix` bits that contains `addr`, or `None` if `prefix` is over 128.
-    pub fn containing(addr: Ipv6Addr, prefix: u8) -> Option<Self> {
-        let mask = match prefix {
-            0 => 0,
-            1..=128 => u128::MAX << (128 - u32::from(prefix)),
-            _ => return None,
-        };
-        Some(Self {
-            addr: Ipv6Addr::from(u128::from(addr) & mask),
-            prefix,
-        })
-    }
-
-    pub fn addr(self) -> Ipv6Addr {
-        self.addr
-    }
-
-    pub fn prefix(self) -> u8 {
-        self.prefix
-    }
-
-    /// Returns the address at offset `index`, or `None` if it is outside the network.
-    pub fn nth(self, index: u128) -> Option<Ipv6Addr> {
-        let addr = u128::from(self.addr).checked_add(index)?;
-        Some(addr.into()).filter(|addr| self.contains(*addr))
-    }
-
-    pub fn contains(self, addr: Ipv6Addr) -> bool {
-        Self::containing(addr, self.prefix) == Some(self)
-    }
-
-    pub fn overlaps(self, other: Self) -> bool {
-        self.contains(other.addr) || other.contains(self.addr)
-    }
-}
-
-/// The text is not a network in CIDR form.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not an IPv6 network: {reason}")]
-pub struct ParseIpv6NetError {
-    text: String,
-    reason: String,
-}
-
-impl FromStr for Ipv6Net {
-    type Err = ParseIpv6NetError;
-
-    fn from_str(text: &str) -> Result<Self, ParseIpv6NetError> {
-        let error = |reason: &str| ParseIpv6NetError {
-            text: text.to_owned(),
-            reason: reason.to_owned(),
-        };
-        let (addr, prefix) = text
-            .split_once('/')
-            .ok_or_else(|| error("expected ADDRESS/PREFIX"))?;
-        let addr: Ipv6Addr = addr
-            .parse()
-            .map_err(|_| error("the address is not valid"))?;
-        let prefix: u8 = prefix
-            .parse()
-            .map_err(|_| error("the prefix length is not a number"))?;
-        let net = Self::containing(addr, prefix)
-            .ok_or_else(|| error("the prefix length must be at most 128"))?;
-        if net.addr == addr {
-            Ok(net)
-        } else {
-            Err(error(&format!(
-                "the address has host bits set; it should be {net}"
-            )))
-        }
-    }
-}
-
-impl fmt::Display for Ipv6Net {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.addr, self.prefix)
-    }
-}
+use shoal_types::spec::Ipv6Net;
 
 /// The IPv6 subnet of a local network.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -106,42 +17,4 @@ pub struct Subnet6 {
     pub host_access: bool,
     /// Maps each container's IPv4 address to its IPv6 address.
     pub addrs: BTreeMap<Ipv4Addr, Ipv6Addr>,
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn networks_know_their_addresses() {
-        let net = |text: &str| text.parse::<Ipv6Net>().unwrap();
-        let addr = |text: &str| text.parse::<Ipv6Addr>().unwrap();
-        let n = net("fd00:1::/64");
-        assert_eq!(n.to_string(), "fd00:1::/64");
-        assert_eq!(n.nth(1), Some(addr("fd00:1::1")));
-        assert_eq!(n.nth(1 << 64), None);
-        assert_eq!(net("ffff::/16").nth(u128::MAX), None);
-        assert!(n.contains(addr("fd00:1::ffff:0:0:1")) && !n.contains(addr("fd00:1:0:1::")));
-        assert!(net("::/0").overlaps(n) && n.overlaps(net("fd00::/16")));
-        assert!(!n.overlaps(net("fd00:1:0:1::/64")));
-        assert_eq!(net("::1/128").nth(0), Some(addr("::1")));
-    }
-
-    #[test]
-    fn bad_networks_are_refused_with_the_reason() {
-        for text in [
-            "",
-            "fd00::",
-            "fd00::/129",
-            "fd00:/64",
-            "fd00::/x",
-            "10.0.0.0/8",
-        ] {
-            assert!(text.parse::<Ipv6Net>().is_err(), "{text}");
-        }
-        assert_eq!(
-            "fd00::1/64".parse::<Ipv6Net>().unwrap_err().to_string(),
-            "\"fd00::1/64\" is not an IPv6 network: the address has host bits set; it should be fd00::/64"
-        );
-    }
 }

@@ -5,9 +5,7 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
-use shoal_types::spec::Ipv4Net;
-
-use crate::subnet6::Ipv6Net;
+use shoal_types::spec::{Ipv4Net, Ipv6Net};
 
 pub(crate) const AF_INET: u8 = 2;
 pub(crate) const AF_INET6: u8 = 10;

@@ -3,6 +3,7 @@
 mod cidr;
 mod constraint;
 mod container;
+mod ipv6_net;
 mod log;
 mod name;
 mod network;
@@ -18,6 +19,7 @@ pub use container::{
     Bind, CAPABILITIES, ContainerSpec, DnsConfig, FileReference, HealthCheck, Isolation, Mount,
     MountKind, Privileges, SeccompMode, Tmpfs, Ulimit,
 };
+pub use ipv6_net::{Ipv6Net, ParseIpv6NetError};
 pub use log::{
     Address as LogAddress, Destination as LogDestination, Host as LogHost, LogDriver,
     LogDriverError, LogKeeping, Packing, SyslogFormat, TagPart, Tls as LogTls,

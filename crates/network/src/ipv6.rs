@@ -80,7 +80,7 @@ impl Addresses<'_> {
     pub(crate) fn of(self, container: Ipv4Addr) -> Option<Ipv6Addr> {
         match self {
             Self::Following(prefix) => Some(prefix.addr(container)),
-            Self::Own(own) => own.addrs.get(&container).copied(),
+            Self::Own(own) => own.of(container),
         }
     }
 

@@ -62,4 +62,4 @@ pub use model::{
 pub use netlink::{KernelError, KernelWork, Net};
 pub use reserved::{HostPort, PortUser, hold_port, hold_port_at};
 pub use shoal_types::spec::{Ipv4Net, Ipv6Net};
-pub use subnet6::Subnet6;
+pub use subnet6::{Addresses6, Subnet6};

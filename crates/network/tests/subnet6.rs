@@ -14,7 +14,7 @@ use std::{
 };
 
 use common::{cluster::*, *};
-use shoal_network::{Datapath, NetworkState, Published, PublishedTarget, Subnet6};
+use shoal_network::{Addresses6, Datapath, NetworkState, Published, PublishedTarget, Subnet6};
 
 fn ip6(text: &str) -> Ipv6Addr {
     text.parse().unwrap()
@@ -30,7 +30,7 @@ fn dual(id: &str, subnet: &str, subnet6: &str, addrs: &[(&str, &str)]) -> Networ
             subnet: subnet6,
             gateway: subnet6.nth(1).unwrap(),
             host_access: true,
-            addrs: addrs.collect(),
+            addrs: Addresses6::Listed(addrs.collect()),
         }),
         ..network(id, subnet)
     }
@@ -116,7 +116,7 @@ fn containers_reach_each_other_the_host_and_the_world_by_their_addresses_of_ipv6
         assert_ne!(datapath.drift().await, []);
         // The port leads to the container that has the IPv4 address now, by its IPv6 address.
         let own = net.subnet6.as_mut().unwrap();
-        own.addrs = BTreeMap::from([(ip("10.0.1.6"), ip6("fd00:1::7"))]);
+        own.addrs = Addresses6::Listed(BTreeMap::from([(ip("10.0.1.6"), ip6("fd00:1::7"))]));
         drop((one, two));
         apply(&datapath, &[net]).await;
         let heir = attached(&datapath, "a", "10.0.1.6").await;

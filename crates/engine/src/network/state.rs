@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
-use shoal_network::{NetworkState, Published, PublishedTarget, Subnet6};
+use shoal_network::{Addresses6, NetworkState, Published, PublishedTarget, Subnet6};
 
 use super::model::{BRIDGE, LocalNetwork, Member};
 use crate::container::ports;
@@ -57,9 +57,9 @@ pub(super) fn state(network: &LocalNetwork, members: &Members) -> NetworkState {
             subnet: pool.subnet,
             gateway: pool.gateway,
             host_access: !network.internal,
-            addrs: here()
+            addrs: Addresses6::Listed(here()
                 .filter_map(|(addr, member)| Some((addr, member.addr6?)))
-                .collect(),
+                .collect()),
         }),
         vips: Vec::new(),
         published: published(&network.id, members),

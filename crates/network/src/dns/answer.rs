@@ -186,7 +186,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::{model::NetworkState, subnet6::Subnet6};
+    use crate::{model::NetworkState, subnet6::{Addresses6, Subnet6}};
 
     fn zone(internal: bool, names: &[(&str, &[[u8; 4]])]) -> Arc<Zone> {
         Arc::new(Zone::new(Arc::new(NetworkState {
@@ -295,7 +295,7 @@ mod tests {
             subnet: "fd00:1::/64".parse().unwrap(),
             gateway: addr("fd00:1::1"),
             host_access: false,
-            addrs: [([10, 0, 1, 2].into(), addr("fd00:1::9"))].into(),
+            addrs: Addresses6::Listed([([10, 0, 1, 2].into(), addr("fd00:1::9"))].into()),
         });
         // Another network with the same addresses of IPv4.
         let zones = [

@@ -219,15 +219,14 @@ impl Zone {
     /// Returns a container's IPv6 address in the network's explicit subnet. Derived addresses only serve published
     /// ports, and are never returned.
     fn v6(&self, addr: Ipv4Addr) -> Option<Ipv6Addr> {
-        self.state.subnet6.as_ref()?.addrs.get(&addr).copied()
+        self.state.subnet6.as_ref()?.of(addr)
     }
 
     /// Like [`Zone::name`], for an IPv6 address.
     pub(super) fn name6(&self, addr: Ipv6Addr) -> Option<&str> {
         let own = self.state.subnet6.as_ref()?;
-        let mut addrs = own.addrs.iter();
-        match addrs.find(|(_, other)| **other == addr) {
-            Some((v4, _)) => self.name(*v4),
+        match own.v4_of(addr) {
+            Some(v4) => self.name(v4),
             None => own.subnet.contains(addr).then_some(""),
         }
     }

@@ -1,8 +1,10 @@
 //! IPv6 subnets.
 
-use std::{fmt, net::Ipv6Addr, str::FromStr};
+use std::{fmt, net::{Ipv4Addr, Ipv6Addr}, str::FromStr};
 
 use serde::{Deserialize, Serialize};
+
+use super::network::Ipv4Net;
 
 /// An IPv6 network: an address whose host bits are zero, and a prefix length of 0–128.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -45,6 +47,19 @@ impl Ipv6Net {
 
     pub fn overlaps(self, other: Self) -> bool {
         self.contains(other.addr) || other.contains(self.addr)
+    }
+
+    /// Returns the address that has the same offset in this network as `addr` has in `subnet`. Swarm networks derive all
+    /// their IPv6 addresses in this way, so none has to be allocated or stored.
+    pub fn counterpart(self, subnet: Ipv4Net, addr: Ipv4Addr) -> Option<Ipv6Addr> {
+        let offset = subnet.contains(addr).then(|| addr.to_bits() - subnet.addr().to_bits())?;
+        self.nth(offset.into())
+    }
+
+    /// The inverse of [`Self::counterpart`].
+    pub fn counterpart_v4(self, subnet: Ipv4Net, addr: Ipv6Addr) -> Option<Ipv4Addr> {
+        let offset = self.contains(addr).then(|| addr.to_bits() - self.addr.to_bits())?;
+        subnet.nth(offset.try_into().ok()?)
     }
 }
 
@@ -108,6 +123,20 @@ mod tests {
         assert!(net("::/0").overlaps(n) && n.overlaps(net("fd00::/16")));
         assert!(!n.overlaps(net("fd00:1:0:1::/64")));
         assert_eq!(net("::1/128").nth(0), Some(addr("::1")));
+    }
+
+    #[test]
+    fn counterparts_have_the_same_offset() {
+        let v6: Ipv6Net = "fd00:1::/64".parse().unwrap();
+        let v4: Ipv4Net = "10.0.2.0/23".parse().unwrap();
+        let addr = |text: &str| text.parse::<Ipv6Addr>().unwrap();
+        let inside = Ipv4Addr::new(10, 0, 3, 5);
+        assert_eq!(v6.counterpart(v4, inside), Some(addr("fd00:1::105")));
+        assert_eq!(v6.counterpart_v4(v4, addr("fd00:1::105")), Some(inside));
+        assert_eq!(v6.counterpart(v4, Ipv4Addr::new(10, 0, 1, 5)), None);
+        for outside in ["fd00:1::200", "fd00::5", "fd00:1::1:0:0:5"] {
+            assert_eq!(v6.counterpart_v4(v4, addr(outside)), None, "{outside}");
+        }
     }
 
     #[test]

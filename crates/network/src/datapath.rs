@@ -10,7 +10,10 @@ use std::{
     thread,
 };
 
-use shoal_types::{TunnelKey, spec::{Ipv4Net, Ipv6Net}};
+use shoal_types::{
+    TunnelKey,
+    spec::{Ipv4Net, Ipv6Net},
+};
 use tokio::sync::oneshot;
 
 use crate::{

@@ -39,9 +39,9 @@ impl Subnet6 {
     /// The inverse of [`Self::of`].
     pub(crate) fn v4_of(&self, addr: Ipv6Addr) -> Option<Ipv4Addr> {
         match &self.addrs {
-            Addresses6::Listed(addrs) => {
-                addrs.iter().find_map(|(v4, v6)| (*v6 == addr).then_some(*v4))
-            }
+            Addresses6::Listed(addrs) => addrs
+                .iter()
+                .find_map(|(v4, v6)| (*v6 == addr).then_some(*v4)),
             Addresses6::Offset(subnet) => self.subnet.counterpart_v4(*subnet, addr),
         }
     }

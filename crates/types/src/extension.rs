@@ -25,7 +25,7 @@ use crate::{
         runs::Runs,
         volume::{VolumeClaim, VolumeCopy},
     },
-    spec::volume_policy::VolumePolicy,
+    spec::{Ipv6Net, volume_policy::VolumePolicy},
     wire::router::{RouterAssignment, RouterRemovals, RouterStatus},
 };
 
@@ -148,7 +148,10 @@ extensions! {
     }
 
     /// Extension fields of a [`NetworkSpec`](crate::spec::NetworkSpec).
-    pub struct NetworkSpecExtensions {}
+    pub struct NetworkSpecExtensions {
+        /// The network's IPv6 subnet. Its addresses are the [counterparts](Ipv6Net::counterpart) of the IPv4 addresses.
+        1 => subnet6: Option<Ipv6Net>, level NETWORKS;
+    }
 
     /// Extension fields of a [`Named`](crate::object::Named) object.
     pub struct NamedExtensions {
@@ -164,6 +167,10 @@ extensions! {
         2 => router: Option<Box<RouterAssignment>>, level ROUTES;
         /// Used only in changes.
         3 => router_removals: RouterRemovals, level ROUTES;
+        /// The IPv6 subnets of the set's networks.
+        4 => subnets6: BTreeMap<NetworkId, Ipv6Net>, level NETWORKS;
+        /// Every node can proxy IPv6 clients of the routing mesh, so tasks need no IPv6 address in the ingress network.
+        5 => all_nodes_proxy_ipv6: bool, level NETWORKS;
     }
 }
 

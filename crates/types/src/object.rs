@@ -9,7 +9,7 @@ pub(crate) mod volume;
 
 use std::{
     collections::BTreeMap,
-    net::{IpAddr, Ipv4Addr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
     time::Duration,
 };
 
@@ -433,6 +433,13 @@ pub struct Network {
     pub vni: u32,
     /// The network was created with the cluster and cannot be removed.
     pub predefined: bool,
+}
+
+impl Network {
+    /// Returns the IPv6 address of the container, VIP or gateway that has this IPv4 address.
+    pub fn addr6(&self, addr: Ipv4Addr) -> Option<Ipv6Addr> {
+        self.spec.extensions.subnet6?.counterpart(self.subnet, addr)
+    }
 }
 
 impl Node {

@@ -57,9 +57,11 @@ pub(super) fn state(network: &LocalNetwork, members: &Members) -> NetworkState {
             subnet: pool.subnet,
             gateway: pool.gateway,
             host_access: !network.internal,
-            addrs: Addresses6::Listed(here()
-                .filter_map(|(addr, member)| Some((addr, member.addr6?)))
-                .collect()),
+            addrs: Addresses6::Listed(
+                here()
+                    .filter_map(|(addr, member)| Some((addr, member.addr6?)))
+                    .collect(),
+            ),
         }),
         vips: Vec::new(),
         published: published(&network.id, members),

@@ -186,7 +186,10 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::{model::NetworkState, subnet6::{Addresses6, Subnet6}};
+    use crate::{
+        model::NetworkState,
+        subnet6::{Addresses6, Subnet6},
+    };
 
     fn zone(internal: bool, names: &[(&str, &[[u8; 4]])]) -> Arc<Zone> {
         Arc::new(Zone::new(Arc::new(NetworkState {

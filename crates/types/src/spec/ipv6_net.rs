@@ -1,6 +1,10 @@
 //! IPv6 subnets.
 
-use std::{fmt, net::{Ipv4Addr, Ipv6Addr}, str::FromStr};
+use std::{
+    fmt,
+    net::{Ipv4Addr, Ipv6Addr},
+    str::FromStr,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -52,13 +56,17 @@ impl Ipv6Net {
     /// Returns the address that has the same offset in this network as `addr` has in `subnet`. Swarm networks derive all
     /// their IPv6 addresses in this way, so none has to be allocated or stored.
     pub fn counterpart(self, subnet: Ipv4Net, addr: Ipv4Addr) -> Option<Ipv6Addr> {
-        let offset = subnet.contains(addr).then(|| addr.to_bits() - subnet.addr().to_bits())?;
+        let offset = subnet
+            .contains(addr)
+            .then(|| addr.to_bits() - subnet.addr().to_bits())?;
         self.nth(offset.into())
     }
 
     /// The inverse of [`Self::counterpart`].
     pub fn counterpart_v4(self, subnet: Ipv4Net, addr: Ipv6Addr) -> Option<Ipv4Addr> {
-        let offset = self.contains(addr).then(|| addr.to_bits() - self.addr.to_bits())?;
+        let offset = self
+            .contains(addr)
+            .then(|| addr.to_bits() - self.addr.to_bits())?;
         subnet.nth(offset.try_into().ok()?)
     }
 }

@@ -25,6 +25,18 @@ pub(super) fn create(tx: &mut Transaction<'_>, network: &Network) -> Result<(), 
                 other_subnet: other.subnet.to_string(),
             });
         }
+        let subnets6 = network
+            .spec
+            .extensions
+            .subnet6
+            .zip(other.spec.extensions.subnet6);
+        if let Some((subnet, other_subnet)) = subnets6.filter(|(new, old)| new.overlaps(*old)) {
+            return Err(Rejection::SubnetOverlap {
+                subnet: subnet.to_string(),
+                other: other.spec.name.clone(),
+                other_subnet: other_subnet.to_string(),
+            });
+        }
         if other.vni == network.vni {
             return Err(Rejection::VniTaken {
                 vni: network.vni,

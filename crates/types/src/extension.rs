@@ -25,7 +25,7 @@ use crate::{
         runs::Runs,
         volume::{VolumeClaim, VolumeCopy},
     },
-    spec::{Ipv6Net, volume_policy::VolumePolicy},
+    spec::{InterfaceSysctl, Ipv6Net, SwarmLan, volume_policy::VolumePolicy},
     wire::router::{RouterAssignment, RouterRemovals, RouterStatus},
 };
 
@@ -145,12 +145,16 @@ extensions! {
     pub struct TaskSpecExtensions {
         /// Set if the image is a [cluster image](crate::image): the node that had it first.
         1 => image_origin: Option<NodeId>, level DATA;
+        /// The sysctls of the task's interfaces, by network.
+        5 => interface_sysctls: BTreeMap<NetworkId, Vec<InterfaceSysctl>>, level NETWORKS;
     }
 
     /// Extension fields of a [`NetworkSpec`](crate::spec::NetworkSpec).
     pub struct NetworkSpecExtensions {
         /// The network's IPv6 subnet. Its addresses are the [counterparts](Ipv6Net::counterpart) of the IPv4 addresses.
         1 => subnet6: Option<Ipv6Net>, level NETWORKS;
+        /// Set if the driver is `macvlan` or `ipvlan`.
+        5 => lan: Option<SwarmLan>, level NETWORKS;
     }
 
     /// Extension fields of a [`Named`](crate::object::Named) object.
@@ -171,6 +175,8 @@ extensions! {
         4 => subnets6: BTreeMap<NetworkId, Ipv6Net>, level NETWORKS;
         /// Every node can proxy IPv6 clients of the routing mesh, so tasks need no IPv6 address in the ingress network.
         5 => all_nodes_proxy_ipv6: bool, level NETWORKS;
+        /// The settings of the set's `macvlan` and `ipvlan` networks.
+        8 => lans: BTreeMap<NetworkId, SwarmLan>, level NETWORKS;
     }
 }
 

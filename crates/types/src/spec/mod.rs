@@ -3,7 +3,9 @@
 mod cidr;
 mod constraint;
 mod container;
+mod interface_sysctl;
 mod ipv6_net;
+mod lan;
 mod log;
 mod name;
 mod network;
@@ -19,7 +21,9 @@ pub use container::{
     Bind, CAPABILITIES, ContainerSpec, DnsConfig, FileReference, HealthCheck, Isolation, Mount,
     MountKind, Privileges, SeccompMode, Tmpfs, Ulimit,
 };
+pub use interface_sysctl::{InterfaceSysctl, InterfaceSysctlError};
 pub use ipv6_net::{Ipv6Net, ParseIpv6NetError};
+pub use lan::{IpvlanLayer, Lan, LanDriver, LanMode, LanOptionError, SwarmLan, Switching};
 pub use log::{
     Address as LogAddress, Destination as LogDestination, Host as LogHost, LogDriver,
     LogDriverError, LogKeeping, Packing, SyslogFormat, TagPart, Tls as LogTls,

@@ -11,7 +11,8 @@ use crate::{extension::NetworkSpecExtensions, format};
 pub struct NetworkSpec {
     pub name: String,
     pub labels: BTreeMap<String, String>,
-    /// `overlay`, or `bridge` for the predefined network of that name. Both are routed the same way.
+    /// `overlay`, or `bridge` for the predefined network of that name. Both are routed the same way. Also `macvlan` or
+    /// `ipvlan`, whose settings are an extension field.
     pub driver: String,
     pub driver_options: BTreeMap<String, String>,
     /// The network has no route to the outside.
@@ -40,6 +41,12 @@ impl NetworkSpec {
 
     /// Docker's option that encrypts traffic between nodes.
     pub const ENCRYPTED: &str = "encrypted";
+
+    /// Returns whether each node allocates the network's addresses itself (`--config-from`).
+    pub fn is_configured_per_node(&self) -> bool {
+        let lan = self.extensions.lan.as_ref();
+        lan.is_some_and(|lan| lan.config_from().is_some())
+    }
 
     pub fn sets_aside(&self, addr: Ipv4Addr) -> bool {
         self.set_aside.values().any(|other| *other == addr)

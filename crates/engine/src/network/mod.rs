@@ -4,7 +4,9 @@
 //! A local network works like a swarm network without other nodes. Its namespace is created when its first container starts.
 
 pub(crate) mod addresses;
+mod allocate;
 mod bridge;
+mod create;
 mod defaults;
 pub(crate) mod error;
 pub(crate) mod model;
@@ -17,27 +19,23 @@ mod state;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    net::Ipv4Addr,
     ops::{Deref, DerefMut},
     path::PathBuf,
     sync::Arc,
 };
 
 use parking_lot::{Mutex, MutexGuard};
-use shoal_network::{ApplyError, Datapath, Ipv6Net, NetworkState};
+use shoal_network::{ApplyError, Datapath, NetworkState};
 use shoal_types::{
     ContainerId,
     object::{AttachmentRequest, ContainerAttachment},
-    spec::Ipv4Net,
     text::error_chain,
 };
 use tokio::sync::watch;
 
-use self::{
-    addresses::check_free,
-    state::{Members, members_of, published, state},
-};
-use crate::{clock, json_file, spawn::blocking};
+use self::state::{Members, members_of, published, state};
+use crate::json_file;
 
 pub use self::{
     addresses::AddressPool,
@@ -100,54 +98,6 @@ impl DerefMut for InnerGuard<'_> {
     fn deref_mut(&mut self) -> &mut Inner {
         self.0.changes += 1;
         &mut self.0
-    }
-}
-
-impl Inner {
-    fn is_taken(&self, network: &LocalNetwork, addr: Ipv4Addr, container: ContainerId) -> bool {
-        let user = self.members.get(&(network.id.clone(), addr));
-        addr == network.gateway
-            || user.is_some_and(|user| user.container != container)
-            || network.set_aside.values().any(|other| *other == addr)
-    }
-
-    /// Returns the IPv6 addresses that are not available to the container.
-    fn taken6(&self, network: &LocalNetwork, container: ContainerId) -> BTreeSet<Ipv6Addr> {
-        let here = members_of(&self.members, &network.id);
-        let others = here.filter(|(_, member)| member.container != container);
-        let set_aside = network.set_aside.values().filter_map(|addr| match addr {
-            IpAddr::V4(_) => None,
-            IpAddr::V6(addr) => Some(*addr),
-        });
-        let gateway = network.v6.as_ref().map(|pool| pool.gateway);
-        let others = others.filter_map(|(_, member)| member.addr6);
-        others.chain(set_aside).chain(gateway).collect()
-    }
-
-    fn check(
-        &self,
-        network: &LocalNetwork,
-        addr: IpAddr,
-        container: ContainerId,
-    ) -> Result<(), NetworkError> {
-        let (is_inside, is_taken) = match addr {
-            IpAddr::V4(addr) => (
-                addresses::is_host(network.subnet, addr),
-                self.is_taken(network, addr, container),
-            ),
-            IpAddr::V6(addr) => (
-                network.v6.as_ref().is_some_and(|pool| pool.has(addr)),
-                self.taken6(network, container).contains(&addr),
-            ),
-        };
-        let network = network.name.clone();
-        if !is_inside {
-            return Err(NetworkError::AddressOutside { network, addr });
-        }
-        if is_taken {
-            return Err(NetworkError::AddressTaken { network, addr });
-        }
-        Ok(())
     }
 }
 
@@ -264,63 +214,6 @@ impl Networks {
         }
     }
 
-    pub async fn create(&self, mut wanted: NewNetwork) -> Result<Arc<LocalNetwork>, NetworkError> {
-        self.defaults.apply(&mut wanted);
-        options::check(&wanted.options)?;
-        let taken = self.datapath.taken_subnets().await;
-        let network = {
-            let mut inner = self.inner();
-            if inner.own.values().any(|other| other.name == wanted.name) {
-                return Err(NetworkError::Exists(wanted.name));
-            }
-            let mut own: Vec<Ipv4Net> = inner.own.values().map(|network| network.subnet).collect();
-            own.extend(self.defaults.reserved().filter(|_| wanted.name != BRIDGE));
-            let subnet = if let Some(subnet) = wanted.subnet {
-                check_free(subnet, &own, &taken)?;
-                subnet
-            } else {
-                let of_swarm = inner.swarm.iter().flatten().map(|network| network.subnet);
-                let used: Vec<Ipv4Net> = own.into_iter().chain(taken).chain(of_swarm).collect();
-                addresses::free_subnet(&self.defaults.pools, &used).ok_or(NetworkError::NoSubnet)?
-            };
-            let gateway = wanted.gateway.or_else(|| subnet.nth(1));
-            let gateway = gateway.filter(|gateway| addresses::is_host(subnet, *gateway));
-            let gateway = gateway.ok_or_else(|| {
-                NetworkError::Invalid(format!("{subnet} has no room for a gateway and containers"))
-            })?;
-            let own6 = inner.own.values().filter_map(|network| network.v6.as_ref());
-            let own6: Vec<Ipv6Net> = own6.map(|pool| pool.subnet).collect();
-            let uplinks = self.datapath.uplinks6();
-            let v6 = wanted.v6.map(|pool| pool.decided(uplinks, &own6));
-            let network = Arc::new(LocalNetwork {
-                id: ContainerId::from_random(rand::random()).to_string(),
-                name: wanted.name,
-                created: clock::now(),
-                subnet,
-                gateway,
-                range: wanted.range,
-                v6: v6.transpose()?,
-                set_aside: wanted.set_aside,
-                internal: wanted.internal,
-                attachable: wanted.attachable,
-                labels: wanted.labels,
-                options: wanted.options,
-                ipam_options: wanted.ipam_options,
-            });
-            // This reserves the name.
-            inner.own.insert(network.id.clone(), network.clone());
-            network
-        };
-        let path = self.path(&network.id);
-        let content = network.clone();
-        let stored = blocking(move || json_file::write_durably(&path, &*content));
-        if let Err(error) = stored.await {
-            self.inner().own.remove(&network.id);
-            return Err(error.into());
-        }
-        Ok(network)
-    }
-
     /// Removes a network, unless running containers use it.
     pub async fn remove(&self, id: &str) -> Result<(), NetworkError> {
         let network = self.get(id);
@@ -345,47 +238,6 @@ impl Networks {
         }
         self.apply().await;
         Ok(())
-    }
-
-    /// Allocates an IPv4 address, and an IPv6 address if the network has a pool: the requested one, or else the lowest free one.
-    pub fn take(
-        &self,
-        id: &str,
-        requested_addr: Option<Ipv4Addr>,
-        mut member: Member,
-    ) -> Result<(Ipv4Addr, Option<Ipv6Addr>), NetworkError> {
-        let mut inner = self.inner();
-        let network = inner.own.get(id).cloned();
-        let network = network.ok_or_else(|| NetworkError::NotFound(id.to_owned()))?;
-        let (subnet, name) = (network.subnet, || network.name.clone());
-        let is_taken = |addr| inner.is_taken(&network, addr, member.container);
-        let requested = requested_addr.map(IpAddr::V4).into_iter();
-        for addr in requested.chain(member.addr6.map(IpAddr::V6)) {
-            inner.check(&network, addr, member.container)?;
-        }
-        let free = || addresses::free(subnet, network.range, is_taken);
-        let addr = requested_addr
-            .or_else(free)
-            .ok_or_else(|| NetworkError::Full(name()))?;
-        if let Some(pool) = network.v6.as_ref().filter(|_| member.addr6.is_none()) {
-            let taken = inner.taken6(&network, member.container);
-            let free = pool.free(|addr| taken.contains(&addr));
-            member.addr6 = Some(free.ok_or_else(|| NetworkError::Full6(name()))?);
-        }
-        let addr6 = member.addr6;
-        inner.members.insert((id.to_owned(), addr), member);
-        inner.made.insert(id.to_owned());
-        Ok((addr, addr6))
-    }
-
-    /// Checks that an address is valid and available to a container.
-    pub fn check(
-        &self,
-        network: &LocalNetwork,
-        addr: IpAddr,
-        container: ContainerId,
-    ) -> Result<(), NetworkError> {
-        self.inner().check(network, addr, container)
     }
 
     /// Updates the container's entry in each of its networks.

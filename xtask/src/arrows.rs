@@ -31,9 +31,10 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ("shoal-membership", &["shoal-types"]),
     ("shoal-runtime", &[]),
     ("shoal-image", &[]),
-    ("shoal-router", &[]),
+    ("shoal-process", &[]),
+    ("shoal-router", &["shoal-process"]),
     ("shoal-acme", &["shoal-types"]),
-    ("shoal-network", &["shoal-types"]),
+    ("shoal-network", &["shoal-process", "shoal-types"]),
     (
         "shoal-engine",
         &[

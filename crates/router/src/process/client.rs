@@ -3,7 +3,6 @@
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
@@ -13,15 +12,14 @@ use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::socket::{Backlog, listen, setsockopt, sockopt};
 use nix::unistd::Pid;
+use shoal_process::{Directory, runs_this_build, unexpected};
 use tokio::net::UnixStream;
 use tokio::process::Command;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use super::channel::{Channel, Frame};
-use super::directory::{Directory, Role};
-use super::protocol::{Message, Sockets, unexpected};
-use super::spawn::{OWN_PROGRAM, spawn};
+use super::protocol::{Channel, Frame, Message, Sockets};
+use super::spawn::{Role, spawn};
 use crate::table::{Status, Table};
 
 /// A process that does not reply within this time is killed and replaced. The holder may need ten seconds to start a worker.
@@ -78,12 +76,17 @@ impl Processes {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             opened => opened.map_err(failed("open the router's directory"))?,
         };
-        let listed = directory.list();
-        for (role, pid) in listed.map_err(failed("list the router's processes"))? {
+        let mut listed = Vec::new();
+        for role in [Role::Holder, Role::Worker] {
+            let pids = directory.list(role.name());
+            let pids = pids.map_err(failed("list the router's processes"))?;
+            listed.extend(pids.into_iter().map(|pid| (role, pid)));
+        }
+        for (role, pid) in listed {
             if self.position(role, pid).is_some() {
                 continue;
             }
-            let path = directory.socket(role, pid);
+            let path = directory.socket(role.name(), pid);
             match UnixStream::connect(&path).await {
                 Ok(stream) => self.greet(role, pid, Channel::to_child(stream)).await,
                 // A running process may be about to listen, so only the socket of a dead one is removed.
@@ -320,12 +323,6 @@ impl Peer {
             let _ = timeout(REPLY_TIMEOUT, self.channel.closed()).await;
         }
     }
-}
-
-/// Returns whether the process runs the same executable file as this one.
-fn runs_this_build(pid: i32) -> bool {
-    let identity = |path: &str| fs::metadata(path).map(|file| (file.dev(), file.ino())).ok();
-    identity(&format!("/proc/{pid}/exe")) == identity(OWN_PROGRAM)
 }
 
 /// Creates a network namespace on a temporary thread. It exists as long as a descriptor or a process refers to it.

@@ -7,15 +7,14 @@ use std::time::Duration;
 
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sched::{CloneFlags, setns};
+use shoal_process::{Hooks, unexpected};
 use tokio::net::unix::pipe;
 use tokio::process::{Child, Command};
 use tokio::time::{self, Instant};
 
-use super::channel::{Channel, Frame};
-use super::directory::Role;
 use super::log;
-use super::protocol::{Message, Sockets, unexpected};
-use super::spawn::{self, Hooks};
+use super::protocol::{Channel, Frame, Message, Sockets};
+use super::spawn::{self, Role};
 
 /// The shortest time between two starts of a worker.
 const RESTART_INTERVAL: Duration = Duration::from_millis(250);

@@ -12,20 +12,19 @@
 //! without closing a port. An upgrade and the death of a holder are handled alike: the daemon starts a new holder with the same
 //! sockets, and retires the old worker once the new one serves.
 
-mod channel;
 mod client;
-mod confine;
-mod directory;
 mod holder;
 mod log;
 mod protocol;
 mod spawn;
 mod worker;
 
+pub use shoal_process::Hooks;
+
 pub use self::{
     client::{ProcessError, Processes},
     holder::holder_main,
     log::rotated_log,
-    spawn::{HOLDER, Hooks, WORKER},
+    spawn::{HOLDER, WORKER},
     worker::worker_main,
 };

@@ -1,12 +1,14 @@
 //! The control protocol. After an upgrade the daemon talks to processes of an older build, so messages may only gain optional
 //! fields.
 
-use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use serde::{Deserialize, Serialize};
 
 use crate::table::Status;
+
+pub(super) type Channel = shoal_process::Channel<Message>;
+pub(super) type Frame = shoal_process::Frame<Message>;
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Message {
@@ -60,8 +62,4 @@ impl Sockets {
             self.namespace.as_fd(),
         ]
     }
-}
-
-pub(super) fn unexpected() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "unexpected control message")
 }

@@ -1,77 +1,48 @@
 //! Both sides of starting a holder or a worker.
 
-use std::fs;
 use std::io;
-use std::os::fd::{AsFd, OwnedFd, RawFd};
-use std::os::unix::net;
 use std::path::Path;
-use std::process::Stdio;
 
+use shoal_process::{Program, Spawned, unexpected};
 use tokio::net::UnixListener;
-use tokio::process::{Child, Command};
+use tokio::process::Command;
 
-use super::channel::{self, Channel};
-use super::directory::{Directory, Role};
-use super::protocol::{Message, Sockets, unexpected};
+use super::protocol::{Channel, Message, Sockets};
 
 /// The first argument for which the program must call [`holder_main`](super::holder_main).
 pub const HOLDER: &str = "router-holder";
 /// The first argument for which the program must call [`worker_main`](super::worker_main).
 pub const WORKER: &str = "router-worker";
 
-/// The running executable, even if its file was replaced by an upgrade.
-pub(super) const OWN_PROGRAM: &str = "/proc/self/exe";
-
-/// Functions of the container runtime that the router's processes use.
-#[derive(Debug, Clone, Copy)]
-pub struct Hooks {
-    /// Installs a seccomp filter for the calling thread and its future threads.
-    pub filter_system_calls: fn() -> io::Result<()>,
-    /// Releases the pages of the executable that only the startup has used.
-    pub release_program: fn(),
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Role {
+    Holder,
+    Worker,
 }
 
-pub(super) struct Spawned {
-    pub(super) child: Child,
-    pub(super) pid: i32,
-    pub(super) channel: Channel,
+impl Role {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Holder => "holder",
+            Self::Worker => "worker",
+        }
+    }
 }
 
-/// Starts a process of this program. Its control socket accepts connections when this returns. If the caller is killed earlier,
-/// the process finds its standard input closed and exits.
 pub(super) async fn spawn(
     role: Role,
     directory: &Path,
     configure: impl FnOnce(&mut Command),
     sockets: &Sockets,
     table: &[u8],
-) -> io::Result<Spawned> {
-    let opened = Directory::create(directory)?;
-    let (ours, theirs) = net::UnixStream::pair()?;
-    let child = {
-        let mut command = Command::new(OWN_PROGRAM);
-        command.arg0("shoal").env_clear();
-        command.arg(if role == Role::Holder { HOLDER } else { WORKER });
-        command.arg(directory).current_dir("/");
-        command.stdin(Stdio::from(OwnedFd::from(theirs)));
-        configure(&mut command);
-        command.spawn()?
+) -> io::Result<Spawned<Message>> {
+    let program = Program {
+        argument: if role == Role::Holder { HOLDER } else { WORKER },
+        directory,
+        role: role.name(),
     };
-    let pid = child.id().and_then(|pid| i32::try_from(pid).ok());
-    let pid = pid.ok_or(io::ErrorKind::NotFound)?;
-    let path = opened.socket(role, pid);
-    // An earlier process may have had the same PID. If its socket remains, binding reports the error.
-    let _ = fs::remove_file(&path);
-    let control = net::UnixListener::bind(&path)?;
-    let mut channel = Channel::to_child(channel::stream(ours.into())?);
-    let mut fds = sockets.fds();
-    fds.push(control.as_fd());
-    channel.send(&Message::Start, table, &fds).await?;
-    Ok(Spawned {
-        child,
-        pid,
-        channel,
-    })
+    let fds = sockets.fds();
+    shoal_process::spawn(program, configure, (&Message::Start, table, fds.as_slice())).await
 }
 
 /// The resources that a new process receives from its parent.
@@ -82,37 +53,23 @@ pub(super) struct Inherited {
     pub(super) table: Vec<u8>,
 }
 
-/// Detaches the process from its parent's session and descriptors, and creates its runtime. Call it before opening any file.
+/// Detaches the process from its parent, and creates its runtime. Call it before opening any file.
 pub(super) fn detach() -> io::Result<tokio::runtime::Runtime> {
-    let entries = fs::read_dir("/proc/self/fd")?.flatten();
-    let numbers = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    let inherited: Vec<RawFd> = numbers.filter(|number| *number > 2).collect();
-    for number in inherited {
-        // One of them belonged to the listing, and is already closed.
-        let _ = nix::unistd::close(number);
-    }
-    nix::unistd::setsid()?;
-    rustix::thread::set_name(c"shoal-router")?;
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    builder.enable_all().build()
+    shoal_process::detach(c"shoal-router")?;
+    shoal_process::runtime()
 }
 
 pub(super) async fn inherit() -> io::Result<Inherited> {
-    let input = io::stdin().as_fd().try_clone_to_owned()?;
-    let mut parent = Channel::to_parent(channel::stream(input)?);
-    let frame = parent.receive().await?;
-    let mut fds = frame.fds.into_iter();
-    let (Message::Start, Some(sockets), Some(control)) =
-        (frame.message, Sockets::take(&mut fds), fds.next())
-    else {
+    let inherited = shoal_process::inherit::<Message>().await?;
+    let first = inherited.first;
+    let sockets = Sockets::take(&mut first.fds.into_iter());
+    let (Message::Start, Some(sockets)) = (first.message, sockets) else {
         return Err(unexpected());
     };
-    let control = net::UnixListener::from(control);
-    control.set_nonblocking(true)?;
     Ok(Inherited {
-        parent,
+        parent: inherited.parent,
         sockets,
-        control: UnixListener::from_std(control)?,
-        table: frame.body,
+        control: inherited.control,
+        table: first.body,
     })
 }

@@ -6,17 +6,18 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use shoal_process::{Hooks, confine, empty_root, unexpected};
 use tokio::net::UnixListener;
 use tokio::time::{self, Instant};
 
-use super::channel::{Channel, Frame};
-use super::confine::confine;
-use super::directory::empty_root;
-use super::protocol::{Message, Sockets, unexpected};
-use super::spawn::{self, Hooks};
+use super::protocol::{Channel, Frame, Message, Sockets};
+use super::spawn;
 use crate::table::{Status, Table};
 use crate::{Config, Limits, Router};
 
+/// The worker's user and group ID.
+const ID: u32 = 65_533;
+const MEMORY_PER_CONNECTION: u64 = 128 << 10;
 /// How long a retired worker keeps its remaining connections.
 const RETIREMENT: Duration = Duration::from_hours(24);
 /// Every thread costs idle memory and has its own connection pool.
@@ -53,18 +54,24 @@ async fn run(directory: &Path, hooks: Hooks) -> io::Result<()> {
 
 fn start(directory: &Path, hooks: Hooks, sockets: &Sockets, table: Vec<u8>) -> io::Result<Router> {
     let threads = std::thread::available_parallelism().map_or(1, NonZero::get);
-    let connections = confine(&empty_root(directory), hooks)?;
+    let resources = confine(&empty_root(directory), ID, hooks)?;
+    let connections = max_connections(resources.memory, resources.files);
     let config = Config {
         http: vec![sockets.http.try_clone()?.into()],
         https: vec![sockets.https.try_clone()?.into()],
         threads: threads.min(MAX_THREADS),
         limits: Limits {
-            connections,
+            connections: usize::try_from(connections).unwrap_or(usize::MAX),
             ..Limits::default()
         },
         access_log: Some(Box::new(io::stdout())),
     };
     Router::start(config, parse(table)?)
+}
+
+/// Each connection needs two descriptors. A quarter of both limits is reserved for tables, pools and threads.
+fn max_connections(memory: u64, files: u64) -> u64 {
+    (memory / MEMORY_PER_CONNECTION).min(files / 2) / 4 * 3
 }
 
 /// The error omits serde's message, which may quote a secret.
@@ -153,5 +160,16 @@ impl Worker {
         }
         self.reported = status.clone();
         daemon.send(&Message::Changed(status), &[], &[]).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_scarcer_resource_limits_the_connections() {
+        assert_eq!(max_connections(1 << 30, 1 << 20), 6144);
+        assert_eq!(max_connections(1 << 30, 1024), 384);
     }
 }

@@ -3,43 +3,46 @@
 //! A frame is the length of the message, the length of the body (both 32 bits, big-endian), the message in JSON, and the body.
 
 use std::io::{self, IoSlice, IoSliceMut};
+use std::marker::PhantomData;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::net;
 
 use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
+use serde::{Serialize, de::DeserializeOwned};
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::UnixStream;
-
-use super::protocol::Message;
 
 const HEADER: usize = 8;
 /// The largest message. It also bounds the memory that a compromised worker can make the daemon allocate.
 const MAX_MESSAGE: usize = 4 << 20;
 /// The largest table.
 const MAX_BODY: usize = 256 << 20;
-const MAX_FDS: usize = 4;
+const MAX_FDS: usize = 8;
 /// The most descriptors that Linux passes at once (`SCM_MAX_FD`). With less room, some would be received and never closed.
 const KERNEL_MAX_FDS: usize = 253;
 
-pub(super) struct Frame {
-    pub(super) message: Message,
-    pub(super) body: Vec<u8>,
-    pub(super) fds: Vec<OwnedFd>,
+pub struct Frame<M> {
+    pub message: M,
+    pub body: Vec<u8>,
+    pub fds: Vec<OwnedFd>,
 }
 
+/// A connection that carries messages of type `M`.
 #[derive(Debug)]
-pub(super) struct Channel {
+pub struct Channel<M> {
     stream: UnixStream,
+    max_message: usize,
     max_body: usize,
     /// The frame that is being received, of which `filled` bytes have arrived.
     buffer: Vec<u8>,
     filled: usize,
     fds: Vec<OwnedFd>,
+    messages: PhantomData<M>,
 }
 
-impl Channel {
+impl<M: Serialize + DeserializeOwned> Channel<M> {
     /// Creates the end that sends tables. It accepts no body.
-    pub(super) fn to_child(stream: UnixStream) -> Self {
+    pub fn to_child(stream: UnixStream) -> Self {
         Self {
             max_body: 0,
             ..Self::to_parent(stream)
@@ -47,19 +50,31 @@ impl Channel {
     }
 
     /// Creates the end that receives tables.
-    pub(super) fn to_parent(stream: UnixStream) -> Self {
+    pub fn to_parent(stream: UnixStream) -> Self {
         Self {
             stream,
+            max_message: MAX_MESSAGE,
             max_body: MAX_BODY,
             buffer: Vec::new(),
             filled: 0,
             fds: Vec::new(),
+            messages: PhantomData,
         }
     }
 
-    pub(super) async fn send(
+    /// Accepts messages that are as large as a table, and no body.
+    #[must_use]
+    pub fn with_large_messages(self) -> Self {
+        Self {
+            max_message: MAX_BODY,
+            max_body: 0,
+            ..self
+        }
+    }
+
+    pub async fn send(
         &mut self,
-        message: &Message,
+        message: &M,
         body: &[u8],
         fds: &[BorrowedFd<'_>],
     ) -> io::Result<()> {
@@ -69,13 +84,8 @@ impl Channel {
         head.extend(json);
         let mut sent = 0;
         if !fds.is_empty() {
-            let fds: Vec<RawFd> = fds.iter().map(AsRawFd::as_raw_fd).collect();
             let socket = self.stream.as_raw_fd();
-            let send = || {
-                let (bytes, rights) = ([IoSlice::new(&head)], [ControlMessage::ScmRights(&fds)]);
-                sendmsg::<()>(socket, &bytes, &rights, MsgFlags::MSG_NOSIGNAL, None)
-                    .map_err(io::Error::from)
-            };
+            let send = || send_with_fds(socket, &head, fds);
             sent = self.stream.async_io(Interest::WRITABLE, send).await?;
         }
         self.stream.write_all(&head[sent..]).await?;
@@ -83,14 +93,14 @@ impl Channel {
     }
 
     /// Receives the next frame. The end of the stream is an error. This method is cancel-safe.
-    pub(super) async fn receive(&mut self) -> io::Result<Frame> {
+    pub async fn receive(&mut self) -> io::Result<Frame<M>> {
         self.fill(HEADER).await?;
         let length = |at: usize| {
             let bytes = self.buffer[at..at + 4].iter();
             bytes.fold(0, |length, byte| (length << 8) | usize::from(*byte))
         };
         let (message, body) = (length(0), length(4));
-        if message > MAX_MESSAGE || body > self.max_body {
+        if message > self.max_message || body > self.max_body {
             return Err(too_large());
         }
         self.fill(HEADER + message + body).await?;
@@ -107,7 +117,7 @@ impl Channel {
     }
 
     /// Like [`Self::receive`], but waits forever if there is no channel.
-    pub(super) async fn receive_from(channel: Option<&mut Self>) -> io::Result<Frame> {
+    pub async fn receive_from(channel: Option<&mut Self>) -> io::Result<Frame<M>> {
         match channel {
             Some(channel) => channel.receive().await,
             None => std::future::pending().await,
@@ -115,7 +125,7 @@ impl Channel {
     }
 
     /// Waits until the peer has closed its end, and discards everything before that.
-    pub(super) async fn closed(&mut self) {
+    pub async fn closed(&mut self) {
         // An error also means that the peer is gone.
         let _ = tokio::io::copy(&mut self.stream, &mut tokio::io::sink()).await;
     }
@@ -138,13 +148,31 @@ impl Channel {
 }
 
 /// Registers a connected socket with the current runtime.
-pub(super) fn stream(socket: OwnedFd) -> io::Result<UnixStream> {
+pub fn stream(socket: OwnedFd) -> io::Result<UnixStream> {
     let socket = net::UnixStream::from(socket);
     socket.set_nonblocking(true)?;
     UnixStream::from_std(socket)
 }
 
-fn receive_with_fds(socket: RawFd, space: &mut [u8], fds: &mut Vec<OwnedFd>) -> io::Result<usize> {
+/// Sends bytes and descriptors in one system call. Returns the number of bytes that were sent.
+pub fn send_with_fds(socket: RawFd, bytes: &[u8], fds: &[BorrowedFd<'_>]) -> io::Result<usize> {
+    let fds: Vec<RawFd> = fds.iter().map(AsRawFd::as_raw_fd).collect();
+    let (bytes, rights) = ([IoSlice::new(bytes)], [ControlMessage::ScmRights(&fds)]);
+    Ok(sendmsg::<()>(
+        socket,
+        &bytes,
+        &rights,
+        MsgFlags::MSG_NOSIGNAL,
+        None,
+    )?)
+}
+
+/// Receives bytes in one system call, and appends the descriptors that came with them to `fds`.
+pub fn receive_with_fds(
+    socket: RawFd,
+    space: &mut [u8],
+    fds: &mut Vec<OwnedFd>,
+) -> io::Result<usize> {
     let mut control = nix::cmsg_space!([RawFd; KERNEL_MAX_FDS]);
     let mut slices = [IoSliceMut::new(space)];
     let flags = MsgFlags::MSG_CMSG_CLOEXEC;
@@ -160,6 +188,11 @@ fn receive_with_fds(socket: RawFd, space: &mut [u8], fds: &mut Vec<OwnedFd>) -> 
     Ok(received.bytes)
 }
 
+/// Returns the error for a message that the protocol does not allow at this point.
+pub fn unexpected() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, "unexpected control message")
+}
+
 fn too_large() -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
@@ -169,13 +202,14 @@ fn too_large() -> io::Error {
 
 #[cfg(test)]
 mod tests {
+    use std::marker::PhantomData;
     use std::os::fd::AsFd;
 
     use futures_util::FutureExt;
 
     use super::*;
 
-    fn pair() -> (Channel, Channel) {
+    fn pair() -> (Channel<u8>, Channel<u8>) {
         let (parent, child) = UnixStream::pair().expect("a socket pair");
         (Channel::to_child(parent), Channel::to_parent(child))
     }
@@ -186,8 +220,8 @@ mod tests {
         let body = vec![7; 1 << 20];
         let file = tempfile::tempfile().expect("a file");
         let send = async {
-            parent.send(&Message::Table, &body, &[]).await?;
-            parent.send(&Message::Start, &[], &[file.as_fd()]).await
+            parent.send(&1, &body, &[]).await?;
+            parent.send(&2, &[], &[file.as_fd()]).await
         };
         let receive = async {
             let mut frames = Vec::new();
@@ -200,7 +234,7 @@ mod tests {
         let (sent, frames) = tokio::join!(send, receive);
         sent.expect("both frames are sent");
         let frames: Vec<_> = frames.map(|f| (f.message, f.body, f.fds.len())).collect();
-        assert!(frames == [(Message::Table, body, 0), (Message::Start, Vec::new(), 1)]);
+        assert!(frames == [(1, body, 0), (2, Vec::new(), 1)]);
     }
 
     #[tokio::test]
@@ -209,7 +243,7 @@ mod tests {
         for (body, count) in [(&b"x"[..], 0), (&[][..], MAX_FDS + 1)] {
             let (mut parent, mut child) = pair();
             let fds = vec![file.as_fd(); count];
-            child.send(&Message::Hello, body, &fds).await.expect("sent");
+            child.send(&1, body, &fds).await.expect("sent");
             let error = parent.receive().await.err().map(|error| error.kind());
             assert_eq!(error, Some(io::ErrorKind::InvalidData));
         }

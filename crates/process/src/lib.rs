@@ -1,0 +1,17 @@
+//! Building blocks for helper processes that outlive the daemon, such as the router and the DNS resolver.
+//!
+//! A helper is this executable, started with a hidden first argument. Its parent calls [`spawn()`], which passes a first message
+//! with file descriptors, and a listening control socket through which later daemons find the helper ([`Directory`]). The helper
+//! calls [`detach`], [`inherit`] and, before it reads untrusted input, [`confine()`].
+
+mod channel;
+mod confine;
+mod directory;
+mod spawn;
+
+pub use self::{
+    channel::{Channel, Frame, receive_with_fds, send_with_fds, stream, unexpected},
+    confine::{Hooks, Resources, confine},
+    directory::{Directory, empty_root},
+    spawn::{Inherited, Program, Spawned, detach, inherit, runs_this_build, runtime, spawn},
+};

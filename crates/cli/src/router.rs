@@ -7,7 +7,7 @@ use shoal_router::process::{HOLDER, Hooks, WORKER, holder_main, worker_main};
 const HOOKS: Hooks = Hooks {
     // The filter of a container without capabilities.
     filter_system_calls: || shoal_runtime::default_seccomp(0).load(),
-    release_program: shoal_runtime::memory::forget_program,
+    release_idle_memory: || Box::pin(shoal_runtime::release_idle_memory()),
 };
 
 /// Runs the process that the command line names, or returns `None` if it names neither.

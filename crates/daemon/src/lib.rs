@@ -15,7 +15,6 @@ mod config;
 mod directories;
 mod disk_pressure;
 mod host_config;
-mod idle_memory;
 mod listen;
 mod logging;
 mod machine;
@@ -195,7 +194,7 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
         _ = interrupt.recv() => info!("stopping: SIGINT"),
         Some(_) = serving.join_next() => warn!("stopping: an API listener failed"),
         reason = node.storage_failure() => failure = Some(reason),
-        never = idle_memory::run() => match never {},
+        never = shoal_engine::runtime::release_idle_memory() => match never {},
     }
     stop.cancel();
     cleanup.abort();

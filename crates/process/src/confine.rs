@@ -1,8 +1,10 @@
 //! Removes a helper's privileges and its access to files, and limits its resources.
 
+use std::convert::Infallible;
 use std::fs;
 use std::io;
 use std::path::Path;
+use std::pin::Pin;
 
 use nix::sys::prctl;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
@@ -16,8 +18,8 @@ const MIN_MEMORY: u64 = 1 << 30;
 pub struct Hooks {
     /// Installs a seccomp filter for the calling thread and its future threads.
     pub filter_system_calls: fn() -> io::Result<()>,
-    /// Releases the pages of the executable that only the startup has used.
-    pub release_program: fn(),
+    /// Releases the pages of the executable whenever the process becomes idle.
+    pub release_idle_memory: fn() -> Pin<Box<dyn Future<Output = Infallible> + Send>>,
 }
 
 /// The resource limits of a confined process.

@@ -19,6 +19,7 @@ mod cgroup;
 mod child;
 mod client;
 mod errors;
+mod idle_memory;
 pub mod oci;
 mod paths;
 mod plan;
@@ -50,7 +51,7 @@ pub use seccomp::{
 pub use state::{ContainerState, ExecOutcome, ExitStatus, Phase, Started, Stream};
 pub use supervisor::supervisor_main;
 pub use sys::file::start_writeback;
-pub use sys::memory;
+pub use idle_memory::release_idle_memory;
 pub use sys::mount::kernel_is_new_enough;
 pub use sys::process::signal;
 pub use sys::terminal::TerminalSize;

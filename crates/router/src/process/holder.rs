@@ -33,7 +33,6 @@ pub fn holder_main(directory: &Path, log: &Path, hooks: Hooks) -> ExitCode {
 struct Holder {
     directory: PathBuf,
     log: PathBuf,
-    hooks: Hooks,
     sockets: Sockets,
     /// The last table. It is empty until the daemon sends one.
     table: Vec<u8>,
@@ -51,13 +50,13 @@ async fn run(directory: &Path, log: &Path, hooks: Hooks) -> io::Result<()> {
     let mut holder = Holder {
         directory: directory.to_owned(),
         log: log.to_owned(),
-        hooks,
         sockets: inherited.sockets,
         table: Vec::new(),
         worker: None,
         error: String::new(),
         next_start: Instant::now(),
     };
+    tokio::spawn((hooks.release_idle_memory)());
     let mut daemon = None;
     loop {
         let needs_worker = holder.worker.is_none() && !holder.table.is_empty();
@@ -116,7 +115,6 @@ impl Holder {
             Ok(worker) => {
                 self.worker = Some(worker);
                 self.error.clear();
-                (self.hooks.release_program)();
             }
             Err(error) => self.fail(format!("failed to start the worker: {error}")),
         }

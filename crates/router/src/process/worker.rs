@@ -47,7 +47,7 @@ async fn run(directory: &Path, hooks: Hooks) -> io::Result<()> {
         deadline: Instant::now(),
         reported: Status::default(),
     };
-    (hooks.release_program)();
+    tokio::spawn((hooks.release_idle_memory)());
     worker.serve(&inherited.control).await;
     Ok(())
 }

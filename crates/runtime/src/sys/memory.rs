@@ -3,7 +3,7 @@
 use libc::c_void;
 
 /// Releases the resident pages of the executable. They are read again from the page cache when needed.
-pub fn forget_program() {
+pub(crate) fn forget_program() {
     for (start, length) in program_pages() {
         // SAFETY: the range is whole pages of a private mapping of the executable that nothing may write
         // to, so that its content is the file's, now and when it is read again.

@@ -14,7 +14,7 @@
 pub(crate) mod bpf;
 pub(crate) mod fdpass;
 pub(crate) mod file;
-pub mod memory;
+pub(crate) mod memory;
 pub(crate) mod mount;
 pub(crate) mod process;
 pub(crate) mod shared;

@@ -1,11 +1,12 @@
-//! Reduces the idle daemon's resident memory by unmapping its code pages after each busy period, including startup. The
+//! Reduces an idle process's resident memory by unmapping its code pages after each busy period, including startup. The
 //! allocator releases free heap pages itself.
 
 use std::{convert::Infallible, time::Duration};
 
 use nix::time::{ClockId, clock_gettime};
-use shoal_engine::runtime::memory;
 use tokio::time::{self, Instant};
+
+use crate::sys::memory;
 
 /// The sampling interval while the process is busy.
 const BUSY: Duration = Duration::from_secs(1);
@@ -15,8 +16,8 @@ const IDLE: Duration = Duration::from_secs(5);
 /// The process is busy if it uses more than 1/50 of one CPU.
 const IDLE_SHARE: u32 = 50;
 
-/// Runs until it is dropped.
-pub(crate) async fn run() -> Infallible {
+/// Unmaps the executable's pages whenever the process becomes idle. Runs until it is dropped.
+pub async fn release_idle_memory() -> Infallible {
     let mut activity = Activity::default();
     let mut last = Instant::now();
     loop {

@@ -43,7 +43,7 @@ use crate::{
     reply::{self, Serve},
     router::{self, Router, Target},
     saved::Saved,
-    session::{Applied, Outbox, Session},
+    outbox::Outbox, session::{Applied, Session},
     task::{
         container_id,
         worker::{Assignment, LocalStatus, WorkerContext},

@@ -5,6 +5,6 @@ pub use crate::{
     network::{Nodes, desired, gone},
     pass::{Effect, Progress, View, WorkerView, pass},
     restart::{needs_manager, with_own_statuses},
-    session::{Outbox, succeed},
+    outbox::Outbox, session::succeed,
     task::machine::{Action, Container, Transition, decide},
 };

@@ -17,6 +17,7 @@ mod reply;
 mod restart;
 mod router;
 mod saved;
+mod outbox;
 mod session;
 mod task;
 mod volumes;

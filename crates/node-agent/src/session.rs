@@ -13,16 +13,18 @@ use shoal_transport::{
     session::{self, ReceiveError, SendError},
 };
 use shoal_types::{
-    Desired, Generation, NodeId, ServiceId, TaskId, TaskState, TaskStatus,
+    Desired, Generation, NodeId, ServiceId, TaskId,
     object::NodeDescription,
     text::error_chain,
     wire::{AgentMessage, Assignments, ChangesError, ManagerMessage, ManagerPeer, Open},
 };
 use tokio::{
-    sync::{Notify, watch},
+    sync::watch,
     time,
 };
 use tracing::{debug, info, warn};
+
+use crate::outbox::Outbox;
 
 /// The shortest and the longest pause between connection attempts. A node counts as down after a few seconds, so the longest
 /// is well below that.
@@ -60,63 +62,6 @@ enum SessionError {
     Refused(String),
     #[error("the manager is not the leader{}", if *known { "" } else { ", and no leader is known" })]
     Elsewhere { known: bool },
-}
-
-/// Holds the newest status of each task until a manager accepts it.
-#[derive(Debug, Default)]
-pub struct Outbox {
-    waiting: Mutex<BTreeMap<TaskId, Pending>>,
-    changed: Notify,
-}
-
-#[derive(Debug)]
-struct Pending {
-    status: TaskStatus,
-    sent: bool,
-}
-
-impl Outbox {
-    pub fn put(&self, task: TaskId, status: TaskStatus) {
-        let sent = false;
-        self.waiting.lock().insert(task, Pending { status, sent });
-        self.changed.notify_one();
-    }
-
-    /// Drops the status of a task that was removed.
-    pub fn forget(&self, task: &TaskId) {
-        self.waiting.lock().remove(task);
-    }
-
-    /// Returns the statuses that this session has not sent, and marks them as sent.
-    pub fn take_unsent(&self) -> Vec<(TaskId, TaskStatus)> {
-        self.waiting
-            .lock()
-            .iter_mut()
-            .filter(|(_, pending)| !pending.sent)
-            .map(|(task, pending)| {
-                pending.sent = true;
-                (*task, pending.status.clone())
-            })
-            .collect()
-    }
-
-    /// Drops the committed statuses, unless a newer one is queued for the same task.
-    pub fn accepted(&self, tasks: &[(TaskId, TaskState)]) {
-        let mut waiting = self.waiting.lock();
-        for (task, state) in tasks {
-            let is_this = |pending: &Pending| pending.sent && pending.status.state == *state;
-            if waiting.get(task).is_some_and(is_this) {
-                waiting.remove(task);
-            }
-        }
-    }
-
-    /// Marks all statuses as unsent, because they may not have arrived.
-    pub fn session_lost(&self) {
-        for pending in self.waiting.lock().values_mut() {
-            pending.sent = false;
-        }
-    }
 }
 
 /// The newest assignment set that the node has applied.
@@ -369,7 +314,7 @@ pub fn succeed(current: Option<&Assignments>, mut set: Assignments) -> Option<As
 mod tests {
     use super::*;
     use shoal_transport::{dial, stream::Stream};
-    use shoal_types::{object::Task, wire::AssignmentChanges};
+    use shoal_types::{TaskState, TaskStatus, object::Task, wire::AssignmentChanges};
 
     fn status(state: TaskState) -> TaskStatus {
         TaskStatus {
@@ -501,22 +446,6 @@ mod tests {
         running.abort();
     }
 
-    #[test]
-    fn an_acknowledgement_of_an_earlier_state_leaves_the_newer_one_waiting() {
-        let outbox = Outbox::default();
-        let task = TaskId::from_random([2; 17]);
-        outbox.put(task, status(TaskState::Running));
-        outbox.take_unsent();
-        outbox.put(task, status(TaskState::Failed));
-        outbox.take_unsent();
-        outbox.accepted(&[(task, TaskState::Running)]);
-        outbox.session_lost();
-        assert_eq!(outbox.take_unsent(), [(task, status(TaskState::Failed))]);
-        outbox.accepted(&[(task, TaskState::Failed)]);
-        outbox.session_lost();
-        assert_eq!(outbox.take_unsent(), []);
-    }
-
     #[tokio::test(start_paused = true)]
     async fn an_older_generation_is_ignored() {
         let (mut manager, _outbox, mut seen, running) = start();
@@ -591,16 +520,5 @@ mod tests {
         }
         let began = succeed(Some(&set(5, Desired::Ready)), set(5, Desired::Running));
         assert_eq!(began, Some(set(5, Desired::Running)));
-    }
-
-    #[test]
-    fn an_accepted_status_is_kept_when_a_newer_one_came_up() {
-        let outbox = Outbox::default();
-        let task = TaskId::from_random([2; 17]);
-        outbox.put(task, status(TaskState::Starting));
-        outbox.take_unsent();
-        outbox.put(task, status(TaskState::Running));
-        outbox.accepted(&[(task, TaskState::Starting)]);
-        assert_eq!(outbox.take_unsent(), [(task, status(TaskState::Running))]);
     }
 }

@@ -34,7 +34,7 @@ use super::{
     readiness::{Probe, Readiness},
     requests::Requests,
 };
-use crate::{network, saved::Saved, session::Outbox};
+use crate::{network, outbox::Outbox, saved::Saved};
 
 /// The parts of the node that all workers share.
 pub(crate) struct WorkerContext {

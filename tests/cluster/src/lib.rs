@@ -47,4 +47,4 @@ pub use process::{is_alive, send, start_time};
 pub use registry::{REGISTRY, Registry};
 pub use runbook::{Runbook, another_build};
 pub use servers::{Server, Servers};
-pub use wait::{DEADLINE, wait_for};
+pub use wait::{DEADLINE, wait_for, wait_up_to};

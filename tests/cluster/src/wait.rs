@@ -15,8 +15,14 @@ pub const DEADLINE: Duration = Duration::from_mins(1);
 ///
 /// After [`DEADLINE`], with `what` and the last thing seen.
 #[track_caller]
-pub fn wait_for<T: Debug>(what: &str, mut look: impl FnMut() -> T, good: impl Fn(&T) -> bool) -> T {
-    let end = Instant::now() + DEADLINE;
+pub fn wait_for<T: Debug>(what: &str, look: impl FnMut() -> T, good: impl Fn(&T) -> bool) -> T {
+    wait_up_to(DEADLINE, what, look, good)
+}
+
+/// Like [`wait_for`], for a condition that is expected to take longer than [`DEADLINE`].
+#[track_caller]
+pub fn wait_up_to<T: Debug>(limit: Duration, what: &str, mut look: impl FnMut() -> T, good: impl Fn(&T) -> bool) -> T {
+    let end = Instant::now() + limit;
     loop {
         let seen = look();
         if good(&seen) {

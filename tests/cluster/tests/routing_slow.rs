@@ -1,8 +1,8 @@
 //! The router's failures that take a timeout to resolve.
 
-use std::{fs, net::Ipv4Addr, thread, time::Duration};
+use std::{fs, net::Ipv4Addr};
 
-use cluster_tests::{Cluster, Host, is_alive, line::shoal, send};
+use cluster_tests::{Cluster, DEADLINE, Host, is_alive, line::shoal, send, wait_up_to};
 use nix::sys::signal::Signal;
 
 const CREATE: &str = "service create -d --stop-grace-period 0s --name web";
@@ -33,9 +33,9 @@ fn a_rebooted_node_serves_only_plain_open_routes_until_a_manager_answers() {
     cluster.host_mut(0).kill_daemon();
     cluster.host_mut(1).cut_power();
     cluster.host_mut(1).boot();
-    // The node waits a minute for a manager, which is as long as the harness waits.
-    thread::sleep(Duration::from_secs(45));
-    cluster.client().wait_routed(router, PLAIN);
+    // The node first waits a minute for a manager.
+    let request = || cluster.client().curl_via(router, PLAIN);
+    wait_up_to(2 * DEADLINE, "the saved routes", request, |output| output.status.success());
     let refusal = cluster.client().curl_via(router, &admin).refusal("a login");
     assert!(refusal.contains("401"), "{refusal}");
     cluster.client().curl_via(router, &secure).refusal("HTTPS");

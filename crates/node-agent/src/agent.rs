@@ -40,10 +40,11 @@ use tracing::{Instrument, info_span, warn};
 use crate::{
     images::ClusterImages,
     network,
+    outbox::Outbox,
     reply::{self, Serve},
     router::{self, Router, Target},
     saved::Saved,
-    outbox::Outbox, session::{Applied, Session},
+    session::{Applied, Session},
     task::{
         container_id,
         worker::{Assignment, LocalStatus, WorkerContext},

@@ -3,8 +3,9 @@
 
 pub use crate::{
     network::{Nodes, desired, gone},
+    outbox::Outbox,
     pass::{Effect, Progress, View, WorkerView, pass},
     restart::{needs_manager, with_own_statuses},
-    outbox::Outbox, session::succeed,
+    session::succeed,
     task::machine::{Action, Container, Transition, decide},
 };

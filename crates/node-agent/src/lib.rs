@@ -12,12 +12,12 @@ pub mod for_simulation;
 
 mod images;
 mod network;
+mod outbox;
 mod pass;
 mod reply;
 mod restart;
 mod router;
 mod saved;
-mod outbox;
 mod session;
 mod task;
 mod volumes;

@@ -18,10 +18,7 @@ use shoal_types::{
     text::error_chain,
     wire::{AgentMessage, Assignments, ChangesError, ManagerMessage, ManagerPeer, Open},
 };
-use tokio::{
-    sync::watch,
-    time,
-};
+use tokio::{sync::watch, time};
 use tracing::{debug, info, warn};
 
 use crate::outbox::Outbox;

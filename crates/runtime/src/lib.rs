@@ -40,6 +40,7 @@ pub use client::{
     OperationError, RunningExec, RunningSupervisor, Runtime, RuntimeConfig, Sandbox, StartError,
     own_mounts_below, running_supervisors,
 };
+pub use idle_memory::release_idle_memory;
 pub use plan::{
     ContainerFile, CreateRequest, EtcFiles, Input, InvalidSpec, Layer, LogConfig, Rootfs,
     default_spec,
@@ -51,7 +52,6 @@ pub use seccomp::{
 pub use state::{ContainerState, ExecOutcome, ExitStatus, Phase, Started, Stream};
 pub use supervisor::supervisor_main;
 pub use sys::file::start_writeback;
-pub use idle_memory::release_idle_memory;
 pub use sys::mount::kernel_is_new_enough;
 pub use sys::process::signal;
 pub use sys::terminal::TerminalSize;

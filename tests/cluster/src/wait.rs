@@ -21,7 +21,12 @@ pub fn wait_for<T: Debug>(what: &str, look: impl FnMut() -> T, good: impl Fn(&T)
 
 /// Like [`wait_for`], for a condition that is expected to take longer than [`DEADLINE`].
 #[track_caller]
-pub fn wait_up_to<T: Debug>(limit: Duration, what: &str, mut look: impl FnMut() -> T, good: impl Fn(&T) -> bool) -> T {
+pub fn wait_up_to<T: Debug>(
+    limit: Duration,
+    what: &str,
+    mut look: impl FnMut() -> T,
+    good: impl Fn(&T) -> bool,
+) -> T {
     let end = Instant::now() + limit;
     loop {
         let seen = look();

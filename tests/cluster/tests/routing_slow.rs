@@ -35,7 +35,9 @@ fn a_rebooted_node_serves_only_plain_open_routes_until_a_manager_answers() {
     cluster.host_mut(1).boot();
     // The node first waits a minute for a manager.
     let request = || cluster.client().curl_via(router, PLAIN);
-    wait_up_to(2 * DEADLINE, "the saved routes", request, |output| output.status.success());
+    wait_up_to(2 * DEADLINE, "the saved routes", request, |output| {
+        output.status.success()
+    });
     let refusal = cluster.client().curl_via(router, &admin).refusal("a login");
     assert!(refusal.contains("401"), "{refusal}");
     cluster.client().curl_via(router, &secure).refusal("HTTPS");

@@ -27,11 +27,9 @@
 //! - Every object in the host's namespace has the instance in its name.
 
 mod apart;
-mod attach;
 mod check;
 mod config;
 mod datapath;
-mod departed;
 mod dns;
 mod encrypted;
 mod endpoint;
@@ -40,13 +38,13 @@ mod host;
 mod ipv6;
 mod loopback;
 mod model;
+mod mtu;
 mod netlink;
-mod network;
 mod overlay;
 mod path;
 mod reach;
 mod reserved;
-mod ruleset;
+mod routed;
 mod state;
 mod subnet6;
 mod sys;

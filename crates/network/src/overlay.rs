@@ -25,17 +25,17 @@
 //! a routing loop.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     net::{IpAddr, Ipv4Addr},
     os::fd::BorrowedFd,
 };
 
 use crate::{
-    encrypted,
     ipv6::{self, next_hop, next_hop_v6},
     model::{NetworkState, Overlay},
+    mtu::Mtu,
     netlink::{
-        Batch, KernelError, Net, Socket, header_bytes,
+        Batch, KernelError, Net, Socket,
         link::{Link, Mac, Vxlan, mac_of},
         neighbour::Forwarding,
         route::{Route, TABLE_MAIN},
@@ -46,11 +46,6 @@ use crate::{
 /// The name of the VXLAN interface. Kernels before 6.15 require that it also differs from every name in the host's
 /// namespace.
 pub(crate) const DEVICE: &str = "shoal-vxlan";
-/// The size of the Ethernet, VXLAN and UDP headers, without the IP header.
-const OVERHEAD: u32 = 14 + 8 + 8;
-
-/// The smallest packet that IPv4 carries in one piece (RFC 791).
-const LEAST_MTU: u32 = 68;
 
 const ARRIVED: u32 = 100;
 const UNMARKED: u32 = 101;
@@ -62,21 +57,6 @@ pub(crate) fn between_nodes<'a>(
 ) -> Option<&'a Overlay> {
     let tunnels = states.filter_map(NetworkState::tunnel);
     tunnels.max_by_key(|overlay| overlay.peers.len())
-}
-
-/// Returns the MTU inside the tunnel, for an underlay MTU of `underlay` and this address's IP version.
-pub(crate) fn mtu(underlay: u32, local: IpAddr) -> u32 {
-    let overhead = OVERHEAD + header_bytes(local);
-    underlay.saturating_sub(overhead).max(LEAST_MTU)
-}
-
-/// Returns the MTU of `state`'s containers for an underlay MTU of `width`.
-fn inside(state: &NetworkState, width: u32, local: IpAddr) -> u32 {
-    if state.is_encrypted() {
-        mtu(encrypted::mtu(width, local), local)
-    } else {
-        mtu(width, local)
-    }
 }
 
 /// The routes, neighbours, forwarding entries and rules that lead to other nodes.
@@ -412,47 +392,5 @@ pub(crate) fn remove(namespace: BorrowedFd<'_>) -> Result<(), KernelError> {
     match socket.link(DEVICE)? {
         Some(link) => socket.delete_link(link.index),
         None => Ok(()),
-    }
-}
-
-/// The MTUs of the host's interfaces.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Mtu {
-    /// The MTU of the default route's interface.
-    pub(crate) out: u32,
-    /// The MTU of the interface that has each address.
-    pub(crate) at: BTreeMap<IpAddr, u32>,
-    /// The path MTU to each node for which it is lower than the interface's MTU.
-    pub(crate) narrow: BTreeMap<IpAddr, u32>,
-}
-
-impl Mtu {
-    /// Returns the MTU for the containers of `state`.
-    pub(crate) fn of(&self, state: &NetworkState) -> u32 {
-        let local = state.overlay.as_ref().map(|overlay| overlay.local);
-        match (state.mtu, local) {
-            (Some(told), local) => {
-                let local = local.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
-                inside(state, told.into(), local)
-            }
-            (None, Some(local)) => inside(state, self.width(local), local),
-            (None, None) => self.out,
-        }
-    }
-
-    /// Returns the MTU of the interface that has the node's address `local`.
-    pub(crate) fn width(&self, local: IpAddr) -> u32 {
-        *self.at.get(&local).unwrap_or(&self.out)
-    }
-
-    /// Returns the MTU for packets to containers on `node`, if it is below the containers' own MTU.
-    fn towards(&self, state: &NetworkState, node: IpAddr) -> Option<u32> {
-        let carried = inside(state, *self.narrow.get(&node)?, node);
-        (carried < self.of(state)).then_some(carried)
-    }
-
-    /// Whether `state`'s containers can have IPv6.
-    pub(crate) fn can_ipv6(&self, state: &NetworkState) -> bool {
-        ipv6::is_there() && self.of(state) >= ipv6::LEAST_MTU
     }
 }

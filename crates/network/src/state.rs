@@ -2,6 +2,7 @@
 //! every call blocks and calls never overlap.
 
 mod apply_network;
+mod attach;
 mod differences;
 pub(crate) mod leftovers;
 mod ports;
@@ -28,12 +29,13 @@ use crate::{
     host::Host,
     loopback,
     model::{ApplyError, Endpoint, NetworkState, Refusal},
+    mtu::Mtu,
     netlink::{KernelError, KernelWork, Net, link::Mac},
-    network::Network,
-    overlay::{Mtu, between_nodes},
+    overlay::between_nodes,
     path::Paths,
     reach::Reach,
     reserved::Reserved,
+    routed::Network,
     tables::{self, host::Entry},
 };
 

@@ -16,11 +16,11 @@ use std::{
 
 use crate::{
     config::NetworkConfig,
+    mtu::Mtu,
     netlink::{
         Connections, KernelError, KernelWork, Socket,
         nft::{self, Transaction},
     },
-    overlay::Mtu,
     sys,
     tables::{self, Content, Tables, content_of, host::Entry},
 };

@@ -5,12 +5,11 @@ use std::sync::Arc;
 use super::{State, ports::Ports, underlay};
 use crate::{
     apart::{self, Underlay},
-    departed::Departed,
     host::NearEnd,
     model::{ApplyError, NetworkState},
     netlink::{Connections, KernelError},
-    network::{HostContext, Network},
     overlay,
+    routed::{HostContext, Network, departed::Departed},
     tables::Content,
 };
 

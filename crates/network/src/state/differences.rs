@@ -7,7 +7,7 @@ use crate::{
     host::NearEnd,
     model::Difference,
     netlink::KernelError,
-    network::{HostContext, Network},
+    routed::{HostContext, Network},
     sys,
     tables::Tables,
 };

@@ -16,8 +16,9 @@ use crate::{
     host::Host,
     model::{ApplyError, NetworkState},
     netlink::KernelError,
-    network::Network,
-    overlay, sys,
+    overlay,
+    routed::Network,
+    sys,
 };
 
 impl State {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::State;
 use crate::{
     model::{ApplyError, NetworkState, Published, PublishedTarget, Refusal},
-    network::Network,
+    routed::Network,
     tables::{self, Content},
 };
 

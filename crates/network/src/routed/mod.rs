@@ -1,4 +1,7 @@
-//! One network on this node: its namespace, interfaces, routes and nftables table.
+//! A routed network on this node: its namespace, interfaces, routes and nftables table.
+
+pub(crate) mod departed;
+mod ruleset;
 
 use std::{
     collections::BTreeSet,
@@ -9,18 +12,19 @@ use std::{
     sync::Arc,
 };
 
+use self::ruleset::{Desired, Ruleset};
 use crate::{
     config::{NetworkConfig, Slot},
     host::NearEnd,
     model::{NetworkState, Overlay},
+    mtu::Mtu,
     netlink::{
         ALREADY_DELETED, Batch, Connections, KernelError, KernelWork, Net, Socket,
         link::{Link, Mac, mac_of},
         route::Route,
     },
-    overlay::{self, Mtu, PeerRoutes},
+    overlay::{self, PeerRoutes},
     reach::{Prober, Reach},
-    ruleset::{Desired, Ruleset},
     sys,
     tables::{
         Tables,

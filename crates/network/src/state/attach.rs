@@ -19,7 +19,7 @@ use crate::{
         Batch, Connections, KernelError, Socket,
         link::{Link, Mac, mac_of},
     },
-    network::{Network, Routing},
+    routed::{Network, Routing},
     state::{Attached, Container, State},
 };
 

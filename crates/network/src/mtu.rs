@@ -1,0 +1,71 @@
+//! The MTUs of containers and tunnels, derived from those of the host's interfaces.
+
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv4Addr},
+};
+
+use crate::{encrypted, ipv6, model::NetworkState, netlink::header_bytes};
+
+/// The size of the Ethernet, VXLAN and UDP headers, without the IP header.
+const OVERHEAD: u32 = 14 + 8 + 8;
+
+/// The smallest packet that IPv4 carries in one piece (RFC 791).
+const LEAST_MTU: u32 = 68;
+
+/// Returns the MTU inside the tunnel, for an underlay MTU of `underlay` and this address's IP version.
+fn mtu(underlay: u32, local: IpAddr) -> u32 {
+    let overhead = OVERHEAD + header_bytes(local);
+    underlay.saturating_sub(overhead).max(LEAST_MTU)
+}
+
+/// Returns the MTU of `state`'s containers for an underlay MTU of `width`.
+fn inside(state: &NetworkState, width: u32, local: IpAddr) -> u32 {
+    if state.is_encrypted() {
+        mtu(encrypted::mtu(width, local), local)
+    } else {
+        mtu(width, local)
+    }
+}
+
+/// The MTUs of the host's interfaces.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Mtu {
+    /// The MTU of the default route's interface.
+    pub(crate) out: u32,
+    /// The MTU of the interface that has each address.
+    pub(crate) at: BTreeMap<IpAddr, u32>,
+    /// The path MTU to each node for which it is lower than the interface's MTU.
+    pub(crate) narrow: BTreeMap<IpAddr, u32>,
+}
+
+impl Mtu {
+    /// Returns the MTU for the containers of `state`.
+    pub(crate) fn of(&self, state: &NetworkState) -> u32 {
+        let local = state.overlay.as_ref().map(|overlay| overlay.local);
+        match (state.mtu, local) {
+            (Some(told), local) => {
+                let local = local.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
+                inside(state, told.into(), local)
+            }
+            (None, Some(local)) => inside(state, self.width(local), local),
+            (None, None) => self.out,
+        }
+    }
+
+    /// Returns the MTU of the interface that has the node's address `local`.
+    pub(crate) fn width(&self, local: IpAddr) -> u32 {
+        *self.at.get(&local).unwrap_or(&self.out)
+    }
+
+    /// Returns the MTU for packets to containers on `node`, if it is below the containers' own MTU.
+    pub(crate) fn towards(&self, state: &NetworkState, node: IpAddr) -> Option<u32> {
+        let carried = inside(state, *self.narrow.get(&node)?, node);
+        (carried < self.of(state)).then_some(carried)
+    }
+
+    /// Whether `state`'s containers can have IPv6.
+    pub(crate) fn can_ipv6(&self, state: &NetworkState) -> bool {
+        ipv6::is_there() && self.of(state) >= ipv6::LEAST_MTU
+    }
+}

@@ -15,7 +15,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use nix::sched::{CloneFlags, setns, unshare};
 use shoal_network::{
-    ContainerEndpoints, Datapath, Endpoint, NetworkConfig, NetworkState, Overlay, Vip,
+    ContainerEndpoints, Datapath, Driver, Endpoint, NetworkConfig, NetworkState, Overlay, Vip,
 };
 use tokio::runtime::Runtime;
 
@@ -164,14 +164,12 @@ impl World {
 pub(super) fn states(vips: Vec<Vip>) -> Vec<NetworkState> {
     let places = [(CLIENT, 0), (HERE, 0), (THERE, 1)];
     let state = |here: usize| NetworkState {
-        host_access: false,
-        isolates: false,
         id: NETWORK.to_owned(),
         name: NETWORK.to_owned(),
         subnet: "10.0.0.0/16".parse().expect("a subnet"),
         gateway: Ipv4Addr::new(10, 0, 0, 1),
         internal: false,
-        ingress: false,
+        driver: Driver::Overlay,
         mtu: None,
         ipv6: true,
         subnet6: None,

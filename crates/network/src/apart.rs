@@ -15,7 +15,7 @@ use std::{
 
 use crate::{
     encrypted, loopback,
-    model::{NetworkState, Protocol, Published, PublishedTarget},
+    model::{Driver, NetworkState, Protocol, Published, PublishedTarget},
     netlink::Socket,
     overlay::between_nodes,
 };
@@ -60,12 +60,10 @@ pub(crate) fn network(
         subnet,
         gateway,
         internal: false,
-        ingress: false,
+        driver: Driver::Overlay,
         mtu: None,
         ipv6: false,
         subnet6: None,
-        host_access: false,
-        isolates: false,
         vips: Vec::new(),
         published: [overlay.port]
             .into_iter()

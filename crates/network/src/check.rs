@@ -13,7 +13,8 @@ use shoal_types::spec::Ipv4Net;
 use crate::{
     ipv6::next_hop,
     model::{
-        ApplyError, GroupName, NetworkState, Overlay, Published, PublishedTarget, Refusal, Vip,
+        ApplyError, BridgeMode, GroupName, NetworkState, Overlay, Published, PublishedTarget,
+        Refusal, Vip,
     },
     netlink::Net,
 };
@@ -174,17 +175,20 @@ fn check_access(
     reached: &mut Vec<(Net, String)>,
     refusals: &mut Vec<Refusal>,
 ) {
-    let is_between_nodes = state.ingress || state.overlay.is_some();
+    let is_between_nodes = state.is_ingress() || state.overlay.is_some();
+    let mut host_access = state.has_host_access();
     let NetworkState {
         id,
         subnet,
-        host_access,
         subnet6,
         ..
     } = state;
     let v6 = subnet6.as_mut();
     let v6 = v6.map(|own| (own.subnet.into(), &mut own.host_access));
-    for (subnet, access) in [(Net::from(*subnet), host_access)].into_iter().chain(v6) {
+    for (subnet, access) in [(Net::from(*subnet), &mut host_access)]
+        .into_iter()
+        .chain(v6)
+    {
         let taken = reached.iter().find(|(other, _)| other.overlaps(subnet));
         let refusal = match taken {
             _ if !*access => continue,
@@ -200,6 +204,9 @@ fn check_access(
         };
         refusals.push(refusal);
         *access = false;
+    }
+    if !host_access {
+        state.fall_back(BridgeMode::Nat);
     }
 }
 
@@ -348,7 +355,7 @@ fn check_port(
     }
     // Only the ingress network routes replies from remote containers back through this node.
     let is_elsewhere = |addr: &Ipv4Addr| {
-        let overlay = state.overlay.as_ref().filter(|_| !state.ingress);
+        let overlay = state.overlay.as_ref().filter(|_| !state.is_ingress());
         overlay.is_some_and(|overlay| overlay.remote.contains_key(addr))
     };
     match published.to {

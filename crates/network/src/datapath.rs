@@ -242,7 +242,7 @@ impl Datapath {
     }
 
     /// Returns the subnets used by the host's routes, addresses and DNS servers, and the uplink pool. A new network with
-    /// [`NetworkState::host_access`] must not overlap them. The subnets of this datapath's own networks are not included.
+    /// host access must not overlap them. The subnets of this datapath's own networks are not included.
     pub async fn taken_subnets(&self) -> Vec<Ipv4Net> {
         self.run(State::taken_subnets).await.unwrap_or_default()
     }

@@ -2,13 +2,14 @@
 
 use std::{
     net::{IpAddr, Ipv4Addr},
+    os::fd::BorrowedFd,
     sync::Arc,
 };
 
 use crate::{
-    model::{Endpoint, NetworkState},
+    model::{AttachError, Endpoint, NetworkState},
     netlink::{
-        Batch, Net,
+        Batch, KernelError, Net, Socket,
         link::Mac,
         route::{Route, TABLE_LOCAL},
     },
@@ -26,6 +27,51 @@ pub(crate) const GATEWAY_MAC: Mac = [0x02, 0x53, 0x48, 0x4f, 0x41, 0x4c];
 pub(crate) const INTERFACE_PREFIX: &str = "v";
 /// The index of the loopback interface in every namespace.
 const LOOPBACK: u32 = 1;
+
+/// The container that is being attached.
+pub(crate) struct Target<'a> {
+    pub(crate) namespace: BorrowedFd<'a>,
+    /// A socket in that namespace.
+    pub(crate) socket: &'a mut Socket,
+    /// All of the container's endpoints.
+    pub(crate) endpoints: &'a [Endpoint],
+}
+
+impl Target<'_> {
+    /// Chooses the name of the container's new interface.
+    pub(crate) fn free_name(&mut self, attachment: &Attachment<'_>) -> Result<String, AttachError> {
+        let present = self.socket.links();
+        let present = present.map_err(attachment.failed("list the container's interfaces"))?;
+        let present: Vec<&str> = present.iter().map(|link| link.name.as_str()).collect();
+        name_inside(attachment.endpoint, self.endpoints, &present)
+    }
+}
+
+/// Chooses the name of a new interface in the container: the requested one, or else `eth` and the endpoint's number. If that is
+/// present or requested for another endpoint, the lowest free number is used.
+fn name_inside(
+    endpoint: &Endpoint,
+    all: &[Endpoint],
+    present: &[&str],
+) -> Result<String, AttachError> {
+    if let Some(name) = endpoint.interface.clone() {
+        if present.contains(&name.as_str()) {
+            return Err(AttachError::InterfaceTaken { name });
+        }
+        return Ok(name);
+    }
+    let is_free = |name: &String| {
+        !present.contains(&name.as_str())
+            && all
+                .iter()
+                .all(|other| other.interface.as_ref() != Some(name))
+    };
+    let numbers = std::iter::once(endpoint.number).chain(0..u32::MAX);
+    let mut names = numbers.map(|number| format!("eth{number}"));
+    Ok(names
+        .find(is_free)
+        .expect("a namespace has fewer than 2^32 interfaces"))
+}
 
 /// A container's configuration on one of its networks.
 #[derive(Debug)]
@@ -55,11 +101,29 @@ impl<'a> Attachment<'a> {
         }
     }
 
-    /// Returns the netlink messages that configure the container's end of the veth pair. There is no shared link, so even
-    /// traffic to the container's own subnet goes through the gateway.
+    pub(crate) fn state(&self) -> &NetworkState {
+        &self.way.0
+    }
+
+    /// Returns a function that wraps the error of a step.
+    pub(crate) fn failed(&self, doing: &'static str) -> impl Fn(KernelError) -> AttachError {
+        move |source| AttachError::Kernel {
+            network: self.endpoint.network.clone(),
+            addr: self.endpoint.addr,
+            doing,
+            source,
+        }
+    }
+
+    /// Returns the netlink messages that configure the container's end of the link. A routed network has no shared link, so
+    /// even traffic to the container's own subnet goes through the gateway.
     pub(crate) fn inside(&self, interface: u32) -> Batch {
         let mut batch = Batch::default();
         batch.link_up(LOOPBACK, true);
+        if !self.state().is_routed() {
+            self.join_link(&mut batch, interface);
+            return batch;
+        }
         batch.route_localnet(interface);
         if self.way.0.ipv6 {
             batch.no_generated_addresses(interface);
@@ -76,6 +140,24 @@ impl<'a> Attachment<'a> {
             batch.add_route(to.source(self.endpoint.addr).table(TABLE_LOCAL));
         }
         batch
+    }
+
+    /// Configures an interface on a shared link. The kernel adds the routes to its subnets, and restores them when the
+    /// interface goes down and up.
+    fn join_link(&self, batch: &mut Batch, interface: u32) {
+        batch.link_up(interface, true);
+        for place in self.way.places(self.endpoint.addr) {
+            batch.add_link_address(interface, place.addr, place.subnet.prefix);
+        }
+        self.set_default_route(batch, interface);
+    }
+
+    /// Moves the container's default route to an interface on a shared link, if this network provides it.
+    pub(crate) fn set_default_route(&self, batch: &mut Batch, interface: u32) {
+        let places = self.way.places(self.endpoint.addr);
+        for Addressing { gateway, .. } in places.filter(|_| self.is_default) {
+            batch.add_plain_route(Route::new(Net::everything(gateway), interface).via(gateway));
+        }
     }
 
     /// Adds the container's address and its routes through the gateway, for one IP version.
@@ -120,7 +202,7 @@ impl<'a> Attachment<'a> {
 pub(crate) fn assign_default_routes(attachments: &mut [Attachment<'_>]) {
     let default = attachments
         .iter()
-        .position(|attachment| attachment.way.0.ingress)
+        .position(|attachment| attachment.way.0.is_ingress())
         .or_else(|| {
             attachments
                 .iter()
@@ -182,7 +264,7 @@ impl ContainerRoutes {
     }
 
     pub(crate) fn routes(&self, addr: Ipv4Addr, interface: u32) -> impl Iterator<Item = Route> {
-        let (access, access6) = (self.0.host_access, self.0.access6().is_some());
+        let (access, access6) = (self.0.has_host_access(), self.0.access6().is_some());
         self.places(addr)
             .map(move |Addressing { addr, gateway, .. }| {
                 let route = Route::new(Net::host(addr), interface);

@@ -54,8 +54,8 @@ pub use config::{ConfigError, NetworkConfig};
 pub use datapath::{Datapath, OpenError, RemoveError};
 pub use host::{Blocked, blocked_ranges};
 pub use model::{
-    ApplyError, AttachError, ContainerEndpoints, Difference, Endpoint, GroupName, NetworkState,
-    Overlay, Protocol, Published, PublishedTarget, Refusal, Vip,
+    ApplyError, AttachError, Bridge, BridgeMode, ContainerEndpoints, Difference, Driver, Endpoint,
+    GroupName, NetworkState, Overlay, Protocol, Published, PublishedTarget, Refusal, Vip,
 };
 pub use netlink::{KernelError, KernelWork, Net};
 pub use reserved::{HostPort, PortUser, hold_port, hold_port_at};

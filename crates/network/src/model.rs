@@ -24,13 +24,11 @@ pub struct NetworkState {
     pub name: String,
     pub subnet: Ipv4Net,
     pub gateway: Ipv4Addr,
-    /// No external access: no published ports, no DNS forwarding, and no uplink unless `host_access` is set.
+    pub driver: Driver,
+    /// No external access: no published ports and no DNS forwarding.
     pub internal: bool,
-    /// Whether this is the network for the services' published ports. It always has an uplink, and it is the only network
-    /// whose published ports lead to backends on other nodes.
-    pub ingress: bool,
-    /// Overrides the MTU of the interface between nodes. Containers get this value minus the VXLAN overhead, even if there
-    /// are no other nodes.
+    /// Overrides the containers' MTU. For an overlay it is the MTU between nodes, and containers get this value minus the
+    /// VXLAN overhead, even if there are no other nodes.
     pub mtu: Option<u16>,
     /// Whether containers also get an IPv6 address, so that published ports accept IPv6 clients. Names and VIPs remain
     /// IPv4. Has no effect without IPv6 on the host, without external access, or with an MTU below 1280.
@@ -38,11 +36,6 @@ pub struct NetworkState {
     /// An explicit subnet for the IPv6 addresses, instead of deriving them. Names then resolve to these addresses too, and
     /// containers have them even without external access.
     pub subnet6: Option<Subnet6>,
-    /// Whether the host and the containers reach each other directly, without NAT. The gateway address then belongs to the
-    /// host. This is for local networks only.
-    pub host_access: bool,
-    /// Whether traffic between containers on this node is blocked.
-    pub isolates: bool,
     pub vips: Vec<Vip>,
     pub published: Vec<Published>,
     /// Names that all containers on the network can resolve. They are case-insensitive.
@@ -53,15 +46,91 @@ pub struct NetworkState {
     pub overlay: Option<Overlay>,
 }
 
+/// The way in which a network connects its containers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Driver {
+    /// A routed network in its own namespace, which can span nodes.
+    Overlay,
+    /// The overlay for the services' published ports. It always has an uplink, and it is the only network whose published
+    /// ports lead to backends on other nodes.
+    Ingress,
+    /// A network of this node only.
+    Bridge(Bridge),
+}
+
+/// The settings of a bridge network.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Bridge {
+    /// Whether the network's containers can reach each other (inter-container communication).
+    pub icc: bool,
+    /// The preferred mode. The datapath falls back to a later one if the host does not allow it.
+    pub mode: BridgeMode,
+}
+
+/// The implementation of a bridge network.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BridgeMode {
+    /// A routed network whose subnet the host has a route to. The gateway address belongs to the host.
+    Routed,
+    /// A routed network behind NAT. Its subnet can overlap any other, and the host cannot reach its containers.
+    Nat,
+}
+
+impl Default for Bridge {
+    fn default() -> Self {
+        Self {
+            icc: true,
+            mode: BridgeMode::Routed,
+        }
+    }
+}
+
 impl NetworkState {
+    pub(crate) fn bridge(&self) -> Option<&Bridge> {
+        match &self.driver {
+            Driver::Bridge(bridge) => Some(bridge),
+            _ => None,
+        }
+    }
+
+    /// Changes the mode of a bridge network.
+    pub(crate) fn fall_back(&mut self, mode: BridgeMode) {
+        if let Driver::Bridge(bridge) = &mut self.driver {
+            bridge.mode = mode;
+        }
+    }
+
+    /// Returns whether the network is a namespace that routes between its containers, rather than a shared link.
+    pub(crate) fn is_routed(&self) -> bool {
+        match &self.driver {
+            Driver::Overlay | Driver::Ingress => true,
+            Driver::Bridge(bridge) => matches!(bridge.mode, BridgeMode::Routed | BridgeMode::Nat),
+        }
+    }
+
+    pub(crate) fn is_ingress(&self) -> bool {
+        self.driver == Driver::Ingress
+    }
+
+    /// Returns whether the host and the containers reach each other without NAT.
+    pub(crate) fn has_host_access(&self) -> bool {
+        self.bridge()
+            .is_some_and(|bridge| bridge.mode != BridgeMode::Nat)
+    }
+
+    /// Returns whether traffic between the network's containers is blocked.
+    pub(crate) fn isolates(&self) -> bool {
+        self.bridge().is_some_and(|bridge| !bridge.icc)
+    }
+
     /// Returns whether the network has a link to the host.
     pub(crate) fn has_uplink(&self) -> bool {
-        self.has_egress() || self.host_access
+        self.has_egress() || self.has_host_access()
     }
 
     /// Returns whether the network has external access and can have published ports.
     pub(crate) fn has_egress(&self) -> bool {
-        self.ingress || !self.internal
+        self.is_ingress() || !self.internal
     }
 
     /// Returns the containers' IPv6 addresses, if they have any.
@@ -97,7 +166,7 @@ impl NetworkState {
 
     /// Returns whether a connection can enter through one node and be served on another.
     pub(crate) fn is_mesh(&self) -> bool {
-        self.ingress && self.tunnel().is_some()
+        self.is_ingress() && self.tunnel().is_some()
     }
 }
 

@@ -5,7 +5,11 @@ use std::{
     net::{IpAddr, Ipv4Addr},
 };
 
-use crate::{encrypted, ipv6, model::NetworkState, netlink::header_bytes};
+use crate::{
+    encrypted, ipv6,
+    model::{Driver, NetworkState},
+    netlink::header_bytes,
+};
 
 /// The size of the Ethernet, VXLAN and UDP headers, without the IP header.
 const OVERHEAD: u32 = 14 + 8 + 8;
@@ -43,7 +47,9 @@ impl Mtu {
     /// Returns the MTU for the containers of `state`.
     pub(crate) fn of(&self, state: &NetworkState) -> u32 {
         let local = state.overlay.as_ref().map(|overlay| overlay.local);
+        let is_overlay = matches!(state.driver, Driver::Overlay | Driver::Ingress);
         match (state.mtu, local) {
+            (Some(told), _) if !is_overlay => u32::from(told).max(LEAST_MTU),
             (Some(told), local) => {
                 let local = local.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
                 inside(state, told.into(), local)

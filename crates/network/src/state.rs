@@ -28,7 +28,7 @@ use crate::{
     encrypted::{self, EncryptedTunnel},
     host::Host,
     loopback,
-    model::{ApplyError, Endpoint, NetworkState, Refusal},
+    model::{ApplyError, BridgeMode, Endpoint, NetworkState, Refusal},
     mtu::Mtu,
     netlink::{KernelError, KernelWork, Net, link::Mac},
     overlay::between_nodes,
@@ -51,6 +51,9 @@ pub(crate) struct State {
     pub(crate) reserved: Reserved,
     /// The host table's entries for programs that listen on a published port at a specific address.
     left: Vec<tables::host::Entry>,
+    /// The state of each network that containers can attach to, regardless of its driver.
+    states: BTreeMap<String, Arc<NetworkState>>,
+    /// The routed networks.
     pub(crate) networks: BTreeMap<String, Network>,
     /// The namespace that carries traffic between nodes; `None` means the host's.
     underlay: Option<Underlay>,
@@ -103,6 +106,7 @@ impl State {
             reach: Reach::default(),
             reserved: Reserved::default(),
             left: Vec::new(),
+            states: BTreeMap::new(),
             networks: BTreeMap::new(),
             underlay: None,
             sealed,
@@ -207,7 +211,7 @@ impl State {
         errors
     }
 
-    /// Disables `host_access` for networks whose subnet the host already reaches by another route.
+    /// Disables host access for networks whose subnet the host already reaches by another route.
     fn leave_subnets(
         &mut self,
         networks: &mut BTreeMap<String, Arc<NetworkState>>,
@@ -217,7 +221,8 @@ impl State {
             let network = self.networks.get(id);
             network.is_some_and(|network| network.uplink_is_known(state))
         };
-        let has_access = |state: &NetworkState| state.host_access || state.access6().is_some();
+        let has_access =
+            |state: &NetworkState| state.has_host_access() || state.access6().is_some();
         let new = networks.iter_mut().filter(|(_, state)| has_access(state));
         let new: Vec<_> = new.filter(|(id, state)| !is_known(id, state)).collect();
         if new.is_empty() {
@@ -238,9 +243,9 @@ impl State {
                 });
             };
             let subnet = Net::from(state.subnet);
-            let other = subnets.conflict(subnet).filter(|_| state.host_access);
+            let other = subnets.conflict(subnet).filter(|_| state.has_host_access());
             if let Some(other) = other {
-                Arc::make_mut(state).host_access = false;
+                Arc::make_mut(state).fall_back(BridgeMode::Nat);
                 refuse(subnet, other);
             }
             let subnet = state.access6().map(|own| Net::from(own.subnet));

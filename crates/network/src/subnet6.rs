@@ -13,8 +13,7 @@ use shoal_types::spec::{Ipv4Net, Ipv6Net};
 pub struct Subnet6 {
     pub subnet: Ipv6Net,
     pub gateway: Ipv6Addr,
-    /// Like [`NetworkState::host_access`](crate::NetworkState::host_access), for this subnet. Has no effect on internal
-    /// networks.
+    /// Whether the host has a route to this subnet. Has no effect on an internal routed network.
     pub host_access: bool,
     pub addrs: Addresses6,
 }

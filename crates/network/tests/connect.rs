@@ -5,7 +5,7 @@
 use crate::common;
 
 use common::*;
-use shoal_network::{ContainerEndpoints, Datapath, Endpoint, NetworkState};
+use shoal_network::{BridgeMode, ContainerEndpoints, Datapath, Endpoint, NetworkState};
 
 fn endpoint(network: &str, addr: &str, number: u32) -> Endpoint {
     Endpoint {
@@ -54,7 +54,7 @@ fn has_names(container: &Container) -> bool {
 fn networks() -> [NetworkState; 3] {
     let named = |id, subnet| NetworkState {
         names: [("me".to_owned(), vec![ip("192.0.2.1")])].into(),
-        host_access: true,
+        driver: bridge_driver(BridgeMode::Routed),
         ..network(id, subnet)
     };
     let internal = NetworkState {

@@ -7,13 +7,13 @@ use crate::common;
 use std::io::ErrorKind;
 
 use common::*;
-use shoal_network::{Datapath, NetworkConfig, NetworkState};
+use shoal_network::{BridgeMode, Datapath, NetworkConfig, NetworkState};
 
 const GATEWAY: &str = "172.17.0.1";
 
 fn local(id: &str, subnet: &str) -> NetworkState {
     NetworkState {
-        host_access: true,
+        driver: bridge_driver(BridgeMode::Routed),
         ..network(id, subnet)
     }
 }

@@ -56,7 +56,7 @@ fn parsed(line: &[u8]) -> (String, IpAddr) {
 fn ingress(cluster: &Cluster, places: &[(&str, usize)], backends: &[&str]) -> Vec<NetworkState> {
     let mut net = cluster.network("in", "10.0.9.0/24", 4096, places);
     for state in &mut net {
-        state.ingress = true;
+        state.driver = shoal_network::Driver::Ingress;
         state.vips = vec![vip("10.0.9.100", backends)];
         let tcp = publish(8080, "10.0.9.100", 80);
         let udp = Published {

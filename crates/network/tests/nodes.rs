@@ -71,7 +71,7 @@ fn two_nodes_may_be_on_one_host() {
         let networks = |cluster: &Cluster, places: &[(&str, usize)]| {
             let mut front = cluster.network("a", "10.0.1.0/24", 4097, places);
             for state in &mut front {
-                state.ingress = true;
+                state.driver = shoal_network::Driver::Ingress;
             }
             let back = cluster.network("b", "10.0.2.0/24", 4098, &[]);
             [front, back]
@@ -173,7 +173,7 @@ fn a_vip_leads_to_backends_on_every_node() {
 fn ingress(cluster: &Cluster, places: &[(&str, usize)], backends: &[&str]) -> Vec<NetworkState> {
     let mut net = cluster.network("in", "10.0.9.0/24", 4096, places);
     for state in &mut net {
-        state.ingress = true;
+        state.driver = shoal_network::Driver::Ingress;
         state.vips = vec![vip("10.0.9.100", backends)];
         let tcp = publish(8080, "10.0.9.100", 80);
         let udp = Published {

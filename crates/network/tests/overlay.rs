@@ -20,7 +20,7 @@ fn mesh(cluster: &Cluster) -> Vec<NetworkState> {
     let places = [("10.0.9.5", 0), ("10.0.9.6", 1)];
     let mut net = cluster.network("in", "10.0.9.0/24", 4096, &places);
     for state in &mut net {
-        state.ingress = true;
+        state.driver = shoal_network::Driver::Ingress;
         state.vips = vec![vip("10.0.9.100", &["10.0.9.6"])];
         state.published = vec![publish(8080, "10.0.9.100", 80)];
     }

@@ -16,7 +16,9 @@ use std::{
 };
 
 use common::*;
-use shoal_network::{NetworkState, Protocol, Published, PublishedTarget, hold_port, hold_port_at};
+use shoal_network::{
+    BridgeMode, NetworkState, Protocol, Published, PublishedTarget, hold_port, hold_port_at,
+};
 
 /// On the host of [`in_world`] beside its own.
 const SECOND: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 7);
@@ -36,7 +38,7 @@ fn port(protocol: Protocol, host_ip: Option<Ipv4Addr>, port: u16, to: (&str, u16
 
 fn bridge(published: Vec<Published>) -> NetworkState {
     NetworkState {
-        host_access: true,
+        driver: bridge_driver(BridgeMode::Routed),
         published,
         ..network("bridge", "172.17.0.0/16")
     }
@@ -70,7 +72,7 @@ fn one_port_leads_to_another_container_at_each_address() {
             ]);
         }
         let other = NetworkState {
-            host_access: true,
+            driver: bridge_driver(BridgeMode::Routed),
             ..network("other", "172.18.0.0/16")
         };
         let swarm = network("swarm", "10.0.1.0/24");

@@ -14,7 +14,9 @@ use std::{
 };
 
 use common::{cluster::*, *};
-use shoal_network::{Addresses6, Datapath, NetworkState, Published, PublishedTarget, Subnet6};
+use shoal_network::{
+    Addresses6, BridgeMode, Datapath, NetworkState, Published, PublishedTarget, Subnet6,
+};
 
 fn ip6(text: &str) -> Ipv6Addr {
     text.parse().unwrap()
@@ -25,7 +27,7 @@ fn dual(id: &str, subnet: &str, subnet6: &str, addrs: &[(&str, &str)]) -> Networ
     let subnet6: shoal_network::Ipv6Net = subnet6.parse().unwrap();
     let addrs = addrs.iter().map(|(v4, v6)| (ip(v4), ip6(v6)));
     NetworkState {
-        host_access: true,
+        driver: bridge_driver(BridgeMode::Routed),
         subnet6: Some(Subnet6 {
             subnet: subnet6,
             gateway: subnet6.nth(1).unwrap(),
@@ -199,7 +201,7 @@ fn nobody_else_reaches_a_container_by_its_address_of_ipv6_and_internal_networks_
         let addrs = [("10.0.3.5", "fd00:3::5"), ("10.0.3.6", "fd00:3::6")];
         let internal = NetworkState {
             internal: true,
-            host_access: false,
+            driver: bridge_driver(BridgeMode::Nat),
             ..dual("internal", "10.0.3.0/24", "fd00:3::/64", &addrs)
         };
         apply(&datapath, &[one, two, internal]).await;

@@ -231,7 +231,7 @@ fn published_ports_show_the_client_to_the_container() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let mut state = network("a", "10.0.1.0/24");
-        state.ingress = true;
+        state.driver = shoal_network::Driver::Ingress;
         state.vips = vec![vip("10.0.1.100", &["10.0.1.11", "10.0.1.12"])];
         state.published = vec![
             publish(8080, "10.0.1.100", 80),
@@ -402,7 +402,7 @@ fn a_container_of_two_networks_answers_where_it_was_asked() {
     in_world(|world| async move {
         let datapath = world.open().await;
         let mut ingress = network("in", "10.0.9.0/24");
-        ingress.ingress = true;
+        ingress.driver = shoal_network::Driver::Ingress;
         ingress.vips = vec![vip("10.0.9.100", &["10.0.9.5"])];
         ingress.published = vec![publish(8080, "10.0.9.100", 80)];
         apply(&datapath, &[network("a", "10.0.1.0/24"), ingress]).await;

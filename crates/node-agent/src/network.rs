@@ -12,7 +12,7 @@ use std::{
     sync::Arc,
 };
 
-use shoal_engine::datapath::{NetworkState, Vip};
+use shoal_engine::datapath::{Driver, NetworkState, Vip};
 use shoal_types::{
     Desired, NetworkId, TaskId, TaskState,
     object::{NetworkAttachment, Task},
@@ -53,13 +53,15 @@ pub fn desired(
             subnet: network.subnet,
             gateway: network.gateway,
             internal: network.internal,
-            ingress: network.ingress,
+            driver: if network.ingress {
+                Driver::Ingress
+            } else {
+                Driver::Overlay
+            },
             mtu: network.mtu,
             // IPv6 is only for clients of published ports, which an internal network does not have.
             ipv6: network.ingress || !network.internal,
             subnet6: None,
-            host_access: false,
-            isolates: false,
             vips: vips(network, &serving),
             published: ingress_ports(network)
                 .chain(host_ports(network, &assignments.tasks, ports))

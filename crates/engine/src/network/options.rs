@@ -30,11 +30,10 @@ pub(super) fn check(options: &BTreeMap<String, String>) -> Result<(), NetworkErr
 }
 
 impl LocalNetwork {
-    /// Returns the MTU for the datapath. The option is the containers' MTU, and the datapath subtracts the VXLAN headers.
+    /// Returns the containers' MTU, if it is set.
     pub(super) fn mtu(&self) -> Option<u16> {
-        const VXLAN: u16 = 50;
         let told: u16 = self.options.get(NetworkSpec::MTU)?.parse().ok()?;
-        (told > 0).then(|| told.saturating_add(VXLAN))
+        (told > 0).then_some(told)
     }
 
     /// Whether traffic between the network's containers is blocked.

@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
-use shoal_network::{Addresses6, NetworkState, Published, PublishedTarget, Subnet6};
+use shoal_network::{
+    Addresses6, Bridge, BridgeMode, Driver, NetworkState, Published, PublishedTarget, Subnet6,
+};
 
 use super::model::{BRIDGE, LocalNetwork, Member};
 use crate::container::ports;
@@ -49,8 +51,14 @@ pub(super) fn state(network: &LocalNetwork, members: &Members) -> NetworkState {
         subnet: network.subnet,
         gateway: network.gateway,
         internal: network.internal,
-        ingress: false,
-        isolates: network.isolates(),
+        driver: Driver::Bridge(Bridge {
+            icc: !network.isolates(),
+            mode: if network.internal {
+                BridgeMode::Nat
+            } else {
+                BridgeMode::Routed
+            },
+        }),
         mtu: network.mtu(),
         ipv6: !network.internal,
         subnet6: network.v6.as_ref().map(|pool| Subnet6 {
@@ -68,6 +76,5 @@ pub(super) fn state(network: &LocalNetwork, members: &Members) -> NetworkState {
         names,
         group_names: BTreeMap::new(),
         overlay: None,
-        host_access: !network.internal,
     }
 }

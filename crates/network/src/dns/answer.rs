@@ -198,12 +198,10 @@ mod tests {
             subnet: "10.0.1.0/24".parse().unwrap(),
             gateway: Ipv4Addr::new(10, 0, 1, 1),
             internal,
-            ingress: false,
+            driver: crate::Driver::Overlay,
             mtu: None,
             ipv6: false,
             subnet6: None,
-            host_access: false,
-            isolates: false,
             vips: Vec::new(),
             published: Vec::new(),
             names: names
@@ -297,7 +295,6 @@ mod tests {
         state.subnet6 = Some(Subnet6 {
             subnet: "fd00:1::/64".parse().unwrap(),
             gateway: addr("fd00:1::1"),
-            host_access: false,
             addrs: Addresses6::Listed([([10, 0, 1, 2].into(), addr("fd00:1::9"))].into()),
         });
         // Another network with the same addresses of IPv4.

@@ -44,7 +44,7 @@ impl NearEnd {
             gateway,
         });
         Self {
-            access: state.host_access.then(access).or(alias),
+            access: state.has_host_access().then(access).or(alias),
             access6: state.access6().map(|own| Access {
                 subnet: own.subnet.into(),
                 gateway: own.gateway.into(),

@@ -11,6 +11,7 @@ use super::{
 const RTM_NEWADDR: u16 = 20;
 const RTM_DELADDR: u16 = 21;
 const RTM_GETADDR: u16 = 22;
+const IFA_BROADCAST: u16 = 4;
 /// Disables duplicate address detection, so that the address is usable immediately.
 const IFA_F_NODAD: u32 = 2;
 const IFA_F_NOPREFIXROUTE: u32 = 0x200;
@@ -19,24 +20,33 @@ impl Batch {
     /// Adds an address without creating a route for its prefix. The prefix length is only informational.
     pub(crate) fn add_address(&mut self, index: u32, addr: impl Into<IpAddr>, prefix: u8) {
         let addr = addr.into();
-        self.address(index, addr, addr, prefix);
+        self.address(index, addr, addr, prefix, IFA_F_NOPREFIXROUTE);
+    }
+
+    /// Adds an address on a shared link, with its broadcast address. The kernel adds the route to its subnet.
+    pub(crate) fn add_link_address(&mut self, index: u32, addr: IpAddr, prefix: u8) {
+        self.address(index, addr, addr, prefix, 0);
+        if let IpAddr::V4(addr) = addr {
+            let hosts = u32::MAX.checked_shr(prefix.into()).unwrap_or(0);
+            self.attr_be32(IFA_BROADCAST, addr.to_bits() | hosts);
+        }
     }
 
     /// Adds an address that masquerading will use as the source of packets to `peer`, even if the interface has other
     /// addresses. For IPv6, the kernel picks the address that is most similar to the peer's.
     pub(crate) fn add_address_towards(&mut self, index: u32, addr: IpAddr, peer: IpAddr) {
         let peer = if addr.is_ipv4() { peer } else { addr };
-        self.address(index, addr, peer, width(addr));
+        self.address(index, addr, peer, width(addr), IFA_F_NOPREFIXROUTE);
     }
 
-    fn address(&mut self, index: u32, addr: IpAddr, peer: IpAddr, prefix: u8) {
+    fn address(&mut self, index: u32, addr: IpAddr, peer: IpAddr, prefix: u8, options: u32) {
         let label = format!("address {addr}/{prefix}");
         let flags = NLM_F_CREATE | NLM_F_REPLACE;
         let no_detection = if addr.is_ipv6() { IFA_F_NODAD } else { 0 };
         self.message(label, RTM_NEWADDR, flags, &address(addr, index, prefix))
             .attr(2, &octets(addr))
             .attr(1, &octets(peer))
-            .attr_u32(8, IFA_F_NOPREFIXROUTE | no_detection);
+            .attr_u32(8, options | no_detection);
     }
 
     pub(crate) fn delete_address(&mut self, index: u32, addr: IpAddr, prefix: u8) {

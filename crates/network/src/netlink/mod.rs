@@ -17,6 +17,7 @@ pub(crate) mod wireguard;
 
 use std::{
     fmt, io,
+    net::IpAddr,
     ops::Add,
     os::fd::{AsRawFd, BorrowedFd, OwnedFd},
     time::{Duration, Instant},
@@ -89,6 +90,24 @@ impl fmt::Display for KernelError {
 }
 
 impl std::error::Error for KernelError {}
+
+/// A namespace's configuration other than its nftables tables.
+#[derive(Debug, Default)]
+pub(crate) struct Routing {
+    pub(crate) links: Vec<link::Link>,
+    pub(crate) addresses: Vec<(u32, IpAddr, u8)>,
+    /// The routes, each with whether Shoal created it.
+    pub(crate) routes: Vec<(route::Route, bool)>,
+    pub(crate) neighbours: Vec<(u32, IpAddr, link::Mac)>,
+}
+
+/// The changes that make the kernel match a desired state.
+#[derive(Debug, Default)]
+pub(crate) struct Plan {
+    pub(crate) batch: Batch,
+    /// A description of each difference.
+    pub(crate) found: Vec<String>,
+}
 
 /// A netlink socket in one network namespace.
 #[derive(Debug)]
@@ -186,6 +205,16 @@ impl Socket {
         errors
             .find(|error| !harmless.contains(&error.errno))
             .map_or(Ok(()), Err)
+    }
+
+    /// Reads the configuration of the socket's namespace.
+    pub(crate) fn routing(&mut self) -> Result<Routing, KernelError> {
+        Ok(Routing {
+            links: self.links()?,
+            addresses: self.addresses()?,
+            routes: self.routes()?,
+            neighbours: self.neighbours()?,
+        })
     }
 
     /// Sends a dump request that has no attributes, and returns the replies.

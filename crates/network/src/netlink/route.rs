@@ -15,6 +15,7 @@ const RTM_GETROUTE: u16 = 26;
 const RTNH_F_ONLINK: u32 = 4;
 /// The protocol number that marks Shoal's routes in `ip route`. Numbers from 20 up are available to programs.
 pub(super) const RTPROT_SHOAL: u8 = 83;
+const RTPROT_BOOT: u8 = 3;
 /// In a deletion, this matches any scope.
 const RT_SCOPE_NOWHERE: u8 = 255;
 const RTA_METRICS: u16 = 8;
@@ -124,6 +125,13 @@ impl Batch {
         self.route(label, RTM_NEWROUTE, flags, wanted);
     }
 
+    /// Adds a route as `ip route replace` does: its gateway must be on the link, and it is not marked as Shoal's.
+    pub(crate) fn add_plain_route(&mut self, wanted: Route) {
+        let flags = NLM_F_CREATE | NLM_F_REPLACE;
+        let label = format!("route to {}", wanted.to);
+        self.route_of(RTPROT_BOOT, label, RTM_NEWROUTE, flags, wanted);
+    }
+
     /// Adds a route, and fails with EEXIST if the destination already has one.
     pub(crate) fn add_first_route(&mut self, wanted: Route) {
         let flags = NLM_F_CREATE | NLM_F_EXCL;
@@ -137,14 +145,18 @@ impl Batch {
     }
 
     fn route(&mut self, label: String, kind: u16, flags: u16, route: Route) {
+        self.route_of(RTPROT_SHOAL, label, kind, flags, route);
+    }
+
+    fn route_of(&mut self, owner: u8, label: String, kind: u16, flags: u16, route: Route) {
         // A deletion matches the route regardless of its scope and creator.
         let (scope, protocol) = match (kind, route.kind, route.via) {
             (RTM_DELROUTE, ..) => (RT_SCOPE_NOWHERE, 0),
-            (_, RouteKind::Unicast, None) => (253, RTPROT_SHOAL),
-            (_, RouteKind::Local, _) => (254, RTPROT_SHOAL),
-            _ => (0, RTPROT_SHOAL),
+            (_, RouteKind::Unicast, None) => (253, owner),
+            (_, RouteKind::Local, _) => (254, owner),
+            _ => (0, owner),
         };
-        let onlink = if route.via.is_some() {
+        let onlink = if route.via.is_some() && owner == RTPROT_SHOAL {
             RTNH_F_ONLINK
         } else {
             0

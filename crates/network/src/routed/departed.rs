@@ -44,7 +44,7 @@ mod tests {
     use std::{collections::BTreeSet, net::IpAddr};
 
     use super::*;
-    use crate::Overlay;
+    use crate::{Driver, Overlay};
 
     fn node(n: u8) -> IpAddr {
         [192, 0, 2, n].into()
@@ -62,12 +62,10 @@ mod tests {
             subnet: "10.0.1.0/24".parse().unwrap(),
             gateway: addr(1),
             internal: false,
-            ingress: false,
+            driver: Driver::Overlay,
             mtu: None,
             ipv6: false,
             subnet6: None,
-            host_access: false,
-            isolates: false,
             vips: Vec::new(),
             published: Vec::new(),
             names: Default::default(),

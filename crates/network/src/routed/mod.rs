@@ -1,12 +1,14 @@
 //! A routed network on this node: its namespace, interfaces, routes and nftables table.
 
 pub(crate) mod departed;
+mod plan;
 mod ruleset;
+pub(crate) mod veth;
 
 use std::{
     collections::BTreeSet,
     io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    net::{IpAddr, Ipv4Addr},
     os::fd::{AsFd, BorrowedFd, OwnedFd},
     path::Path,
     sync::Arc,
@@ -19,9 +21,7 @@ use crate::{
     model::{NetworkState, Overlay},
     mtu::Mtu,
     netlink::{
-        ALREADY_DELETED, Batch, Connections, KernelError, KernelWork, Net, Socket,
-        link::{Link, Mac, mac_of},
-        route::Route,
+        ALREADY_DELETED, Batch, Connections, KernelError, KernelWork, Plan, Routing, Socket,
     },
     overlay::{self, PeerRoutes},
     reach::{Prober, Reach},
@@ -74,16 +74,6 @@ pub(crate) struct HostContext<'a> {
     /// The source address of that traffic, if it is not the node's address.
     pub(crate) sender: Option<Ipv4Addr>,
     pub(crate) mtu: &'a Mtu,
-}
-
-/// A namespace's configuration other than its nftables tables.
-#[derive(Debug)]
-pub(crate) struct Routing {
-    pub(crate) links: Vec<Link>,
-    addresses: Vec<(u32, IpAddr, u8)>,
-    /// The routes, each with whether Shoal created it.
-    pub(crate) routes: Vec<(Route, bool)>,
-    pub(crate) neighbours: Vec<(u32, IpAddr, Mac)>,
 }
 
 #[derive(Debug)]
@@ -224,171 +214,32 @@ impl Network {
     }
 
     pub(crate) fn routing(&mut self) -> Result<Routing, KernelError> {
-        Ok(Routing {
-            links: self.route.links()?,
-            addresses: self.route.addresses()?,
-            routes: self.route.routes()?,
-            neighbours: self.route.neighbours()?,
-        })
+        self.route.routing()
     }
 
-    /// Returns the changes that the links, addresses and routes need, and describes them.
+    /// Compares the kernel's state with `state`.
     fn plan_base(
         &mut self,
         context: HostContext<'_>,
         state: &NetworkState,
         routing: &Routing,
-    ) -> Result<(Batch, Vec<String>), KernelError> {
-        let Routing {
-            links,
-            addresses,
-            routes,
-            neighbours,
-        } = routing;
-        let (mut batch, mut found) = (Batch::default(), Vec::new());
-        let mut wanted_addresses = BTreeSet::new();
-        let mut wanted_routes = BTreeSet::from([Route::unreachable(state.subnet.into())]);
-        let of_uplinks = context.config.uplink_prefix6();
-        let subnet6 = state.v6().map(|addresses| addresses.net(state.subnet));
-        let gateway6 = state.v6().map(|addresses| addresses.gateway(state.gateway));
-        wanted_routes.extend(subnet6.map(Route::unreachable));
-        for link in links {
-            let near_far = self.uplink.filter(|_| link.name == UPLINK);
-            if link.name != "lo" && near_far.is_none() {
-                continue;
-            }
-            if !link.up {
-                found.push(format!("interface {} is down", link.name));
-                batch.link_up(link.index, true);
-            }
-            let both = |v4: Ipv4Addr, v6: Option<Ipv6Addr>| {
-                std::iter::once(IpAddr::from(v4)).chain(v6.map(IpAddr::from))
-            };
-            let mut has_address = |addr: IpAddr| {
-                wanted_addresses.insert((link.index, addr, Net::host(addr).prefix));
-            };
-            let Some(slot) = near_far else {
-                // With host access the gateway is the host.
-                let gateway = (!state.host_access).then_some(state.gateway);
-                let gateway6 = gateway6.filter(|_| state.access6().is_none());
-                let gateways = gateway.map(IpAddr::from).into_iter();
-                let gateways = gateways.chain(gateway6.map(IpAddr::from));
-                gateways.for_each(&mut has_address);
-                continue;
-            };
-            let (near, far) = context.config.uplink_addresses(slot);
-            let v6 = |addr| state.has_egress6().then(|| of_uplinks.addr(addr));
-            let mac = mac_of(near);
-            if state.host_access {
-                let to_host = Route::new(Net::host(state.gateway), link.index);
-                wanted_routes.insert(to_host.via(near));
-            }
-            if let Some(own) = state.access6() {
-                let to_host = Route::new(Net::host(own.gateway), link.index);
-                wanted_routes.insert(to_host.via(of_uplinks.addr(near)));
-            }
-            let (nears, fars) = (both(near, v6(near)), both(far, v6(far)));
-            for (near, far) in nears.zip(fars) {
-                has_address(far);
-                wanted_routes.insert(Route::new(Net::host(near), link.index).source(far));
-                if state.has_egress() {
-                    let everything = Net::everything(near);
-                    wanted_routes.insert(Route::new(everything, link.index).via(near));
-                }
-                if !neighbours.contains(&(link.index, near, mac)) {
-                    found.push(format!("neighbour {near} is missing"));
-                    batch.add_neighbour(link.index, near, mac);
-                }
-            }
-        }
-        if self.uplink.is_some() && !links.iter().any(|link| link.name == UPLINK) {
-            found.push("the uplink is missing".to_owned());
-        }
-        for (index, addr, prefix) in &wanted_addresses {
-            if !addresses.contains(&(*index, *addr, *prefix)) {
-                found.push(format!("address {addr} is missing"));
-                batch.add_address(*index, *addr, *prefix);
-            }
-        }
-        for (index, addr, prefix) in addresses {
-            if !addr.is_loopback() && !wanted_addresses.contains(&(*index, *addr, *prefix)) {
-                found.push(format!("address {addr}/{prefix} should not be there"));
-                batch.delete_address(*index, *addr, *prefix);
-            }
-        }
-        for route in &wanted_routes {
-            if !routes.contains(&(*route, true)) {
-                found.push(format!("route to {} is missing", route.to));
-                batch.add_route(*route);
-            }
-        }
-        let tunnel = links.iter().find(|link| link.name == overlay::DEVICE);
-        for (route, ours) in routes {
-            if tunnel.is_some_and(|link| route.interface == Some(link.index)) {
-                continue;
-            }
-            // Host routes within the subnet belong to containers, except for the route to the gateway.
-            let is_inside = Net::from(state.subnet).contains(route.to.addr)
-                || subnet6.is_some_and(|subnet| subnet.contains(route.to.addr));
-            let is_gateway = route.to == Net::host(state.gateway)
-                || gateway6.is_some_and(|gateway| route.to == Net::host(gateway));
-            let is_container = route.to.is_host() && is_inside && !is_gateway;
-            if *ours && !is_container && !wanted_routes.contains(route) {
-                found.push(format!("route to {} should not be there", route.to));
-                batch.delete_route(*route);
-            }
-        }
-        let ways = PeerRoutes::found(
-            &mut self.route,
-            tunnel.map(|link| link.index),
-            routes,
-            neighbours,
-        )?;
-        self.plan_tunnel(context, state, tunnel, ways, (&mut batch, &mut found))?;
-        Ok((batch, found))
-    }
-
-    /// Adds the changes that the VXLAN interface and its routes need.
-    fn plan_tunnel(
-        &mut self,
-        context: HostContext<'_>,
-        state: &NetworkState,
-        link: Option<&Link>,
-        is: PeerRoutes,
-        (batch, found): (&mut Batch, &mut Vec<String>),
-    ) -> Result<(), KernelError> {
-        match (link, state.tunnel()) {
-            (Some(link), Some(overlay)) => {
-                let underlay = self.route.namespace_id(context.underlay)?;
-                if !overlay::can_stay(link, overlay, underlay) {
-                    found.push("the VXLAN tunnel has the wrong configuration".to_owned());
-                    return Ok(());
-                }
-                let mtu = context.mtu.of(state);
-                let is_mesh = state.is_mesh();
-                let sender = context.sender.map_or(overlay.local, IpAddr::from);
-                let wanted = overlay::Desired {
-                    sender,
-                    mac: overlay::mac_of_node(overlay.local),
-                    mtu,
-                    is_mesh,
-                };
-                found.extend(wanted.change(link, batch));
-                let wanted = PeerRoutes::wanted(state, link.index, context.mtu);
-                let is = is.surviving(link, overlay);
-                found.extend(is.change_to(&wanted, link.index, batch));
-            }
-            (None, Some(_)) => found.push("the tunnel to other nodes is missing".to_owned()),
-            (link, None) => {
-                if link.is_some() {
-                    found.push("a tunnel to other nodes should not be there".to_owned());
-                }
-                let index = link.map_or(0, |link| link.index);
-                found.extend(is.change_to(&PeerRoutes::default(), index, batch));
-            }
-        }
+    ) -> Result<Plan, KernelError> {
+        let link = routing.links.iter().find(|l| l.name == overlay::DEVICE);
         self.tunnel = link.map(|link| link.index);
-        Ok(())
+        let (routes, neighbours) = (&routing.routes, &routing.neighbours);
+        let peers = PeerRoutes::found(&mut self.route, self.tunnel, routes, neighbours)?;
+        let underlay = match link {
+            Some(_) => self.route.namespace_id(context.underlay)?,
+            None => None,
+        };
+        let mut plan = plan::base(context.config, state, self.uplink, routing);
+        let tunnel = plan::Tunnel {
+            link,
+            peers,
+            underlay,
+        };
+        plan::tunnel(state, tunnel, context.sender, context.mtu, &mut plan);
+        Ok(plan)
     }
 
     pub(crate) fn apply_base(
@@ -404,7 +255,7 @@ impl Network {
             .and_then(|result| result)
             .map_err(|error| KernelError::new("sysctls", &error))?;
         let routing = self.routing()?;
-        let (batch, _) = self.plan_base(context, state, &routing)?;
+        let batch = self.plan_base(context, state, &routing)?.batch;
         self.route.apply_ignoring(batch, ALREADY_DELETED)?;
         if let Some(link) = self.route.link(UPLINK)? {
             self.route.settle(link.index)?;
@@ -449,7 +300,7 @@ impl Network {
         ports: &[Entry],
         (routing, tables): (&Routing, Tables),
     ) -> Result<Vec<String>, KernelError> {
-        let (_, mut differences) = self.plan_base(context, state, routing)?;
+        let mut differences = self.plan_base(context, state, routing)?.found;
         let sysctls = sysctls(state);
         let values = sys::in_namespace(self.namespace.as_fd(), || {
             let values = sysctls.iter().map(|(name, _)| sys::sysctl(name));
@@ -512,7 +363,7 @@ fn same_base(old: &NetworkState, new: &NetworkState) -> bool {
         (
             subnet,
             gateway,
-            state.host_access,
+            state.has_host_access(),
             state.has_uplink(),
             state.has_egress(),
             state.is_mesh(),

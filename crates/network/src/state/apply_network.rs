@@ -71,6 +71,7 @@ impl State {
         network
             .apply_table(&self.config, state, &ports.network)
             .map_err(failed("update the nftables rules"))?;
+        self.states.insert(id.to_owned(), state.clone());
         // The network is now set up. Failures after this point are reported, but the network's ports stay published.
         for (addrs, which) in [
             (departed.ended, Connections::All),

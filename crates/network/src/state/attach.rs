@@ -1,7 +1,7 @@
-//! Attaches containers to networks: creates a veth pair between the two namespaces and configures the container's end.
+//! Attaches containers to networks, and records which container has each address.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     net::Ipv4Addr,
     os::fd::{AsFd, OwnedFd},
     sync::Arc,
@@ -9,18 +9,13 @@ use std::{
 
 use nix::errno::Errno;
 
+use super::{Attached, Container, State};
 use crate::{
     check::is_host_address,
-    endpoint::{
-        Attachment, ContainerRoutes, GATEWAY_MAC, INTERFACE_PREFIX, NUMBERS, assign_default_routes,
-    },
+    endpoint::{Attachment, NUMBERS, Target, assign_default_routes},
     model::{AttachError, ContainerEndpoints, Endpoint},
-    netlink::{
-        Batch, Connections, KernelError, Socket,
-        link::{Link, Mac, mac_of},
-    },
-    routed::{Network, Routing},
-    state::{Attached, Container, State},
+    netlink::{Batch, Connections, KernelError, Plan, Routing, Socket, link::mac_of},
+    routed::veth,
 };
 
 impl State {
@@ -51,66 +46,43 @@ impl State {
             endpoints: endpoints.to_vec(),
         });
         for attachment in &attachments {
-            let failed = |doing| {
-                move |source| AttachError::Kernel {
-                    network: attachment.endpoint.network.clone(),
-                    addr: attachment.endpoint.addr,
-                    doing,
-                    source,
-                }
-            };
-            let state = self.networks[&attachment.endpoint.network].state.as_ref();
-            let mtu = state.map_or(self.mtu.out, |state| self.mtu.of(state));
-            let network = self
-                .networks
-                .get_mut(&attachment.endpoint.network)
-                .expect("checked by legs");
-            let found = find_pair(network, namespace, &mut inside, attachment);
-            let link = if let Some(link) =
-                found.map_err(failed("find the container's interface"))?
-            {
-                link
-            } else {
-                let present = inside
-                    .links()
-                    .map_err(failed("list the container's interfaces"))?;
-                let present: Vec<&str> = present.iter().map(|link| link.name.as_str()).collect();
-                let name = name_inside(attachment.endpoint, endpoints, &present)?;
-                create_pair(network, namespace, attachment, &name, mtu)
-                    .map_err(failed("create the container's interface"))?
-            };
-            // Record the owner now, so that the address can be detached even if a later step fails.
-            let Endpoint {
-                network: id, addr, ..
-            } = attachment.endpoint;
+            let Endpoint { network, addr, .. } = attachment.endpoint;
+            // Record the owner first, so that the address can be detached even if a step fails.
             let attached = Attached {
                 owner: owner.to_owned(),
                 mac: attachment.mac,
                 container: container.clone(),
             };
-            self.attached.insert((id.clone(), *addr), attached);
-            let mut outside = Batch::default();
-            attachment
-                .way
-                .reach((*addr, attachment.mac), link.index, &mut outside);
-            network
-                .route
-                .apply(outside)
-                .map_err(failed("add the route to the container"))?;
-            let (peer, _) = link.peer.expect("a pair has two ends");
-            // Everything except rules is replaced. A rule may already exist, or may already be deleted.
-            inside
-                .apply_ignoring(attachment.inside(peer), &[Errno::EEXIST, Errno::ENOENT])
-                .map_err(failed("configure the container's interface"))?;
-            inside
-                .settle(peer)
-                .map_err(failed("bring up the container's interface"))?;
-            network
-                .route
-                .settle(link.index)
-                .map_err(failed("bring up the container's interface"))?;
+            let key = (network.clone(), *addr);
+            let previous = self.attached.insert(key.clone(), attached);
+            let mut target = Target {
+                namespace: namespace.as_fd(),
+                socket: &mut inside,
+                endpoints,
+            };
+            let connected = self.connect_endpoint(&mut target, attachment);
+            // No interface was created in this case.
+            if matches!(connected, Err(AttachError::InterfaceTaken { .. })) {
+                self.attached.remove(&key);
+                self.attached
+                    .extend(previous.map(|previous| (key, previous)));
+            }
+            connected?;
         }
         Ok(())
+    }
+
+    /// Creates or finds the container's interface on one network, and configures it.
+    fn connect_endpoint(
+        &mut self,
+        target: &mut Target<'_>,
+        attachment: &Attachment<'_>,
+    ) -> Result<(), AttachError> {
+        let state = attachment.state();
+        let mtu = self.mtu.of(state);
+        let unknown = || AttachError::UnknownNetwork(state.id.clone());
+        let network = self.networks.get_mut(&state.id).ok_or_else(unknown)?;
+        veth::connect(&mut network.route, target, attachment, mtu)
     }
 
     /// Forgets the container and stops its traffic immediately. The veth pair is deleted with the container's namespace.
@@ -184,7 +156,7 @@ impl State {
         let Some(network) = self.networks.get_mut(network) else {
             return Ok(());
         };
-        if let Some(link) = network.route.link(&interface_name(addr))? {
+        if let Some(link) = network.route.link(&veth::interface_name(addr))? {
             let mut batch = Batch::default();
             by(&mut batch, link.index);
             network.route.apply_ignoring(batch, &[Errno::ENODEV])?;
@@ -205,10 +177,7 @@ impl State {
         let mut attachments: Vec<Attachment<'_>> = Vec::new();
         for endpoint in endpoints {
             let (network, addr, number) = (&endpoint.network, endpoint.addr, endpoint.number);
-            let known = self
-                .networks
-                .get(network)
-                .and_then(|network| network.state.as_ref());
+            let known = self.states.get(network);
             let state = known.ok_or_else(|| AttachError::UnknownNetwork(network.clone()))?;
             if !networks.insert(network) {
                 return Err(AttachError::DuplicateNetwork(network.clone()));
@@ -243,48 +212,14 @@ impl State {
         self.attached.keys().any(|(on, _)| on == id)
     }
 
-    /// Returns the changes that the network's side of its containers needs, and describes them. A missing interface
-    /// cannot be restored here; its container must be attached again.
-    fn plan_containers(&self, id: &str, routing: &Routing) -> (Batch, Vec<String>) {
-        let (mut batch, mut found) = (Batch::default(), Vec::new());
-        let state = self.networks.get(id).and_then(|n| n.state.as_ref());
-        let Some(state) = state.filter(|_| self.has_containers(id)) else {
-            return (batch, found);
-        };
-        let way = ContainerRoutes::of(state);
-        // An address that the desired state puts on another node takes precedence over a local container.
-        let is_elsewhere = |addr| {
-            let overlay = state.tunnel();
-            overlay.is_some_and(|overlay| overlay.remote.contains_key(addr))
-        };
-        let links = routing.links.iter().map(|link| (link.name.as_str(), link));
-        let links: BTreeMap<_, _> = links.collect();
-        let routes: BTreeSet<_> = routing.routes.iter().copied().collect();
-        let neighbours: BTreeSet<_> = routing.neighbours.iter().copied().collect();
+    /// Plans the network's side of its attached containers.
+    fn plan_containers(&self, id: &str, routing: &Routing) -> Plan {
+        let state = self.states.get(id).filter(|_| self.has_containers(id));
         let ours = self.attached.iter().filter(|((on, _), _)| on == id);
-        for ((_, addr), attached) in ours.filter(|((_, addr), _)| !is_elsewhere(addr)) {
-            let before = found.len();
-            let Some(link) = links.get(interface_name(*addr).as_str()) else {
-                found.push(format!("container {addr} has no interface"));
-                continue;
-            };
-            if !link.up {
-                found.push(format!("container {addr} has an interface that is down"));
-            }
-            let mac = attached.mac;
-            for route in way.routes(*addr, link.index) {
-                if !routes.contains(&(route, true)) {
-                    found.push(format!("container {addr} has no route"));
-                }
-                if !neighbours.contains(&(link.index, route.to.addr, mac)) {
-                    found.push(format!("container {addr} has no neighbour entry"));
-                }
-            }
-            if found.len() > before {
-                way.reach((*addr, mac), link.index, &mut batch);
-            }
-        }
-        (batch, found)
+        let containers = ours.map(|((_, addr), attached)| (*addr, attached.mac));
+        state.map_or_else(Plan::default, |state| {
+            veth::plan(state, containers, routing)
+        })
     }
 
     /// Restores any missing configuration on the network's side of the attached containers.
@@ -294,7 +229,7 @@ impl State {
             return Ok(());
         };
         let routing = network.routing()?;
-        let (batch, _) = self.plan_containers(id, &routing);
+        let batch = self.plan_containers(id, &routing).batch;
         self.networks.get_mut(id).map_or(Ok(()), |network| {
             network.route.apply_ignoring(batch, &[Errno::ENODEV])
         })
@@ -308,13 +243,13 @@ impl State {
             };
             let names: BTreeSet<_> = links.iter().map(|link| &link.name).collect();
             let mut attached = self.attached.keys().filter(|(on, _)| on == id);
-            attached.any(|(_, addr)| !names.contains(&interface_name(*addr)))
+            attached.any(|(_, addr)| !names.contains(&veth::interface_name(*addr)))
         })
     }
 
     /// Describes the missing configuration on the network's side of the attached containers.
     pub(crate) fn container_differences(&mut self, id: &str, routing: &Routing) -> Vec<String> {
-        let (_, found) = self.plan_containers(id, routing);
+        let found = self.plan_containers(id, routing).found;
         if !found.is_empty()
             && let Some(network) = self.networks.get_mut(id)
         {
@@ -322,97 +257,4 @@ impl State {
         }
         found
     }
-}
-
-/// Chooses the name of a new interface in the container: the requested one, or else `eth` and the endpoint's number. If that is
-/// present or requested for another endpoint, the lowest free number is used.
-fn name_inside(
-    endpoint: &Endpoint,
-    all: &[Endpoint],
-    present: &[&str],
-) -> Result<String, AttachError> {
-    if let Some(name) = endpoint.interface.clone() {
-        if present.contains(&name.as_str()) {
-            return Err(AttachError::InterfaceTaken { name });
-        }
-        return Ok(name);
-    }
-    let is_free = |name: &String| {
-        !present.contains(&name.as_str())
-            && all
-                .iter()
-                .all(|other| other.interface.as_ref() != Some(name))
-    };
-    let numbers = std::iter::once(endpoint.number).chain(0..u32::MAX);
-    let mut names = numbers.map(|number| format!("eth{number}"));
-    Ok(names
-        .find(is_free)
-        .expect("a namespace has fewer than 2^32 interfaces"))
-}
-
-/// Returns the existing veth pair of this attachment. If there is none, frees the name for a new pair.
-fn find_pair(
-    network: &mut Network,
-    container: &OwnedFd,
-    inside: &mut Socket,
-    attachment: &Attachment<'_>,
-) -> Result<Option<Link>, KernelError> {
-    let name = interface_name(attachment.endpoint.addr);
-    if let Some(link) = network.route.link(&name)? {
-        let here = network.route.namespace_id(container.as_fd())?;
-        if let Some((peer, _)) = link.peer.filter(|(_, peer)| Some(*peer) == here) {
-            ensure_mac(inside, peer, attachment.mac)?;
-            return Ok(Some(link));
-        }
-        // The pair belongs to a previous owner of the address. Its namespace is destroyed about 30 ms after its last
-        // process exits, so rename the interface to free the name now.
-        let mut batch = Batch::default();
-        batch.link_up(link.index, false);
-        batch.rename(link.index, &format!("x{:x}", link.index));
-        network.route.apply_ignoring(batch, &[Errno::ENODEV])?;
-    }
-    Ok(None)
-}
-
-fn create_pair(
-    network: &mut Network,
-    container: &OwnedFd,
-    attachment: &Attachment<'_>,
-    there: &str,
-    mtu: u32,
-) -> Result<Link, KernelError> {
-    let name = interface_name(attachment.endpoint.addr);
-    let mut batch = Batch::default();
-    batch.add_veth(
-        (&name, GATEWAY_MAC),
-        (there, attachment.mac),
-        container.as_fd(),
-        mtu,
-    );
-    network.route.apply(batch)?;
-    let missing = || KernelError::new(format!("interface {name}"), &Errno::ENODEV.into());
-    network
-        .route
-        .link(&name)?
-        .filter(|link| link.peer.is_some())
-        .ok_or_else(missing)
-}
-
-/// Gives the container's end of a pair its hardware address, if it has another.
-fn ensure_mac(inside: &mut Socket, index: u32, mac: Mac) -> Result<(), KernelError> {
-    let links = inside.links()?;
-    if links
-        .iter()
-        .any(|link| link.index == index && link.mac != Some(mac))
-    {
-        let mut batch = Batch::default();
-        batch.set_mac(index, mac);
-        inside.apply(batch)?;
-    }
-    Ok(())
-}
-
-/// Returns the name of the network's end of the veth pair for this container address.
-fn interface_name(addr: Ipv4Addr) -> String {
-    format!("{INTERFACE_PREFIX}{:08x}", u32::from(addr))
 }

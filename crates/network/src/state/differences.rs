@@ -88,7 +88,7 @@ impl State {
         entries.extend(&self.left);
         let ports = self.host.port_differences(&entries, tables)?;
         found.extend(ports.into_iter().map(host));
-        let mut states = self.networks.values().filter_map(|n| n.state.as_ref());
+        let mut states = self.states.values();
         let are_any = states.any(|state| state.has_egress());
         let firewall = self.host.firewall_differences(are_any)?;
         found.extend(firewall.into_iter().map(host));

@@ -108,10 +108,10 @@ impl Layout {
             gateway: state.gateway,
             uplink: uplink.map(|addr| (addr, v6(addr))),
             has_v6: state.ipv6,
-            host_access: state.host_access,
+            host_access: state.has_host_access(),
             host_access6: state.access6().is_some(),
             is_mesh: state.is_mesh(),
-            isolates: state.isolates,
+            isolates: state.isolates(),
         }
     }
 }

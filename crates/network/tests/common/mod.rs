@@ -35,8 +35,8 @@ use nix::{
     },
 };
 use shoal_network::{
-    ContainerEndpoints, Datapath, Endpoint, NetworkConfig, NetworkState, Protocol, Published,
-    PublishedTarget, Vip,
+    Bridge, BridgeMode, ContainerEndpoints, Datapath, Driver, Endpoint, NetworkConfig,
+    NetworkState, Protocol, Published, PublishedTarget, Vip,
 };
 use tempfile::TempDir;
 
@@ -511,18 +511,23 @@ pub(crate) fn network(id: &str, subnet: &str) -> NetworkState {
         subnet,
         gateway: subnet.nth(1).unwrap(),
         internal: false,
-        ingress: false,
+        driver: Driver::Overlay,
         mtu: None,
         ipv6: true,
         subnet6: None,
-        host_access: false,
-        isolates: false,
         vips: Vec::new(),
         published: Vec::new(),
         names: BTreeMap::new(),
         group_names: BTreeMap::new(),
         overlay: None,
     }
+}
+
+pub(crate) fn bridge_driver(mode: BridgeMode) -> Driver {
+    Driver::Bridge(Bridge {
+        mode,
+        ..Bridge::default()
+    })
 }
 
 pub(crate) fn vip(addr: &str, backends: &[&str]) -> Vip {

@@ -162,9 +162,9 @@ async fn bad_requests_are_answered_as_docker_does() {
             "POST",
             "/networks/create",
             json,
-            r#"{"Name":"n","EnableIPv6":true}"#,
-            501,
-            "EnableIPv6 is not supported: swarm networks have IPv4 addresses only",
+            r#"{"Name":"n","IPAM":{"Config":[{"Subnet":"fd00::/64"}]}}"#,
+            400,
+            "an IPv6 subnet needs EnableIPv6 (--ipv6) (IPAM.Config)",
         ),
         (
             "POST",

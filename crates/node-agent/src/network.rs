@@ -8,11 +8,11 @@ mod tests;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::Ipv4Addr,
+    net::{IpAddr, Ipv4Addr},
     sync::Arc,
 };
 
-use shoal_engine::datapath::{Driver, NetworkState, Vip};
+use shoal_engine::datapath::{Addresses6, Driver, NetworkState, Subnet6, Vip};
 use shoal_types::{
     Desired, NetworkId, TaskId, TaskState,
     object::{NetworkAttachment, Task},
@@ -59,9 +59,8 @@ pub fn desired(
                 Driver::Overlay
             },
             mtu: network.mtu,
-            // IPv6 is only for clients of published ports, which an internal network does not have.
-            ipv6: network.ingress || !network.internal,
-            subnet6: None,
+            ipv6: true,
+            subnet6: subnet6(assignments, network),
             vips: vips(network, &serving),
             published: ingress_ports(network)
                 .chain(host_ports(network, &assignments.tasks, ports))
@@ -112,6 +111,30 @@ pub fn gone<'a>(
         .filter(|(task, at)| owners.get(at).is_none_or(|owner| owner == task))
         .map(|(_, at)| at)
         .collect()
+}
+
+/// Returns a task's IPv4 and IPv6 addresses, in the order of its networks.
+pub(crate) fn addresses(task: &Task, set: &Assignments) -> Vec<IpAddr> {
+    let both = |attachment: &NetworkAttachment| {
+        let mut networks = set.networks.iter();
+        let network = networks.find(|network| network.id == attachment.network);
+        let subnet6 = set.extensions.subnets6.get(&attachment.network);
+        let v6 = network
+            .zip(subnet6)
+            .and_then(|(network, subnet6)| subnet6.counterpart(network.subnet, attachment.addr));
+        [Some(IpAddr::V4(attachment.addr)), v6.map(IpAddr::V6)]
+    };
+    task.attachments.iter().flat_map(both).flatten().collect()
+}
+
+fn subnet6(set: &Assignments, network: &NetworkAssignment) -> Option<Subnet6> {
+    let subnet = *set.extensions.subnets6.get(&network.id)?;
+    Some(Subnet6 {
+        subnet,
+        gateway: subnet.counterpart(network.subnet, network.gateway)?,
+        host_access: false,
+        addrs: Addresses6::Offset(network.subnet),
+    })
 }
 
 fn vips(network: &NetworkAssignment, serving: &Serving) -> Vec<Vip> {

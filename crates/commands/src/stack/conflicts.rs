@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use shoal_api_types::wire::{Ipam, Map, NetworkCreate, NetworkInspect, Service, ServiceSpec};
-use shoal_types::spec::NetworkSpec;
+use shoal_types::spec::{Cidr, NetworkSpec};
 
 use super::{desired::Desired, plan::Existing};
 
@@ -53,7 +53,7 @@ pub(super) fn find(desired: &Desired, existing: &Existing, all: &[Service]) -> V
 pub(super) fn networks(desired: &[NetworkCreate], existing: &[NetworkInspect]) -> Vec<String> {
     let differs = |new: &NetworkCreate| {
         let old = existing.iter().find(|old| old.name == new.name)?;
-        let subnet = new.ipam.as_ref().map_or("", first_subnet);
+        let is_new = |subnet: &str| subnets(&old.ipam).all(|known| !is_same_subnet(known, subnet));
         let fields = [
             ("internal", old.internal != new.internal),
             ("attachable", old.attachable != new.attachable),
@@ -63,9 +63,10 @@ pub(super) fn networks(desired: &[NetworkCreate], existing: &[NetworkInspect]) -
                     != user_options(new.options.clone()),
             ),
             (
-                "subnet",
-                !subnet.is_empty() && subnet != first_subnet(&old.ipam),
+                "enable_ipv6",
+                old.enable_ipv6 != (new.enable_ipv6 == Some(true)),
             ),
+            ("subnet", new.ipam.iter().flat_map(subnets).any(is_new)),
         ];
         let (field, _) = fields.into_iter().find(|(_, differs)| *differs)?;
         let name = &new.name;
@@ -76,12 +77,18 @@ pub(super) fn networks(desired: &[NetworkCreate], existing: &[NetworkInspect]) -
     desired.iter().filter_map(differs).collect()
 }
 
-fn first_subnet(ipam: &Ipam) -> &str {
-    ipam.config
+fn subnets(ipam: &Ipam) -> impl Iterator<Item = &str> {
+    let subnets = ipam
+        .config
         .iter()
         .flatten()
-        .next()
-        .map_or("", |config| &config.subnet)
+        .map(|config| config.subnet.as_str());
+    subnets.filter(|subnet| !subnet.is_empty())
+}
+
+/// Compares subnets by value, because an IPv6 address has several spellings.
+fn is_same_subnet(a: &str, b: &str) -> bool {
+    a.parse::<Cidr>() == b.parse::<Cidr>()
 }
 
 /// Removes the driver option that the cluster adds.
@@ -172,6 +179,7 @@ mod tests {
         ];
         assert_eq!(networks(&[json!({"Name": "n"})], &old), [""; 0]);
         assert!(networks(&[json!({"Name": "n", "Internal": true})], &old)[0].contains("internal"));
+        assert!(networks(&[json!({"Name": "n", "EnableIPv6": true})], &old)[0].contains("ipv6"));
         let encrypted = [json!({"Name": "n", "Options": {"encrypted": ""}})];
         assert!(networks(&encrypted, &old)[0].contains("driver_opts"));
         let numbered =

@@ -7,6 +7,7 @@ mod image;
 mod ipam;
 mod network;
 mod node;
+mod overlay_ipv6;
 mod run;
 mod task;
 
@@ -21,7 +22,7 @@ pub(crate) use self::{
     },
     network::{
         assigned_network, bridge_network, builtin_networks, is_predefined, network_inspect,
-        network_spec, network_warnings, new_network,
+        network_spec, network_warnings, new_network, pool6,
     },
     node::{availability, node, node_spec},
     run::{

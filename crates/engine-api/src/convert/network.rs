@@ -5,10 +5,13 @@ use std::{fmt::Display, net::IpAddr};
 use shoal_api_types::convert::{
     Result, SpecError, created, dns_name, only_empty, updated, version,
 };
-use shoal_engine::network::{LocalNetwork, NewNetwork, NewPool6};
-use shoal_types::{NetworkId, object::Network, spec::NetworkSpec, wire::NetworkAssignment};
+use shoal_engine::network::{LocalNetwork, NewNetwork, NewPool6, Pool6};
+use shoal_types::{
+    NetworkId, extension::NetworkSpecExtensions, object::Network, spec::NetworkSpec,
+    wire::NetworkAssignment,
+};
 
-use super::ipam::addresses;
+use super::{ipam::addresses, overlay_ipv6};
 use crate::wire;
 
 const OVERLAY: &str = "overlay";
@@ -43,11 +46,9 @@ pub(crate) fn network_spec(request: wire::NetworkCreate) -> Result<NetworkSpec> 
         return Err(SpecError::invalid("Scope", message));
     }
     check_supported(&request)?;
-    let only_v4 = "swarm networks have IPv4 addresses only";
-    let enable_ipv6 = request.enable_ipv6.unwrap_or(false);
-    only_empty(&enable_ipv6, "EnableIPv6", only_v4)?;
     let addresses = addresses(request.ipam.unwrap_or_default())?;
-    only_empty(&addresses.v6, "IPAM.Config", only_v4)?;
+    let mut extensions = NetworkSpecExtensions::default();
+    extensions.subnet6 = overlay_ipv6::subnet(request.enable_ipv6 == Some(true), &addresses)?;
     Ok(NetworkSpec {
         name: request.name,
         labels: request.labels,
@@ -59,7 +60,7 @@ pub(crate) fn network_spec(request: wire::NetworkCreate) -> Result<NetworkSpec> 
         ipam: addresses.v4,
         set_aside: addresses.set_aside,
         ipam_options: addresses.options,
-        extensions: Default::default(),
+        extensions,
     })
 }
 
@@ -190,6 +191,21 @@ fn pool<N: Display>(subnet: N, range: Option<N>, gateway: impl Display) -> wire:
     }
 }
 
+/// Returns the IPv6 subnet and gateway of a swarm network.
+pub(crate) fn pool6(network: &Network) -> Option<Pool6> {
+    Some(Pool6 {
+        subnet: network.spec.extensions.subnet6?,
+        gateway: network.addr6(network.gateway)?,
+        range: None,
+    })
+}
+
+/// Lists the IPv4 pool, then the IPv6 pool.
+fn both_pools(v4: wire::IpamConfig, v6: Option<&Pool6>) -> Vec<wire::IpamConfig> {
+    let v6 = v6.map(|v6| pool(v6.subnet, v6.range, v6.gateway));
+    std::iter::once(v4).chain(v6).collect()
+}
+
 /// Converts a swarm network, without its containers.
 pub(crate) fn network_inspect(network: &Network) -> wire::NetworkInspect {
     let spec = &network.spec;
@@ -199,7 +215,11 @@ pub(crate) fn network_inspect(network: &Network) -> wire::NetworkInspect {
     }
     wire::NetworkInspect {
         created: created(&network.meta),
-        ipam: ipam(vec![pool], spec.ipam_options.clone()),
+        enable_ipv6: spec.extensions.subnet6.is_some(),
+        ipam: ipam(
+            both_pools(pool, pool6(network).as_ref()),
+            spec.ipam_options.clone(),
+        ),
         internal: spec.internal,
         attachable: spec.attachable,
         ingress: spec.ingress,
@@ -239,14 +259,21 @@ pub(crate) fn bridge_network(network: &LocalNetwork) -> wire::NetworkInspect {
 }
 
 /// Converts a swarm network from the assignment that a worker has for it.
-pub(crate) fn assigned_network(network: &NetworkAssignment) -> wire::NetworkInspect {
+pub(crate) fn assigned_network(
+    network: &NetworkAssignment,
+    v6: Option<&Pool6>,
+) -> wire::NetworkInspect {
     let driver = match network.name.as_str() {
         "bridge" => "bridge",
         _ => OVERLAY,
     };
     let vxlan_id = (NetworkSpec::VXLAN_IDS.to_owned(), network.vni.to_string());
     wire::NetworkInspect {
-        ipam: ipam(vec![pool(network.subnet, None, network.gateway)], None),
+        enable_ipv6: v6.is_some(),
+        ipam: ipam(
+            both_pools(pool(network.subnet, None, network.gateway), v6),
+            None,
+        ),
         internal: network.internal,
         ingress: network.ingress,
         options: Some([vxlan_id].into()),
@@ -275,11 +302,14 @@ pub(crate) fn swarm_network(network: &Network) -> wire::SwarmNetwork {
             name: "default".to_owned(),
             options: wire::Map::new(),
         },
-        configs: vec![wire::SwarmIpamConfig {
-            subnet: pool.subnet,
-            range: pool.ip_range,
-            gateway: pool.gateway,
-        }],
+        configs: both_pools(pool, pool6(network).as_ref())
+            .into_iter()
+            .map(|pool| wire::SwarmIpamConfig {
+                subnet: pool.subnet,
+                range: pool.ip_range,
+                gateway: pool.gateway,
+            })
+            .collect(),
     };
     wire::SwarmNetwork {
         id: network.id.to_string(),
@@ -293,7 +323,7 @@ pub(crate) fn swarm_network(network: &Network) -> wire::SwarmNetwork {
                 name: network.spec.driver.clone(),
                 options: network.spec.driver_options.clone(),
             }),
-            ipv6_enabled: false,
+            ipv6_enabled: network.spec.extensions.subnet6.is_some(),
             internal: network.spec.internal,
             attachable: network.spec.attachable,
             ingress: network.spec.ingress,

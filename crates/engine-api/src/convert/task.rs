@@ -59,6 +59,11 @@ pub(crate) fn task<'a>(
             .map(|attachment| {
                 let found = network(attachment.network);
                 let prefix = found.map_or(32, |n| n.subnet.prefix());
+                let v4 = format!("{}/{prefix}", attachment.addr);
+                let v6 = found.and_then(|network| {
+                    let prefix = network.spec.extensions.subnet6?.prefix();
+                    Some(format!("{}/{prefix}", network.addr6(attachment.addr)?))
+                });
                 wire::NetworkAttachment {
                     network: found.map_or_else(
                         || wire::SwarmNetwork {
@@ -67,7 +72,7 @@ pub(crate) fn task<'a>(
                         },
                         swarm_network,
                     ),
-                    addresses: vec![format!("{}/{prefix}", attachment.addr)],
+                    addresses: std::iter::once(v4).chain(v6).collect(),
                 }
             })
             .collect(),

@@ -90,14 +90,14 @@ pub struct NetworkRequest {
 }
 
 impl NetworkRequest {
-    /// Checks that the request is valid for the network. Swarm networks support only IPv4.
+    /// Checks that the request is valid for the network.
     pub(crate) fn check(&self) -> Result<(), NetworkError> {
         match self.addr6.filter(|_| self.scope == Scope::Swarm) {
             None => Ok(()),
-            Some(addr) => Err(NetworkError::AddressOutside {
-                network: self.network.clone(),
-                addr: addr.into(),
-            }),
+            Some(addr) => Err(NetworkError::Invalid(format!(
+                "cannot assign {addr} in swarm network {}, which derives IPv6 addresses from IPv4 addresses: use --ip",
+                self.network
+            ))),
         }
     }
 }

@@ -170,7 +170,11 @@ impl Networks {
             name: network.name.clone(),
             subnet: network.subnet,
             gateway: network.gateway,
-            v6: None,
+            v6: network.subnet6.as_ref().map(|own| Pool6 {
+                subnet: own.subnet,
+                gateway: own.gateway,
+                range: None,
+            }),
             internal: network.internal,
         })
     }

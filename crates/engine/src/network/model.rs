@@ -76,3 +76,10 @@ pub struct KnownNetwork {
     pub v6: Option<Pool6>,
     pub internal: bool,
 }
+
+impl KnownNetwork {
+    /// Returns the IPv6 address that a swarm network derives from a container's IPv4 address.
+    pub fn derived_addr6(&self, addr: Ipv4Addr) -> Option<Ipv6Addr> {
+        self.v6.as_ref()?.subnet.counterpart(self.subnet, addr)
+    }
+}

@@ -34,12 +34,17 @@ impl Control {
             let choose =
                 |claims: &[Claim]| checked_network(&self.store.state(), claims, id, spec.clone());
             let (network, _guard) = self.claims.claim(choose)?;
-            let chosen = spec.ipam.subnet.is_none();
+            let chosen = spec
+                .ipam
+                .subnet
+                .is_none()
+                .then(|| network.subnet.to_string());
             let changes = vec![Change::CreateNetwork(Box::new(network))];
             match self.send(changes).await {
                 Ok(_applied) => return Ok(id),
                 // A previous leader has just given the same subnet or VXLAN id to another network, so choose again.
-                Err(ProposeError::Rejected(Rejection::SubnetOverlap { .. })) if chosen => {}
+                Err(ProposeError::Rejected(Rejection::SubnetOverlap { subnet, .. }))
+                    if chosen.as_ref() == Some(&subnet) => {}
                 Err(ProposeError::Rejected(Rejection::VniTaken { .. })) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -135,6 +140,15 @@ pub(crate) fn new_network(
         let cluster = state.cluster().ok_or(ControlError::NoCluster)?;
         allocate::free_subnet(state, cluster, claims).map_err(ControlError::precondition)?
     };
+    if let Some(subnet6) = spec.extensions.subnet6
+        && subnet6.nth(u128::from(subnet.len() - 1)).is_none()
+    {
+        let prefix = 96 + subnet.prefix();
+        let message = format!(
+            "subnet {subnet6} has fewer addresses than the IPv4 subnet {subnet}: use a /{prefix} or larger"
+        );
+        return Err(ControlError::invalid("IPAM.Config.Subnet", message));
+    }
     let vni = match spec.driver_options.get(NetworkSpec::VXLAN_IDS) {
         Some(text) => requested_vni(state, claims, text)?,
         None => allocate::free_vni(state, claims).ok_or_else(|| {

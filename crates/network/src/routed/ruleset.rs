@@ -140,6 +140,8 @@ impl Ruleset {
             .flatten()
             .for_each(|addr| *known.uses.entry(*addr).or_default() += 1);
         to.insert("self", touched(&known.uses));
+        tables::network::add_vips6(&mut from, known.state.subnet6.as_ref());
+        tables::network::add_vips6(&mut to, state.subnet6.as_ref());
         from.extend(old_ports);
         to.extend(new_ports);
         let needed = tables::network::counts(new.values().map(Vec::len));
@@ -316,6 +318,7 @@ impl Desired<'_> {
             "self",
             tables::network::selves(tables::network::backends(state)),
         );
+        tables::network::add_vips6(&mut content, state.subnet6.as_ref());
         Complete {
             table,
             content,

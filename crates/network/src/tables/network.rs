@@ -9,8 +9,9 @@
 //! pickp   count → chain pCOUNT
 //! direct  protocol . port → container . port        a published port of one container
 //! bep6    protocol . port . index → backend . port  the same as `bep` and `direct` for IPv6
-//! direct6 protocol . port → container . port        clients; VIPs are IPv4 only
+//! direct6 protocol . port → container . port        clients
 //! self    backend . backend                         a backend that reached itself by a vip
+//! svc6, be6, self6                                  the same for the IPv6 vips of a dual-stack network
 //! ```
 //!
 //! On a multi-node ingress network, three more chains route replies through the node at which the connection entered.
@@ -21,7 +22,7 @@
 
 use std::{
     collections::BTreeSet,
-    net::{IpAddr, Ipv4Addr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
 use super::{Content, address, address6, join, number, port, protocol, slots::Slots};
@@ -34,6 +35,7 @@ use crate::{
         nft::{Chain, Data, Elements, Expr, Field, Hook, Set, Table, reg},
     },
     overlay::DEVICE,
+    subnet6::Subnet6,
 };
 
 pub(crate) const TABLE: &str = "shoal";
@@ -88,6 +90,8 @@ pub(crate) fn counts(backends: impl IntoIterator<Item = usize>) -> BTreeSet<u32>
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Layout {
     gateway: Ipv4Addr,
+    /// Set if the network has an IPv6 subnet, and therefore IPv6 VIPs.
+    gateway6: Option<Ipv6Addr>,
     /// The uplink's IPv4 and IPv6 addresses.
     uplink: Option<(Ipv4Addr, Option<IpAddr>)>,
     has_v6: bool,
@@ -106,6 +110,7 @@ impl Layout {
         let v6 = |addr| state.has_egress6().then(|| of_uplinks.addr(addr).into());
         Self {
             gateway: state.gateway,
+            gateway6: state.subnet6.as_ref().map(|own| own.gateway),
             uplink: uplink.map(|addr| (addr, v6(addr))),
             has_v6: state.ipv6,
             host_access: state.has_host_access(),
@@ -132,13 +137,16 @@ pub(crate) fn table(layout: &Layout, counts: &BTreeSet<u32>) -> Table {
         map("bep6", &[Protocol, Port, Mark], &[Address6, Port]),
         map("direct6", &[Protocol, Port], &[Address6, Port]),
         Set::new("self", &[Address, Address], Data::None),
+        map("svc6", &[Address6], &[Mark]),
+        map("be6", &[Address6, Mark], &[Address6]),
+        Set::new("self6", &[Address6, Address6], Data::None),
     ];
     let reject = vec![
         vec![Expr::ProtocolIs(TCP), Expr::RejectTcp],
         vec![Expr::RejectPort],
     ];
     let mut chains = vec![
-        Chain::nat("pre", Hook::Prerouting, DSTNAT, prerouting(layout.uplink)),
+        Chain::nat("pre", Hook::Prerouting, DSTNAT, prerouting(layout)),
         Chain::nat("post", Hook::Postrouting, SRCNAT, postrouting(layout)),
         Chain::regular("none", reject),
     ];
@@ -179,7 +187,16 @@ pub(crate) fn chains_for(count: u32) -> [Chain; 2] {
             Expr::Map("be"),
             Expr::DnatAddress,
         ];
-        [&draw(modulus)[..], &find].concat()
+        [&[Expr::IsV4][..], &draw(modulus), &find].concat()
+    };
+    let to_vip6 = |modulus| {
+        let find = [
+            Expr::DestinationAddress6(reg::R0),
+            Expr::Mark(reg::R4),
+            Expr::Map("be6"),
+            Expr::DnatAddress6,
+        ];
+        [&[Expr::IsV6][..], &draw(modulus), &find].concat()
     };
     let to_port = |modulus, version, set, to| {
         let find = [
@@ -196,8 +213,9 @@ pub(crate) fn chains_for(count: u32) -> [Chain; 2] {
     // A transaction can shrink the count between the two lookups, so the random index may not exist. The second rule
     // falls back to index 0.
     let port_rules = vec![to_port4(count), to_port4(1), to_port6(count), to_port6(1)];
+    let vip_rules = vec![to_vip(count), to_vip(1), to_vip6(count), to_vip6(1)];
     [
-        Chain::regular(format!("n{count}"), vec![to_vip(count), to_vip(1)]),
+        Chain::regular(format!("n{count}"), vip_rules),
         Chain::regular(format!("p{count}"), port_rules),
     ]
 }
@@ -263,12 +281,39 @@ pub(crate) fn selves<'a>(backends: impl IntoIterator<Item = &'a Ipv4Addr>) -> El
         .collect()
 }
 
+/// Adds the IPv6 counterparts of the VIP elements in `content`. Both families use the same backend indices.
+pub(crate) fn add_vips6(content: &mut Content, subnet: Option<&Subnet6>) {
+    // Converts the first `count` fields, which are addresses, and copies the others.
+    let widen = |fields: &[u8], count: usize| {
+        let (addrs, rest) = fields.split_at_checked(4 * count)?;
+        let mut wide = Vec::new();
+        for addr in addrs.chunks(4) {
+            let addr = <[u8; 4]>::try_from(addr).ok()?;
+            wide.extend(subnet?.of(addr.into())?.octets());
+        }
+        wide.extend(rest);
+        Some(wide)
+    };
+    // Each set, with the number of addresses in its keys and in its data.
+    for (v4, v6, in_key, in_data) in [
+        ("svc", "svc6", 1, 0),
+        ("be", "be6", 1, 1),
+        ("self", "self6", 2, 0),
+    ] {
+        let elements = subnet.and(content.get(v4)).into_iter().flatten();
+        let elements: Elements = elements
+            .filter_map(|(key, data)| widen(key, in_key).zip(widen(data, in_data)))
+            .collect();
+        content.insert(v6, elements);
+    }
+}
+
 /// All backends of a state.
 pub(crate) fn backends(state: &NetworkState) -> impl Iterator<Item = &Ipv4Addr> {
     state.vips.iter().flat_map(|vip| &vip.backends)
 }
 
-fn prerouting(uplink: Option<(Ipv4Addr, Option<IpAddr>)>) -> Vec<Vec<Expr>> {
+fn prerouting(layout: &Layout) -> Vec<Vec<Expr>> {
     // The count goes through the mark: a map's result cannot be printed as the key of another.
     let pick = |set, chains| {
         [
@@ -285,6 +330,10 @@ fn prerouting(uplink: Option<(Ipv4Addr, Option<IpAddr>)>) -> Vec<Vec<Expr>> {
         ]
         .concat(),
     ];
+    if layout.gateway6.is_some() {
+        let to_vip = [Expr::IsV6, Expr::DestinationAddress6(reg::R0)];
+        rules.push([&to_vip[..], &pick("svc6", "pick")].concat());
+    }
     let mut from_host = |version, addr, direct, to| {
         let from_host = [
             version,
@@ -297,7 +346,7 @@ fn prerouting(uplink: Option<(Ipv4Addr, Option<IpAddr>)>) -> Vec<Vec<Expr>> {
         rules.push([&from_host[..], &pick("svcp", "pickp")].concat());
         rules.push([&from_host[..], &to_container].concat());
     };
-    if let Some((addr, v6)) = uplink {
+    if let Some((addr, v6)) = layout.uplink {
         from_host(Expr::IsV4, addr.into(), "direct", Expr::Dnat);
         if let Some(addr) = v6 {
             from_host(Expr::IsV6, addr, "direct6", Expr::Dnat6);
@@ -373,6 +422,15 @@ fn postrouting(layout: &Layout) -> Vec<Vec<Expr>> {
         Expr::In("self"),
         Expr::Snat(layout.gateway.into()),
     ]];
+    rules.extend(layout.gateway6.map(|gateway| {
+        vec![
+            Expr::IsV6,
+            Expr::SourceAddress6(reg::R0),
+            Expr::DestinationAddress6(reg::R4),
+            Expr::In("self6"),
+            Expr::Snat(gateway.into()),
+        ]
+    }));
     // Hide the containers' addresses from the host unless it routes to them, so that networks can overlap.
     let mut leaving = |version, addr| rules.push(vec![version, Expr::To(UPLINK), Expr::Snat(addr)]);
     if let Some((addr, v6)) = layout.uplink {

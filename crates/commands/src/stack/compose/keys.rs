@@ -51,10 +51,7 @@ pub(crate) const KEYS: &[(&str, Role)] = &[
         "networks.*.enable_ipv4",
         Ignored("has no effect: stack networks always have IPv4"),
     ),
-    (
-        "networks.*.enable_ipv6",
-        Ignored("has no effect: stack networks only support IPv4"),
-    ),
+    ("networks.*.enable_ipv6", Works),
     ("networks.*.external", Works),
     ("networks.*.external.name", Works),
     ("networks.*.internal", Works),

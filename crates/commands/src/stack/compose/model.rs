@@ -178,6 +178,7 @@ sections! {
         external: External = "external";
         internal: bool = "internal";
         attachable: bool = "attachable";
+        enable_ipv6: bool = "enable_ipv6";
         labels: Map = "labels" with pairs;
     }
 

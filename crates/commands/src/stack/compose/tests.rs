@@ -358,6 +358,28 @@ volumes: {data: {}}
 }
 
 #[test]
+fn a_dual_stack_network_keeps_only_the_subnet_of_its_ipv6_pool() {
+    let mut loaded = loaded(&["
+services: {a: {image: x}}
+networks:
+  default:
+    enable_ipv6: true
+    ipam: {config: [{subnet: 'fd00::/64', gateway: 'fd00::fe'}, {subnet: 10.1.0.0/24}]}
+"]);
+    let stack = crate::stack::convert::Stack("s");
+    let desired = crate::stack::desired::Desired::of(&mut loaded, &stack).unwrap();
+    let network = serde_json::json!(desired.networks[0]);
+    let pools = serde_json::json!([{"Subnet": "10.1.0.0/24"}, {"Subnet": "fd00::/64"}]);
+    assert_eq!(network["IPAM"]["Config"], pools);
+    assert_eq!(network["EnableIPv6"], true);
+    let printed = loaded.report.warnings().join("\n");
+    assert!(
+        printed.contains("config.0 sets only the subnet"),
+        "{printed}"
+    );
+}
+
+#[test]
 fn files_that_include_each_other_without_end_are_refused() {
     let directory = tempfile::tempdir().unwrap();
     for n in 0..40 {

@@ -83,10 +83,18 @@ impl IpamPool {
 
 pub(super) fn network(path: &[&str; 2], network: &Network, report: &mut Report) {
     for (index, pool) in network.ipam.config.iter().enumerate() {
-        if pool.is_ipv6() {
-            let path = [path[0], path[1], "ipam", "config", &index.to_string()];
-            report.warning_at(&path, "has no effect: stack networks only support IPv4");
+        let is_only_subnet =
+            pool.gateway.is_empty() && pool.ip_range.is_empty() && pool.aux_addresses.is_empty();
+        if !pool.is_ipv6() || (network.enable_ipv6 && is_only_subnet) {
+            continue;
         }
+        let message = if network.enable_ipv6 {
+            "sets only the subnet: stack networks derive their IPv6 addresses from their IPv4 addresses"
+        } else {
+            "has no effect without enable_ipv6"
+        };
+        let path = [path[0], path[1], "ipam", "config", &index.to_string()];
+        report.warning_at(&path, message);
     }
     if network.driver == "bridge" && !network.external.external {
         let path = [path[0], path[1], "driver"];

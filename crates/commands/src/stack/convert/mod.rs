@@ -114,12 +114,21 @@ impl<'a> Stack<'a> {
             gateway: pool.gateway.clone(),
             aux_address: pool.aux_addresses.clone(),
         });
+        let pools6 = ipam
+            .config
+            .iter()
+            .filter(|pool| network.enable_ipv6 && pool.is_ipv6());
+        let pools = pools.chain(pools6.map(|pool| IpamConfig {
+            subnet: pool.subnet.clone(),
+            ..IpamConfig::default()
+        }));
         NetworkCreate {
             name: self.name(&network.name, name),
             driver: driver.to_owned(),
             options: network.driver_opts.clone(),
             internal: network.internal,
             attachable: network.attachable,
+            enable_ipv6: network.enable_ipv6.then_some(true),
             labels: self.labels(&network.labels),
             ipam: (!ipam.driver.is_empty() || !ipam.config.is_empty()).then(|| Ipam {
                 driver: ipam.driver.clone(),

@@ -36,12 +36,13 @@ impl Worker {
                     return Err(error);
                 }
             };
+            let known = networks.known(network.as_str());
             let attachment = Attachment {
                 network: network.to_string(),
                 requested_as: membership.network,
                 number: membership.number,
                 addr,
-                addr6: None,
+                addr6: known.and_then(|known| known.derived_addr6(addr)),
                 internal: self.is_internal(network.as_str()),
             };
             self.run.attachments.push(attachment.clone());

@@ -123,6 +123,8 @@ pub(crate) enum Expr {
     IsAcceptedForIptables,
     /// Translates the destination to the IPv4 address in `R0`.
     DnatAddress,
+    /// Translates the destination to the IPv6 address in `R0`.
+    DnatAddress6,
     /// Translates the destination to the IPv4 address in `R0` and the port in `R1`.
     Dnat,
     /// Translates the destination to the IPv6 address in `R0` and the port in `R4`.
@@ -229,6 +231,7 @@ impl Expr {
                 b.attr_str(1, "conntrack").attr_be32(2, 3).attr(3, &info);
             }),
             Self::DnatAddress => nat(batch, 1, NFPROTO_IPV4, None),
+            Self::DnatAddress6 => nat(batch, 1, NFPROTO_IPV6, None),
             Self::Dnat => nat(batch, 1, NFPROTO_IPV4, Some(reg::R1)),
             Self::Dnat6 => nat(batch, 1, NFPROTO_IPV6, Some(reg::R4)),
             Self::Snat(addr) => {

@@ -98,7 +98,7 @@ impl Worker {
                 .emit(EventKind::VolumeCreated { volume });
         }
         let context = RunContext {
-            addresses: task.attachments.iter().map(|a| a.addr.into()).collect(),
+            addresses: crate::network::addresses(task, &set),
             gateway: self.host_address(task).await,
             joins: Joins::default(),
             variables: Vec::new(),

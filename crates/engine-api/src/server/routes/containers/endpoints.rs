@@ -11,6 +11,7 @@ use shoal_engine::{
 use shoal_types::NetworkId;
 
 use crate::{
+    convert,
     server::{backend::Backend, error::ApiResult},
     wire::{self, EndpointSettings},
 };
@@ -92,7 +93,11 @@ fn endpoint(
         if container.is_managed || !network.internal {
             endpoint.gateway = network.gateway.to_string();
         }
-        if let Some((addr, pool)) = attached.addr6.zip(network.v6.as_ref()) {
+        // A task's record has only IPv4 addresses.
+        let addr6 = attached
+            .addr6
+            .or_else(|| network.derived_addr6(attached.addr));
+        if let Some((addr, pool)) = addr6.zip(network.v6.as_ref()) {
             endpoint.global_ipv6_address = addr.to_string();
             endpoint.global_ipv6_prefix_len = pool.subnet.prefix();
             endpoint.ipv6_gateway = pool.gateway.to_string();
@@ -110,7 +115,7 @@ fn known_network(backend: &Backend, id: &str) -> Option<KnownNetwork> {
             name: network.spec.name.clone(),
             subnet: network.subnet,
             gateway: network.gateway,
-            v6: None,
+            v6: convert::pool6(network),
             internal: network.spec.internal,
         })
     })

@@ -15,6 +15,7 @@ use shoal_manager::State as Cluster;
 use shoal_types::{
     Desired, NetworkId, TaskState,
     object::{Network, Node, NodeState, Task},
+    wire::NetworkAssignment,
 };
 use tokio::time::{Duration, sleep};
 
@@ -64,10 +65,11 @@ pub(crate) async fn list(
 /// Returns the swarm networks that a worker knows.
 fn assigned(backend: &Backend) -> Vec<wire::NetworkInspect> {
     let networks = backend.membership.assigned_networks();
-    networks
-        .iter()
-        .map(|network| convert::assigned_network(network))
-        .collect()
+    let show = |network: &Arc<NetworkAssignment>| {
+        let known = backend.engine.networks().known(network.id.as_str());
+        convert::assigned_network(network, known.and_then(|known| known.v6).as_ref())
+    };
+    networks.iter().map(show).collect()
 }
 
 /// Finds a network by ID, name or unique ID prefix, as Docker does.

@@ -4,14 +4,15 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU32},
+        atomic::{AtomicBool, AtomicU32, Ordering},
     },
 };
 
+use futures_util::{FutureExt as _, future::try_join_all};
 use serde_json::json;
 use shoal_engine::{
     Engine, Tree,
-    image::{BuildStore, Digest, ImageId, Platform, words::Expander},
+    image::{BuildStore, words::Expander},
 };
 use tokio::sync::{
     Mutex, OnceCell, Semaphore, SetOnce,
@@ -20,7 +21,7 @@ use tokio::sync::{
 
 use crate::{
     blocking::blocking,
-    built::Built,
+    built::{Built, PlatformImage},
     check::{Checked, check},
     client::{Client, Credentials, Event, StepId},
     context::{Context, named, replace_stages},
@@ -30,6 +31,7 @@ use crate::{
     limits::PARALLEL_STEPS,
     parse::{Dockerfile, Kind, Lines},
     plan::Plan,
+    platforms::{self, Machine},
     prune::trim,
     remote,
     request::{PROXIES, Request},
@@ -62,7 +64,7 @@ fn check_with_images(engine: &Engine, request: &Request) -> Result<Checked, Buil
     Ok(check(&request.dockerfile, &request.args, &variables_of)?)
 }
 
-/// Builds an image. Dropping the future ends the build.
+/// Builds an image for each platform of the request, concurrently. Dropping the future ends the build.
 pub async fn build(
     engine: &Engine,
     request: Request,
@@ -71,61 +73,88 @@ pub async fn build(
 ) -> Result<Built, BuildError> {
     let request = Arc::new(request);
     let for_planning = request.clone();
-    let planned = blocking(move || {
-        let mut file = Dockerfile::parse(&for_planning.dockerfile)?;
-        replace_stages(&mut file, &for_planning.contexts);
-        let plan = Plan::new(&file, &for_planning, &Platform::host())?;
-        Ok::<_, BuildError>((file, plan))
-    });
-    let (file, plan) = planned.await?;
+    let (file, plans, machine) = blocking(move || plan(&for_planning)).await?;
     if let Some(refusal) = check_for(engine, request.clone()).await?.refusal() {
         return Err(BuildError::Request(refusal));
     }
-    let unused_args = unused(&file, &request.args);
-    let (stages, requested) = Stages::new(&file, &plan);
-    let build = Build {
-        engine: engine.clone(),
-        store: engine.images().build_store(),
-        stages,
-        expander: Expander::new(file.escape),
-        used: ContextPaths::by(
-            plan.needed()
-                .iter()
-                .flat_map(|stage| &file.stages[*stage].steps),
-        ),
-        started_at: jiff::Timestamp::now(),
-        epoch: epoch(&request.args)?,
+    let (file, store) = (Arc::new(file), Arc::new(engine.images().build_store()));
+    let shared = Arc::new(Shared {
+        machine,
+        is_multi_platform: plans.len() > 1,
+        running_steps: Semaphore::new(PARALLEL_STEPS),
+        next_step: AtomicU32::new(1),
         context: Mutex::default(),
-        contexts: Mutex::default(),
-        imported: OnceCell::new(),
         cache_grew: AtomicBool::new(false),
-        request,
-        client,
-        credentials,
-        file,
-        plan,
-    };
-    let state = build.run_stages(requested).await;
-    // Checked again, because the base images have now been pulled.
-    for warning in check_for(engine, build.request.clone()).await?.warnings {
-        build.client.report(Event::Warning(&warning));
+    });
+    let (started_at, epoch) = (jiff::Timestamp::now(), epoch(&request.args)?);
+    let mut running = Vec::new();
+    for plan in plans {
+        let (stages, requested) = Stages::new(&file, &plan);
+        let build = Build {
+            engine: engine.clone(),
+            store: store.clone(),
+            shared: shared.clone(),
+            stages,
+            expander: Expander::new(file.escape),
+            used: ContextPaths::by(
+                plan.needed()
+                    .iter()
+                    .flat_map(|stage| &file.stages[*stage].steps),
+            ),
+            started_at,
+            epoch,
+            contexts: Mutex::default(),
+            imported: OnceCell::new(),
+            request: request.clone(),
+            client: client.clone(),
+            credentials: credentials.clone(),
+            file: file.clone(),
+            plan,
+        };
+        running.push(build.into_image(requested).boxed());
     }
-    let state = state?;
-    let (state, configuration) = build.finish(&state).await?;
-    let Build {
-        store, cache_grew, ..
-    } = build;
-    if cache_grew.into_inner() {
+    let images = try_join_all(running).await;
+    // Checked again, because the base images have now been pulled.
+    for warning in check_for(engine, request.clone()).await?.warnings {
+        client.report(Event::Warning(&warning));
+    }
+    let images = images?;
+    if shared.cache_grew.load(Ordering::Relaxed) {
         trim(engine).await;
     }
-    Ok(Built {
-        id: ImageId(Digest::of(&configuration)),
-        unused_args,
-        configuration,
-        state,
-        engine: engine.clone(),
-        store,
-    })
+    let unused_args = unused(&file, &request.args);
+    Ok(Built::new(engine.clone(), store, images, unused_args))
+}
+
+/// Parses the Dockerfile, and plans it for each platform. Blocks.
+fn plan(request: &Request) -> Result<(Dockerfile, Vec<Plan>, Machine), BuildError> {
+    let mut file = Dockerfile::parse(&request.dockerfile)?;
+    replace_stages(&mut file, &request.contexts);
+    let machine = Machine::detect();
+    let targets = platforms::parse_list(&request.platform, &machine.native);
+    let targets = targets.map_err(BuildError::request)?;
+    if request.is_classic && targets.len() > 1 {
+        return Err(BuildError::request(
+            "the classic builder builds one platform at a time: use shoal build or docker buildx build",
+        ));
+    }
+    let plans = targets
+        .into_iter()
+        .map(|target| Plan::new(&file, request, target, &machine));
+    let plans = plans.collect::<Result<_, _>>()?;
+    Ok((file, plans, machine))
+}
+
+/// The state that the platforms of a build share.
+pub(crate) struct Shared {
+    pub(crate) machine: Machine,
+    pub(crate) is_multi_platform: bool,
+    pub(crate) running_steps: Semaphore,
+    pub(crate) next_step: AtomicU32,
+    /// The parts of the context that were fetched.
+    context: Mutex<Vec<(ContextPaths, Arc<Tree>)>>,
+    /// The build has added to the cache.
+    pub(crate) cache_grew: AtomicBool,
 }
 
 /// The progress of all stages of a build.
@@ -133,8 +162,6 @@ pub(crate) struct Stages {
     pub(crate) results: Vec<SetOnce<Arc<State>>>,
     /// Starts stages that the plan does not know to be needed: an `ONBUILD` trigger may name one.
     pub(crate) requests: UnboundedSender<usize>,
-    pub(crate) running_steps: Semaphore,
-    pub(crate) next_step: AtomicU32,
     /// The number of instructions in all planned stages.
     pub(crate) total: u32,
 }
@@ -148,21 +175,21 @@ impl Stages {
         let stages = Self {
             results: file.stages.iter().map(|_| SetOnce::new()).collect(),
             requests,
-            running_steps: Semaphore::new(PARALLEL_STEPS),
-            next_step: AtomicU32::new(1),
             total: u32::try_from(count).unwrap_or(u32::MAX),
         };
         (stages, requested)
     }
 }
 
+/// The build of one platform.
 pub(crate) struct Build {
     pub(crate) engine: Engine,
-    pub(crate) store: BuildStore,
+    pub(crate) store: Arc<BuildStore>,
+    pub(crate) shared: Arc<Shared>,
     pub(crate) request: Arc<Request>,
     pub(crate) client: Arc<dyn Client>,
     pub(crate) credentials: Arc<dyn Credentials>,
-    pub(crate) file: Dockerfile,
+    pub(crate) file: Arc<Dockerfile>,
     pub(crate) plan: Plan,
     pub(crate) stages: Stages,
     pub(crate) expander: Expander,
@@ -171,14 +198,10 @@ pub(crate) struct Build {
     pub(crate) started_at: jiff::Timestamp,
     /// The time of `SOURCE_DATE_EPOCH`.
     pub(crate) epoch: Option<jiff::Timestamp>,
-    /// The parts of the context that were fetched.
-    context: Mutex<Vec<(ContextPaths, Arc<Tree>)>>,
     /// The named contexts that were fetched.
     contexts: Mutex<BTreeMap<String, Arc<Tree>>>,
     /// The steps of the `--cache-from` images, loaded on the first cache miss.
     pub(crate) imported: OnceCell<Steps>,
-    /// The build has added to the cache.
-    pub(crate) cache_grew: AtomicBool,
 }
 
 /// A step that has started.
@@ -198,7 +221,7 @@ impl Build {
     ) -> Result<Arc<Tree>, BuildError> {
         let mut wanted = ContextPaths::of(sources);
         // The lock is held during the fetch, so that nothing is fetched twice.
-        let mut fetched = self.context.lock().await;
+        let mut fetched = self.shared.context.lock().await;
         if let Some((_, files)) = fetched.iter().find(|(part, _)| part.covers(&wanted)) {
             return Ok(files.clone());
         }
@@ -258,7 +281,8 @@ impl Build {
                 files.map(Arc::new).map_err(BuildError::request)
             }
             Context::Built(built) => {
-                let files = built.files();
+                let state = built.state_for(&self.plan.platform);
+                let files = self.engine.tree(&state.map_err(|error| active.error(error))?.lower);
                 files.map(Arc::new).map_err(BuildError::request)
             }
             Context::Remote(url) => {
@@ -272,9 +296,9 @@ impl Build {
         Ok(files)
     }
 
-    /// Applies the request's labels and platform. Returns the final state and the image's configuration document.
-    async fn finish(&self, state: &State) -> Result<(State, Vec<u8>), BuildError> {
-        let mut state = state.clone();
+    /// Builds all stages, and applies the request's labels and platform to the target.
+    async fn into_image(self, requested: UnboundedReceiver<usize>) -> Result<PlatformImage, BuildError> {
+        let mut state = Arc::unwrap_or_clone(self.run_stages(requested).await?);
         if !self.request.platform.is_empty() {
             state.set_platform(&self.plan.platform);
         }
@@ -295,11 +319,15 @@ impl Build {
         let epoch = self.epoch.map(|time| time.to_string());
         let authors = self.file.stages[self.plan.target].steps.iter().rev();
         let author = authors.into_iter().find_map(|step| match &step.kind {
-            Kind::Maintainer(author) => Some(author.as_str()),
+            Kind::Maintainer(author) => Some(author.clone()),
             _ => None,
         });
-        let document = state.document(epoch.as_deref(), author);
-        Ok((state, document))
+        Ok(PlatformImage {
+            platform: self.plan.platform.clone(),
+            state,
+            epoch,
+            author,
+        })
     }
 }
 

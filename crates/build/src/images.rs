@@ -46,10 +46,13 @@ impl Build {
         let full_name = reference.with_default_tag().familiar();
         let marker = |image: &Image| key(&json!(["pulled", full_name, image.id.as_str()]));
         // As in Docker, only the classic builder moves a tag of the user. A tag that a build has created follows the registry.
-        let sets_tag = local.is_none_or(|local| {
-            platform.runs_on(&Platform::host())
+        let native = &self.shared.machine.native;
+        let may_move_tag = local.is_none_or(|local| {
+            platform.runs_on(native)
                 && (self.request.is_classic || self.store.step(&marker(&local)).is_some())
         });
+        // The platforms of one build pull the same name concurrently. The tag goes to the image that is native to this node.
+        let sets_tag = may_move_tag && (!self.shared.is_multi_platform || platform.fits(native));
         let pulled = images.pull_for(name, platform.clone(), sets_tag, auth, progress);
         let image = pulled
             .await

@@ -34,6 +34,7 @@ mod options;
 pub mod parse;
 mod path;
 mod plan;
+mod platforms;
 mod prune;
 mod remote;
 mod request;
@@ -60,6 +61,7 @@ pub use self::{
     limits::DOCKERFILE_MAX,
     options::{parse_extra_host, parse_network, parse_tags},
     parse::Lines,
+    platforms::Machine,
     prune::{CacheEntry, CacheFilter, Pruned, SpaceLimits, cache_entries, prune},
     remote::{receive_context, remote_context, remote_files, without_ignored},
     request::{NoCache, Request},

@@ -10,6 +10,8 @@ pub(crate) const INSTRUCTION_BYTES_MAX: usize = 2 << 20;
 /// Instructions of a Dockerfile, and steps of a build including `ONBUILD` triggers.
 pub(crate) const INSTRUCTIONS_MAX: usize = 10_000;
 pub(crate) const STAGES_MAX: usize = 1_000;
+/// Target platforms of one build.
+pub(crate) const PLATFORMS_MAX: usize = 16;
 /// Sources, here-documents or repeated flags of one instruction.
 pub(crate) const OPERANDS_MAX: usize = 1_000;
 /// Bytes of the variables, labels, ports, volumes and triggers of one stage.

@@ -4,32 +4,25 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_engine::{
     StepNetwork,
-    image::{ParsePlatformError, Platform, words::Expander},
+    image::{Platform, words::Expander},
 };
 
 use crate::{
     context::{Contexts, named},
     error::BuildError,
     parse::{Dockerfile, Kind, ParseError, Run, Stage},
+    platforms::{self, Machine},
     request::Request,
 };
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PlanError {
     #[error(
-        "RUN needs a {platform} node, but this node is {machine}: build on a matching node, or move the RUN to a stage that begins with FROM --platform=$BUILDPLATFORM"
+        "RUN needs a {platform} node, but this node is {machine}: register an emulator (install the package qemu-user-static), build on a matching node, or move the RUN to a stage that begins with FROM --platform=$BUILDPLATFORM"
     )]
     ForeignPlatform { platform: String, machine: String },
     #[error("network.host is not allowed: to permit RUN --network=host, build with {flags}")]
     HostNetwork { flags: &'static str },
-    #[error(
-        "building for several platforms at once ({0}) is not supported by shoal yet: build each platform separately"
-    )]
-    SeveralPlatforms(String),
-    #[error("{0}: shoal builds images for linux only")]
-    NotLinux(String),
-    #[error(transparent)]
-    Platform(#[from] ParsePlatformError),
     #[error("invalid from flag value {0}: invalid stage index {0}")]
     StageIndex(String),
 }
@@ -66,14 +59,11 @@ impl Plan {
     pub(crate) fn new(
         file: &Dockerfile,
         request: &Request,
-        machine: &Platform,
+        platform: Platform,
+        machine: &Machine,
     ) -> Result<Self, BuildError> {
-        let platform = match request.platform.as_str() {
-            "" => machine.clone(),
-            text => read_platform(text).map_err(|error| BuildError::Request(error.to_string()))?,
-        };
         let expander = Expander::new(file.escape);
-        let mut globals = platform_args(&platform, machine);
+        let mut globals = platform_args(&platform, &machine.native);
         let target = find_target(&file.stages, &request.target)?;
         let name = file.stages[target].name.as_deref().unwrap_or("default");
         globals.insert("TARGETSTAGE".to_owned(), name.to_owned());
@@ -120,7 +110,7 @@ impl Plan {
             platforms.push(match (own.as_str(), &base) {
                 ("", Source::Stage(base)) => platforms[*base].clone(),
                 ("", _) => platform.clone(),
-                (own, _) => read_platform(own).map_err(|error| parse_error(error.to_string()))?,
+                (own, _) => platforms::parse(own).map_err(|error| parse_error(error.to_string()))?,
             });
             let mut named = BTreeSet::new();
             if let Source::Stage(base) = base {
@@ -155,7 +145,7 @@ impl Plan {
         &self,
         file: &Dockerfile,
         request: &Request,
-        machine: &Platform,
+        machine: &Machine,
     ) -> Result<(), BuildError> {
         for stage in self.needed() {
             for step in &file.stages[stage].steps {
@@ -189,12 +179,12 @@ pub(crate) fn check_run(
     run: &Run,
     request: &Request,
     platform: &Platform,
-    machine: &Platform,
+    machine: &Machine,
 ) -> Result<(), PlanError> {
-    if !platform.runs_on(machine) {
+    if !machine.runs(platform) {
         return Err(PlanError::ForeignPlatform {
             platform: platform.to_string(),
-            machine: machine.to_string(),
+            machine: machine.native.to_string(),
         });
     }
     let is_allowed = request.allows_host_network || request.network == StepNetwork::Host;
@@ -207,17 +197,6 @@ pub(crate) fn check_run(
         return Err(PlanError::HostNetwork { flags });
     }
     Ok(())
-}
-
-fn read_platform(text: &str) -> Result<Platform, PlanError> {
-    if text.contains(',') {
-        return Err(PlanError::SeveralPlatforms(text.to_owned()));
-    }
-    let platform: Platform = text.parse()?;
-    if platform.os != "linux" {
-        return Err(PlanError::NotLinux(platform.to_string()));
-    }
-    Ok(platform)
 }
 
 /// Returns the predefined arguments, such as `TARGETARCH`.
@@ -303,20 +282,25 @@ mod tests {
     use super::*;
 
     fn plan(text: &str, target: &str) -> Result<Plan, BuildError> {
-        plan_for(text, target, "")
+        plan_for(text, target, "linux/amd64")
     }
 
-    /// On a machine that is linux/amd64.
+    fn machine() -> Machine {
+        Machine {
+            native: "linux/amd64".parse().unwrap(),
+            emulated: vec!["linux/arm/v7".parse().unwrap()],
+        }
+    }
+
     fn plan_for(text: &str, target: &str, platform: &str) -> Result<Plan, BuildError> {
         let request = Request {
             target: target.to_owned(),
-            platform: platform.to_owned(),
             args: BTreeMap::from([("v".to_owned(), "2".to_owned())]),
             contexts: Contexts::from([("lib:1".to_owned(), crate::Context::Client)]),
             ..Request::default()
         };
-        let machine = "linux/amd64".parse().unwrap();
-        Plan::new(&Dockerfile::parse(text).unwrap(), &request, &machine)
+        let file = Dockerfile::parse(text).unwrap();
+        Plan::new(&file, &request, platform.parse().unwrap(), &machine())
     }
 
     #[test]
@@ -337,20 +321,16 @@ mod tests {
         assert_eq!(found.globals["TARGETARCH"], "arm64");
         assert_eq!(found.globals["BUILDPLATFORM"], "linux/amd64");
         plan_for("FROM a\nRUN b", "", "linux/386").unwrap();
+        plan_for("FROM a\nRUN b", "", "linux/arm/v6").unwrap();
         for (text, platform, expected) in [
             ("FROM a\nRUN b", "linux/arm64", "this node is linux/amd64"),
             (
                 "FROM --platform=arm64 a AS b\nFROM b\nRUN c",
-                "",
+                "amd64",
                 "RUN needs a linux/arm64 node",
             ),
-            (
-                "FROM a",
-                "linux/amd64,linux/arm64",
-                "several platforms at once",
-            ),
-            ("FROM a", "windows/amd64", "for linux only"),
-            ("FROM a", "linux/", "invalid platform"),
+            ("FROM --platform=windows/amd64 a", "amd64", "for linux only"),
+            ("FROM --platform=linux/ a", "amd64", "invalid platform"),
         ] {
             let error = plan_for(text, "", platform).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
@@ -367,7 +347,7 @@ mod tests {
                 network,
                 ..Request::default()
             };
-            Plan::new(&file, &request, &Platform::host())
+            Plan::new(&file, &request, machine().native, &machine())
         };
         let error = plan("", false, StepNetwork::Bridge).unwrap_err();
         assert!(

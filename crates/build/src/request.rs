@@ -39,7 +39,7 @@ pub struct Request {
     pub cache_from: Vec<String>,
     /// Pull base images even if the node has them.
     pub pull: bool,
-    /// `os/arch[/variant]`. Empty selects the host's platform.
+    /// A comma-separated list of `os/arch[/variant]`. Empty selects the host's platform.
     pub platform: String,
     pub network: StepNetwork,
     /// Extra lines for `/etc/hosts`, in the form `IP name`.

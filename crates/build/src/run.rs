@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, os::unix::ffi::OsStrExt, path::Path};
 
 use serde_json::json;
-use shoal_engine::{EngineError, Ran, Step, StepNetwork, image::Platform};
+use shoal_engine::{EngineError, Ran, Step, StepNetwork};
 use shoal_types::{spec::ContainerSpec, text::error_chain};
 
 use crate::{
@@ -33,7 +33,7 @@ impl Build {
     ) -> Result<bool, BuildError> {
         // The plan does not cover the `ONBUILD` triggers of images.
         let platform = &self.plan.platforms[active.stage];
-        let checked = check_run(run, &self.request, platform, &Platform::host());
+        let checked = check_run(run, &self.request, platform, &self.shared.machine);
         checked.map_err(|error| active.error(error))?;
         let (words, script) = program(run, state);
         if words.is_empty() {
@@ -230,6 +230,8 @@ fn is_alone(line: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use shoal_engine::image::Platform;
+
     use super::*;
     use crate::parse::{Dockerfile, Kind};
 

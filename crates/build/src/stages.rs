@@ -84,7 +84,7 @@ impl Build {
         if let Source::Stage(base) = self.plan.bases[number] {
             self.stage(base).await;
         }
-        let permit = self.stages.running_steps.acquire().await;
+        let permit = self.shared.running_steps.acquire().await;
         let active = self.begin(number, &stage.from, &counter.next(&stage.from.kind));
         let base = self.base(&active).await.and_then(|state| {
             self.charge(state.size() + state.layers.len() * LAYER_BYTES, &active)?;
@@ -129,13 +129,13 @@ impl Build {
         // Cached steps never wait, so yield to other tasks.
         tokio::task::yield_now().await;
         // Acquired after the wait for other stages, which need permits themselves.
-        let _permit = self.stages.running_steps.acquire().await;
+        let _permit = self.shared.running_steps.acquire().await;
         let active = self.begin(stage, step, position);
         let done = self.execute(state, step, &active).await;
         let done = done.and_then(|is_cached| check_limits(state, &active).map(|()| is_cached));
         let is_cached = done.inspect_err(|error| self.report_failure(&active, error))?;
         if !is_cached {
-            self.cache_grew.store(true, Ordering::Relaxed);
+            self.shared.cache_grew.store(true, Ordering::Relaxed);
         }
         self.end(&active, is_cached, &state.image);
         Ok(())
@@ -143,7 +143,7 @@ impl Build {
 
     fn begin(&self, stage: usize, step: &Instruction, position: &str) -> ActiveStep {
         let active = ActiveStep {
-            id: self.stages.next_step.fetch_add(1, Ordering::Relaxed),
+            id: self.shared.next_step.fetch_add(1, Ordering::Relaxed),
             stage,
             lines: step.lines,
         };
@@ -186,7 +186,10 @@ impl Build {
             Source::Context(name) => match &self.request.contexts[name] {
                 Context::Image(image) if image == "scratch" => return Ok(State::scratch(platform)),
                 Context::Image(image) => image,
-                Context::Built(built) => return Ok(built.state.inherited()),
+                Context::Built(built) => {
+                    let state = built.state_for(platform);
+                    return Ok(state.map_err(|error| active.error(error))?.inherited());
+                }
                 Context::Remote(_) | Context::Client => {
                     let all = Copy {
                         from: Some(name.clone()),
@@ -238,11 +241,16 @@ impl StepCounter {
         let stages = &build.file.stages;
         let stage = &stages[number];
         let steps = stage.steps.iter().filter(|step| !is_setting(&step.kind));
+        let name = match &stage.name {
+            Some(name) => format!("{name} "),
+            None if stages.len() > 1 => format!("stage-{number} "),
+            None => String::new(),
+        };
         Self {
-            stage: match &stage.name {
-                Some(name) => format!("{name} "),
-                None if stages.len() > 1 => format!("stage-{number} "),
-                None => String::new(),
+            stage: if build.shared.is_multi_platform {
+                format!("{} {name}", build.plan.platform)
+            } else {
+                name
             },
             count: steps.count() + 1,
             at: 0,

@@ -20,6 +20,10 @@ const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/s
 /// The field of an image's configuration that holds its [`Steps`].
 pub(crate) const STEPS_FIELD: &str = "shoal.steps";
 
+/// The field of a multi-platform image's configurations that identifies the set of images. The node stores all platforms under
+/// the ID of one of them, so that ID must change whenever another platform changes.
+const PLATFORMS_FIELD: &str = "shoal.platforms";
+
 /// The cache keys of the steps that built an image, each with its layer, if any, and its time. Keys are the same on every node.
 pub(crate) type Steps = BTreeMap<String, (Option<Digest>, jiff::Timestamp)>;
 
@@ -49,6 +53,7 @@ pub(crate) struct State {
     pub(crate) image: String,
     /// When the latest layer was created, so that a fully cached build produces the same image.
     pub(crate) created: Option<String>,
+    platforms_key: Option<String>,
 }
 
 /// The steps of one stage.
@@ -113,11 +118,17 @@ impl State {
         }
     }
 
+    /// Marks the image as a member of the multi-platform image `key`.
+    pub(crate) fn set_platforms_key(&mut self, key: &str) {
+        self.platforms_key = Some(key.to_owned());
+    }
+
     /// Returns the initial state of a stage that is based on this one. The image's variables apply again there.
     pub(crate) fn inherited(&self) -> Self {
         let mut next = self.clone();
         next.settings = Settings::new(self.settings.config());
         next.later_args.clear();
+        next.platforms_key = None;
         next.records.push(Arc::default());
         next
     }
@@ -243,6 +254,7 @@ impl State {
             "docker_version",
             "id",
             "parent",
+            PLATFORMS_FIELD,
         ] {
             document.remove(gone);
         }
@@ -268,6 +280,9 @@ impl State {
             ("history", Value::Array(history)),
         ];
         document.extend(fields.map(|(key, value)| (key.to_owned(), value)));
+        if let Some(key) = &self.platforms_key {
+            document.insert(PLATFORMS_FIELD.to_owned(), json!(key));
+        }
         if let Some(author) = author {
             document.insert("author".to_owned(), json!(author));
         }

@@ -42,6 +42,17 @@ pub struct TypedAttributes {
     pub attributes: HashMap<String, String>,
 }
 
+impl TypedAttributes {
+    /// Returns a boolean attribute, or `None` if it is missing or invalid. An empty value is true.
+    pub fn flag(&self, name: &str) -> Option<bool> {
+        match self.attributes.get(name)?.to_ascii_lowercase().as_str() {
+            "" | "1" | "t" | "true" => Some(true),
+            "0" | "f" | "false" => Some(false),
+            _ => None,
+        }
+    }
+}
+
 #[derive(Clone, PartialEq, Message)]
 pub struct CacheOptions {
     #[prost(message, repeated, tag = "4")]

@@ -19,11 +19,12 @@ use crate::{
     commit::{CommitError, add_layer},
     digest::{Digest, ImageId},
     image::Image,
+    image_index,
     index::IndexError,
-    platform::host_architecture,
+    platform::{Platform, host_architecture},
     record::{Names, RecordError, record_image},
     reference::{ParseReferenceError, Reference},
-    store::{ImageStore, Operation},
+    store::{ImageStore, Inner, Operation},
 };
 
 /// The subdirectory of the store that holds the mounts of `RUN --mount=type=cache`.
@@ -36,6 +37,8 @@ pub enum AssembleError {
     Reference(#[from] ParseReferenceError),
     #[error("refusing to create a tag with a digest reference")]
     Digest,
+    #[error("failed to store the index of the platforms")]
+    Platforms(#[source] io::Error),
     #[error("failed to record the image")]
     Record(#[from] RecordError),
     #[error("failed to tag the image")]
@@ -232,10 +235,12 @@ impl BuildStore {
         base.filter(|base| base.base.is_none())
     }
 
-    /// Records an image with this configuration, and tags it with `names`. This build must have pinned its layers.
+    /// Records an image with this configuration, and tags it with `names`. For a multi-platform image, `index` has the
+    /// configurations of all platforms, including this one. This build must have pinned all their layers.
     pub async fn assemble(
         &self,
         configuration: Vec<u8>,
+        index: Vec<(Platform, Vec<u8>)>,
         names: &[String],
     ) -> Result<ImageId, AssembleError> {
         let tags = names.iter().map(|name| {
@@ -244,12 +249,18 @@ impl BuildStore {
         });
         let tags: Vec<String> = tags.collect::<Result<_, _>>()?;
         let operation = self.operation.clone();
+        let mut stored = Names::default();
+        if !index.is_empty() {
+            let operation = operation.clone();
+            let work = move |inner: &Arc<Inner>| image_index::store(inner, &operation, &index);
+            stored.manifests = self.images.blocking(work).await.map_err(AssembleError::Platforms)?;
+        }
         // Block removals until the image is tagged, because a prune would remove an untagged image.
         let no_removal = self.images.inner.leases.block_removals().await;
         self.images
             .blocking(move |inner| {
                 let _no_removal = no_removal;
-                let id = record_image(inner, &configuration, &operation.pins, Names::default())?;
+                let id = record_image(inner, &configuration, &operation.pins, stored)?;
                 inner.apply(|catalog| {
                     let tags = tags.into_iter();
                     tags.flat_map(|tag| catalog.tag_changes(&id, tag)).collect()

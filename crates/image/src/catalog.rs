@@ -250,7 +250,13 @@ impl Catalog {
         let prefix = format!("sha256:{hex}");
         let by_id = |id: &ImageId| self.images.get_key_value(id).map(|(id, _)| id);
         if let Ok(id) = prefix.parse() {
-            return by_id(&id).ok_or_else(|| LookupError::NotFound(name.to_owned()));
+            // After a push, buildx reports the digest of the manifest as the ID of the image.
+            let by_manifest = || {
+                let mut digests = self.digests.iter();
+                digests.find_map(|(key, id)| key.ends_with(&prefix).then_some(id))
+            };
+            let found = by_id(&id).or_else(by_manifest);
+            return found.ok_or_else(|| LookupError::NotFound(name.to_owned()));
         }
         let reference = Reference::parse(name).ok().map(Reference::with_default_tag);
         let by_name = |reference: &Reference| match reference.digest() {

@@ -177,7 +177,7 @@ impl LocalContent {
 }
 
 /// Builds a manifest with OCI media types only: tools refuse to convert one that mixes them with Docker's.
-fn oci_manifest(config: &Descriptor, layers: &[Descriptor]) -> Bytes {
+pub(crate) fn oci_manifest(config: &Descriptor, layers: &[Descriptor]) -> Bytes {
     let convert = |layer: &Descriptor| {
         let format = layer.media_type.strip_prefix("application/vnd.docker.");
         let compression = match format.and_then(|format| format.rsplit('.').next()) {

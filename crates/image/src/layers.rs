@@ -53,6 +53,22 @@ pub(crate) struct PendingLayer {
 }
 
 impl Inner {
+    /// Returns the compressed archive of a layer, and protects it from deletion.
+    pub(crate) fn pin_layer_blob(&self, diff_id: &Digest, pins: &PinSet) -> io::Result<Descriptor> {
+        let current = || {
+            let blob = self.catalog().layer(diff_id).map(|layer| layer.blob.clone());
+            blob.ok_or_else(|| io::Error::other(format!("layer {diff_id} was removed")))
+        };
+        loop {
+            let blob = current()?;
+            pins.add(&blob.digest);
+            // A concurrent push may have replaced the blob before it was pinned.
+            if current()? == blob {
+                return Ok(blob);
+            }
+        }
+    }
+
     /// Unpacks an archive below `tmp/`. Blocks.
     pub(crate) fn unpack_layer(
         &self,

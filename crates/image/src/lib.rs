@@ -47,6 +47,7 @@ mod evict;
 mod export;
 mod hello;
 mod image;
+mod image_index;
 mod import;
 mod index;
 mod layers;

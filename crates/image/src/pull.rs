@@ -405,7 +405,12 @@ impl Pull {
             Some(_) => None,
             None => self.reference.tag_key().filter(|_| self.options.sets_tag),
         };
-        let digest = Some(self.reference.digest_key(&found.digest));
+        // The digest of an index names one local image. A build's pull for another platform must not take it from the image
+        // that this node can run, so that pull is recorded under the digest of its own manifest.
+        let is_secondary = !self.options.sets_tag && !self.options.platform.fits(&Platform::host());
+        let own = found.manifests.last().filter(|_| is_secondary);
+        let digest = own.map_or_else(|| found.digest.clone(), |raw| Digest::of(raw));
+        let digest = Some(self.reference.digest_key(&digest));
         let for_task = self.options.for_task;
         let id = self
             .store

@@ -144,35 +144,39 @@ pub(crate) fn recompress_as_gzip(
     if manifests.any(|digest| is_ours(digest) == Some(true)) {
         return Ok(());
     }
-    for diff_id in image.document.diff_ids() {
-        let Some(layer) = catalog.layer(diff_id) else {
-            continue;
-        };
-        if !layer.blob.media_type.ends_with("zstd") {
-            continue;
-        }
-        operation.pins.add(&layer.blob.digest);
-        let packed = BufReader::new(inner.blobs.open_blob(&layer.blob.digest)?);
-        let mut plain = Compression::Zstd.reader(packed)?;
-        let file = inner.blobs.temporary_path("gzip");
-        let (digest, size) = compress_gzip(&mut plain, File::create_new(file.path())?)?;
-        operation.pins.add(&digest);
-        inner.blobs.keep(file, &digest)?;
-        let blob = Descriptor {
-            media_type: "application/vnd.oci.image.layer.v1.tar+gzip".to_owned(),
-            digest,
-            size,
-        };
-        let changed = inner.apply(|catalog| {
-            let layer = catalog
-                .layer(diff_id)
-                .map(|layer| LayerRecord::clone(layer));
-            let change = layer.map(|layer| Change::PutLayer(LayerRecord { blob, ..layer }));
-            change.into_iter().collect()
-        });
-        changed.map_err(io::Error::other)?;
+    let mut layers = image.document.diff_ids().iter();
+    layers.try_for_each(|diff_id| recompress_layer(inner, diff_id, operation))
+}
+
+/// Recompresses one layer with gzip, if it is stored with zstd.
+pub(crate) fn recompress_layer(
+    inner: &Inner,
+    diff_id: &Digest,
+    operation: &Operation,
+) -> io::Result<()> {
+    let stored = inner.pin_layer_blob(diff_id, &operation.pins)?;
+    if !stored.media_type.ends_with("zstd") {
+        return Ok(());
     }
-    Ok(())
+    let packed = BufReader::new(inner.blobs.open_blob(&stored.digest)?);
+    let mut plain = Compression::Zstd.reader(packed)?;
+    let file = inner.blobs.temporary_path("gzip");
+    let (digest, size) = compress_gzip(&mut plain, File::create_new(file.path())?)?;
+    operation.pins.add(&digest);
+    inner.blobs.keep(file, &digest)?;
+    let blob = Descriptor {
+        media_type: "application/vnd.oci.image.layer.v1.tar+gzip".to_owned(),
+        digest,
+        size,
+    };
+    let changed = inner.apply(|catalog| {
+        let layer = catalog
+            .layer(diff_id)
+            .map(|layer| LayerRecord::clone(layer));
+        let change = layer.map(|layer| Change::PutLayer(LayerRecord { blob, ..layer }));
+        change.into_iter().collect()
+    });
+    changed.map_err(io::Error::other)
 }
 
 /// Returns other repositories of the registry that have a layer or an index of the image, by

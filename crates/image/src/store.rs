@@ -13,7 +13,7 @@ use tokio::sync::{Semaphore, watch};
 
 use crate::{
     blobs::Blobs,
-    catalog::{Catalog, Change, LookupError},
+    catalog::{Catalog, Change, Descriptor, LookupError},
     digest::ImageId,
     disk_space::DiskSpace,
     image::Image,
@@ -236,6 +236,14 @@ impl Operation {
             pins,
             needs_sweep: AtomicBool::new(true),
         }
+    }
+
+    /// Stores a document as a blob, and pins it. Blocks.
+    pub(crate) fn put_blob(&self, media_type: &str, raw: &[u8]) -> std::io::Result<Descriptor> {
+        let blob = Descriptor::of(media_type, raw);
+        self.pins.add(&blob.digest);
+        self.inner.blobs.put(raw)?;
+        Ok(blob)
     }
 
     /// Skips the sweep, because the index references everything that the operation created.

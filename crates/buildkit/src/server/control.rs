@@ -3,6 +3,7 @@
 use std::{collections::HashMap, sync::Arc};
 
 use futures_util::stream;
+use shoal_build::Machine;
 
 use super::{
     export::{Exporter, export},
@@ -18,10 +19,12 @@ use crate::{
     },
 };
 
-/// Describes the builder's worker. The `snapshotter` label is omitted, so that clients themselves reject features that need
-/// containerd's image store.
+/// Describes the builder's worker.
 pub(super) async fn workers(server: &Server) -> ListWorkersResponse {
-    let mut labels = HashMap::new();
+    // Without this label, buildx refuses multi-platform builds, cache exports and image archives. With it, buildx leaves pushes to
+    // the builder.
+    let snapshotter = "org.mobyproject.buildkit.worker.snapshotter";
+    let mut labels = HashMap::from([(snapshotter.to_owned(), "shoal".to_owned())]);
     if let Ok(bridge) = server.engine.networks().bridge().await {
         // Clients substitute this address for `host-gateway`.
         let label = "org.mobyproject.buildkit.worker.moby.host-gateway-ip";
@@ -29,11 +32,13 @@ pub(super) async fn workers(server: &Server) -> ListWorkersResponse {
         let gateway = configured.unwrap_or_else(|| bridge.gateway.into());
         labels.insert(label.to_owned(), gateway.to_string());
     }
+    let machine = Machine::detect();
+    let platforms = [machine.native].into_iter().chain(machine.emulated);
     ListWorkersResponse {
         records: vec![Worker {
             id: "shoal".to_owned(),
             labels,
-            platforms: vec![frontend::host_platform()],
+            platforms: platforms.map(frontend::platform).collect(),
             version: info().version,
         }],
     }
@@ -99,7 +104,7 @@ fn check_supported(request: &SolveRequest) -> Result<(), Status> {
         return Err(Status::unsupported(format!("the entitlement {other}")));
     }
     for exporter in &request.exporters {
-        Exporter::parse(&exporter.kind)?;
+        Exporter::parse(exporter)?;
     }
     Ok(())
 }

@@ -2,8 +2,8 @@
 
 use std::{collections::HashMap, io::BufWriter, os::unix::net::UnixStream, sync::Arc};
 
-use shoal_build::{Built, parse_tags};
-use shoal_engine::image::{ImageStore, Reference, Removal};
+use shoal_build::{Built, Credentials, parse_tags};
+use shoal_engine::image::{Extent, ImageStore, Reference, Removal};
 use shoal_types::text::error_chain;
 
 use super::{
@@ -13,10 +13,13 @@ use super::{
     state::Server,
 };
 use crate::{
-    directory,
+    directory::{self, Directory},
     grpc::{Call, Status},
-    messages::{BuildResult, SolveRequest, SolveResponse},
+    messages::{BuildResult, SolveRequest, SolveResponse, TypedAttributes},
 };
+
+/// The response's key for the ID of a stored image, or the manifest digest of a pushed one.
+const IMAGE_DIGEST: &str = "containerimage.digest";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Exporter {
@@ -31,8 +34,11 @@ pub(super) enum Exporter {
 }
 
 impl Exporter {
-    pub(super) fn parse(kind: &str) -> Result<Self, Status> {
-        match kind {
+    pub(super) fn parse(exporter: &TypedAttributes) -> Result<Self, Status> {
+        if exporter.flag("tar") == Some(false) {
+            return Err(Status::unsupported("the output option tar=false"));
+        }
+        match exporter.kind.as_str() {
             "moby" => Ok(Self::Store),
             "local" => Ok(Self::Directory),
             "tar" => Ok(Self::Tar),
@@ -84,7 +90,11 @@ pub(super) async fn export(
             built.ok_or_else(|| Status::not_found(format!("no such build result: {id}")))?;
         let tags = exporter.attributes.get("name").map_or("", String::as_str);
         let tags = parse_tags(tags.split(',')).map_err(Status::invalid)?;
-        let exporter = Exporter::parse(&exporter.kind)?;
+        if built.is_multi_platform() && exporter.flag("platform-split") == Some(false) {
+            return Err(Status::unsupported("the output option platform-split=false"));
+        }
+        let pushes = exporter.flag("push") == Some(true);
+        let exporter = Exporter::parse(exporter)?;
         let step = progress.start(exporter.step_name());
         let output = || async {
             let session = server.sessions.get(&request.session).await?;
@@ -99,6 +109,15 @@ pub(super) async fn export(
             }
         };
         step.finish(exported)?;
+        if pushes && exporter == Exporter::Store {
+            let credentials = server.sessions.credentials(&request.session).await?;
+            for tag in &tags {
+                let step = progress.start(&format!("pushing {tag}"));
+                let pushed = push(server, tag, &*credentials, &step).await;
+                let digest = step.finish(pushed)?;
+                response.exporter.insert(IMAGE_DIGEST.to_owned(), digest);
+            }
+        }
     }
     Ok(response)
 }
@@ -124,14 +143,35 @@ async fn store(
     if !names.is_empty() {
         response.insert("image.name".to_owned(), names.join(","));
     }
-    response.insert("containerimage.digest".to_owned(), id.clone());
+    response.insert(IMAGE_DIGEST.to_owned(), id.clone());
     response.insert("containerimage.config.digest".to_owned(), id);
     Ok(())
 }
 
+/// Pushes all platforms of a stored image, and returns its digest in the registry.
+async fn push(
+    server: &Server,
+    tag: &str,
+    credentials: &dyn Credentials,
+    step: &InternalStep,
+) -> Result<String, Status> {
+    let reference = Reference::parse(tag).map_err(Status::invalid)?;
+    let auth = credentials.registry_login(reference.domain()).await;
+    let pushing = server.engine.images().push(tag, Extent::Whole, auth, step.transfers());
+    let pushed = pushing.await.map_err(failed(&format!("push {tag}")))?;
+    server.events.image_pushed(tag);
+    Ok(pushed.digest.to_string())
+}
+
 async fn send_directory(built: &Built, call: Call) -> Result<(), Status> {
     let files = built.files().map_err(failed("open the built files"))?;
-    directory::send(call, Box::new(send::Files(files))).await
+    let files = files.into_iter();
+    let mut files: Vec<_> = files.map(|(name, tree)| (name, send::Files(tree))).collect();
+    let files: Box<dyn Directory> = match files.len() {
+        1 => Box::new(files.remove(0).1),
+        _ => Box::new(send::PlatformFiles(files)),
+    };
+    directory::send(call, files).await
 }
 
 async fn send_tar(built: Arc<Built>, call: Call) -> Result<(), Status> {

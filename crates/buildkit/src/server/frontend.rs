@@ -6,7 +6,7 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use prost::Message as _;
 use serde_json::{Value, json};
 use shoal_build::{
-    BuildError, Checked, Context, Credentials, GitAccess, IGNORE_FILE, Lines, NoCredentials,
+    BuildError, Checked, Context, Credentials, GitAccess, IGNORE_FILE, Lines,
     Request, parse::is_own_syntax, pattern::Ignored, read_dockerfile, read_ignored,
 };
 use shoal_engine::{
@@ -100,10 +100,7 @@ pub(super) async fn solve(
         "" => None,
         id => Some(server.sessions.get(id).await?),
     };
-    let credentials: Arc<dyn Credentials> = match &session {
-        Some(session) => session.clone(),
-        None => Arc::new(NoCredentials),
-    };
+    let credentials = server.sessions.credentials(&solve.session).await?;
     let (remote, needs_filter) = load_remote(server, build, &solve, &options, &credentials).await?;
     let mut client = BuildClient {
         session,
@@ -130,10 +127,10 @@ pub(super) async fn solve(
         dockerfile: text.clone(),
         ignored,
         allows_host_network: solve.entitlements.iter().any(|name| name == HOST_NETWORK),
-        rewrites_times: solve.exporters.iter().any(|exporter| {
-            let value = exporter.attributes.get("rewrite-timestamp");
-            value.is_some_and(|value| matches!(value.as_str(), "" | "1" | "true"))
-        }),
+        rewrites_times: solve
+            .exporters
+            .iter()
+            .any(|exporter| exporter.flag("rewrite-timestamp") == Some(true)),
         ..options.request
     };
     let failed = |error| error_with_source(&error, &name, &text);
@@ -264,8 +261,7 @@ fn lint_response(checked: &Checked, name: &str, text: &str) -> FrontendResponse 
     }
 }
 
-pub(super) fn host_platform() -> messages::Platform {
-    let platform = Platform::host();
+pub(super) fn platform(platform: Platform) -> messages::Platform {
     messages::Platform {
         architecture: platform.architecture,
         os: platform.os,
@@ -280,7 +276,7 @@ fn definition(id: &str) -> Definition {
             identifier: format!("{RESULT}{id}"),
             ..Origin::default()
         }),
-        platform: Some(host_platform()),
+        platform: Some(platform(Platform::host())),
         ..Operation::default()
     };
     let origin = origin.encode_to_vec();

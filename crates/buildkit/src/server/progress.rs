@@ -11,7 +11,7 @@ use std::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 use shoal_build::{Event, Lines};
-use shoal_engine::image::Digest;
+use shoal_engine::image::{Digest, ProgressSink};
 use shoal_types::text::without_error_numbers;
 use tokio::sync::Notify;
 
@@ -181,24 +181,7 @@ impl Progress {
                 id,
                 current,
                 total,
-            } => {
-                let number = |bytes: Option<u64>| i64::try_from(bytes.unwrap_or(0)).unwrap_or(0);
-                let now = Timestamp::now();
-                let is_complete = current == total;
-                self.send(StatusResponse {
-                    statuses: vec![VertexStatus {
-                        id: format!("{id} {what}"),
-                        vertex: self.digest("step", step),
-                        name: what.to_owned(),
-                        current: number(current),
-                        total: number(total),
-                        timestamp: Some(now),
-                        started: Some(now),
-                        completed: is_complete.then_some(now),
-                    }],
-                    ..StatusResponse::default()
-                });
-            }
+            } => self.send_transfer(self.digest("step", step), what, id, current, total),
             Event::StageBuilt { .. } => {}
             Event::Warning(warning) => self.send_warning(VertexWarning {
                 short: warning.to_string().into(),
@@ -208,6 +191,26 @@ impl Progress {
                 ..VertexWarning::default()
             }),
         }
+    }
+
+    /// Reports the progress of a transfer below the step `vertex`.
+    fn send_transfer(&self, vertex: String, what: &str, id: &str, current: Option<u64>, total: Option<u64>) {
+        let number = |bytes: Option<u64>| i64::try_from(bytes.unwrap_or(0)).unwrap_or(0);
+        let now = Timestamp::now();
+        let is_complete = current == total;
+        self.send(StatusResponse {
+            statuses: vec![VertexStatus {
+                id: format!("{id} {what}"),
+                vertex,
+                name: what.to_owned(),
+                current: number(current),
+                total: number(total),
+                timestamp: Some(now),
+                started: Some(now),
+                completed: is_complete.then_some(now),
+            }],
+            ..StatusResponse::default()
+        });
     }
 
     pub(super) fn warn(&self, text: &str) {
@@ -291,6 +294,15 @@ impl InternalStep {
             }],
             ..StatusResponse::default()
         });
+    }
+
+    /// Returns a sink that shows the progress of a push below the step.
+    pub(super) fn transfers(&self) -> ProgressSink {
+        let (progress, vertex) = (self.progress.clone(), self.digest.clone());
+        ProgressSink::new(move |line| {
+            let id = line.id.as_deref().unwrap_or_default();
+            progress.send_transfer(vertex.clone(), &line.status, id, line.current, line.total);
+        })
     }
 
     /// Finishes the step with the error of `result`, if any, and returns `result`.

@@ -71,6 +71,38 @@ impl Directory for Files {
     }
 }
 
+/// The files of several platforms, each in its own directory. Sorted by the directory's name.
+pub(super) struct PlatformFiles(pub(super) Vec<(String, Files)>);
+
+impl Directory for PlatformFiles {
+    fn list(&self, each: &mut dyn FnMut(Stat) -> io::Result<()>) -> io::Result<()> {
+        for (name, files) in &self.0 {
+            let inside = |path: &[u8]| [name.as_bytes(), b"/", path].concat();
+            each(Stat {
+                path: name.clone().into_bytes(),
+                mode: Stat::DIRECTORY | 0o755,
+                ..Stat::default()
+            })?;
+            files.list(&mut |mut stat| {
+                stat.path = inside(&stat.path);
+                if stat.is_file() && !stat.link.is_empty() {
+                    stat.link = inside(&stat.link);
+                }
+                each(stat)
+            })?;
+        }
+        Ok(())
+    }
+
+    fn open(&self, path: &[u8]) -> io::Result<Box<dyn Read + '_>> {
+        let found = self.0.iter().find_map(|(name, files)| {
+            Some((files, path.strip_prefix(name.as_bytes())?.strip_prefix(b"/")?))
+        });
+        let (files, path) = found.ok_or(io::ErrorKind::NotFound)?;
+        files.open(path)
+    }
+}
+
 pub(super) fn stat(path: &[u8], status: &FileStatus) -> Stat {
     Stat {
         path: path.to_vec(),

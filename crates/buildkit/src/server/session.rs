@@ -4,7 +4,7 @@ use std::{collections::HashMap, pin::pin, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture};
 use http::HeaderMap;
-use shoal_build::{BuildError, Credentials, missing_agent};
+use shoal_build::{BuildError, Credentials, NoCredentials, missing_agent};
 use shoal_engine::{
     Tree,
     image::{ImageStore, RegistryAuth},
@@ -56,6 +56,15 @@ impl Sessions {
         if let Err(error) = serving.await {
             tracing::debug!(%error, session = id, "failed to serve a build session");
         }
+    }
+
+    /// Returns the credentials of a session, or none if `id` is empty.
+    pub(super) async fn credentials(&self, id: &str) -> Result<Arc<dyn Credentials>, Status> {
+        if id.is_empty() {
+            return Ok(Arc::new(NoCredentials));
+        }
+        let session: Arc<dyn Credentials> = self.get(id).await?;
+        Ok(session)
     }
 
     pub(super) async fn get(&self, id: &str) -> Result<Arc<Session>, Status> {

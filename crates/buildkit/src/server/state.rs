@@ -15,6 +15,9 @@ pub trait Events: Send + Sync + 'static {
     /// Reports that a build has stored the image `id` with `tags`.
     fn image_stored(&self, id: &str, tags: &[String]);
 
+    /// Reports that a build has pushed the image `tag`.
+    fn image_pushed(&self, tag: &str);
+
     /// Reports that pruning the build cache has freed `bytes`.
     fn cache_pruned(&self, bytes: u64);
 }

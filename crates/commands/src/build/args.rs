@@ -80,9 +80,9 @@ pub(crate) struct BuildArgs {
     /// Output destination (format: "type=local,dest=path")
     #[arg(short, long, value_name = "string")]
     pub(crate) output: Option<String>,
-    /// Target platform; RUN instructions need a node of that platform
-    #[arg(long, value_name = "string", default_value = "")]
-    pub(crate) platform: String,
+    /// Target platforms (e.g. "linux/amd64,linux/arm64")
+    #[arg(long, value_name = "list")]
+    pub(crate) platform: Vec<String>,
     /// Set type of progress output
     #[arg(long, value_name = "string", default_value = "auto")]
     pub(crate) progress: Progress,

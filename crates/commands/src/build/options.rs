@@ -23,7 +23,7 @@ pub(super) fn of(
     let bytes = |given: Option<Bytes>| text(given.map(|bytes| bytes.0));
     let plain = [
         ("target", args.target.clone()),
-        ("platform", args.platform.clone()),
+        ("platform", args.platform.join(",")),
         ("image-resolve-mode", when(args.pull, "pull")),
         ("requestid", when(args.check, LINT_REQUEST)),
         (

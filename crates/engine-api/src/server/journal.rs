@@ -134,6 +134,11 @@ impl shoal_buildkit::server::Events for Journal {
         }
     }
 
+    fn image_pushed(&self, tag: &str) {
+        let name = tag.rsplit_once(':').map_or(tag, |(name, _)| name);
+        self.note_image("push", tag, name);
+    }
+
     fn cache_pruned(&self, bytes: u64) {
         self.note_pruned("builder", bytes);
     }

@@ -152,12 +152,20 @@ impl Loader<'_> {
         let items: Vec<DockerItem> = shoal_go_json::from_slice(&self.archive.read(file)?)
             .map_err(|source| LoadError::Json(file.to_owned(), source))?;
         // Current archives are also OCI layouts, whose manifests preserve the image's digest.
-        let leaves = if self.archive.has("index.json") {
+        let leaves: Vec<Leaf> = if self.archive.has("index.json") {
             let entries = self.index("index.json").unwrap_or_default();
             entries.iter().filter_map(|e| self.leaf(e).ok()).collect()
         } else {
             Vec::new()
         };
+        // `manifest.json` lists only one platform of a multi-platform image, which may not be the wanted one.
+        let is_unlisted = |leaf: &Leaf| {
+            let config = &leaf.config.digest;
+            leaf.kept.contains(config) && !items.iter().any(|item| item.config.ends_with(config.hex()))
+        };
+        if leaves.iter().any(is_unlisted) {
+            return self.oci();
+        }
         let mut loaded = Vec::new();
         for item in self.of_platform(items)? {
             let leaf = leaves

@@ -68,6 +68,7 @@ mod save;
 mod store;
 pub mod tls;
 mod unpack;
+mod uploader;
 pub mod words;
 
 pub use shoal_image_name::pattern;

@@ -8,7 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::{TryStreamExt as _, future::BoxFuture, stream};
+use futures_util::future::BoxFuture;
 
 use crate::{
     catalog::{Catalog, Change, Descriptor, LayerRecord, LookupError},
@@ -20,14 +20,11 @@ use crate::{
     registry::{MountResult, RegistryAuth, RegistryError, RepositoryRequest, Session, links},
     store::{ImageStore, Inner, Operation},
     unpack::{Compression, compress_gzip},
+    uploader::Uploader,
 };
 
-/// The number of concurrent blob uploads, Docker's `max-concurrent-uploads`.
-const UPLOADS: usize = 5;
 /// The maximum number of repositories to mount blobs from. Each adds a scope to the token request.
 const SOURCES_MAX: usize = 4;
-/// Bytes between two progress reports.
-const PROGRESS_STEP: u64 = 512 * 1024;
 
 /// A push failed, and the registry does not have the image under that name. Content that was
 /// already uploaded may remain.
@@ -241,7 +238,13 @@ impl Push<'_> {
         let is_whole = extent == Extent::Whole;
         let plan = view.whole().filter(|_| is_whole);
         let plan = plan.unwrap_or_else(|| view.single());
-        self.blobs(&session, &plan.blobs, &names).await?;
+        let uploader = Uploader {
+            store: self.store,
+            reference: self.reference,
+            sources: &self.sources,
+            progress: &self.progress,
+        };
+        uploader.blobs(&session, &plan.blobs, &names).await?;
         let mut documents = plan.documents;
         // The registry may already have the rest of a multi-platform image.
         for index in view.indexes().filter(|_| is_whole) {
@@ -276,72 +279,6 @@ impl Push<'_> {
             .await;
         let view = view.map_err(|source| PushError::Io(self.reference.familiar(), source))?;
         Ok((view, names))
-    }
-
-    async fn blobs(
-        &self,
-        session: &Session,
-        blobs: &[Descriptor],
-        names: &BTreeMap<Digest, String>,
-    ) -> Result<(), PushError> {
-        for blob in blobs {
-            if let Some(name) = names.get(&blob.digest) {
-                self.progress.item(name, "Preparing");
-            }
-        }
-        let mut work = Vec::new();
-        for blob in blobs {
-            let name = names.get(&blob.digest).map(String::as_str);
-            work.push(Ok(self.blob(session, blob, name)));
-        }
-        stream::iter(work)
-            .try_for_each_concurrent(UPLOADS, |blob| blob)
-            .await
-    }
-
-    /// Uploads a blob unless the registry has it. Only layers have a `name` for progress output.
-    async fn blob(
-        &self,
-        session: &Session,
-        blob: &Descriptor,
-        name: Option<&str>,
-    ) -> Result<(), PushError> {
-        let report = |status: String| {
-            if let Some(name) = name {
-                self.progress.item(name, status);
-            }
-        };
-        // Registries lose a blob that is uploaded to one repository twice concurrently. A push that
-        // waits for this lock finds the blob already uploaded.
-        let key = format!("push {} {}", self.reference.name(), blob.digest);
-        let locks = &self.store.inner.layer_locks;
-        let _alone = locks.acquire(&Digest::of(key.as_bytes())).await;
-        if session.has_blob(&blob.digest).await? {
-            report("Layer already exists".to_owned());
-            return Ok(());
-        }
-        let source = self.sources.get(&blob.digest).map(String::as_str);
-        let source = source.filter(|path| *path != self.reference.path());
-        let location = match session.offer(&blob.digest, source).await? {
-            MountResult::Mounted => {
-                report(format!("Mounted from {}", source.unwrap_or_default()));
-                return Ok(());
-            }
-            MountResult::Wanted(location) => location,
-        };
-        let (inner, digest) = (Arc::clone(&self.store.inner), blob.digest.clone());
-        let open = move || inner.blobs.open_blob(&digest);
-        let counter = |name| {
-            self.progress
-                .counter(name, "Pushing", blob.size, PROGRESS_STEP)
-        };
-        let progress: Arc<dyn Fn(u64) + Send + Sync> = match name {
-            Some(name) => Arc::new(counter(name)),
-            None => Arc::new(|_| {}),
-        };
-        session.upload(blob, &open, location, &progress).await?;
-        report("Pushed".to_owned());
-        Ok(())
     }
 
     /// Returns the other manifests of `index`, if the registry has all their content or can mount

@@ -22,6 +22,7 @@ use tokio::sync::{
 use crate::{
     blocking::blocking,
     built::{Built, PlatformImage},
+    cache_source::Imported,
     check::{Checked, check},
     client::{Client, Credentials, Event, StepId},
     context::{Context, named, replace_stages},
@@ -35,7 +36,7 @@ use crate::{
     prune::trim,
     remote,
     request::{PROXIES, Request},
-    state::{State, Steps, key},
+    state::{State, key},
 };
 
 /// The build argument that sets the image's creation time, in seconds since the epoch.
@@ -200,8 +201,8 @@ pub(crate) struct Build {
     pub(crate) epoch: Option<jiff::Timestamp>,
     /// The named contexts that were fetched.
     contexts: Mutex<BTreeMap<String, Arc<Tree>>>,
-    /// The steps of the `--cache-from` images, loaded on the first cache miss.
-    pub(crate) imported: OnceCell<Steps>,
+    /// The caches of `--cache-from`, loaded on the first cache miss.
+    pub(crate) imported: OnceCell<Vec<Imported>>,
 }
 
 /// A step that has started.
@@ -282,7 +283,9 @@ impl Build {
             }
             Context::Built(built) => {
                 let state = built.state_for(&self.plan.platform);
-                let files = self.engine.tree(&state.map_err(|error| active.error(error))?.lower);
+                let files = self
+                    .engine
+                    .tree(&state.map_err(|error| active.error(error))?.lower);
                 files.map(Arc::new).map_err(BuildError::request)
             }
             Context::Remote(url) => {
@@ -297,7 +300,10 @@ impl Build {
     }
 
     /// Builds all stages, and applies the request's labels and platform to the target.
-    async fn into_image(self, requested: UnboundedReceiver<usize>) -> Result<PlatformImage, BuildError> {
+    async fn into_image(
+        self,
+        requested: UnboundedReceiver<usize>,
+    ) -> Result<PlatformImage, BuildError> {
         let mut state = Arc::unwrap_or_clone(self.run_stages(requested).await?);
         if !self.request.platform.is_empty() {
             state.set_platform(&self.plan.platform);
@@ -322,7 +328,9 @@ impl Build {
             Kind::Maintainer(author) => Some(author.clone()),
             _ => None,
         });
+        let stages = self.stages.results.iter().filter_map(SetOnce::get);
         Ok(PlatformImage {
+            all_steps: stages.flat_map(|stage| stage.steps()).collect(),
             platform: self.plan.platform.clone(),
             state,
             epoch,

@@ -9,7 +9,7 @@ use std::{
 use serde_json::json;
 use shoal_engine::{
     Engine, Tree,
-    image::{BuildStore, Digest, ImageId, Platform},
+    image::{BuildStore, Digest, ImageId, Platform, Steps},
 };
 use shoal_types::text::error_chain;
 
@@ -24,6 +24,8 @@ use crate::{
 pub(crate) struct PlatformImage {
     pub(crate) platform: Platform,
     pub(crate) state: State,
+    /// The steps of all stages that were built.
+    pub(crate) all_steps: Steps,
     /// Overrides the creation time.
     pub(crate) epoch: Option<String>,
     pub(crate) author: Option<String>,
@@ -31,7 +33,8 @@ pub(crate) struct PlatformImage {
 
 impl PlatformImage {
     fn configuration(&self) -> Vec<u8> {
-        self.state.document(self.epoch.as_deref(), self.author.as_deref())
+        self.state
+            .document(self.epoch.as_deref(), self.author.as_deref())
     }
 }
 
@@ -66,7 +69,8 @@ impl Built {
     ) -> Self {
         if images.len() > 1 {
             let members = images.iter();
-            let members = members.map(|image| (&image.platform, Digest::of(&image.configuration())));
+            let members =
+                members.map(|image| (&image.platform, Digest::of(&image.configuration())));
             let key = key(&json!(members.collect::<Vec<_>>()));
             for image in &mut images {
                 image.state.set_platforms_key(&key);
@@ -102,6 +106,24 @@ impl Built {
         Ok(())
     }
 
+    /// Returns the steps that have built the image, for a cache export. Without `all_stages`, the stages that the target only copies
+    /// from are omitted.
+    pub fn steps(&self, all_stages: bool) -> Steps {
+        let of_image = |image: &PlatformImage| {
+            if all_stages {
+                image.all_steps.clone()
+            } else {
+                image.state.steps()
+            }
+        };
+        self.images.iter().flat_map(of_image).collect()
+    }
+
+    /// The handle that keeps the layers of the build.
+    pub fn layers(&self) -> &BuildStore {
+        &self.store
+    }
+
     /// The configuration document of the image.
     pub fn configuration(&self) -> &[u8] {
         &self.configuration
@@ -113,7 +135,8 @@ impl Built {
             [only] => Some(only),
             several => best(several, platform),
         };
-        let missing = || format!("the build that provides this context has no image for {platform}");
+        let missing =
+            || format!("the build that provides this context has no image for {platform}");
         Ok(&image.ok_or_else(|| BuildError::Request(missing()))?.state)
     }
 

@@ -14,6 +14,7 @@ mod blocking;
 mod builder;
 mod built;
 mod cache_mounts;
+mod cache_source;
 mod check;
 mod chmod;
 mod client;
@@ -52,6 +53,7 @@ pub use shoal_engine::image::pattern;
 pub use self::{
     builder::{build, check_for},
     built::Built,
+    cache_source::CacheSource,
     check::{Checked, Rule, VariablesOf, Warning, check},
     client::{Client, Credentials, Event, NoCredentials, StepId, missing_agent},
     context::{Context, Contexts},

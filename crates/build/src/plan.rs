@@ -110,7 +110,9 @@ impl Plan {
             platforms.push(match (own.as_str(), &base) {
                 ("", Source::Stage(base)) => platforms[*base].clone(),
                 ("", _) => platform.clone(),
-                (own, _) => platforms::parse(own).map_err(|error| parse_error(error.to_string()))?,
+                (own, _) => {
+                    platforms::parse(own).map_err(|error| parse_error(error.to_string()))?
+                }
             });
             let mut named = BTreeSet::new();
             if let Source::Stage(base) = base {

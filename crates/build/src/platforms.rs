@@ -92,7 +92,9 @@ fn emulated(directory: &Path) -> Vec<Platform> {
     let handlers: Vec<String> = files.map(|file| read(&file.path())).collect();
     let handled = ELF_PLATFORMS.iter().filter(|(_, class, order, machine)| {
         let header = elf_header(*class, *order, *machine);
-        handlers.iter().any(|text| handles(text, &header) == Some(true))
+        handlers
+            .iter()
+            .any(|text| handles(text, &header) == Some(true))
     });
     handled.filter_map(|(name, ..)| name.parse().ok()).collect()
 }
@@ -103,7 +105,11 @@ fn elf_header(class: u8, order: u8, machine: u16) -> Vec<u8> {
     let mut header = vec![0x7f, b'E', b'L', b'F', class, order, 1];
     header.resize(16, 0);
     for field in [EXECUTABLE, machine] {
-        header.extend(if order == 1 { field.to_le_bytes() } else { field.to_be_bytes() });
+        header.extend(if order == 1 {
+            field.to_le_bytes()
+        } else {
+            field.to_be_bytes()
+        });
     }
     header
 }
@@ -144,9 +150,15 @@ mod tests {
         handler("s390x", "enabled", "F", "0202", "00020016");
         handler("riscv64", "disabled", "F", "0201", "0200f300");
         handler("arm", "enabled", "OC", "0101", "02002800");
-        write("jar", "enabled\ninterpreter /java\nflags: F\nextension .jar\n");
+        write(
+            "jar",
+            "enabled\ninterpreter /java\nflags: F\nextension .jar\n",
+        );
         write("status", "enabled\n");
-        assert_eq!(names(&emulated(directory.path())), ["linux/arm64", "linux/s390x"]);
+        assert_eq!(
+            names(&emulated(directory.path())),
+            ["linux/arm64", "linux/s390x"]
+        );
         write("status", "disabled\n");
         assert_eq!(emulated(directory.path()), []);
     }
@@ -162,7 +174,10 @@ mod tests {
         for (text, expected) in [
             ("linux/amd64,windows/amd64", "for linux only"),
             ("linux/amd64,", "invalid platform"),
-            (many.join(",").as_str(), "too many platforms: the limit is 16"),
+            (
+                many.join(",").as_str(),
+                "too many platforms: the limit is 16",
+            ),
         ] {
             let error = list(text).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_engine::{StepNetwork, blueprint::HostOptions, image::pattern::Ignored};
 use shoal_types::spec::{Resources, Ulimit};
 
-use crate::context::Contexts;
+use crate::{cache_source::CacheSource, context::Contexts};
 
 /// Build arguments that every step receives without an `ARG`. They are not part of the cache key.
 pub(crate) const PROXIES: [&str; 10] = [
@@ -35,8 +35,7 @@ pub struct Request {
     /// Named contexts, which take precedence over stages and images.
     pub contexts: Contexts,
     pub no_cache: NoCache,
-    /// Images whose steps are used as a cache.
-    pub cache_from: Vec<String>,
+    pub cache_from: Vec<CacheSource>,
     /// Pull base images even if the node has them.
     pub pull: bool,
     /// A comma-separated list of `os/arch[/variant]`. Empty selects the host's platform.

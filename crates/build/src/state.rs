@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 use shoal_engine::{
     Tree,
-    image::{Digest, Image, Platform},
+    image::{Digest, Image, Platform, Steps},
 };
 
 use crate::settings::{ENTRY, Settings};
@@ -23,9 +23,6 @@ pub(crate) const STEPS_FIELD: &str = "shoal.steps";
 /// The field of a multi-platform image's configurations that identifies the set of images. The node stores all platforms under
 /// the ID of one of them, so that ID must change whenever another platform changes.
 const PLATFORMS_FIELD: &str = "shoal.platforms";
-
-/// The cache keys of the steps that built an image, each with its layer, if any, and its time. Keys are the same on every node.
-pub(crate) type Steps = BTreeMap<String, (Option<Digest>, jiff::Timestamp)>;
 
 /// An image that is being built. Cheap to clone, for stages that start from it.
 #[derive(Clone, Default)]
@@ -201,6 +198,12 @@ impl State {
         shown
     }
 
+    /// Returns the steps that have built this image, including those of the stages that it is based on.
+    pub(crate) fn steps(&self) -> Steps {
+        let records = self.records.iter();
+        records.flat_map(|record| record.steps.clone()).collect()
+    }
+
     fn record(&mut self) -> &mut Record {
         let last = self.records.last_mut();
         Arc::make_mut(last.expect("every state has a record"))
@@ -258,10 +261,9 @@ impl State {
         ] {
             document.remove(gone);
         }
-        let (mut history, mut steps) = (Vec::new(), Steps::new());
+        let (mut history, mut steps) = (Vec::new(), self.steps());
         for record in &self.records {
             history.extend(record.history.iter().cloned());
-            steps.extend(record.steps.clone());
         }
         if let Some(epoch) = epoch {
             for (_, created) in steps.values_mut() {

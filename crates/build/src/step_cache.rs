@@ -1,15 +1,18 @@
-//! Looks up steps in the node's build cache and in the `--cache-from` images.
+//! Looks up steps in the node's build cache and in the sources of `--cache-from`.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 use serde_json::Value;
-use shoal_engine::image::{Digest, Image};
+use shoal_engine::image::{BuildStore, CacheError, Digest, Image, Reference, Steps};
+use shoal_types::text::error_chain;
 
 use crate::{
     builder::{ActiveStep, Build},
+    cache_source::{CacheSource, Imported},
     client::Event,
+    error::BuildError,
     request::NoCache,
-    state::{STEPS_FIELD, Steps},
+    state::STEPS_FIELD,
 };
 
 impl Build {
@@ -34,12 +37,35 @@ impl Build {
             return Some(kept);
         }
         let imported = self.imported.get_or_init(|| self.import(active)).await;
-        let (layer, created) = imported.get(key)?;
-        let layers = below.iter().chain(layer).cloned().collect();
-        self.store
-            .keep_as_of(key, layers, *created, |_| Ok(()))
-            .await
-            .ok()
+        // Later sources take precedence.
+        for source in imported.iter().rev() {
+            let Some((layer, created)) = source.steps().get(key) else {
+                continue;
+            };
+            if let (Imported::Remote(cache), Some(layer)) = (source, layer)
+                && let Err(error) = self.store.fetch_layer(cache, layer).await
+            {
+                let (layer, cause) = (layer.short(), error_chain(&error));
+                self.warn(
+                    active,
+                    &format!("failed to import the cached layer {layer}: {cause}"),
+                );
+                continue;
+            }
+            self.shared.cache_grew.store(true, Ordering::Relaxed);
+            let layers = below.iter().chain(layer).cloned().collect();
+            let kept = self.store.keep_as_of(key, layers, *created, |_| Ok(()));
+            return kept.await.ok();
+        }
+        None
+    }
+
+    fn warn(&self, active: &ActiveStep, text: &str) {
+        self.client.report(Event::Output {
+            step: active.id,
+            stream: 1,
+            bytes: format!("{text}\n").as_bytes(),
+        });
     }
 
     fn uses_cache(&self, stage: usize) -> bool {
@@ -53,31 +79,59 @@ impl Build {
         }
     }
 
-    /// Imports the cached steps of the `--cache-from` images. A missing image is not an error, because the image does not exist
-    /// yet when a pipeline first runs.
-    async fn import(&self, active: &ActiveStep) -> Steps {
-        let mut all = Steps::new();
-        for name in &self.request.cache_from {
-            let name = name
-                .split(',')
-                .find_map(|part| part.strip_prefix("ref="))
-                .unwrap_or(name);
-            // Prefer the local image, because a pull would replace its tag.
-            let own = self.engine.images().get(name).ok();
-            let found = match own.and_then(|image| self.store.hold(&image.id)) {
-                Some(image) => Ok(image),
-                None => self.image(name, &self.plan.platform, active).await,
+    /// Opens the sources of `--cache-from`. A missing source is not an error, because it does not exist yet when a pipeline first
+    /// runs.
+    async fn import(&self, active: &ActiveStep) -> Vec<Imported> {
+        let mut all = Vec::new();
+        for source in &self.request.cache_from {
+            let opened = match source {
+                CacheSource::Reference(name) => self.import_reference(name, active).await,
+                CacheSource::Directory {
+                    manifest, blobs, ..
+                } => {
+                    let cache = BuildStore::client_cache(blobs.clone(), manifest.clone()).await;
+                    cache
+                        .map(Imported::Remote)
+                        .map_err(|error| active.error(error_chain(&error)))
+                }
             };
-            match found {
-                Ok(image) => all.extend(steps_of(&image).unwrap_or_default()),
-                Err(error) => self.client.report(Event::Output {
-                    step: active.id,
-                    stream: 1,
-                    bytes: format!("failed to import the cache from {name}: {error}\n").as_bytes(),
-                }),
+            match opened {
+                Ok(imported) => all.push(imported),
+                Err(error) => {
+                    let name = source.name();
+                    self.warn(
+                        active,
+                        &format!("failed to import the cache from {name}: {error}"),
+                    );
+                }
             }
         }
         all
+    }
+
+    async fn import_reference(
+        &self,
+        name: &str,
+        active: &ActiveStep,
+    ) -> Result<Imported, BuildError> {
+        // Prefer the local image, because a pull would replace its tag.
+        let own = self.engine.images().get(name).ok();
+        let own = own.filter(|image| {
+            !self.shared.is_multi_platform || image.config.platform().fits(&self.plan.platform)
+        });
+        if let Some(image) = own.and_then(|image| self.store.hold(&image.id)) {
+            return Ok(Imported::Image(steps_of(&image).unwrap_or_default()));
+        }
+        let reference = Reference::parse(name).map_err(|error| active.error(error))?;
+        let auth = self.credentials.registry_login(reference.domain()).await;
+        match self.store.registry_cache(&reference, auth).await {
+            Ok(cache) => Ok(Imported::Remote(cache)),
+            Err(CacheError::NotACache) => {
+                let image = self.image(name, &self.plan.platform, active).await?;
+                Ok(Imported::Image(steps_of(&image).unwrap_or_default()))
+            }
+            Err(error) => Err(active.error(error_chain(&error))),
+        }
     }
 }
 

@@ -74,6 +74,7 @@ impl Status {
     pub const UNKNOWN: i32 = 2;
     pub const INVALID: i32 = 3;
     pub const NOT_FOUND: i32 = 5;
+    pub const ALREADY_EXISTS: i32 = 6;
     pub const UNIMPLEMENTED: i32 = 12;
     pub const UNAVAILABLE: i32 = 14;
 

@@ -8,6 +8,7 @@
 //! Compose.
 
 pub mod client;
+mod content;
 pub mod directory;
 pub mod grpc;
 pub mod messages;

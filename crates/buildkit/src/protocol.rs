@@ -23,6 +23,8 @@ pub const GET_SECRET: &str = "/moby.buildkit.secrets.v1.Secrets/GetSecret";
 pub const CHECK_AGENT: &str = "/moby.sshforward.v1.SSH/CheckAgent";
 pub const FORWARD_AGENT: &str = "/moby.sshforward.v1.SSH/ForwardAgent";
 pub const PULL_UPLOAD: &str = "/moby.upload.v1.Upload/Pull";
+pub const READ_BLOB: &str = "/containerd.services.content.v1.Content/Read";
+pub const WRITE_BLOB: &str = "/containerd.services.content.v1.Content/Write";
 
 // Metadata keys.
 pub const SESSION_ID: &str = "x-docker-expose-session-uuid";
@@ -37,7 +39,12 @@ pub const AGENT_ID: &str = "buildkit.ssh.id";
 pub const UPLOAD_HOST: &str = "urlhost";
 pub const UPLOAD_PATH: &str = "urlpath";
 pub const EXPORTER_ID: &str = "buildkit-attachable-exporter-id";
+/// Selects a cache directory of the client. The value is [`LOCAL_STORE`], followed by the path that the user gave.
+pub const STORE_ID: &str = "buildkit-attachable-store-id";
 
+pub const LOCAL_STORE: &str = "local:";
+/// The exporter response's key for the descriptor of a cache that was written to the client, as JSON.
+pub const CACHE_MANIFEST: &str = "cache.manifest";
 /// The name of the Dockerfile frontend.
 pub const DOCKERFILE_FRONTEND: &str = "dockerfile.v0";
 /// The host in the URL of an archive that a session uploads.

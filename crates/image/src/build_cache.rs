@@ -48,8 +48,8 @@ pub enum AssembleError {
 /// A build's handle to the image store. Layers that the build uses are kept until the handle is dropped, even if their images
 /// are removed.
 pub struct BuildStore {
-    images: ImageStore,
-    operation: Arc<Operation>,
+    pub(crate) images: ImageStore,
+    pub(crate) operation: Arc<Operation>,
     last_pinned: Mutex<Vec<Digest>>,
 }
 
@@ -253,7 +253,11 @@ impl BuildStore {
         if !index.is_empty() {
             let operation = operation.clone();
             let work = move |inner: &Arc<Inner>| image_index::store(inner, &operation, &index);
-            stored.manifests = self.images.blocking(work).await.map_err(AssembleError::Platforms)?;
+            stored.manifests = self
+                .images
+                .blocking(work)
+                .await
+                .map_err(AssembleError::Platforms)?;
         }
         // Block removals until the image is tagged, because a prune would remove an untagged image.
         let no_removal = self.images.inner.leases.block_removals().await;

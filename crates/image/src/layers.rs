@@ -56,7 +56,10 @@ impl Inner {
     /// Returns the compressed archive of a layer, and protects it from deletion.
     pub(crate) fn pin_layer_blob(&self, diff_id: &Digest, pins: &PinSet) -> io::Result<Descriptor> {
         let current = || {
-            let blob = self.catalog().layer(diff_id).map(|layer| layer.blob.clone());
+            let blob = self
+                .catalog()
+                .layer(diff_id)
+                .map(|layer| layer.blob.clone());
             blob.ok_or_else(|| io::Error::other(format!("layer {diff_id} was removed")))
         };
         loop {

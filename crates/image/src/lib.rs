@@ -63,6 +63,7 @@ mod pull;
 mod push;
 mod record;
 mod registry;
+mod remote_cache;
 mod remove;
 mod save;
 mod store;
@@ -101,6 +102,7 @@ pub use registry::{
     ConnectionError, FoundRepository, ManifestError, Manifests, ParseAuthError, Proxies,
     RegistryAuth, RegistryConfig, RegistryConfigError, RegistryError, ResolveError,
 };
+pub use remote_cache::{BlobSource, CacheError, PackedCache, RemoteCache, Steps};
 pub use remove::{ImageUser, Removal, RemoveError, Removed};
 pub use save::SaveError;
 pub use store::{ImageStore, TagError};

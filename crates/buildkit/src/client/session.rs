@@ -4,10 +4,14 @@
 use std::{collections::HashMap, io, path::PathBuf, sync::Arc};
 
 use futures_util::future::BoxFuture;
+use http::HeaderMap;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, DuplexStream};
 
-use super::ssh_agent;
+use super::{
+    blobs::{self, CacheDirectory},
+    ssh_agent,
+};
 use crate::{
     directory::{self, Directory},
     grpc::{
@@ -57,6 +61,8 @@ pub struct Session {
     pub agents: HashMap<String, PathBuf>,
     /// The archives that the build can request. Each can be read only once.
     pub archives: Mutex<HashMap<String, Archive>>,
+    /// The cache directories, by the path that the request names.
+    pub caches: HashMap<String, CacheDirectory>,
     pub output: Mutex<Option<Receiver>>,
 }
 
@@ -123,8 +129,20 @@ impl Session {
                 self.receive_output(messages).await?;
                 respond(&Empty {})
             }
+            protocol::READ_BLOB => blobs::read(&self.cache(&headers, false)?, messages).await?,
+            protocol::WRITE_BLOB => blobs::write(&self.cache(&headers, true)?, messages).await?,
             method => return Err(Status::unsupported(method)),
         })
+    }
+
+    fn cache(&self, headers: &HeaderMap, writes: bool) -> Result<PathBuf, Status> {
+        let id = metadata::get_all(headers, protocol::STORE_ID).concat();
+        let found = id
+            .strip_prefix(protocol::LOCAL_STORE)
+            .and_then(|name| self.caches.get(name));
+        let found = found.filter(|cache| cache.is_writable || !writes);
+        let found = found.ok_or_else(|| Status::not_found(format!("no cache directory {id}")))?;
+        Ok(found.path.clone())
     }
 
     fn agent(&self, id: &str) -> Result<PathBuf, Status> {

@@ -76,6 +76,14 @@ impl Build {
         self.results.lock().push(Arc::new(built));
     }
 
+    pub(super) fn result(&self, id: &str) -> Option<Arc<Built>> {
+        let results = self.results.lock();
+        results
+            .iter()
+            .find(|built| built.id.as_str() == id)
+            .cloned()
+    }
+
     /// Stores a fetched context, and returns the ID by which the client refers to it.
     pub(super) fn add_context(&self, files: Tree) -> String {
         let mut contexts = self.contexts.lock();
@@ -110,13 +118,7 @@ impl Builds {
     /// Finds a result among all running builds, because one build can use another's result as a context.
     pub(super) fn result(&self, id: &str) -> Option<Arc<Built>> {
         let all: Vec<_> = self.0.lock().values().filter_map(Weak::upgrade).collect();
-        all.iter().find_map(|build| {
-            let results = build.results.lock();
-            results
-                .iter()
-                .find(|built| built.id.as_str() == id)
-                .cloned()
-        })
+        all.iter().find_map(|build| build.result(id))
     }
 
     pub(super) fn cancel(&self, reference: &str) {

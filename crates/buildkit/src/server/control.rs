@@ -6,6 +6,7 @@ use futures_util::stream;
 use shoal_build::Machine;
 
 use super::{
+    cache_transfer::Export,
     export::{Exporter, export},
     frontend,
     options::HOST_NETWORK,
@@ -59,6 +60,7 @@ pub(super) async fn solve(server: &Server, request: SolveRequest) -> Result<Solv
     // Mark the build as started before validating the request, because the `Status` call waits for the start.
     let _finish = build.start(request.clone());
     check_supported(&request)?;
+    let caches = Export::parse_all(&request, &build.progress)?;
     let options = request
         .exporters
         .iter()
@@ -84,8 +86,9 @@ pub(super) async fn solve(server: &Server, request: SolveRequest) -> Result<Solv
     };
     export(
         server,
-        &build.progress,
+        &build,
         &request,
+        &caches,
         result.unwrap_or_default(),
     )
     .await

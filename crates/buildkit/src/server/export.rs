@@ -7,9 +7,7 @@ use shoal_engine::image::{Extent, ImageStore, Reference, Removal};
 use shoal_types::text::error_chain;
 
 use super::{
-    progress::{InternalStep, Progress},
-    send,
-    session::PIPE_SIZE,
+    builds::Build, cache_transfer::Export, progress::InternalStep, send, session::PIPE_SIZE,
     state::Server,
 };
 use crate::{
@@ -56,14 +54,15 @@ impl Exporter {
     }
 }
 
-/// Runs every exporter of the request.
+/// Runs every exporter of the request, and then exports the caches.
 pub(super) async fn export(
     server: &Server,
-    progress: &Arc<Progress>,
+    build: &Build,
     request: &SolveRequest,
+    caches: &[Export],
     result: BuildResult,
 ) -> Result<SolveResponse, Status> {
-    let mut response = SolveResponse::default();
+    let (progress, mut response) = (&build.progress, SolveResponse::default());
     // Pass on the result of a Dockerfile check, for clients that do not call the frontend themselves.
     for (key, value) in result.metadata {
         if matches!(key.as_str(), "result.txt" | "result.statuscode") {
@@ -71,27 +70,21 @@ pub(super) async fn export(
             response.exporter.insert(key, value);
         }
     }
-    let caches = request.cache.iter().flat_map(|cache| &cache.exports);
-    for cache in caches.filter(|cache| cache.kind != "inline") {
-        let warning = format!(
-            "WARNING: exporting a cache of type {} is not supported; pass the built image to --cache-from instead",
-            cache.kind
-        );
-        progress.start(&warning).finish(Ok(()))?;
-    }
     let id = result.reference.unwrap_or_default().id;
     // A Dockerfile check or a query for capabilities produces no image.
-    if id.is_empty() {
+    if id.is_empty() || request.exporters.is_empty() && caches.is_empty() {
         return Ok(response);
     }
+    // Another build may have produced the same image from other stages, so this build's own result comes first.
+    let built = build.result(&id).or_else(|| server.builds.result(&id));
+    let built = built.ok_or_else(|| Status::not_found(format!("no such build result: {id}")))?;
     for (index, exporter) in request.exporters.iter().enumerate() {
-        let built = server.builds.result(&id);
-        let built =
-            built.ok_or_else(|| Status::not_found(format!("no such build result: {id}")))?;
         let tags = exporter.attributes.get("name").map_or("", String::as_str);
         let tags = parse_tags(tags.split(',')).map_err(Status::invalid)?;
         if built.is_multi_platform() && exporter.flag("platform-split") == Some(false) {
-            return Err(Status::unsupported("the output option platform-split=false"));
+            return Err(Status::unsupported(
+                "the output option platform-split=false",
+            ));
         }
         let pushes = exporter.flag("push") == Some(true);
         let exporter = Exporter::parse(exporter)?;
@@ -103,7 +96,7 @@ pub(super) async fn export(
         let exported = match exporter {
             Exporter::Store => store(server, &built, &tags, &step, &mut response.exporter).await,
             Exporter::Directory => send_directory(&built, output().await?).await,
-            Exporter::Tar => send_tar(built, output().await?).await,
+            Exporter::Tar => send_tar(built.clone(), output().await?).await,
             Exporter::ImageArchive => {
                 send_image(&built, server.engine.images(), &tags, output().await?).await
             }
@@ -118,6 +111,16 @@ pub(super) async fn export(
                 response.exporter.insert(IMAGE_DIGEST.to_owned(), digest);
             }
         }
+    }
+    for cache in caches {
+        let exported = cache.run(
+            server,
+            &request.session,
+            &built,
+            progress,
+            &mut response.exporter,
+        );
+        exported.await?;
     }
     Ok(response)
 }
@@ -157,7 +160,10 @@ async fn push(
 ) -> Result<String, Status> {
     let reference = Reference::parse(tag).map_err(Status::invalid)?;
     let auth = credentials.registry_login(reference.domain()).await;
-    let pushing = server.engine.images().push(tag, Extent::Whole, auth, step.transfers());
+    let pushing = server
+        .engine
+        .images()
+        .push(tag, Extent::Whole, auth, step.transfers());
     let pushed = pushing.await.map_err(failed(&format!("push {tag}")))?;
     server.events.image_pushed(tag);
     Ok(pushed.digest.to_string())
@@ -166,7 +172,9 @@ async fn push(
 async fn send_directory(built: &Built, call: Call) -> Result<(), Status> {
     let files = built.files().map_err(failed("open the built files"))?;
     let files = files.into_iter();
-    let mut files: Vec<_> = files.map(|(name, tree)| (name, send::Files(tree))).collect();
+    let mut files: Vec<_> = files
+        .map(|(name, tree)| (name, send::Files(tree)))
+        .collect();
     let files: Box<dyn Directory> = match files.len() {
         1 => Box::new(files.remove(0).1),
         _ => Box::new(send::PlatformFiles(files)),

@@ -6,8 +6,8 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use prost::Message as _;
 use serde_json::{Value, json};
 use shoal_build::{
-    BuildError, Checked, Context, Credentials, GitAccess, IGNORE_FILE, Lines,
-    Request, parse::is_own_syntax, pattern::Ignored, read_dockerfile, read_ignored,
+    BuildError, Checked, Context, Credentials, GitAccess, IGNORE_FILE, Lines, Request,
+    parse::is_own_syntax, pattern::Ignored, read_dockerfile, read_ignored,
 };
 use shoal_engine::{
     Tree,
@@ -45,8 +45,10 @@ const FRONTEND_CAPABILITIES: [&str; 6] = [
 ];
 
 /// The solver capabilities to advertise: pruning by free space, multiple outputs, and the operations that load a remote context
-/// (see [`remote`]).
-const SOLVER_CAPABILITIES: [&str; 15] = [
+/// (see [`remote`]). The two cache types are listed so that Shoal can warn about them; buildx would drop them silently.
+const SOLVER_CAPABILITIES: [&str; 17] = [
+    "cache.gha",
+    "cache.s3",
     "gc.freespacefilter",
     "exporter.multiple",
     "constraints",
@@ -85,7 +87,7 @@ pub(super) async fn solve(
     {
         return remote::solve(server, build, graph).await;
     }
-    let options = parse_options(server, &request)?;
+    let mut options = parse_options(server, &request)?;
     let solve = build.request().await?;
     for name in &options.unknown {
         build
@@ -101,6 +103,10 @@ pub(super) async fn solve(
         id => Some(server.sessions.get(id).await?),
     };
     let credentials = server.sessions.credentials(&solve.session).await?;
+    for import in &options.cache_imports {
+        let source = import.source(session.as_ref(), &build.progress);
+        options.request.cache_from.extend(source);
+    }
     let (remote, needs_filter) = load_remote(server, build, &solve, &options, &credentials).await?;
     let mut client = BuildClient {
         session,

@@ -6,6 +6,8 @@
 mod build_client;
 mod builds;
 mod cache;
+mod cache_directory;
+mod cache_transfer;
 mod context_cache;
 mod control;
 mod export;

@@ -6,11 +6,12 @@
 use std::collections::HashMap;
 
 use shoal_build::{
-    Context, NoCache, Request, parse::is_own_syntax, parse_extra_host, parse_network,
+    CacheSource, Context, NoCache, Request, parse::is_own_syntax, parse_extra_host, parse_network,
 };
 use shoal_engine::image::dockerfile::context_name;
 use shoal_types::spec::Ulimit;
 
+use super::cache_transfer::Import;
 use crate::{grpc::Status, protocol::LINT_REQUEST};
 
 /// The entitlement that permits `RUN --network=host`.
@@ -28,6 +29,7 @@ pub(super) struct Options {
     pub(super) directories: HashMap<String, String>,
     /// Maps each named context that is the result of another build to the client's name for that input.
     pub(super) inputs: HashMap<String, String>,
+    pub(super) cache_imports: Vec<Import>,
     /// Check the Dockerfile instead of building it.
     pub(super) is_lint: bool,
     /// The IDs of other sessions, keyed by the name of the directory that each provides.
@@ -143,8 +145,8 @@ impl Options {
                 }
                 "cache-from" => request
                     .cache_from
-                    .extend(value.split(',').map(str::to_owned)),
-                "cache-imports" => request.cache_from.extend(cache_images(value)),
+                    .extend(value.split(',').map(CacheSource::reference)),
+                "cache-imports" => parsed.cache_imports = Import::parse_list(value)?,
                 // These only restate the default behaviour.
                 "dockerfilekey" | "contextkey" | "multi-platform" | "source" | "cmdline" => {}
                 "shoal.filter-archive" => parsed.filters_archive = true,
@@ -161,15 +163,6 @@ impl Options {
         }
         Ok(parsed)
     }
-}
-
-/// Returns the images among the cache imports. Imports of other types are treated as cache misses.
-fn cache_images(json: &str) -> Vec<String> {
-    let all: Vec<serde_json::Value> = serde_json::from_str(json).unwrap_or_default();
-    let images = all.iter().filter(|cache| cache["Type"] == "registry");
-    images
-        .filter_map(|cache| Some(cache["Attrs"]["ref"].as_str()?.to_owned()))
-        .collect()
 }
 
 /// Parses `nofile=2000:3000`.

@@ -194,7 +194,14 @@ impl Progress {
     }
 
     /// Reports the progress of a transfer below the step `vertex`.
-    fn send_transfer(&self, vertex: String, what: &str, id: &str, current: Option<u64>, total: Option<u64>) {
+    fn send_transfer(
+        &self,
+        vertex: String,
+        what: &str,
+        id: &str,
+        current: Option<u64>,
+        total: Option<u64>,
+    ) {
         let number = |bytes: Option<u64>| i64::try_from(bytes.unwrap_or(0)).unwrap_or(0);
         let now = Timestamp::now();
         let is_complete = current == total;

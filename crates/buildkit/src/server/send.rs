@@ -96,7 +96,10 @@ impl Directory for PlatformFiles {
 
     fn open(&self, path: &[u8]) -> io::Result<Box<dyn Read + '_>> {
         let found = self.0.iter().find_map(|(name, files)| {
-            Some((files, path.strip_prefix(name.as_bytes())?.strip_prefix(b"/")?))
+            Some((
+                files,
+                path.strip_prefix(name.as_bytes())?.strip_prefix(b"/")?,
+            ))
         });
         let (files, path) = found.ok_or(io::ErrorKind::NotFound)?;
         files.open(path)

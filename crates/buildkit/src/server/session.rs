@@ -128,6 +128,14 @@ impl Session {
         files.map_err(Status::unknown)
     }
 
+    /// Starts a call to the content service of the cache directory `path`.
+    pub(super) async fn content(&self, method: &str, path: &str) -> Result<Call, Status> {
+        let mut metadata = HeaderMap::new();
+        let id = format!("{}{path}", protocol::LOCAL_STORE);
+        put(&mut metadata, protocol::STORE_ID, &[id]);
+        self.channel.call(method, metadata).await
+    }
+
     /// Starts sending the output of the request's exporter number `index`.
     pub(super) async fn output(&self, index: usize) -> Result<Call, Status> {
         let mut metadata = HeaderMap::new();

@@ -20,9 +20,12 @@ pub(crate) struct BuildArgs {
     /// Additional build contexts (format: "name=path")
     #[arg(long, value_name = "list")]
     pub(crate) build_context: Vec<String>,
-    /// Images to use as cache sources
+    /// Cache sources (e.g. "user/app:cache" or "type=local,src=path")
     #[arg(long, value_name = "list")]
     pub(crate) cache_from: Vec<String>,
+    /// Cache destinations (e.g. "type=registry,ref=user/app:cache,mode=max" or "type=local,dest=path")
+    #[arg(long, value_name = "list")]
+    pub(crate) cache_to: Vec<String>,
     /// Check the Dockerfile without building it
     #[arg(long)]
     pub(crate) check: bool,

@@ -8,6 +8,7 @@ mod files;
 mod options;
 mod output;
 mod progress;
+mod remote_cache;
 
 use std::{
     collections::HashMap,
@@ -27,7 +28,7 @@ use shoal_api_types::client::ClientError;
 use shoal_buildkit::{
     client::{self, Builder},
     grpc::Status,
-    messages::{RpcStatus, SolveRequest, TypedAttributes},
+    messages::{CacheOptions, RpcStatus, SolveRequest, TypedAttributes},
     protocol,
 };
 use shoal_image_name::dockerfile::{self, Lines};
@@ -38,6 +39,7 @@ use self::{
     context::{Context, Sources},
     files::MemoryFiles,
     output::Output,
+    remote_cache::Caches,
 };
 use crate::{
     error::{CliError, Result, own_commands},
@@ -141,7 +143,12 @@ async fn solve(
     if is_pipe_closed.load(Ordering::Relaxed) {
         return Err(CliError::Output(io::ErrorKind::BrokenPipe.into()));
     }
-    Ok(built.map_err(failure)?.exporter)
+    let exported = built.map_err(failure)?.exporter;
+    if let (Some(caches), Some(manifest)) = (&request.cache, exported.get(protocol::CACHE_MANIFEST))
+    {
+        remote_cache::record(&caches.exports, manifest)?;
+    }
+    Ok(exported)
 }
 
 fn write(path: &Path, text: &str) -> Result {
@@ -156,7 +163,13 @@ fn prepare(
     output: &Output,
 ) -> Result<(SolveRequest, client::Session, String)> {
     let proxies = session.config.proxies(&session.api.endpoint().to_string());
-    let mut options = options::of(args, &proxies, |name| std::env::var(name).ok())?;
+    let mut options = options::of(args, &proxies, |name| std::env::var(name).ok());
+    let caches = Caches::of(args)?;
+    options.extend(
+        caches
+            .imports()
+            .map(|list| ("cache-imports".to_owned(), list)),
+    );
     let mut set = |key: &str, value: String| drop(options.insert(key.to_owned(), value));
     let secrets = args.secret.iter().map(|text| attachments::secret(text));
     let secrets = secrets.chain(inline.secrets.into_iter().map(Ok));
@@ -197,6 +210,9 @@ fn prepare(
         session: random_id(),
         frontend: protocol::DOCKERFILE_FRONTEND.to_owned(),
         attributes: options,
+        cache: Some(CacheOptions {
+            exports: caches.exports,
+        }),
         entitlements: args.allow.clone(),
         exporters: vec![TypedAttributes {
             kind: output.exporter().to_owned(),
@@ -213,6 +229,7 @@ fn prepare(
         secrets,
         agents,
         archives: Mutex::new(archives),
+        caches: caches.directories,
         output: Mutex::default(),
     };
     Ok((request, provider, key))

@@ -2,21 +2,17 @@
 
 use std::collections::HashMap;
 
-use serde_json::{Value, json};
 use shoal_buildkit::protocol::LINT_REQUEST;
 
 use super::BuildArgs;
-use crate::{
-    error::{CliError, Result},
-    opts::{Bytes, list},
-};
+use crate::opts::{Bytes, list};
 
 /// Returns all options except those that locate files. `proxies` are `NAME=value`, and `variable` reads the environment.
 pub(super) fn of(
     args: &BuildArgs,
     proxies: &[String],
     variable: impl Fn(&str) -> Option<String>,
-) -> Result<HashMap<String, String>> {
+) -> HashMap<String, String> {
     let ulimits = args.ulimit.iter();
     let ulimits = ulimits.map(|limit| format!("{}={}:{}", limit.name, limit.soft, limit.hard));
     let when = |is_set: bool, value: &str| if is_set { value } else { "" }.to_owned();
@@ -31,7 +27,6 @@ pub(super) fn of(
             when(args.network != "default", &args.network),
         ),
         ("no-cache", args.no_cache_filter.join(",")),
-        ("cache-imports", caches(&args.cache_from)?),
         ("add-hosts", args.add_host.join(",")),
         ("ulimit", ulimits.collect::<Vec<_>>().join(",")),
         ("shm-size", bytes(args.shm_size)),
@@ -59,33 +54,11 @@ pub(super) fn of(
     for (name, value) in list::pairs(&args.label) {
         options.insert(format!("label:{name}"), value);
     }
-    Ok(options)
+    options
 }
 
 fn text(value: Option<impl ToString>) -> String {
     value.map(|value| value.to_string()).unwrap_or_default()
-}
-
-/// Each is `IMAGE` or `type=registry,ref=IMAGE`.
-fn caches(given: &[String]) -> Result<String> {
-    let mut all = Vec::new();
-    for text in given {
-        let images = if text.contains('=') {
-            let image = text.split(',').find_map(|field| field.strip_prefix("ref="));
-            image.ok_or_else(|| {
-                CliError::Usage(format!(
-                    "invalid value {text:?} for --cache-from: expected an image, or type=registry,ref=IMAGE"
-                ))
-            })?
-        } else {
-            text
-        };
-        let images = images.split(',');
-        all.extend(images.map(|image| json!({"Type": "registry", "Attrs": {"ref": image}})));
-    }
-    Ok(text(
-        Some(all).filter(|all| !all.is_empty()).map(Value::Array),
-    ))
 }
 
 #[cfg(test)]
@@ -94,35 +67,33 @@ mod tests {
 
     use super::*;
 
-    fn options(line: &str) -> Result<Vec<String>> {
+    fn options(line: &str) -> Vec<String> {
         let command = BuildArgs::augment_args(clap::Command::new("build"));
         let args = BuildArgs::from_arg_matches(&command.get_matches_from(line.split(' ')));
         let variable = |name: &str| (name == "SET").then(|| "1".to_owned());
-        let options = of(&args.unwrap(), &["A=proxy".to_owned()], variable)?;
+        let options = of(&args.unwrap(), &["A=proxy".to_owned()], variable);
         let mut lines: Vec<_> = options.iter().map(|(k, v)| format!("{k}={v}")).collect();
         lines.sort();
-        Ok(lines)
+        lines
     }
 
     #[test]
     fn flags_become_options() {
-        assert_eq!(options("build .").unwrap(), ["build-arg:A=proxy"]);
+        assert_eq!(options("build ."), ["build-arg:A=proxy"]);
         let line = "build --build-arg A= --build-arg SET --build-arg UNSET --no-cache --no-cache-filter a -m 1k \
-                    --ulimit nofile=1:2 --label l --cache-from type=registry,ref=r:1 --network none .";
+                    --ulimit nofile=1:2 --label l --platform a --platform b --network none .";
         assert_eq!(
-            options(line).unwrap(),
+            options(line),
             [
                 "build-arg:A=",
                 "build-arg:SET=1",
-                r#"cache-imports=[{"Attrs":{"ref":"r:1"},"Type":"registry"}]"#,
                 "force-network-mode=none",
                 "label:l=",
                 "memory=1024",
                 "no-cache=",
+                "platform=a,b",
                 "ulimit=nofile=1:2",
             ]
         );
-        let error = options("build --cache-from type=gha .").unwrap_err();
-        assert!(error.to_string().contains("--cache-from"), "{error}");
     }
 }

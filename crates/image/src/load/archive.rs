@@ -19,7 +19,11 @@ use crate::{
 const JSON_MAX: u64 = 16 << 20;
 
 /// Copies all of `from`. Fails if disk space runs low.
-fn receive_file(from: &mut impl Read, to: &mut File, space: &mut SpaceGuard) -> io::Result<()> {
+pub(crate) fn receive_file(
+    from: &mut impl Read,
+    to: &mut File,
+    space: &mut SpaceGuard,
+) -> io::Result<()> {
     let mut buffer = vec![0; 128 * 1024];
     loop {
         let n = match from.read(&mut buffer) {

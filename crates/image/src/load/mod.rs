@@ -9,6 +9,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use serde::Deserialize;
 use tokio::io::AsyncRead;
 
+pub(crate) use self::archive::receive_file;
 pub use self::error::LoadError;
 use self::{
     archive::Archive,
@@ -161,7 +162,8 @@ impl Loader<'_> {
         // `manifest.json` lists only one platform of a multi-platform image, which may not be the wanted one.
         let is_unlisted = |leaf: &Leaf| {
             let config = &leaf.config.digest;
-            leaf.kept.contains(config) && !items.iter().any(|item| item.config.ends_with(config.hex()))
+            leaf.kept.contains(config)
+                && !items.iter().any(|item| item.config.ends_with(config.hex()))
         };
         if leaves.iter().any(is_unlisted) {
             return self.oci();

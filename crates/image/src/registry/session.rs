@@ -179,7 +179,7 @@ impl Session {
     }
 
     /// Fetches the document that `reference` names, which need not be an image.
-    pub(super) async fn any(
+    pub(crate) async fn any(
         &self,
         reference: &Reference,
     ) -> Result<(Descriptor, Bytes), RegistryError> {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use serde::{Deserialize, de::DeserializeOwned};
-use shoal_build::{BuildError, NoCache, Request, parse_extra_host, parse_network};
+use shoal_build::{BuildError, CacheSource, NoCache, Request, parse_extra_host, parse_network};
 use shoal_engine::blueprint::{HostLimits, HostOptions};
 use shoal_types::spec::{Resources, Ulimit};
 
@@ -59,6 +59,7 @@ pub(super) fn read(query: &Query) -> ApiResult<Request> {
     let args: BTreeMap<String, Option<String>> = json(query, "buildargs")?;
     let labels: BTreeMap<String, String> = json(query, "labels")?;
     let ulimits: Vec<WireUlimit> = json(query, "ulimits")?;
+    let cache_from: Vec<String> = json(query, "cachefrom")?;
     let hosts = query.all("extrahosts").filter(|host| !host.is_empty());
     let limits = HostLimits {
         memory_and_swap: number(query, "memswap")?,
@@ -81,7 +82,10 @@ pub(super) fn read(query: &Query) -> ApiResult<Request> {
         } else {
             NoCache::Never
         },
-        cache_from: json(query, "cachefrom")?,
+        cache_from: cache_from
+            .iter()
+            .map(|name| CacheSource::reference(name))
+            .collect(),
         pull: query.flag("pull"),
         platform: query.text("platform").to_owned(),
         network: parse_network(query.text("networkmode"))?,

@@ -1,4 +1,4 @@
-//! The cluster's own certificate authority: ECDSA P-256, one root, no intermediates.
+//! The cluster's own certificate authority: one root, no intermediates. Generated keys are ECDSA P-256.
 //!
 //! The authority determines every field of a certificate except the public key. A signing request only proves that its
 //! sender holds the private key.
@@ -10,7 +10,7 @@ use rcgen::{
     DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType, SerialNumber,
 };
-use rustls::pki_types::{CertificateDer, CertificateSigningRequestDer, PrivatePkcs8KeyDer};
+use rustls::pki_types::{CertificateDer, CertificateSigningRequestDer};
 use sha2::{Digest, Sha256};
 use shoal_types::{ClusterId, Timestamp, spec::Role};
 
@@ -70,15 +70,12 @@ impl Authority {
         (root.der().to_vec(), key.serialize_der())
     }
 
-    /// Opens an authority from the certificate and key that [`create`](Self::create) returned.
+    /// Opens an authority from the certificate and key that [`create`](Self::create) or
+    /// [`custom_root::import`](crate::custom_root::import) returned.
     pub fn open(root_certificate: &[u8], root_key: &[u8]) -> Result<Self, AuthorityError> {
         let x509 = certificate::parse(root_certificate);
         let x509 = x509.map_err(|_| AuthorityError::RootCertificate)?;
-        let key = KeyPair::from_pkcs8_der_and_sign_algo(
-            &PrivatePkcs8KeyDer::from(root_key),
-            &PKCS_ECDSA_P256_SHA256,
-        )
-        .map_err(AuthorityError::RootKey)?;
+        let key = KeyPair::try_from(root_key).map_err(AuthorityError::RootKey)?;
         if x509.public_key().raw != key.subject_public_key_info() {
             return Err(AuthorityError::OtherRootKey);
         }
@@ -157,6 +154,11 @@ impl std::fmt::Debug for Authority {
 /// Returns the SHA-256 of the root certificate (DER), which join tokens contain.
 pub fn digest(root_certificate: &[u8]) -> [u8; 32] {
     Sha256::digest(root_certificate).into()
+}
+
+/// Returns the [`digest`] in hexadecimal, with which nodes report the roots that they trust.
+pub fn fingerprint(root_certificate: &[u8]) -> String {
+    hex::encode(digest(root_certificate))
 }
 
 /// Returns SwarmKit's DNS names: the role, the node id and, for managers, the CA's name.

@@ -102,28 +102,29 @@ struct Inner {
     validity: Validity,
     key: NodeKey,
     certificate: CertificateDer<'static>,
-    root: CertificateDer<'static>,
+    /// The root that signed `certificate`, and during a root rotation the other one.
+    roots: Vec<CertificateDer<'static>>,
     /// Created on first use, then shared by all handshakes.
     client: OnceLock<Arc<ClientConfig>>,
     server: OnceLock<Arc<ServerConfig>>,
 }
 
 impl Credentials {
-    /// Both certificates are in DER. Fails unless the key, the certificate and the root match.
+    /// `roots` is a sequence of the trusted root certificates. All certificates are in DER. Fails unless the key, the
+    /// certificate and the first root match.
     pub fn new(
         key: NodeKey,
         certificate: Vec<u8>,
-        root: Vec<u8>,
+        roots: Vec<u8>,
     ) -> Result<Self, CredentialsError> {
         let parsed = Certificate::parse(&certificate)?;
         if parsed.public_key != key.0.subject_public_key_info() {
             return Err(CredentialsError::OtherKey);
         }
-        let (certificate, root) = (
-            CertificateDer::from(certificate),
-            CertificateDer::from(root),
-        );
-        if !tls::is_signed_by(&certificate, &root) {
+        let certificate = CertificateDer::from(certificate);
+        let roots = certificate::split(&roots)?;
+        let issuer = roots.first();
+        if !issuer.is_some_and(|root| tls::is_signed_by(&certificate, root)) {
             return Err(CredentialsError::OtherRoot);
         }
         Ok(Self(Arc::new(Inner {
@@ -131,7 +132,7 @@ impl Credentials {
             validity: parsed.validity,
             key,
             certificate,
-            root,
+            roots,
             client: OnceLock::new(),
             server: OnceLock::new(),
         })))
@@ -145,9 +146,14 @@ impl Credentials {
         self.0.validity
     }
 
-    /// Returns the root certificate in DER.
+    /// Returns the root certificate that signed the node's certificate, in DER.
     pub fn root_certificate(&self) -> &[u8] {
-        &self.0.root
+        &self.0.roots[0]
+    }
+
+    /// Returns all trusted root certificates in DER, starting with [`Self::root_certificate`].
+    pub fn trusted_roots(&self) -> Vec<&[u8]> {
+        self.0.roots.iter().map(|root| &**root).collect()
     }
 
     /// Returns the node's certificate in DER.
@@ -175,17 +181,13 @@ impl Credentials {
 
     /// The chain includes the root, so that a joining node can compare it with its token's digest.
     pub(crate) fn chain(&self) -> Vec<CertificateDer<'static>> {
-        vec![self.0.certificate.clone(), self.0.root.clone()]
-    }
-
-    pub(crate) fn root(&self) -> &CertificateDer<'static> {
-        &self.0.root
+        vec![self.0.certificate.clone(), self.0.roots[0].clone()]
     }
 
     pub(crate) fn client_config(&self) -> Arc<ClientConfig> {
         let make = || {
             Arc::new(tls::client_config(
-                self.root(),
+                &self.0.roots,
                 self.chain(),
                 self.private_key(),
             ))
@@ -196,7 +198,7 @@ impl Credentials {
     pub(crate) fn server_config(&self) -> Arc<ServerConfig> {
         let make = || {
             Arc::new(tls::server_config(
-                self.root(),
+                &self.0.roots,
                 self.chain(),
                 self.private_key(),
             ))

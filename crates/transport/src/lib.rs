@@ -11,6 +11,7 @@ pub mod call;
 pub mod clock;
 pub mod cluster;
 pub mod codec;
+pub mod custom_root;
 pub mod dial;
 pub mod identity;
 pub mod lock;

@@ -75,6 +75,13 @@ impl Swarm {
         Credentials::new(key, issued, self.root.clone()).expect("fit together")
     }
 
+    /// Returns credentials that also trust the root of `other`.
+    pub(crate) fn credentials_trusting(&self, other: &Self, n: u8, role: Role) -> Credentials {
+        let (key, certificate) = self.key_and_certificate(n, role);
+        let roots = [&self.root[..], &other.root[..]].concat();
+        Credentials::new(key, certificate, roots).expect("fit together")
+    }
+
     pub(crate) fn key_and_certificate(&self, n: u8, role: Role) -> (NodeKey, Vec<u8>) {
         let key = NodeKey::generate();
         let identity = Identity {

@@ -21,6 +21,7 @@ use crate::{
     format::{self, FeatureLevel},
     image::{CopyStatus, ImageRole},
     object::{
+        root_rotation::RootRotation,
         router_settings::{RouterKeys, RouterSettings},
         runs::Runs,
         volume::{VolumeClaim, VolumeCopy},
@@ -82,6 +83,10 @@ extensions! {
         2 => volume_policy: Option<VolumePolicy>, level DATA;
         3 => router: RouterSettings, level ROUTES;
         4 => router_keys: RouterKeys, level ROUTES;
+        /// `None` unless the root certificate is being replaced.
+        5 => root_rotation: Option<RootRotation>, level NETWORKS;
+        /// Docker's `ForceRotate`: a request with another value generates a new root certificate.
+        6 => force_rotate: u64, level NETWORKS;
     }
 
     /// Extension fields of a [`Node`](crate::object::Node).
@@ -103,6 +108,8 @@ extensions! {
         4 => volumes: BTreeMap<String, VolumeCopy>, level BASE;
         /// `None` while the node's assignments have no router.
         5 => router: Option<RouterStatus>, level BASE;
+        /// The fingerprints of the root certificates on the node's disk. The first one signed the node's certificate.
+        6 => trusted_roots: Vec<String>, level BASE;
     }
 
     /// Extension fields of a [`Service`](crate::object::Service).
@@ -177,6 +184,8 @@ extensions! {
         5 => all_nodes_proxy_ipv6: bool, level NETWORKS;
         /// The settings of the set's `macvlan` and `ipvlan` networks.
         8 => lans: BTreeMap<NetworkId, SwarmLan>, level NETWORKS;
+        /// During a root rotation, the value that the node must report in [`NodeDescriptionExtensions::trusted_roots`].
+        9 => trusted_roots: Vec<String>, level NETWORKS;
     }
 }
 

@@ -3,6 +3,7 @@
 pub(crate) mod certificate;
 mod meta;
 pub(crate) mod named;
+pub(crate) mod root_rotation;
 pub(crate) mod router_settings;
 pub(crate) mod runs;
 pub(crate) mod volume;
@@ -30,6 +31,7 @@ use crate::{
 };
 
 pub use self::{certificate::*, meta::Meta, named::*, router_settings::*, volume::*};
+pub use root_rotation::RootRotation;
 pub use runs::{Run, RunOutcome, RunStep, Runs};
 
 /// The settings of the swarm. There is exactly one such object.
@@ -106,6 +108,23 @@ impl Cluster {
             extensions: ClusterExtensions::default(),
         }
     }
+
+    /// Returns the root certificates that nodes must trust. The first one signs their certificates.
+    pub fn trusted_roots(&self) -> Vec<&[u8]> {
+        let signing = self.trust.root_certificate.as_slice();
+        match &self.extensions.root_rotation {
+            None | Some(RootRotation::Retiring { .. }) => vec![signing],
+            Some(rotation) => vec![signing, rotation.other_root()],
+        }
+    }
+
+    /// Returns the root certificate that remains once a rotation, if there is one, has finished.
+    pub fn desired_root(&self) -> &[u8] {
+        match &self.extensions.root_rotation {
+            Some(RootRotation::Distributing { next, .. }) => next,
+            _ => &self.trust.root_certificate,
+        }
+    }
 }
 
 /// The cluster's certificate authority and join secrets. The key and the secrets never leave the managers.
@@ -113,7 +132,7 @@ impl Cluster {
 pub struct Trust {
     /// X.509, DER.
     pub root_certificate: Vec<u8>,
-    /// PKCS #8, DER.
+    /// DER: PKCS #8, or SEC 1 or PKCS #1 if the user supplied it.
     pub root_key: Vec<u8>,
     /// The secret halves of the join tokens.
     pub worker_secret: [u8; 16],

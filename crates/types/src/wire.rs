@@ -122,6 +122,7 @@ pub struct Accepted {
     pub role: Role,
     /// X.509, DER.
     pub certificate: Vec<u8>,
+    /// The root that signed `certificate`, in DER. During a root rotation, the other trusted root follows it.
     pub root_certificate: Vec<u8>,
     pub managers: Vec<ManagerPeer>,
 }

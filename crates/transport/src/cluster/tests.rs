@@ -132,6 +132,26 @@ async fn members_are_let_in_and_known_by_their_certificates() {
 }
 
 #[tokio::test]
+async fn adjacent_phases_of_a_root_rotation_accept_each_other() {
+    // Both roots have the same subject.
+    let (old, new) = (Swarm::new(1), Swarm::new(1));
+    let phases = [
+        old.credentials(1, Role::Manager),
+        old.credentials_trusting(&new, 1, Role::Manager),
+        new.credentials_trusting(&old, 1, Role::Manager),
+        new.credentials(1, Role::Manager),
+    ];
+    for (here, server) in phases.iter().enumerate() {
+        let manager = Manager::start(server.clone()).await;
+        for (there, caller) in phases.iter().enumerate() {
+            let connected = manager.connect(&client(caller.clone()), RAFT).await;
+            let is_adjacent = here.abs_diff(there) <= 1;
+            assert_eq!(connected.is_ok(), is_adjacent, "{there} to {here}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_session_over_tls_ends_in_order_when_closed_and_with_an_error_when_cut() {
     let swarm = Swarm::new(1);
     let tls = client(swarm.credentials(1, Role::Manager));

@@ -1,10 +1,10 @@
-//! The TLS configuration of the cluster port: TLS 1.3 only, with certificates from one root on both ends.
+//! The TLS configuration of the cluster port: TLS 1.3 only, with certificates from the cluster's root on both ends.
 //!
 //! The verifiers check only the root's signature. Identity and validity period are checked after the handshake, where a
 //! failure can be explained in a message instead of a TLS alert. Session resumption is disabled, because a resumed
 //! session could outlive its certificate.
 
-use std::sync::Arc;
+use std::{slice, sync::Arc};
 
 use rustls::{
     CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, DistinguishedName, Error,
@@ -35,13 +35,13 @@ pub(super) fn server_name() -> ServerName<'static> {
 
 /// Returns the TLS configuration of a manager's listener.
 pub(crate) fn server_config(
-    root: &CertificateDer<'_>,
+    trusted: &[CertificateDer<'_>],
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 ) -> ServerConfig {
     let provider = provider();
     let verifier =
-        WebPkiClientVerifier::builder_with_provider(Arc::new(roots(root)), Arc::clone(&provider))
+        WebPkiClientVerifier::builder_with_provider(Arc::new(roots(trusted)), Arc::clone(&provider))
             .allow_unauthenticated()
             .build()
             .expect("the root verified this node's own certificate");
@@ -59,11 +59,11 @@ pub(crate) fn server_config(
 
 /// Returns the TLS configuration for a node's outgoing connections.
 pub(crate) fn client_config(
-    root: &CertificateDer<'_>,
+    trusted: &[CertificateDer<'_>],
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 ) -> ClientConfig {
-    let config = client_builder(Trust::Root(roots(root)))
+    let config = client_builder(Trust::Root(roots(trusted)))
         .with_client_auth_cert(chain, key)
         .expect("the key is the certificate's");
     finish(config)
@@ -100,7 +100,7 @@ fn provider() -> Arc<CryptoProvider> {
 
 /// Returns whether `root` signed `certificate`, ignoring the validity period.
 pub(crate) fn is_signed_by(certificate: &CertificateDer<'_>, root: &CertificateDer<'_>) -> bool {
-    signed_by_one_of(certificate, &roots(root)).is_ok()
+    signed_by_one_of(certificate, &roots(slice::from_ref(root))).is_ok()
 }
 
 /// The certificate of `chain` that has this digest.
@@ -117,9 +117,9 @@ pub(super) fn find_root<'c, 'd>(
 pub(super) struct OtherDigest;
 
 /// An invalid root leaves the store empty, so no certificate is trusted.
-fn roots(root: &CertificateDer<'_>) -> RootCertStore {
+fn roots(trusted: &[CertificateDer<'_>]) -> RootCertStore {
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates([root.clone().into_owned()]);
+    roots.add_parsable_certificates(trusted.iter().cloned());
     roots
 }
 
@@ -169,7 +169,7 @@ impl ServerCertVerifier for SignedServer {
             Trust::Digest(digest) => {
                 let root = find_root(others, *digest)
                     .ok_or_else(|| CertificateError::Other(OtherError(Arc::new(OtherDigest))))?;
-                signed_by_one_of(end_entity, &roots(root))?;
+                signed_by_one_of(end_entity, &roots(slice::from_ref(root)))?;
             }
         }
         Ok(ServerCertVerified::assertion())

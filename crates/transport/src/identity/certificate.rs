@@ -2,6 +2,7 @@
 
 use std::{fmt, time::Duration};
 
+use rustls::pki_types::CertificateDer;
 use shoal_types::{ClusterId, NodeId, Timestamp, spec::Role};
 use x509_parser::prelude::{FromDer, X509Certificate, X509Name};
 
@@ -103,6 +104,17 @@ pub(crate) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, CertificateError>
         Ok(([], x509)) => Ok(x509),
         _ => Err(CertificateError::Encoding),
     }
+}
+
+/// Splits a sequence of certificates in DER.
+pub(crate) fn split(mut der: &[u8]) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
+    let mut certificates = Vec::new();
+    while !der.is_empty() {
+        let (rest, _) = X509Certificate::from_der(der).map_err(|_| CertificateError::Encoding)?;
+        certificates.push(der[..der.len() - rest.len()].to_vec().into());
+        der = rest;
+    }
+    Ok(certificates)
 }
 
 pub(crate) fn validity(x509: &X509Certificate<'_>) -> Validity {

@@ -89,22 +89,24 @@ fn save(credentials: &Credentials, dir: &Path, seal: Option<&Seal>) -> io::Resul
 
 fn write_set(credentials: &Credentials, set: &Path, seal: Option<&Seal>) -> io::Result<()> {
     fs::DirBuilder::new().mode(0o700).create(set)?;
-    let write = |name: &str, label: &str, mode: u32, der: &[u8]| {
+    let write = |name: &str, label: &str, mode: u32, blocks: &[&[u8]]| {
         let mut file = OpenOptions::new()
             .write(true)
             .create_new(true)
             .mode(mode)
             .open(set.join(name))?;
-        file.write_all(encode_pem(label, der).as_bytes())?;
+        for der in blocks {
+            file.write_all(encode_pem(label, der).as_bytes())?;
+        }
         file.sync_all()
     };
     let key = credentials.0.key.pkcs8();
     match seal {
-        Some(seal) => write(KEY, SEALED, 0o600, &seal.close(key))?,
-        None => write(KEY, "PRIVATE KEY", 0o600, key)?,
+        Some(seal) => write(KEY, SEALED, 0o600, &[&seal.close(key)])?,
+        None => write(KEY, "PRIVATE KEY", 0o600, &[key])?,
     }
-    write(CERTIFICATE, "CERTIFICATE", 0o644, credentials.certificate())?;
-    write(ROOT, "CERTIFICATE", 0o644, credentials.root_certificate())?;
+    write(CERTIFICATE, "CERTIFICATE", 0o644, &[credentials.certificate()])?;
+    write(ROOT, "CERTIFICATE", 0o644, &credentials.trusted_roots())?;
     sync(set)
 }
 
@@ -176,13 +178,15 @@ fn load_set(set: &Path, seal: Option<&Seal>) -> Result<Credentials, CredentialsE
         .ok()
         .and_then(|der| NodeKey::from_pkcs8(der.secret_pkcs8_der()).ok())
         .ok_or_else(|| damaged(set, KEY, "P-256 private key in PKCS #8"))?;
-    let certificate = |name| {
+    let certificates = |name| {
         let text = read(set, name)?;
-        let der: Result<CertificateDer<'_>, pem::Error> = CertificateDer::from_pem_slice(&text);
-        der.map(|der| der.to_vec())
-            .map_err(|_| damaged(set, name, "certificate"))
+        let blocks = CertificateDer::pem_slice_iter(&text).map(|der| der.map(|der| der.to_vec()));
+        match blocks.collect::<Result<Vec<_>, pem::Error>>() {
+            Ok(blocks) if !blocks.is_empty() => Ok(blocks.concat()),
+            _ => Err(damaged(set, name, "certificate")),
+        }
     };
-    Credentials::new(key, certificate(CERTIFICATE)?, certificate(ROOT)?).map_err(|source| {
+    Credentials::new(key, certificates(CERTIFICATE)?, certificates(ROOT)?).map_err(|source| {
         CredentialsError::Unfit {
             dir: set.to_owned(),
             source: Box::new(source),
@@ -251,6 +255,17 @@ mod tests {
         assert_eq!(loaded.root_certificate(), saved.root_certificate());
         assert_eq!(loaded.0.key.pkcs8(), saved.0.key.pkcs8());
         assert_eq!(loaded.validity(), saved.validity());
+    }
+
+    #[test]
+    fn both_roots_of_a_rotation_are_saved_in_order() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (old, new) = (Swarm::new(1), Swarm::new(1));
+        let saved = new.credentials_trusting(&old, 7, Role::Worker);
+        saved.save(dir.path()).expect("saved");
+        let loaded = Credentials::load(dir.path()).expect("loads");
+        let loaded = loaded.expect("is there");
+        assert_eq!(loaded.trusted_roots(), [&new.root[..], &old.root[..]]);
     }
 
     #[test]

@@ -141,7 +141,6 @@ const REFUSED: &[&str] = &[
     "service create --ulimit nofile=5:1 a",
     "service create --placement-pref x a",
     "service create --generic-resource x a",
-    "service create --generic-resource GPU=U1 a",
     "service create --credential-spec x a",
     "service create --limit-memory 1y a",
     "service create --env-file /does/not/exist a",

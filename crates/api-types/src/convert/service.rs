@@ -222,11 +222,18 @@ fn reservations(resources: wire::Resources) -> Result<Resources> {
         .enumerate()
         .map(|(n, resource)| {
             let field = format!("{FIELD}.GenericResources[{n}]");
-            let discrete = resource.discrete.ok_or_else(|| {
-                let message =
-                    "Named Generic Resources is not supported for service create or update";
-                SpecError::invalid(&field, message)
-            })?;
+            let discrete = match (resource.discrete, resource.named) {
+                (Some(discrete), _) => discrete,
+                (None, Some(wire::NamedResource { kind, value }))
+                    if !kind.is_empty() && !value.is_empty() =>
+                {
+                    return Ok(GenericResource::Named { kind, value });
+                }
+                _ => {
+                    let message = "a generic resource needs a kind, and a count or a name";
+                    return Err(SpecError::invalid(&field, message));
+                }
+            };
             let count = u64::try_from(discrete.value)
                 .ok()
                 .filter(|count| *count > 0);

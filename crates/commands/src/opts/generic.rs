@@ -1,4 +1,4 @@
-//! `--generic-resource KIND=COUNT` (SwarmKit `genericresource.Parse`).
+//! `--generic-resource KIND=COUNT` and `KIND=NAME` (SwarmKit `genericresource.Parse`).
 
 use std::collections::BTreeMap;
 
@@ -32,30 +32,31 @@ fn term(entry: &str) -> Result<(&str, &str), BadValue> {
     }
 }
 
-/// Parses the resources that a service requests. It can request a count, but not a named resource.
+/// Parses the resources that a service requests: at most one count of each kind, and any resources by name.
 pub(crate) fn resources(entries: &[String]) -> Result<Vec<wire::GenericResource>, BadValue> {
-    let mut resources: Vec<(&str, i64)> = Vec::new();
+    let (mut resources, mut counted) = (Vec::new(), Vec::new());
     for entry in entries {
         let (kind, value) = term(entry)?;
         let Ok(count) = value.parse::<i64>() else {
-            return Err(BadValue::new(format!(
-                "invalid generic-resource request `{kind}={value}`, Named Generic Resources is not supported for service create or update"
-            )));
+            let (kind, value) = (kind.to_owned(), value.to_owned());
+            resources.push(wire::GenericResource {
+                named: Some(wire::NamedResource { kind, value }),
+                discrete: None,
+            });
+            continue;
         };
         if count < 0 {
             return Err(invalid(format!("cannot ask for negative resource {kind}")));
         }
-        if resources.iter().any(|(other, _)| *other == kind) {
+        if counted.contains(&kind) {
             return Err(invalid(format!(
                 "inconsistent: {kind} appears more than once"
             )));
         }
-        resources.push((kind, count));
+        counted.push(kind);
+        resources.push(discrete(kind, count));
     }
-    Ok(resources
-        .into_iter()
-        .map(|(kind, count)| discrete(kind, count))
-        .collect())
+    Ok(resources)
 }
 
 pub(crate) fn discrete(kind: &str, value: i64) -> wire::GenericResource {
@@ -114,8 +115,8 @@ mod tests {
             json!({"DiscreteResourceSpec": {"Kind": "GPU", "Value": 2}})
         );
         assert_eq!(
-            resources(&["GPU=UUID1".into()]).unwrap_err().to_string(),
-            "invalid generic-resource request `GPU=UUID1`, Named Generic Resources is not supported for service create or update"
+            json!(resources(&["GPU=UUID1".into()]).unwrap()[0]),
+            json!({"NamedResourceSpec": {"Kind": "GPU", "Value": "UUID1"}})
         );
         assert!(entry("GPU").is_err());
         assert_eq!(of_node(&[]), Ok(Vec::new()));

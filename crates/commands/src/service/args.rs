@@ -258,7 +258,7 @@ pub(crate) struct CreateArgs {
     /// Read environment variables from a file
     #[arg(long, value_name = "list")]
     pub(crate) env_file: Vec<PathBuf>,
-    /// Reserve a user-defined node resource for each task, such as gpu=1
+    /// Reserve a user-defined node resource for each task, by count (gpu=1) or by name (gpu=GPU-0)
     #[arg(long, value_name = "list", value_parser = generic::entry)]
     pub(crate) generic_resource: Vec<String>,
     /// Add a supplementary group for the container's user
@@ -358,7 +358,7 @@ pub(crate) struct UpdateArgs {
     /// Replace all tasks, even if nothing changed
     #[arg(long)]
     pub(crate) force: bool,
-    /// Reserve a user-defined node resource for each task, such as gpu=1
+    /// Reserve a user-defined node resource for each task, by count (gpu=1) or by name (gpu=GPU-0)
     #[arg(long, value_name = "list", value_parser = generic::entry)]
     pub(crate) generic_resource_add: Vec<String>,
     /// Remove the reservation of a user-defined node resource

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_api_types::{
     client::Client,
-    wire::{PortConfig, ServiceSpec, TaskSpec, json},
+    wire::{GenericResource, PortConfig, ServiceSpec, TaskSpec},
 };
 
 pub(super) use self::unmatched::unmatched;
@@ -92,16 +92,9 @@ fn generic_resources(task: &mut TaskSpec, args: &UpdateArgs) -> Result {
         .get_or_insert_default()
         .reservations
         .get_or_insert_default();
-    let mut by_kind = BTreeMap::new();
-    for resource in reservations.generic_resources.drain(..).chain(added) {
-        let Some(discrete) = &resource.discrete else {
-            let resource = json::to_value(&resource);
-            return Err(CliError::message(format!(
-                "invalid generic-resource `{resource}` for service task"
-            )));
-        };
-        by_kind.insert(discrete.kind.clone(), resource);
-    }
+    // The added resources replace all reservations of their kind.
+    let mut by_kind = group_by_kind(std::mem::take(&mut reservations.generic_resources));
+    by_kind.extend(group_by_kind(added));
     for kind in &args.generic_resource_rm {
         if by_kind.remove(kind).is_none() {
             return Err(CliError::message(format!(
@@ -109,8 +102,21 @@ fn generic_resources(task: &mut TaskSpec, args: &UpdateArgs) -> Result {
             )));
         }
     }
-    reservations.generic_resources = by_kind.into_values().collect();
+    reservations.generic_resources = by_kind.into_values().flatten().collect();
     Ok(())
+}
+
+fn group_by_kind(resources: Vec<GenericResource>) -> BTreeMap<String, Vec<GenericResource>> {
+    let mut groups: BTreeMap<String, Vec<GenericResource>> = BTreeMap::new();
+    for resource in resources {
+        let kind = match (&resource.discrete, &resource.named) {
+            (Some(discrete), _) => discrete.kind.clone(),
+            (None, Some(named)) => named.kind.clone(),
+            (None, None) => String::new(),
+        };
+        groups.entry(kind).or_default().push(resource);
+    }
+    groups
 }
 
 fn placement(task: &mut TaskSpec, args: &UpdateArgs) {

@@ -389,11 +389,23 @@ impl NodeInfo {
     /// Returns free named or discrete generic resources of the node that satisfy `wanted`.
     pub(crate) fn claim_generic(&self, wanted: &[GenericResource]) -> Option<Vec<GenericResource>> {
         let mut claimed = Vec::new();
+        // Claim resources by name first, so that a count of the same kind does not take them.
         for want in wanted {
-            let (kind, mut missing) = match want {
-                GenericResource::Discrete { kind, count } => (kind, *count),
-                GenericResource::Named { kind, .. } => (kind, 1),
+            if matches!(want, GenericResource::Named { .. }) {
+                let exists = self.node.description.resources.generic.contains(want);
+                if !exists || self.generic_used.contains(want) {
+                    return None;
+                }
+                if !claimed.contains(want) {
+                    claimed.push(want.clone());
+                }
+            }
+        }
+        for want in wanted {
+            let GenericResource::Discrete { kind, count } = want else {
+                continue;
             };
+            let mut missing = *count;
             let mut pool: u64 = 0;
             for have in &self.node.description.resources.generic {
                 match have {

@@ -453,6 +453,36 @@ mod tests {
     }
 
     #[test]
+    fn a_resource_that_is_reserved_by_name_goes_to_one_task() {
+        use shoal_types::spec::GenericResource;
+        let gpu = |value: &str| GenericResource::Named {
+            kind: "gpu".to_owned(),
+            value: value.to_owned(),
+        };
+        let mut index = index(2);
+        for (n, names) in [(1, ["a", "b"]), (2, ["c", "d"])] {
+            let mut node = testing::node(n);
+            node.description.resources.generic = names.map(gpu).to_vec();
+            index.set_node(&Arc::new(node));
+        }
+        let any = GenericResource::Discrete {
+            kind: "gpu".to_owned(),
+            count: 1,
+        };
+        let second = index.get(testing::node_id(2)).unwrap();
+        let claimed = second.claim_generic(&[any, gpu("c")]);
+        assert_eq!(claimed, Some(vec![gpu("c"), gpu("d")]));
+
+        let mut task = testing::task(1, 1);
+        task.spec.reservations.generic = vec![gpu("d")];
+        let why = "no suitable node (insufficient resources on 2 nodes): no node has gpu=d left";
+        assert_eq!(
+            place(&mut index, &task, 2),
+            [Ok(testing::node_id(2)), Err(why.to_owned())]
+        );
+    }
+
+    #[test]
     fn a_node_where_the_spec_keeps_failing_comes_last() {
         let mut index = index(2);
         for n in 0..5 {

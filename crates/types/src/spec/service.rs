@@ -159,7 +159,20 @@ pub struct Resources {
     /// Limits only.
     pub pids: u64,
     /// Reservations and node totals only.
+    #[serde(serialize_with = "serialize_reserved")]
     pub generic: Vec<GenericResource>,
+}
+
+/// Requires a feature level for reservations by name, because an older scheduler would assign any resource of the kind.
+fn serialize_reserved<S: serde::Serializer>(
+    resources: &[GenericResource],
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    let is_named = |resource: &GenericResource| matches!(resource, GenericResource::Named { .. });
+    if resources.iter().any(is_named) {
+        format::require_level(format::FeatureLevel::NETWORKS);
+    }
+    resources.serialize(serializer)
 }
 
 /// A countable node resource that tasks reserve, such as a GPU.

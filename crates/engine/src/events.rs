@@ -105,6 +105,9 @@ pub enum EventKind {
         exec: String,
         command: String,
     },
+    ExecDetached {
+        exec: String,
+    },
     ExecDied {
         exec: String,
         code: i32,

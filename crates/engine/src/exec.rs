@@ -152,6 +152,16 @@ impl Engine {
         Ok(exec.state.clone())
     }
 
+    /// Reports that the client of an exec has typed the detach keys.
+    pub fn report_exec_detach(&self, id: &str) {
+        let subject = self.inner.execs.lock().get(id).map(|e| e.subject.clone());
+        if let Some(subject) = subject {
+            let exec = id.to_owned();
+            self.events()
+                .emit_now(subject, EventKind::ExecDetached { exec });
+        }
+    }
+
     /// Returns the state for a client. An exec whose container was removed reports its exit code once.
     pub fn inspect_exec(&self, id: &str) -> Result<ExecState, EngineError> {
         let mut execs = self.inner.execs.lock();

@@ -62,6 +62,13 @@ impl Engine {
         })
     }
 
+    /// Reports that a client has typed the detach keys.
+    pub fn report_detach(&self, reference: &str) {
+        if let Ok(entry) = self.entry(reference) {
+            self.inner.emit(&entry, EventKind::Detached);
+        }
+    }
+
     pub async fn resize(&self, reference: &str, size: TerminalSize) -> Result<(), EngineError> {
         let entry = self.entry(reference)?;
         match self.runtime().resize(entry.id.as_str(), size).await {

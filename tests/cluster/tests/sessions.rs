@@ -140,6 +140,17 @@ fn a_terminal_belongs_to_the_container_until_it_ends_or_is_left() {
     terminal.types("echo be''gun; sleep 1000\n", "begun");
     terminal.types("\x03", "/ # ");
     terminal.types("\x10\x11", "host> ");
+    terminal.types("$SHOAL exec -it shell sh\n", "/ # ");
+    terminal.types("\x10\x11", "host> ");
+    let events = ["events", "--since=0", "--until=0s", "--format={{.Action}}"];
+    wait_for(
+        "the detach events",
+        || host.shoal(&events),
+        |actions| {
+            let has = |action: &str| actions.lines().any(|line| line == action);
+            has("detach") && has("exec_detach")
+        },
+    );
     terminal.types("stty -a\n", " icanon");
     terminal.types("$SHOAL attach shell\n", "/ # ");
     terminal.types("exit 7\n", "host> ");

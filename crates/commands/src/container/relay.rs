@@ -95,15 +95,13 @@ impl Relay {
             let (mut stdin, mut buffer, mut matched) = (stdin, vec![0; BUFFER_SIZE], 0);
             while let Ok(count @ 1..) = stdin.read(&mut buffer).await {
                 let typed = &buffer[..count];
-                let written = if let Some(keys) = &keys {
-                    let (passed, is_detached) = keys.filter(typed, &mut matched);
-                    if is_detached {
-                        return End::Detached;
-                    }
-                    writer.write_all(&passed).await
-                } else {
-                    writer.write_all(typed).await
-                };
+                // The daemon gets the detach keys too. It removes them from the input and reports the event.
+                let written = writer.write_all(typed).await;
+                let keys = keys.as_ref();
+                if keys.is_some_and(|keys| keys.filter(typed, &mut matched).1) {
+                    let _ = writer.flush().await;
+                    return End::Detached;
+                }
                 if written.is_err() {
                     break;
                 }

@@ -140,6 +140,7 @@ fn convert(event: Event, is_local: impl Fn(&str) -> bool) -> wire::Event {
         }
         EventKind::ExecCreated { exec: id, command } => exec(format!("exec_create: {command}"), id),
         EventKind::ExecStarted { exec: id, command } => exec(format!("exec_start: {command}"), id),
+        EventKind::ExecDetached { exec: id } => exec("exec_detach".to_owned(), id),
         EventKind::ExecDied { exec: id, code } => {
             let more = [("execID", id), ("exitCode", code.to_string())];
             container("exec_die", map(more))

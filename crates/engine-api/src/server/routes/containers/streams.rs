@@ -55,6 +55,8 @@ pub(crate) async fn attach(
 pub(super) struct AttachSession {
     /// The output is multiplexed in Docker's frames.
     pub(super) is_framed: bool,
+    engine: shoal_engine::Engine,
+    container: String,
     keys: DetachKeys,
     /// The session continues after the client closes its input.
     outlives_input: bool,
@@ -98,6 +100,8 @@ impl AttachSession {
         };
         Ok(Self {
             is_framed: !container.spec().tty,
+            engine: backend.engine.clone(),
+            container: container.id().to_string(),
             keys,
             outlives_input: !requested.stdin
                 || (container.desired.blueprint.host.stdin_once && !container.spec().tty),
@@ -148,7 +152,9 @@ impl AttachSession {
                 Some(input) => copy_input(&mut reader, input, &self.keys).await,
                 None => discard(&mut reader).await,
             };
-            if !detached && has_output && self.outlives_input {
+            if detached {
+                self.engine.report_detach(&self.container);
+            } else if has_output && self.outlives_input {
                 client.closed().await;
             }
         };
@@ -287,6 +293,7 @@ async fn serve_exec(
                 if !copy_input(&mut reader, input, keys).await {
                     std::future::pending::<()>().await;
                 }
+                engine.report_exec_detach(&id);
             };
             tokio::select! {
                 () = show(until(output, ended(&engine, &id)), &mut writer, is_framed) => {}

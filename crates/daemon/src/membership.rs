@@ -58,6 +58,7 @@ impl Membership for SwarmMembership {
                 trust_root: connector.map_or_else(String::new, |connector| {
                     swarm::pem(connector.credentials().root_certificate())
                 }),
+                rotating_roots: BTreeMap::new(),
                 tokens: Tokens::default(),
                 reachability: BTreeMap::new(),
                 trouble: self.node.agent().trouble(),
@@ -76,9 +77,12 @@ impl Membership for SwarmMembership {
             })
             .collect();
         let trouble = manager.no_quorum().map(|lost| lost.to_string());
-        let trust = state.cluster().map(|cluster| &cluster.trust);
-        let (trust_root, tokens) = match (trust, connector) {
-            (Some(trust), Some(_)) => (swarm::pem(&trust.root_certificate), swarm::tokens(trust)),
+        let cluster = state.cluster();
+        let (trust_root, tokens) = match (cluster, connector) {
+            (Some(cluster), Some(_)) => (
+                swarm::pem(cluster.desired_root()),
+                swarm::tokens(&cluster.trust),
+            ),
             _ => (String::new(), Tokens::default()),
         };
         SwarmState::Active(Box::new(ActiveSwarm {
@@ -94,6 +98,7 @@ impl Membership for SwarmMembership {
             },
             managers,
             trust_root,
+            rotating_roots: cluster.map_or_else(BTreeMap::new, |c| swarm::rotating_roots(c)),
             tokens,
             reachability: manager.reachability(),
             trouble,

@@ -1,5 +1,7 @@
 //! Converts certificates, tokens, networks and remote task logs for the API.
 
+use std::collections::BTreeMap;
+
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use futures_util::stream;
@@ -9,7 +11,7 @@ use shoal_manager::{LogsError, Manager};
 use shoal_transport::{ca, session, token::JoinToken};
 use shoal_types::{
     NodeId, TaskId,
-    object::Trust,
+    object::{Cluster, Trust},
     wire::{LogFrame, LogOptions},
 };
 
@@ -30,6 +32,15 @@ pub(crate) fn pem(der: &[u8]) -> String {
     }
     text.push_str("-----END CERTIFICATE-----\n");
     text
+}
+
+/// Returns both roots of a root rotation in PEM, by fingerprint.
+pub(crate) fn rotating_roots(cluster: &Cluster) -> BTreeMap<String, String> {
+    let rotation = cluster.extensions.root_rotation.iter();
+    rotation
+        .flat_map(|phase| [&cluster.trust.root_certificate[..], phase.other_root()])
+        .map(|root| (ca::fingerprint(root), pem(root)))
+        .collect()
 }
 
 /// Returns the swarm's join tokens.

@@ -417,11 +417,8 @@ async fn settings_are_kept_or_refused_by_name() {
         docker(&server, &["swarm", "ca"]).await.trim(),
         TRUST_ROOT.trim()
     );
-    let error = docker_error(&server, &["swarm", "ca", "--rotate"]).await;
-    assert!(
-        error.contains("changing the root certificate (CAConfig) is not supported"),
-        "{error}"
-    );
+    docker(&server, &["swarm", "ca", "--rotate", "--detach"]).await;
+    assert_eq!(spec().await.ca_config.force_rotate, 1);
     let error = docker_error(&server, &["swarm", "unlock-key"]).await;
     assert!(error.contains("no unlock key is set"), "{error}");
     let (status, _, body) = raw(

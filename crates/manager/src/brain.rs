@@ -36,6 +36,7 @@ use crate::{
     allocate::Allocator,
     draft::Draft,
     orchestrate::{self, Action, ServiceView},
+    root_rotation,
     schedule::{NodeIndex, Placer},
 };
 
@@ -265,6 +266,9 @@ impl Brain {
             }
         }
         self.plan_nodes(&mut draft);
+        if let Some(change) = root_rotation::advance(&draft.state, rng) {
+            self.push(&mut draft, change);
+        }
         self.plan_volumes(&mut draft);
         if std::mem::take(&mut self.reroute) || self.retry {
             self.plan_routers(&mut draft);

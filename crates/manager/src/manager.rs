@@ -16,7 +16,7 @@ use shoal_transport::{
 use shoal_types::{
     ClusterId, NodeId, RaftId, TaskId,
     object::{Cluster, ManagerStatus},
-    wire::{Farewell, LogOptions, ManagerPeer, MemberAnswer, MemberRequest, Open, Purpose},
+    wire::{Farewell, JoinAnswer, LogOptions, ManagerPeer, MemberAnswer, MemberRequest, Open, Purpose, RenewRequest},
 };
 use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -282,6 +282,12 @@ impl Manager {
     pub fn answer_member(&self, request: MemberRequest) -> BoxFuture<'_, MemberAnswer> {
         let Inner { port, node, .. } = &*self.0;
         Box::pin(cluster::answer_member(port, *node, None, request))
+    }
+
+    /// Renews this node's own certificate without a connection, if this manager is the leader.
+    pub fn answer_renewal(&self, request: RenewRequest) -> BoxFuture<'_, JoinAnswer> {
+        let Inner { port, node, .. } = &*self.0;
+        Box::pin(cluster::answer_renewal(port, *node, request))
     }
 
     /// Records that this node is about to disconnect, if this manager is the leader.

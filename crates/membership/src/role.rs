@@ -27,7 +27,7 @@ pub struct View {
     /// Whether this round runs as part of `swarm join`. If such a round fails, the node leaves the swarm again.
     pub is_joining: bool,
     pub certificate_role: Role,
-    /// The certificate has reached its renewal time.
+    /// The certificate has reached its renewal time, or a root rotation requires other roots than the node has.
     pub is_renewal_due: bool,
     /// The node has stored a Raft id, and so has Raft state on disk.
     pub has_raft_id: bool,

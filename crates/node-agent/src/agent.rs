@@ -344,6 +344,12 @@ impl Agent {
         self.inner.describe(|node| &mut node.data_addr, addr);
     }
 
+    /// Reports the fingerprints of the root certificates that this node has saved.
+    pub fn set_trusted_roots(&self, fingerprints: Vec<String>) {
+        self.inner
+            .describe(|node| &mut node.extensions.trusted_roots, fingerprints);
+    }
+
     /// Replaces the engine labels that managers see.
     pub fn set_labels(&self, labels: BTreeMap<String, String>) {
         self.inner.describe(|node| &mut node.engine_labels, labels);

@@ -33,6 +33,7 @@ pub fn swarm_spec(cluster: &Cluster) -> wire::SwarmSpec {
         spec.raft.log_entries_for_slow_followers = cluster.snapshots.for_slow_followers;
     }
     spec.encryption_config.auto_lock_managers = cluster.unlock_key.is_some();
+    spec.ca_config.force_rotate = cluster.extensions.force_rotate;
     // A cluster in local mode has no certificates, and so no certificate lifetime.
     if !cluster.trust.certificate_life.is_zero() {
         spec.ca_config.node_cert_expiry = nanos(cluster.trust.certificate_life);
@@ -114,7 +115,7 @@ pub fn swarm(cluster: &Cluster, trust_root: &str, join_tokens: wire::JoinTokens)
         updated_at: updated(&cluster.meta),
         spec: swarm_spec(cluster),
         tls_info: tls_info(trust_root),
-        root_rotation_in_progress: false,
+        root_rotation_in_progress: cluster.extensions.root_rotation.is_some(),
         default_addr_pool: cluster
             .address_pools
             .iter()

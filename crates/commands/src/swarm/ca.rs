@@ -31,10 +31,10 @@ pub(crate) struct CaSettings {
 pub(crate) struct CaArgs {
     #[command(flatten)]
     settings: CaSettings,
-    /// Not supported: path to the PEM-formatted root CA certificate to use for the new cluster
+    /// Path to the PEM-formatted root CA certificate to use for the new cluster
     #[arg(long, value_name = "pem-file", value_parser = pem_file)]
     ca_cert: Option<String>,
-    /// Not supported: path to the PEM-formatted root CA key to use for the new cluster
+    /// Path to the PEM-formatted root CA key to use for the new cluster
     #[arg(long, value_name = "pem-file", value_parser = pem_file)]
     ca_key: Option<String>,
     /// Exit immediately instead of waiting for the root rotation to converge
@@ -43,7 +43,7 @@ pub(crate) struct CaArgs {
     /// Suppress progress output
     #[arg(short, long)]
     quiet: bool,
-    /// Not supported: rotate the swarm CA
+    /// Replace the root certificate, with a generated one unless --ca-cert and --ca-key are given
     #[arg(long)]
     rotate: bool,
 }
@@ -151,22 +151,42 @@ pub(super) async fn ca(session: &Session, args: &CaArgs) -> Result {
     print_trust_root(&swarm)
 }
 
-/// Shows how many nodes have a certificate of the new root.
+/// Shows how many nodes have a certificate from the new root and trust only that root, and which nodes are down.
 async fn await_rotation(session: &Session, quiet: bool) -> Result {
     let mut board = Board::new(quiet);
+    let mut has_waited = false;
     loop {
         let swarm = session.api.swarm().await?;
         let nodes = session.api.nodes(&Filters::default()).await?;
-        let ready = nodes
-            .iter()
-            .filter(|node| node.description.tls_info == swarm.tls_info);
-        let fraction = Fraction {
-            current: ready.count() as u64,
-            total: nodes.len() as u64,
-            counts: false,
-        };
-        let words = format!("{}/{} nodes", fraction.current, fraction.total);
-        board.show("rotated TLS certificates", &words, Some(fraction))?;
+        let (mut renewed, mut finished, mut down) = (0, 0, Vec::new());
+        for node in &nodes {
+            let (own, desired) = (&node.description.tls_info, &swarm.tls_info);
+            renewed += u64::from(own.cert_issuer_public_key == desired.cert_issuer_public_key);
+            finished += u64::from(own == desired);
+            if own != desired && node.status.state == "down" {
+                down.push(node.description.hostname.as_str());
+            }
+        }
+        let total = nodes.len() as u64;
+        for (label, current) in [
+            ("rotated TLS certificates", renewed),
+            ("rotated CA certificates", finished),
+        ] {
+            let fraction = Fraction {
+                current,
+                total,
+                counts: false,
+            };
+            board.show(label, &format!("{current}/{total} nodes"), Some(fraction))?;
+        }
+        has_waited |= !down.is_empty();
+        if has_waited {
+            let names = match down.as_slice() {
+                [] => "none".to_owned(),
+                names => format!("{} (start or remove them)", names.join(", ")),
+            };
+            board.show("waiting for nodes that are down", &names, None)?;
+        }
         if !swarm.root_rotation_in_progress {
             return Ok(());
         }

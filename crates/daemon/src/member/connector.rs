@@ -6,6 +6,7 @@ use shoal_manager::Manager;
 use shoal_membership::role::Outcome;
 use shoal_transport::{
     backoff::Backoff,
+    ca,
     cluster::{self, ClusterTls},
     dial::{self, Dialer, Managers},
     identity::{Credentials, NodeKey},
@@ -69,14 +70,26 @@ impl Connector {
         self.credentials.borrow().clone()
     }
 
-    /// Requests a certificate for a new key. The certificate carries the role that the leader currently assigns.
-    pub(super) async fn request_certificate(&self) -> Result<(NodeKey, Accepted), MemberError> {
+    /// Returns the fingerprints of the trusted root certificates.
+    pub(super) fn trusted_roots(&self) -> Vec<String> {
+        let credentials = self.credentials();
+        let roots = credentials.trusted_roots().into_iter();
+        roots.map(ca::fingerprint).collect()
+    }
+
+    /// Requests a certificate for a new key. The certificate carries the role that the leader currently assigns. `local`
+    /// is the node's own manager, which is asked first: a leader may be unable to reach its own advertised address.
+    pub(super) async fn request_certificate(
+        &self,
+        local: Option<Manager>,
+    ) -> Result<(NodeKey, Accepted), MemberError> {
         let (key, request) = renew_request();
-        let accepted = self.ask_leader(Purpose::Renew, &request, |answer| match answer {
-            JoinAnswer::Accepted(accepted) => Ok(Ok(*accepted)),
-            JoinAnswer::Refused { reason } => Ok(Err(MemberError::Refused(reason))),
-            JoinAnswer::Elsewhere { leader } => Err(leader),
-        });
+        if let Some(manager) = local
+            && let Ok(accepted) = renew_reply(manager.answer_renewal(request.clone()).await)
+        {
+            return Ok((key, accepted?));
+        }
+        let accepted = self.ask_leader(Purpose::Renew, &request, renew_reply);
         Ok((key, accepted.await?))
     }
 
@@ -181,6 +194,14 @@ pub(super) fn renew_request() -> (NodeKey, RenewRequest) {
 /// A manager's reply. `Ok` holds the leader's result. `Err` means that the manager is not the leader, and holds the leader if
 /// the manager knows it.
 type Reply<T> = Result<Result<T, MemberError>, Option<ManagerPeer>>;
+
+fn renew_reply(answer: JoinAnswer) -> Reply<Accepted> {
+    match answer {
+        JoinAnswer::Accepted(accepted) => Ok(Ok(*accepted)),
+        JoinAnswer::Refused { reason } => Ok(Err(MemberError::Refused(reason))),
+        JoinAnswer::Elsewhere { leader } => Err(leader),
+    }
+}
 
 pub(super) fn member_reply(answer: MemberAnswer) -> Reply<()> {
     match answer {

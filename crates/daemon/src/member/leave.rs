@@ -44,6 +44,7 @@ impl Member {
                 }
                 Step::Erase => {
                     self.parts.agent.set_data_addr(None);
+                    self.parts.agent.set_trusted_roots(Vec::new());
                     self.parts.dirs.erase_swarm()?;
                 }
             }
@@ -58,7 +59,7 @@ impl Member {
         };
         // The local state may never show the demotion, because the group stops replicating to a demoted manager.
         for remaining in (0..ROLE_ATTEMPTS).rev() {
-            match time::timeout(PROBE_TIMEOUT, connector.request_certificate()).await {
+            match time::timeout(PROBE_TIMEOUT, connector.request_certificate(None)).await {
                 Ok(Ok((_, accepted))) if accepted.role == Role::Worker => break,
                 Ok(Ok(_)) => return,
                 _ if remaining == 0 || self.manager().is_none() => return,

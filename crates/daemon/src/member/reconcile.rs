@@ -117,7 +117,7 @@ impl<'a> Reconciler<'a> {
             let step = decide(&View {
                 is_joining,
                 certificate_role: self.connector.credentials().identity().role,
-                is_renewal_due: clock::now() >= self.renew_at,
+                is_renewal_due: clock::now() >= self.renew_at || self.has_outdated_roots(),
                 has_raft_id: member.record().raft.is_some(),
                 manager: member.manager_state(),
                 assignment: self.assignment,
@@ -144,12 +144,20 @@ impl<'a> Reconciler<'a> {
         }
     }
 
+    /// Returns whether a root rotation requires other roots. Stale assignments only cause a needless renewal, because the
+    /// roots themselves come from the leader.
+    fn has_outdated_roots(&self) -> bool {
+        let assignments = self.member.parts.agent.assignments();
+        let required = &assignments.extensions.trusted_roots;
+        !required.is_empty() && *required != self.connector.trusted_roots()
+    }
+
     async fn execute(&mut self, step: Step) -> Result<(), MemberError> {
         let (member, connector) = (self.member, self.connector);
         let dirs = &member.parts.dirs;
         match step {
             Step::ProbeRemoval => {
-                let probe = time::timeout(PROBE_TIMEOUT, connector.request_certificate()).await;
+                let probe = time::timeout(PROBE_TIMEOUT, connector.request_certificate(None)).await;
                 probe.map_err(|_elapsed| MemberError::NoLeader)??;
             }
             Step::ResetManager => {
@@ -160,7 +168,8 @@ impl<'a> Reconciler<'a> {
                 member.update(|record| record.raft = None)?;
             }
             Step::RenewCertificate => {
-                member.install_certificate(connector, connector.request_certificate().await?)?;
+                let issued = connector.request_certificate(member.manager()).await?;
+                member.install_certificate(connector, issued)?;
                 self.renew_at = connector.credentials().renew_at(&mut rand::rng());
             }
             Step::SyncAutolock => member.sync_autolock().await?,

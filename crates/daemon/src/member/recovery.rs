@@ -55,11 +55,13 @@ impl Member {
         let Some(connector) = &self.connector else {
             return Ok(false);
         };
-        let is_same_swarm = ca::digest(connector.credentials().root_certificate()) == token.digest;
+        let credentials = connector.credentials();
+        let is_pinned = |root: &&[u8]| ca::digest(root) == token.digest;
+        let is_same_swarm = credentials.trusted_roots().iter().any(is_pinned);
         if !is_same_swarm || self.record().raft.is_some() {
             return Ok(false);
         }
-        if let Ok(Ok(issued)) = time::timeout(PROBE_TIMEOUT, connector.request_certificate()).await
+        if let Ok(Ok(issued)) = time::timeout(PROBE_TIMEOUT, connector.request_certificate(None)).await
             && self.install_certificate(connector, issued).is_ok()
         {
             return Ok(false);

@@ -87,6 +87,7 @@ impl Member {
             managers.extend(record.managers.iter().cloned());
             connector.managers.set(managers);
             parts.agent.set_data_addr(record.data_addr().ok());
+            parts.agent.set_trusted_roots(connector.trusted_roots());
         }
         Arc::new(Self {
             parts,
@@ -179,6 +180,8 @@ impl Member {
         let role = credentials.identity().role.as_str();
         info!(role, "installed a new node certificate");
         connector.credentials.send_replace(credentials);
+        // Report the roots last, because the leader relies on them being saved and in use.
+        self.parts.agent.set_trusted_roots(connector.trusted_roots());
         Ok(())
     }
 

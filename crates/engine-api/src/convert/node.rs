@@ -38,6 +38,16 @@ pub(crate) fn availability(text: &str) -> Result<Availability> {
     }
 }
 
+/// Returns the node's root certificates in PEM, starting with the one that signed its certificate.
+fn trusted_roots(node: &Node, swarm: &ActiveSwarm) -> String {
+    if swarm.rotating_roots.is_empty() {
+        return swarm.trust_root.clone();
+    }
+    let fingerprints = node.description.extensions.trusted_roots.iter();
+    let roots = fingerprints.filter_map(|fingerprint| swarm.rotating_roots.get(fingerprint));
+    roots.map(String::as_str).collect()
+}
+
 pub(crate) fn node(node: &Node, swarm: &ActiveSwarm) -> wire::Node {
     // Without a recent probe of a manager, its node's state decides.
     let is_reachable = swarm.leader == Some(node.id)
@@ -81,7 +91,7 @@ pub(crate) fn node(node: &Node, swarm: &ActiveSwarm) -> wire::Node {
                     })
                     .collect(),
             },
-            tls_info: tls_info(&swarm.trust_root),
+            tls_info: tls_info(&trusted_roots(node, swarm)),
         },
         status: wire::NodeStatus {
             state: node.status.state.as_str().to_owned(),

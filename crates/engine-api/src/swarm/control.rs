@@ -10,7 +10,7 @@ use shoal_types::{
     spec::{NetworkSpec, NodeSpec, ServiceSpec},
 };
 
-pub use shoal_manager::{ClusterSettings, ControlError, Rotation};
+pub use shoal_manager::{ClusterSettings, ControlError, RootSettings, Rotation};
 
 pub type ControlResult<T> = Result<T, ControlError>;
 

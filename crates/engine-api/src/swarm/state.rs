@@ -42,8 +42,10 @@ pub struct ActiveSwarm {
     /// Whether each manager is reachable. Only the leader fills this map. A manager that is not listed counts as reachable
     /// unless its node is down.
     pub reachability: BTreeMap<NodeId, bool>,
-    /// The swarm's root certificate in PEM; empty in local mode.
+    /// The swarm's root certificate in PEM; empty in local mode. During a root rotation, managers have the new one here.
     pub trust_root: String,
+    /// Both roots of a root rotation in PEM, by fingerprint. It is empty on workers and without a rotation.
+    pub rotating_roots: BTreeMap<String, String>,
     /// The join tokens; empty in local mode.
     pub tokens: Tokens,
 }

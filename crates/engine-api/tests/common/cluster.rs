@@ -391,6 +391,7 @@ impl Control for MemoryCluster {
             cluster.heartbeat_period = settings.heartbeat_period;
             cluster.snapshots = settings.snapshots;
             cluster.extensions.volume_policy = settings.volume_policy;
+            cluster.extensions.force_rotate = settings.root.force_rotate;
             let known = cluster.unlock_key.unwrap_or_else(|| UnlockKey(random()));
             cluster.unlock_key = settings.autolock.then_some(known);
             self.apply(vec![Change::UpdateCluster {

@@ -157,22 +157,23 @@ fn role_of(trust: &Trust, secret: &[u8; 16]) -> Option<Role> {
 }
 
 pub(super) async fn renew(port: &Port, caller: &Identity, stream: Stream) -> Result<(), CallError> {
-    let respond = async |request: RenewRequest| {
-        if !port.leads() {
-            return elsewhere(port);
-        }
-        let state = port.store.state();
-        match state.node(&caller.node) {
-            Some(node) => issue(
-                &state,
-                caller.node,
-                node.spec.role,
-                &request.signing_request,
-            ),
-            None => refused(dispatch::not_a_member(caller.node)),
-        }
-    };
+    let respond = async |request| answer_renewal(port, caller.node, request).await;
     Ok(cluster::answer(stream, REQUEST_TIMEOUT, respond).await?)
+}
+
+/// Issues a new certificate to node `caller`, if this manager is the leader.
+pub(crate) async fn answer_renewal(port: &Port, caller: NodeId, request: RenewRequest) -> JoinAnswer {
+    if !port.leads() {
+        return elsewhere(port);
+    }
+    // Confirm the leadership, because a former leader could return the roots of an earlier phase of a rotation.
+    let Ok(state) = port.store.read().await else {
+        return elsewhere(port);
+    };
+    match state.node(&caller) {
+        Some(node) => issue(&state, caller, node.spec.role, &request.signing_request),
+        None => refused(dispatch::not_a_member(caller)),
+    }
 }
 
 fn issue(state: &State, node: NodeId, role: Role, signing_request: &[u8]) -> JoinAnswer {
@@ -193,7 +194,7 @@ fn issue(state: &State, node: NodeId, role: Role, signing_request: &[u8]) -> Joi
             cluster: cluster.id,
             role,
             certificate,
-            root_certificate: cluster.trust.root_certificate.clone(),
+            root_certificate: cluster.trusted_roots().concat(),
             managers: dispatch::managers(state),
         })),
         Err(error) => refused(crate::error_chain(&error)),

@@ -22,6 +22,7 @@ pub(crate) use self::{
     address::{MemberAddress, leader},
     farewell::answer as answer_farewell,
     images::serve as serve_image,
+    join::answer_renewal,
     member::answer as answer_member,
     peers::TlsPeers,
     port::{Port, is_manager},

@@ -4,13 +4,18 @@ use std::{collections::BTreeMap, time::Duration};
 
 use rand::{RngExt, rng};
 use shoal_raft_store::{Applied, Change};
+use shoal_transport::clock;
 use shoal_types::{
     Version,
     object::{Cluster, SnapshotSettings, Trust, UnlockKey},
     spec::VolumePolicy,
 };
 
-use super::{error::ControlError, handle::Control};
+use super::{
+    error::ControlError,
+    handle::Control,
+    root::{self, RootSettings},
+};
 
 /// Generates an unlock key.
 pub fn new_unlock_key() -> UnlockKey {
@@ -32,6 +37,7 @@ pub struct ClusterSettings {
     pub autolock: bool,
     /// The volume policy of services that set none.
     pub volume_policy: Option<VolumePolicy>,
+    pub root: RootSettings,
 }
 
 /// Selects the secrets to rotate.
@@ -68,6 +74,7 @@ impl Control {
             ..(**cluster).clone()
         };
         cluster.extensions.volume_policy = settings.volume_policy;
+        root::apply(&state, &mut cluster, &settings.root, clock::now())?;
         let cluster = Box::new(cluster);
         self.propose(Change::UpdateCluster { version, cluster })
             .await

@@ -11,6 +11,7 @@ mod handle;
 mod named;
 pub(crate) mod network;
 mod node;
+mod root;
 mod router;
 mod routes;
 pub(crate) mod service;
@@ -23,4 +24,5 @@ pub use self::{
     dry_run::DryRun,
     error::{ControlError, Unavailable},
     handle::Control,
+    root::RootSettings,
 };

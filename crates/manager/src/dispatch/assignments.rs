@@ -16,7 +16,7 @@ use shoal_types::{
     },
 };
 
-use crate::{images::ImagePlan, routing::router_assignment};
+use crate::{images::ImagePlan, root_rotation, routing::router_assignment};
 
 /// The number of low bits of a generation that hold the version. The higher bits hold the epoch.
 const VERSION_BITS: u32 = 48;
@@ -136,6 +136,9 @@ pub fn assignments_with(shared: &mut SharedParts, state: &State, node: NodeId) -
         networks.extend(state.network(id).map(|network| (*id, network)));
     }
     let mut extensions = AssignmentsExtensions::default();
+    if let Some(cluster) = state.cluster() {
+        extensions.trusted_roots = root_rotation::required_roots(cluster);
+    }
     extensions.router = own.and_then(|own| shared.router(state, own)).map(Box::new);
     for id in extensions
         .router

@@ -7,14 +7,14 @@ use std::{
 };
 
 use shoal_types::{
-    object::Cluster,
+    object::{CertifiedKey, Cluster, Sensitive},
     spec::{Availability, Ipv4Net},
 };
 
 use crate::{
     convert,
     server::error::{ApiError, ApiResult},
-    swarm::{ClusterSettings, ControlError, InitRequest, JoinRequest},
+    swarm::{ClusterSettings, ControlError, InitRequest, JoinRequest, RootSettings},
     wire,
 };
 
@@ -40,6 +40,10 @@ pub(super) fn init_request(request: wire::InitRequest) -> ApiResult<InitRequest>
     if settings.volume_policy.is_some() {
         let why = "the label shoal.volumes cannot be set when a swarm is created: set it with a swarm update";
         return Err(invalid_field("Spec.Labels", why));
+    }
+    if settings.root != RootSettings::default() {
+        let why = "the root certificate cannot be set when a swarm is created: set it with `docker swarm ca --rotate`";
+        return Err(invalid_field("Spec.CAConfig", why));
     }
     let data_path_port = match request.data_path_port {
         0 => DATA_PATH_PORT,
@@ -230,12 +234,9 @@ pub(super) fn settings(spec: &wire::SwarmSpec) -> ApiResult<ClusterSettings> {
         ));
     }
     let ca = &spec.ca_config;
-    let changes_root =
-        !ca.signing_ca_cert.is_empty() || !ca.signing_ca_key.is_empty() || ca.force_rotate != 0;
     let sets_log_driver = spec.task_defaults.log_driver.is_some();
     for (is_changed, field) in [
         (!ca.external_cas.is_empty(), "CAConfig.ExternalCAs"),
-        (changes_root, "the root certificate (CAConfig)"),
         (sets_log_driver, "TaskDefaults.LogDriver"),
     ] {
         if is_changed {
@@ -254,6 +255,24 @@ pub(super) fn settings(spec: &wire::SwarmSpec) -> ApiResult<ClusterSettings> {
         heartbeat_period: heartbeat_period(spec.dispatcher.heartbeat_period)?,
         snapshots: convert::snapshots(&spec.raft),
         autolock: spec.encryption_config.auto_lock_managers,
+        root: root_settings(ca)?,
+    })
+}
+
+fn root_settings(ca: &wire::CaConfig) -> ApiResult<RootSettings> {
+    let why = "a root certificate and its key must be given together";
+    let custom = match (ca.signing_ca_cert.as_str(), ca.signing_ca_key.as_str()) {
+        ("", "") => None,
+        ("", _) => return Err(invalid_field("CAConfig.SigningCACert", why)),
+        (_, "") => return Err(invalid_field("CAConfig.SigningCAKey", why)),
+        (certificate, key) => Some(CertifiedKey {
+            chain: certificate.to_owned(),
+            key: Sensitive(key.to_owned()),
+        }),
+    };
+    Ok(RootSettings {
+        force_rotate: ca.force_rotate,
+        custom,
     })
 }
 
@@ -392,7 +411,10 @@ mod tests {
         assert_eq!((taken.snapshots.interval, taken.snapshots.older), (1, 2));
         let mut spec = current.clone();
         spec.ca_config.force_rotate = 1;
-        assert!(settings(&spec).is_err());
+        assert_eq!(settings(&spec).unwrap().root.force_rotate, 1);
+        spec.ca_config.signing_ca_key = "key".to_owned();
+        let error = settings(&spec).unwrap_err();
+        assert!(error.message.contains("SigningCACert"), "{error:?}");
         let mut spec = current.clone();
         spec.encryption_config.auto_lock_managers = true;
         assert!(settings(&spec).unwrap().autolock);

@@ -7,6 +7,7 @@ use shoal_types::{ServiceId, spec::ServiceSpec};
 use crate::control::{ControlError, validate};
 pub use crate::{
     brain::{Brain, Plan},
+    cluster::standing::{Repair, Standing},
     control::{network::create_network, service::create_service},
     dispatch::{Confirmed, SharedParts, Stops, assignment_message, assignments, assignments_with},
     liveness::Liveness,

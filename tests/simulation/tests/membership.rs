@@ -7,7 +7,7 @@ use simulation::membership::{Mutant, run};
 const SEEDS: u64 = 500;
 
 #[test]
-fn nodes_reach_their_roles_and_listed_managers_keep_their_state() {
+fn nodes_reach_their_roles_and_voters_keep_their_state() {
     let mut executed = BTreeSet::new();
     for seed in 0..SEEDS {
         executed.extend(run(seed, None).expect("the invariants hold"));

@@ -28,13 +28,19 @@ impl Member {
     /// Leaves the swarm. Returns `false` and changes nothing if the node is a manager and `force` is not set.
     pub(crate) async fn leave(&self, force: bool) -> Result<bool, DirectoryError> {
         let mut previous = None;
+        // A promotion must neither be in progress nor start, because the Raft group would gain a voter that is erased.
+        let mut transition = self.transition.lock().await;
         while let Some(step) = decide(View {
             force,
             is_manager: self.manager().is_some(),
             previous,
         }) {
             match step {
-                Step::AwaitDemotion => self.await_demotion().await,
+                Step::AwaitDemotion => {
+                    drop(transition);
+                    self.await_demotion().await;
+                    transition = self.transition.lock().await;
+                }
                 Step::Refuse => return Ok(false),
                 Step::Announce | Step::AnnounceAgain => self.send_farewell(Farewell::Leave).await,
                 Step::LeaveGroup => self.leave_group().await,
@@ -50,6 +56,7 @@ impl Member {
             }
             previous = Some(step);
         }
+        drop(transition);
         Ok(true)
     }
 

@@ -170,6 +170,10 @@ pub(crate) async fn answer_renewal(port: &Port, caller: NodeId, request: RenewRe
     let Ok(state) = port.store.read().await else {
         return elsewhere(port);
     };
+    if port.is_removing(&state, caller) {
+        // The node retries, and keeps its Raft state until then.
+        return elsewhere(port);
+    }
     match state.node(&caller) {
         Some(node) => issue(&state, caller, node.spec.role, &request.signing_request),
         None => refused(dispatch::not_a_member(caller)),

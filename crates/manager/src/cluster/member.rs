@@ -45,7 +45,12 @@ pub(crate) async fn answer(
     if !port.leads() {
         return port.redirect();
     }
-    if !is_manager(&port.store.state(), &caller) {
+    let state = port.store.state();
+    if !is_manager(&state, &caller) {
+        // A refusal makes a new manager delete its Raft state, and an earlier attempt may have added it.
+        if matches!(request, MemberRequest::Add { .. }) && port.is_removing(&state, caller) {
+            return port.redirect();
+        }
         return MemberAnswer::Refused {
             reason: format!("node {caller} is not a manager of this swarm"),
         };
@@ -103,7 +108,10 @@ async fn add(port: &Port, node: NodeId, raft: RaftId, addr: &str) -> Result<(), 
         let reason = format!("raft id {raft} belongs to the manager at {}", other.addr);
         return Err(reason.into());
     }
-    check_reachable(port, &address, raft).await?;
+    // A voter must not be refused, because the group already counts on it.
+    if !members.iter().any(|m| m.id == raft && m.voter) {
+        check_reachable(port, &address, raft).await?;
+    }
     // A manager that returns with an empty disk is a new member; its old member id will never answer.
     let before: Vec<RaftId> = members
         .iter()
@@ -204,10 +212,13 @@ async fn store_status(port: &Port, node: NodeId, raft: RaftId, addr: &str) -> Re
         return Ok(());
     }
     let stored = set_manager(port, node, Some(status)).await;
-    stored.map_err(|error| error.to_string().into())
+    stored.map_err(|error| Refusal {
+        reason: error.to_string(),
+        is_transient: true,
+    })
 }
 
-async fn set_manager(
+pub(super) async fn set_manager(
     port: &Port,
     id: NodeId,
     manager: Option<ManagerStatus>,

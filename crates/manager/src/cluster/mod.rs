@@ -17,6 +17,7 @@ mod port;
 mod quorum;
 mod roles;
 mod serve;
+pub(crate) mod standing;
 
 pub(crate) use self::{
     address::{MemberAddress, leader},

@@ -8,7 +8,7 @@ use shoal_transport::cluster::ClusterTls;
 use shoal_types::{NodeId, RaftId, spec::Role, wire::MemberAnswer};
 use tokio::sync::watch;
 
-use super::{address::leader, no_quorum::NoQuorum};
+use super::{address::leader, no_quorum::NoQuorum, standing::{Repair, Standing}};
 use crate::{control::Claims, hub::Hub};
 
 /// The parts of the manager that the cluster port uses.
@@ -29,6 +29,11 @@ impl Port {
     pub(super) fn redirect(&self) -> MemberAnswer {
         let leader = leader(&self.store);
         MemberAnswer::Elsewhere { leader }
+    }
+
+    /// Returns whether the node was demoted or removed, but has not left the Raft group yet.
+    pub(super) fn is_removing(&self, state: &State, node: NodeId) -> bool {
+        Standing::of(state, &self.store.members(), node).repair() == Some(Repair::Remove)
     }
 
     pub(super) fn leads(&self) -> bool {

@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, fmt::Debug, time::Duration};
 
 use rand::{RngExt, rngs::StdRng};
+use shoal_manager::for_simulation::Repair;
 use shoal_membership::{
     leave,
     role::{self, Assignment, ManagerState, Outcome, Step},
@@ -20,8 +21,14 @@ const CERTIFICATE_LIFE: Duration = Duration::from_secs(150);
 /// A bug in the code around the decisions, which the invariants must detect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mutant {
-    /// A demoted manager does not wait for its removal from the group.
-    IgnoreListing,
+    /// A demoted manager gets a worker certificate before it has left the group.
+    RenewDuringRemoval,
+    /// A node that was demoted during its promotion is refused before it has left the group.
+    RefuseDuringRemoval,
+    /// The leader does not list a voter that an earlier leader added.
+    NeverList,
+    /// A node leaves while its promotion is in progress.
+    LeaveDuringPromotion,
     /// A lost response counts as a refusal.
     LostMeansRefused,
     /// Certificates are renewed only when the role changes.
@@ -31,8 +38,11 @@ pub enum Mutant {
 }
 
 impl Mutant {
-    pub const ALL: [Self; 4] = [
-        Self::IgnoreListing,
+    pub const ALL: [Self; 7] = [
+        Self::RenewDuringRemoval,
+        Self::RefuseDuringRemoval,
+        Self::NeverList,
+        Self::LeaveDuringPromotion,
         Self::LostMeansRefused,
         Self::NeverDue,
         Self::LeaveAsWorker,
@@ -53,6 +63,19 @@ pub(super) struct Context {
 impl Context {
     fn fault(&mut self, one_in: u32) -> bool {
         self.has_faults && self.rng.random_ratio(1, one_in)
+    }
+
+    /// Runs the leader's loop, which is slow while faults are injected.
+    pub(super) fn repair_group(&mut self) {
+        if !self.has_faults || self.fault(100) {
+            let lists_voters = !self.is(Mutant::NeverList);
+            self.swarm.repair_group(lists_voters);
+        }
+    }
+
+    /// Returns whether the leader tells the node to retry, because it is being removed from the group.
+    fn defers(&self, node: Node, unless: Mutant) -> bool {
+        self.swarm.repair(node) == Some(Repair::Remove) && !self.is(unless)
     }
 
     fn is(&self, mutant: Mutant) -> bool {
@@ -207,13 +230,19 @@ impl Host {
                 self.daemon.received = Some((record, false));
             }
         }
-        if !self.daemon.is_stopped {
+        // Leaving and a promotion hold the same lock.
+        let has_lock = !context.is(Mutant::LeaveDuringPromotion);
+        let last = self.daemon.leaving.and_then(|leaving| leaving.previous);
+        let is_leaving = matches!(last, Some(leave::Step::Announce | leave::Step::LeaveGroup));
+        if !(self.daemon.is_stopped || has_lock && is_leaving) {
             self.role_step(context);
         }
-        self.leave_step(node, context);
+        if !has_lock || self.daemon.created.is_none() {
+            self.leave_step(node, context);
+        }
     }
 
-    pub(super) fn manager_state(&self) -> ManagerState {
+    fn manager_state(&self) -> ManagerState {
         match self.daemon.manager {
             None => ManagerState::Stopped,
             Some((_, false)) => ManagerState::Unconfirmed,
@@ -229,10 +258,9 @@ impl Host {
         if daemon.previous.is_none() && !daemon.is_joining {
             if let Some((record, is_seen @ false)) = &mut daemon.received {
                 *is_seen = true;
-                let is_listed = record.is_listed && !context.is(Mutant::IgnoreListing);
                 daemon
                     .assignment
-                    .observe(record.role, is_listed, manager, now);
+                    .observe(record.role, record.is_listed, manager, now);
             } else if now < daemon.next_round {
                 return;
             }
@@ -269,7 +297,9 @@ impl Host {
         match step {
             Step::ProbeRemoval | Step::RenewCertificate => {
                 let record = context.swarm.record(node);
+                let is_deferred = context.defers(node, Mutant::RenewDuringRemoval);
                 let outcome = self.request(context, |_| match record {
+                    _ if is_deferred => Outcome::NoLeader,
                     Some(_) => Outcome::Done,
                     None => Outcome::Refused,
                 });
@@ -287,8 +317,12 @@ impl Host {
                 let raft = disk.raft.expect("a created manager has stored its id");
                 let is_blocked = context.now < self.blocked_until;
                 let leader_fails = context.fault(8);
+                let is_deferred = context.defers(node, Mutant::RefuseDuringRemoval);
                 let outcome = self.request(context, |swarm| {
-                    if is_blocked {
+                    if is_deferred {
+                        return Outcome::NoLeader;
+                    }
+                    if is_blocked && swarm.voter(node) != Some(raft) {
                         return Outcome::Refused;
                     }
                     swarm.add_voter(node, raft, leader_fails)
@@ -387,17 +421,12 @@ impl Host {
         self.daemon.leaving = Some(leaving);
     }
 
-    /// Reports a listed manager that has deleted its Raft state, or stopped it for good.
-    ///
-    /// A demoted manager is exempt once it has a worker's certificate: a scheduled renewal returns one even while the node
-    /// is still listed.
+    /// Reports a voter that has deleted its Raft state, or stopped it for good.
     pub(super) fn lost_state(&self, context: &Context) -> Option<String> {
-        let disk = self
-            .disk
-            .filter(|disk| !self.was_forced && disk.certificate_role == Role::Manager)?;
-        let is_listed = context.swarm.record(disk.node)?.is_listed;
-        let is_lost = context.swarm.voter(disk.node) != disk.raft || self.daemon.is_stopped;
-        (is_listed && is_lost).then(|| format!("a listed manager gave up its vote: {self:?}"))
+        let disk = self.disk.filter(|_| !self.was_forced)?;
+        let voter = context.swarm.voter(disk.node)?;
+        let is_lost = disk.raft != Some(voter) || self.daemon.is_stopped;
+        is_lost.then(|| format!("a voter gave up its vote: {self:?}"))
     }
 
     /// Reports how the host differs from its record in the swarm.

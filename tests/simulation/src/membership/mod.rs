@@ -1,7 +1,7 @@
 //! Nodes join, change roles and leave while daemons crash, networks split, responses get lost and disks fail.
 //!
 //! Every node runs the real decisions of `shoal_membership`, one step per tick. The managers are a model (`swarm`). While
-//! faults are injected, no listed manager may delete its Raft state. After they end, every node must reach its role.
+//! faults are injected, no voter may delete its Raft state. After they end, every node must reach its role.
 
 mod host;
 mod swarm;
@@ -9,7 +9,6 @@ mod swarm;
 use std::{collections::BTreeSet, time::Duration};
 
 use rand::{RngExt, SeedableRng, rngs::StdRng};
-use shoal_membership::role::ManagerState;
 use shoal_types::spec::Role;
 
 pub use self::host::Mutant;
@@ -61,7 +60,7 @@ pub fn run(seed: u64, mutant: Option<Mutant>) -> Result<BTreeSet<String>, Violat
         for index in 0..HOSTS {
             let online = hosts.iter().filter_map(|host| host.voter(context.now));
             context.swarm.online = online.collect();
-            context.swarm.remove_surplus_voters();
+            context.repair_group();
             hosts[index].tick(&mut context);
         }
         let mut lost = hosts.iter().filter_map(|host| host.lost_state(&context));
@@ -105,11 +104,10 @@ fn operate(hosts: &mut [Host], context: &mut Context) {
     let record = swarm.record(node);
     let is_manager = record.is_some_and(|record| record.role == Role::Manager);
     let is_listed = record.is_some_and(|record| record.is_listed);
-    // The operator waits for a promotion to complete before undoing it.
     let may_step_down = is_manager && is_listed && has_spare_manager;
     match action {
         0..4 if !is_manager && !is_listed => swarm.set_role(node, Role::Manager),
-        4..10 if may_step_down => swarm.set_role(node, Role::Worker),
+        4..10 if may_step_down || is_manager && !is_listed => swarm.set_role(node, Role::Worker),
         10 if may_step_down => {
             swarm.set_role(node, Role::Worker);
             if swarm
@@ -121,7 +119,7 @@ fn operate(hosts: &mut [Host], context: &mut Context) {
         }
         11 if may_step_down && swarm.is_healthy() => host.leave(true),
         12 | 13 if !is_manager => host.leave(false),
-        14 if host.manager_state() == ManagerState::Running => host.leave(false),
+        14 => host.leave(false),
         15 if !is_manager && !is_listed => swarm.remove_node(node),
         _ => {}
     }

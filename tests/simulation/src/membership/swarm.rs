@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use shoal_manager::for_simulation::{Repair, Standing};
 use shoal_membership::role::Outcome;
 use shoal_types::spec::Role;
 
@@ -130,11 +131,30 @@ impl Swarm {
         }
     }
 
-    /// The leader removes demoted and removed nodes from the group.
-    pub(super) fn remove_surplus_voters(&mut self) {
-        let surplus = self.voters.values().find(|node| !self.is_manager(**node));
-        if let Some(node) = surplus.copied() {
-            self.remove_voter(node);
+    pub(super) fn repair(&self, node: Node) -> Option<Repair> {
+        let is_listed = self.record(node).is_some_and(|record| record.is_listed);
+        let is_voter = self.voter(node).is_some();
+        let standing = Standing {
+            is_manager: self.is_manager(node),
+            is_in_group: is_voter || is_listed,
+            is_unlisted_voter: is_voter && !is_listed,
+        };
+        standing.repair()
+    }
+
+    /// The leader removes demoted and removed nodes from the group, and lists the other voters.
+    pub(super) fn repair_group(&mut self, lists_voters: bool) {
+        let nodes: Vec<Node> = self.voters.values().copied().collect();
+        for node in nodes {
+            match self.repair(node) {
+                Some(Repair::Remove) => {
+                    self.remove_voter(node);
+                }
+                Some(Repair::List) if lists_voters && self.has_leader() => {
+                    self.set_listed(node, true);
+                }
+                _ => {}
+            }
         }
     }
 

@@ -12,6 +12,7 @@ pub use crate::{
     dispatch::{Confirmed, SharedParts, Stops, assignment_message, assignments, assignments_with},
     liveness::Liveness,
     reconcile::{GATHER, Pace, RESYNC, RETRY, observe},
+    root_rotation::{advance as advance_rotation, required_roots},
     routing::IdleServices,
     volumes::{
         Discard, Transfer, TransferredVolume, VolumeError, discards, move_volume, release_volume,

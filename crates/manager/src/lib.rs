@@ -38,7 +38,8 @@ mod volumes;
 pub use certify::own_certificate_expiry;
 pub use cluster::{ImageGrant, ImageRead, Missing, NoQuorum};
 pub use control::{
-    ClusterSettings, Control, ControlError, DryRun, RootSettings, Rotation, Unavailable, new_unlock_key,
+    ClusterSettings, Control, ControlError, DryRun, RootSettings, Rotation, Unavailable,
+    new_unlock_key,
 };
 pub use init::{Founding, InitError, InitOptions};
 pub use liveness::LivenessConfig;

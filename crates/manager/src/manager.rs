@@ -16,7 +16,10 @@ use shoal_transport::{
 use shoal_types::{
     ClusterId, NodeId, RaftId, TaskId,
     object::{Cluster, ManagerStatus},
-    wire::{Farewell, JoinAnswer, LogOptions, ManagerPeer, MemberAnswer, MemberRequest, Open, Purpose, RenewRequest},
+    wire::{
+        Farewell, JoinAnswer, LogOptions, ManagerPeer, MemberAnswer, MemberRequest, Open, Purpose,
+        RenewRequest,
+    },
 };
 use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};

@@ -11,7 +11,7 @@ use shoal_transport::ca;
 use shoal_types::object::{Cluster, Node, RootRotation};
 
 /// Returns the fingerprints that every node must report to end the current phase. The list is empty without a rotation.
-pub(crate) fn required_roots(cluster: &Cluster) -> Vec<String> {
+pub fn required_roots(cluster: &Cluster) -> Vec<String> {
     if cluster.extensions.root_rotation.is_none() {
         return Vec::new();
     }
@@ -29,7 +29,7 @@ pub(crate) fn pending_nodes(state: &State) -> impl Iterator<Item = &Arc<Node>> {
 }
 
 /// Returns the change that ends the current phase, if no node is pending.
-pub(crate) fn advance(state: &State, rng: &mut impl Rng) -> Option<Change> {
+pub fn advance(state: &State, rng: &mut impl Rng) -> Option<Change> {
     let current = state.cluster()?;
     let phase = current.extensions.root_rotation.as_ref()?;
     if pending_nodes(state).next().is_some() {

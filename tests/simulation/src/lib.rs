@@ -24,6 +24,7 @@ mod manager;
 pub mod membership;
 mod mutants;
 mod network;
+pub mod rotation;
 mod routes;
 pub mod scale;
 mod trace;

@@ -1,8 +1,11 @@
-//! Joins, promotions, demotions and leaves under faults.
+//! Joins, promotions, demotions, leaves and root rotations under faults.
 
 use std::collections::BTreeSet;
 
-use simulation::membership::{Mutant, run};
+use simulation::{
+    membership::{Mutant, run},
+    rotation,
+};
 
 const SEEDS: u64 = 500;
 
@@ -22,6 +25,21 @@ fn nodes_reach_their_roles_and_voters_keep_their_state() {
 fn membership_mutants_are_noticed() {
     for mutant in Mutant::ALL {
         let is_noticed = (0..SEEDS).any(|seed| run(seed, Some(mutant)).is_err());
+        assert!(is_noticed, "{mutant:?}");
+    }
+}
+
+#[test]
+fn root_rotations_finish_and_lock_no_node_out() {
+    let run = |seed| rotation::run(seed, None).expect("the invariants hold");
+    let rotations: u32 = (0..200).map(run).sum();
+    assert!(rotations >= 400, "{rotations}");
+}
+
+#[test]
+fn root_rotation_mutants_are_noticed() {
+    for mutant in rotation::Mutant::ALL {
+        let is_noticed = (0..SEEDS).any(|seed| rotation::run(seed, Some(mutant)).is_err());
         assert!(is_noticed, "{mutant:?}");
     }
 }

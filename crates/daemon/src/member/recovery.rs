@@ -61,7 +61,8 @@ impl Member {
         if !is_same_swarm || self.record().raft.is_some() {
             return Ok(false);
         }
-        if let Ok(Ok(issued)) = time::timeout(PROBE_TIMEOUT, connector.request_certificate(None)).await
+        if let Ok(Ok(issued)) =
+            time::timeout(PROBE_TIMEOUT, connector.request_certificate(None)).await
             && self.install_certificate(connector, issued).is_ok()
         {
             return Ok(false);

@@ -181,7 +181,9 @@ impl Member {
         info!(role, "installed a new node certificate");
         connector.credentials.send_replace(credentials);
         // Report the roots last, because the leader relies on them being saved and in use.
-        self.parts.agent.set_trusted_roots(connector.trusted_roots());
+        self.parts
+            .agent
+            .set_trusted_roots(connector.trusted_roots());
         Ok(())
     }
 

@@ -19,7 +19,10 @@ use shoal_types::{
 use crate::wire::{self, ErrorCode};
 
 pub use self::{
-    control::{Change, Changes, ClusterSettings, Control, ControlError, ControlResult, RootSettings, Rotation},
+    control::{
+        Change, Changes, ClusterSettings, Control, ControlError, ControlResult, RootSettings,
+        Rotation,
+    },
     state::{
         ActiveSwarm, BoxDuplex, Duplex, Forward, InitRequest, JoinRequest, SwarmState, Tokens,
     },

@@ -68,7 +68,7 @@ pub fn worker(node: NodeId, managers: Vec<String>) -> SwarmState {
         reachability: BTreeMap::new(),
         trouble: None,
         trust_root: TRUST_ROOT.to_owned(),
- rotating_roots: BTreeMap::new(),
+        rotating_roots: BTreeMap::new(),
         tokens: Tokens::default(),
     }))
 }
@@ -230,7 +230,7 @@ impl Membership for MemoryNode {
             control: Some(cluster as Arc<dyn Control>),
             reachability: self.reachability.lock().unwrap().clone(),
             trust_root: TRUST_ROOT.to_owned(),
- rotating_roots: BTreeMap::new(),
+            rotating_roots: BTreeMap::new(),
             tokens: Tokens {
                 worker: token(&trust.worker_secret),
                 manager: token(&trust.manager_secret),

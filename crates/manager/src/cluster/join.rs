@@ -162,7 +162,11 @@ pub(super) async fn renew(port: &Port, caller: &Identity, stream: Stream) -> Res
 }
 
 /// Issues a new certificate to node `caller`, if this manager is the leader.
-pub(crate) async fn answer_renewal(port: &Port, caller: NodeId, request: RenewRequest) -> JoinAnswer {
+pub(crate) async fn answer_renewal(
+    port: &Port,
+    caller: NodeId,
+    request: RenewRequest,
+) -> JoinAnswer {
     if !port.leads() {
         return elsewhere(port);
     }

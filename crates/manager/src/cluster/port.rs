@@ -8,7 +8,11 @@ use shoal_transport::cluster::ClusterTls;
 use shoal_types::{NodeId, RaftId, spec::Role, wire::MemberAnswer};
 use tokio::sync::watch;
 
-use super::{address::leader, no_quorum::NoQuorum, standing::{Repair, Standing}};
+use super::{
+    address::leader,
+    no_quorum::NoQuorum,
+    standing::{Repair, Standing},
+};
 use crate::{control::Claims, hub::Hub};
 
 /// The parts of the manager that the cluster port uses.

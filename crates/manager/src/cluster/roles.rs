@@ -9,7 +9,12 @@ use shoal_raft_store::{Member, State};
 use shoal_types::NodeId;
 use tokio_util::sync::CancellationToken;
 
-use super::{address::MemberAddress, member, port::Port, standing::{Repair, Standing, voter_status}};
+use super::{
+    address::MemberAddress,
+    member,
+    port::Port,
+    standing::{Repair, Standing, voter_status},
+};
 
 /// The delay before a failed repair is retried.
 const RETRY: Duration = Duration::from_secs(1);

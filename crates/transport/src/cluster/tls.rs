@@ -40,11 +40,13 @@ pub(crate) fn server_config(
     key: PrivateKeyDer<'static>,
 ) -> ServerConfig {
     let provider = provider();
-    let verifier =
-        WebPkiClientVerifier::builder_with_provider(Arc::new(roots(trusted)), Arc::clone(&provider))
-            .allow_unauthenticated()
-            .build()
-            .expect("the root verified this node's own certificate");
+    let verifier = WebPkiClientVerifier::builder_with_provider(
+        Arc::new(roots(trusted)),
+        Arc::clone(&provider),
+    )
+    .allow_unauthenticated()
+    .build()
+    .expect("the root verified this node's own certificate");
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])
         .expect("the provider has TLS 1.3")

@@ -105,7 +105,12 @@ fn write_set(credentials: &Credentials, set: &Path, seal: Option<&Seal>) -> io::
         Some(seal) => write(KEY, SEALED, 0o600, &[&seal.close(key)])?,
         None => write(KEY, "PRIVATE KEY", 0o600, &[key])?,
     }
-    write(CERTIFICATE, "CERTIFICATE", 0o644, &[credentials.certificate()])?;
+    write(
+        CERTIFICATE,
+        "CERTIFICATE",
+        0o644,
+        &[credentials.certificate()],
+    )?;
     write(ROOT, "CERTIFICATE", 0o644, &credentials.trusted_roots())?;
     sync(set)
 }

@@ -162,6 +162,17 @@ fn containers_are_as_flags_say() {
     );
 }
 
+#[test]
+fn a_service_reserves_a_generic_resource_by_name() {
+    let host = host();
+    let create = "service create --detach --name one --stop-signal USR1 --generic-resource GPU=b busybox sh -c";
+    host.shoal(&create.split(' ').chain([SCRIPT]).collect::<Vec<_>>());
+    log_of(&host, "one", "DOCKER_RESOURCE_GPU=b\n");
+    let update = "service update --detach --generic-resource-add GPU=a one";
+    host.shoal(&update.split(' ').collect::<Vec<_>>());
+    log_of(&host, "one", "DOCKER_RESOURCE_GPU=a\n");
+}
+
 /// What the CLI has no flags for.
 #[test]
 fn new_privileges_are_refused_to_who_asks_for_that_and_sizes_are_counted() {

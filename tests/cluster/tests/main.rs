@@ -73,6 +73,7 @@ mod remote;
 mod renumbering;
 mod rollouts;
 mod rollouts_slow;
+mod root_rotation;
 mod route_clients_slow;
 mod route_commands;
 mod route_lifecycle;

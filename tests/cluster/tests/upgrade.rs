@@ -344,5 +344,5 @@ fn the_rest_of_the_page_does_what_it_says() {
 
     // Every block of the page was run.
     // Those about locked managers are run in `locked.rs`.
-    assert_eq!(page().len(), 19, "a block that no test runs");
+    assert_eq!(page().len(), 20, "a block that no test runs");
 }

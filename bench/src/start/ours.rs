@@ -170,5 +170,6 @@ fn request(plan: &Plan, files: &Files) -> Result<CreateRequest> {
         init: false,
         input: shoal_runtime::Input::Nothing,
         runtime: None,
+        remap: None,
     })
 }

@@ -115,6 +115,12 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
     if !config.null_runtime && !shoal_engine::runtime::kernel_is_new_enough() {
         bail!("containers need Linux 5.12 or later; Debian 11 has a newer kernel in its backports");
     }
+    if config.containers.remap.is_some() && !machine::has_idmapped_layers() {
+        // Some distributions have backported the feature.
+        warn!(
+            "containers may fail to start: --userns-remap needs overlayfs on idmapped mounts (Linux 5.19)"
+        );
+    }
     let dirs = Directories::open(&config.data_root, &config.exec_root)?;
     let stop = CancellationToken::new();
     let mut listeners = Vec::new();

@@ -49,6 +49,7 @@ pub(crate) fn read(
         address_pools: config.networks.pools.clone(),
         seccomp_profile: config.seccomp_profile.clone(),
         no_new_privileges: config.containers.no_new_privileges,
+        remaps_users: config.containers.remap.is_some(),
         cdi_dirs: config.containers.cdi_dirs.clone(),
         generic_resources: description.resources.generic.clone(),
         limits,
@@ -74,6 +75,16 @@ pub(crate) fn show(info: &mut NodeInfo, config: &Config) {
     let mirrors = config.registries.mirrors.iter();
     info.registry_mirrors = mirrors.map(|url| masked(url)).collect();
     info.host_cgroupns = config.containers.host_cgroupns;
+}
+
+/// Whether the kernel accepts idmapped mounts as the layers of an overlay. Older kernels only report an invalid argument.
+pub(crate) fn has_idmapped_layers() -> bool {
+    let Ok(name) = uname() else { return true };
+    let release = name.release().to_string_lossy();
+    let numbers = release
+        .split(['.', '-'])
+        .map_while(|number| number.parse::<u32>().ok());
+    numbers.ge([5, 19])
 }
 
 /// Returns Docker's warnings for missing kernel features, and a warning if AppArmor profiles cannot be loaded.

@@ -47,6 +47,8 @@ pub struct NodeInfo {
     /// The default seccomp profile: a path, `unconfined` or `builtin`. An empty string means `builtin`.
     pub seccomp_profile: String,
     pub no_new_privileges: bool,
+    /// Containers run in remapped user namespaces by default.
+    pub remaps_users: bool,
     /// Containers share the host's cgroup namespace by default.
     pub host_cgroupns: bool,
     pub cdi_dirs: Vec<PathBuf>,

@@ -45,6 +45,8 @@ pub struct HostOptions {
     pub network_owner: String,
     pub uts: Share,
     pub cgroup: Share,
+    /// Runs in the host's user namespace, even if the daemon remaps users.
+    pub host_userns: bool,
     /// The size of `/dev/shm`; 0 means 64 MiB.
     pub shm_bytes: u64,
     pub without_shm: bool,

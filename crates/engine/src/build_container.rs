@@ -164,10 +164,14 @@ impl Engine {
             context,
             step.files,
         );
+        let mut request = request.map_err(EngineError::invalid)?;
+        if request.remap.is_some() {
+            make::remap::idmap_binds(&mut request.spec, &blueprint);
+        }
         let mut worker = Worker {
             container: Container::unlisted(self, id),
             blueprint: &blueprint,
-            request: Some(request.map_err(EngineError::invalid)?),
+            request: Some(request),
             endpoints: &guard.endpoints,
             output,
             result: Err(EngineError::NotFound(id.to_string())),

@@ -217,6 +217,10 @@ impl Engine {
             );
             return Err(EngineError::Invalid(text));
         }
+        if defaults.remap_of(&desired.blueprint).is_some() {
+            make::remap::check(&desired.blueprint, other.is_some())
+                .map_err(EngineError::invalid)?;
+        }
         cdi::check(&desired.blueprint.host.cdi, &defaults.cdi_dirs)
             .map_err(EngineError::invalid)?;
         Ok(desired)

@@ -2,6 +2,7 @@
 
 use std::{net::IpAddr, path::PathBuf};
 
+use shoal_runtime::IdMap;
 use shoal_types::spec::{DnsConfig, SeccompMode, Ulimit};
 
 use crate::{
@@ -26,6 +27,8 @@ pub struct Defaults {
     pub host_gateway: Vec<IpAddr>,
     /// Directories with CDI specifications, in increasing priority.
     pub cdi_dirs: Vec<PathBuf>,
+    /// The mapping of the user namespaces of containers (`--userns-remap`).
+    pub remap: Option<IdMap>,
 }
 
 impl Defaults {
@@ -71,6 +74,11 @@ impl Defaults {
             spec.hosts = lines.collect();
         }
         filled
+    }
+
+    /// Returns the mapping of a container's user namespace, or `None` if it runs in the host's.
+    pub(crate) fn remap_of(&self, blueprint: &Blueprint) -> Option<&IdMap> {
+        self.remap.as_ref().filter(|_| !blueprint.host.host_userns)
     }
 
     fn hosts_lines(&self, line: &str) -> Vec<String> {

@@ -19,6 +19,7 @@ mod cgroup;
 mod child;
 mod client;
 mod errors;
+mod id_map;
 mod idle_memory;
 pub mod oci;
 mod paths;
@@ -33,13 +34,14 @@ mod sys;
 pub use capability::capability_names;
 pub use cgroup::{BlockStatistic, CpuStatistics, LimitSupport, MemoryStatistics, Statistics};
 pub use child::{needs_population, open_subpath, recover_population};
-pub use client::{ContainerOutput, FakeSupervisor, Population};
+pub use client::{ContainerOutput, ContainerRoot, FakeSupervisor, Population};
 pub use client::{
     CreateError, DataPaths, DeleteError, ExecError, ExecSpec, ExecStart, ExecStreams, ExecTerminal,
     HostMount, HostMountError, InputWriter, Keep, LogError, LogLine, LogOptions, OpenError,
     OperationError, RunningExec, RunningSupervisor, Runtime, RuntimeConfig, Sandbox, StartError,
     own_mounts_below, running_supervisors,
 };
+pub use id_map::{FileOwnerGuard, IdMap, IdRanges, InvalidRanges, UnmappedId};
 pub use idle_memory::release_idle_memory;
 pub use plan::{
     ContainerFile, CreateRequest, EtcFiles, Input, InvalidSpec, Layer, LogConfig, Rootfs,

@@ -17,12 +17,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::cgroup::CgroupError;
 use crate::errors::chain;
+use crate::id_map::IdMap;
 use crate::plan::{ExecPlan, Plan, SessionPlan};
 use crate::state::{ContainerState, ExecOutcome, ExitStatus, Started};
 
 /// The protocol version, increased with every incompatible change. [`Request::Hello`], [`Request::Upgrade`] and their
 /// replies may only gain fields with defaults, because they are used to resolve a version mismatch.
-pub(crate) const PROTOCOL: u32 = 4;
+pub(crate) const PROTOCOL: u32 = 5;
 
 /// Identifies the build of an executable by this crate's version and the file's size and modification time. These do not
 /// depend on how it is run: a copy in memory has them too.
@@ -163,6 +164,10 @@ pub(crate) enum Reply {
     Attached {
         start: u64,
         terminal: bool,
+    },
+    /// Carries the root directory of a container. With `remap`, the owners of its files are host IDs.
+    Root {
+        remap: Option<IdMap>,
     },
     /// Carries the requested descriptors.
     Descriptors,

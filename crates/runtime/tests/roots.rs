@@ -3,14 +3,17 @@
 use crate::support;
 
 use std::fs;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 
-use shoal_runtime::{CreateRequest, Keep, Layer, OperationError};
+use shoal_runtime::{ContainerRoot, CreateRequest, Keep, Layer, OperationError};
 use support::{Node, within};
 
-fn at(root: &OwnedFd, path: &str) -> PathBuf {
-    PathBuf::from(format!("/proc/self/fd/{}/{path}", root.as_raw_fd()))
+fn at(root: &ContainerRoot, path: &str) -> PathBuf {
+    PathBuf::from(format!(
+        "/proc/self/fd/{}/{path}",
+        root.directory.as_raw_fd()
+    ))
 }
 
 #[tokio::test]

@@ -162,6 +162,9 @@ pub(super) struct DaemonArgs {
     /// Unused address range for the links between the host and its networks (default: a /20 in 169.254.0.0/16)
     #[arg(long, value_name = "string", value_parser = values::uplink_pool)]
     pub(super) uplink_pool: Option<Ipv4Net>,
+    /// Run containers in user namespaces, with the subordinate IDs of "default", USER or USER:GROUP
+    #[arg(long, value_name = "string")]
+    pub(super) userns_remap: Option<String>,
     /// Validate the flags and the configuration file, and exit
     #[arg(long)]
     pub(super) validate: bool,

@@ -73,6 +73,7 @@ pub(super) const SUPPORTED: &[(&str, &str, Form)] = &[
     ("tlskey", "tlskey", Form::Text),
     ("tlsverify", "tlsverify", Form::Bool),
     ("uplink-pool", "uplink-pool", Form::Text),
+    ("userns-remap", "userns-remap", Form::Text),
     ("vxlan-nodes-only", "vxlan-nodes-only", Form::Bool),
 ];
 
@@ -157,11 +158,6 @@ pub(super) const UNSUPPORTED: &[Unsupported] = &[
         "selinux-enabled",
         "false",
         "containers would run without SELinux labels",
-    ),
-    refused(
-        "userns-remap",
-        "",
-        "root in a container would be root on the host",
     ),
     ignored("allow-direct-routing", "false"),
     ignored("allow-nondistributable-artifacts", ""),

@@ -369,8 +369,8 @@ mod tests {
             ),
             (
                 "",
-                r#"{"userns-remap": "default"}"#,
-                "\"userns-remap\" is not supported",
+                r#"{"userns-remap": "a:b:c"}"#,
+                "invalid userns-remap a:b:c",
             ),
             (
                 "",

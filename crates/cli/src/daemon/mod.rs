@@ -6,6 +6,7 @@ mod keys;
 mod log_opts;
 mod merge;
 mod proxies;
+mod remap;
 mod runtimes;
 mod settings;
 mod values;

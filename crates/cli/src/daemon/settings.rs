@@ -18,7 +18,7 @@ use shoal_engine::{
 };
 use shoal_types::spec::{DnsConfig, SeccompMode, Ulimit};
 
-use super::{args::DaemonArgs, log_opts, merge::Merged, proxies, runtimes, values::Pool};
+use super::{args::DaemonArgs, log_opts, merge::Merged, proxies, remap, runtimes, values::Pool};
 
 pub(super) fn resolve(merged: &Merged) -> Result<Config> {
     let (args, mut warnings) = (&merged.args, merged.warnings.clone());
@@ -96,6 +96,12 @@ fn containers(args: &DaemonArgs) -> Result<Defaults> {
         !args.init || runtimes.find("")?.is_none(),
         "--init needs Shoal's own runtime: remove --init or --default-runtime"
     );
+    let users = args.userns_remap.as_deref().unwrap_or_default();
+    let remap = remap::parse(users).with_context(|| format!("invalid userns-remap {users}"))?;
+    ensure!(
+        remap.is_none() || runtimes.find("")?.is_none(),
+        "--userns-remap needs Shoal's own runtime: remove --userns-remap or --default-runtime"
+    );
     let by_name = args
         .default_ulimit
         .iter()
@@ -124,6 +130,7 @@ fn containers(args: &DaemonArgs) -> Result<Defaults> {
         seccomp: seccomp(profile).with_context(|| format!("invalid seccomp-profile {profile}"))?,
         host_gateway: args.host_gateway_ip.clone(),
         cdi_dirs,
+        remap,
     })
 }
 

@@ -109,6 +109,7 @@ pub(crate) fn new_container(
             ipc,
             uts,
             cgroup,
+            host_userns: host.userns_mode == "host",
             shm_bytes: u64::try_from(host.shm_size).map_err(|_| {
                 SpecError::invalid("HostConfig.ShmSize", "SHM size can not be less than 0")
             })?,
@@ -243,7 +244,7 @@ fn entrypoint(config: &wire::ContainerConfig) -> Entrypoint {
 fn refuse(host: &wire::HostConfig) -> Result<()> {
     let field = |name: &str| format!("HostConfig.{name}");
     if !matches!(host.userns_mode.as_str(), "" | "host") {
-        let message = "containers always use the host's user namespace";
+        let message = "expected host, or an empty string for the daemon's --userns-remap setting";
         return Err(SpecError::unsupported(field("UsernsMode"), message));
     }
     if host.annotations.contains_key("") {

@@ -10,7 +10,7 @@ pub mod ports;
 pub(crate) mod reporter;
 pub mod runtimes;
 pub mod signal;
-mod sources;
+pub(crate) mod sources;
 pub mod stand_ins;
 
 use std::{
@@ -40,7 +40,7 @@ use self::{
     ports::{Held, PortError},
 };
 use crate::{
-    blueprint::{Blueprint, MountPoint, MountSource, NetworkMode, PortBinding},
+    blueprint::{Blueprint, MountSource, NetworkMode, PortBinding},
     engine::Engine,
     events::{EventKind, Subject},
     image_config::{image_config, image_labels},
@@ -153,7 +153,7 @@ impl Container {
         let blueprint = filled.as_ref().unwrap_or(blueprint);
         let with_images = self.with_images(blueprint).await?;
         let blueprint = with_images.as_ref().unwrap_or(blueprint);
-        self.provide_volumes(&blueprint.mounts).await?;
+        self.provide_volumes(blueprint).await?;
         let node = self.tools.node_context(blueprint).await?;
         let defaults = ImageDefaults::of(image, self.tools.images.layers_dir().to_owned());
         let volumes = &self.tools.volumes;
@@ -252,16 +252,17 @@ impl Container {
     }
 
     /// Creates the volumes and directories to mount, if needed.
-    async fn provide_volumes(&self, mounts: &[MountPoint]) -> Result<(), StepError> {
-        if mounts.is_empty() {
+    async fn provide_volumes(&self, blueprint: &Blueprint) -> Result<(), StepError> {
+        if blueprint.mounts.is_empty() {
             return Ok(());
         }
         let (volumes, container) = (self.tools.volumes.clone(), self.id);
-        let mounts = mounts.to_vec();
+        let mounts = blueprint.mounts.clone();
+        let ids = self.tools.defaults().remap_of(blueprint).cloned();
         let provide = move || {
             let provided = mounts
                 .iter()
-                .map(|mount| sources::provide(&volumes, mount, container));
+                .map(|mount| sources::provide(&volumes, mount, container, ids.as_ref()));
             provided.collect::<Result<Vec<_>, _>>()
         };
         for volume in blocking(provide).await?.into_iter().flatten() {

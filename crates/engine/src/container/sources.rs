@@ -1,5 +1,8 @@
 //! Creates the volumes and directories that a container mounts.
 
+use std::{io, os::unix::fs::chown, path::Path};
+
+use shoal_runtime::IdMap;
 use shoal_types::{ContainerId, text::error_chain};
 use tracing::warn;
 
@@ -14,6 +17,7 @@ pub(super) fn provide(
     volumes: &Volumes,
     mount: &MountPoint,
     container: ContainerId,
+    ids: Option<&IdMap>,
 ) -> Result<Option<Volume>, StepError> {
     match &mount.source {
         MountSource::Tmpfs(_) | MountSource::Image(_) => Ok(None),
@@ -23,7 +27,7 @@ pub(super) fn provide(
             }
             let source = bind.source.display();
             if bind.create_mountpoint {
-                let created = std::fs::create_dir_all(&bind.source);
+                let created = create_bind_source(&bind.source, ids);
                 return created.map(|()| None).map_err(|error| {
                     let error = error_chain(&error);
                     StepError::Permanent(format!(
@@ -61,8 +65,16 @@ pub(super) fn provide(
     }
 }
 
+/// Creates a missing host directory. It belongs to the container's root, whose host IDs are in `ids` if it is remapped.
+pub(crate) fn create_bind_source(path: &Path, ids: Option<&IdMap>) -> io::Result<()> {
+    std::fs::create_dir_all(path)?;
+    ids.map_or(Ok(()), |ids| {
+        chown(path, Some(ids.users.root()), Some(ids.groups.root()))
+    })
+}
+
 /// Docker's error message for a missing bind source.
-pub(super) fn no_source(path: &std::path::Path) -> String {
+pub(super) fn no_source(path: &Path) -> String {
     let path = path.display();
     format!("invalid mount config for type \"bind\": bind source path does not exist: {path}")
 }

@@ -6,6 +6,7 @@ mod changes;
 mod open;
 mod owner;
 mod pack;
+mod remap;
 mod root;
 mod stat;
 mod stream;
@@ -22,7 +23,7 @@ use rustix::{
 };
 use serde_json::{Map, Value};
 use shoal_image::{Commit, CommitError};
-use shoal_runtime::{OperationError, Phase, Rootfs};
+use shoal_runtime::{IdMap, OperationError, Phase, Rootfs};
 use shoal_types::{ContainerId, text::error_chain};
 use tokio::{
     io::AsyncRead,
@@ -182,6 +183,12 @@ impl Files {
                 keep_kinds: rules.keep_kinds,
                 is_restore: false,
             };
+            let _owner = root
+                .remap
+                .as_ref()
+                .map(IdMap::create_files_as_root)
+                .transpose()
+                .map_err(EngineError::failed)?;
             unpack(root, into, archive, rules)?;
             flush(root, layer).map_err(|error| {
                 EngineError::Failed(format!("failed to flush the copied files: {error}"))
@@ -219,7 +226,7 @@ impl Files {
         let (lock, _claim) = self.lock().await;
         let (runtime, id) = (self.engine.runtime(), self.container.id());
         let root = runtime.bare_root(id.as_str(), &self.rootfs()?).await;
-        let root = Root::new(root.map_err(EngineError::failed)?);
+        let root = Root::from(root.map_err(EngineError::failed)?);
         let runs = self.runs().await;
         let opened = Opened {
             root,

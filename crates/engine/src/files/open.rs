@@ -10,7 +10,7 @@ use std::{
 };
 
 use rustix::io::Errno;
-use shoal_runtime::open_subpath;
+use shoal_runtime::{IdMap, open_subpath};
 
 use super::{
     Files, Opened,
@@ -19,6 +19,7 @@ use super::{
 };
 use crate::{
     blueprint::{Blueprint, MountPoint, MountSource},
+    container::sources::create_bind_source,
     error::EngineError,
     image_config::image_config,
     spawn::blocking,
@@ -52,7 +53,7 @@ impl Files {
         }
         let (lock, _claim) = self.lock().await;
         let root = tools.runtime.root(id.as_str(), &self.rootfs()?).await;
-        let mut root = Root::new(root.map_err(EngineError::failed)?);
+        let mut root = Root::from(root.map_err(EngineError::failed)?);
         // The lock prevents a start. If the container is running, its own root already has all mounts.
         let runs = self.runs().await;
         let mut mounts = Vec::new();
@@ -63,6 +64,10 @@ impl Files {
             };
             mounts.push((mount.clone(), tools.volumes.source_of(mount), mounted));
         }
+        let (defaults, volumes) = (tools.defaults(), tools.volumes.clone());
+        let ids = defaults
+            .remap_of(&self.container.desired.blueprint)
+            .cloned();
         let covered = blocking(move || {
             // A directory that cannot be created fails only the operations that need it.
             for (mount, path, mounted) in mounts {
@@ -72,10 +77,13 @@ impl Files {
                     if let Some(parent) = mount.target.parent().filter(|_| is_new) {
                         let _ = root.create_directories(parent.as_os_str().as_bytes());
                     }
-                    open_source(&mount, &path, mounted, blueprint.as_ref())?
+                    open_source(&mount, &path, mounted, blueprint.as_ref(), ids.as_ref())?
                 };
                 let target = mount.target.as_os_str().as_bytes();
                 root.mount(target, source, !mount.is_writable())?;
+                if let Some(ids) = ids.as_ref().filter(|_| volumes.is_host_directory(&mount)) {
+                    root.remap_last_mount(ids);
+                }
             }
             let _ = root.create_directories(workdir.as_bytes());
             Ok(root)
@@ -111,6 +119,7 @@ fn open_source(
     path: &Path,
     mounted: Option<OwnedFd>,
     blueprint: Option<&Blueprint>,
+    ids: Option<&IdMap>,
 ) -> io::Result<Option<OwnedFd>> {
     let mut all = blueprint.iter().flat_map(|blueprint| &blueprint.mounts);
     let known = all.find(|known| known.target == mount.target);
@@ -118,7 +127,7 @@ fn open_source(
     let path = match known {
         Some(MountSource::Bind(bind)) => {
             if bind.create_mountpoint && !bind.source.exists() {
-                std::fs::create_dir_all(&bind.source)?;
+                create_bind_source(&bind.source, ids)?;
             }
             Some(bind.source.as_path())
         }

@@ -14,7 +14,10 @@ use rustix::{
 };
 use tar::{EntryType, Header};
 
-use super::root::{Root, by_number, join, kind, names, reopen};
+use super::{
+    remap,
+    root::{Root, by_number, join, kind, names, reopen},
+};
 
 /// The kernel file systems that are mounted in every container and hold none of its files: proc, sysfs, cgroup, cgroup2, devpts
 /// and mqueue (`include/uapi/linux/magic.h`).
@@ -99,7 +102,10 @@ impl Packer<'_> {
     /// Packs one file or directory, and returns the directory's entries.
     fn entry(&mut self, path: &[u8], name: Option<&[u8]>) -> io::Result<Vec<Vec<u8>>> {
         let found = self.root.find(path)?;
-        let stat = fs::fstat(&found)?;
+        let mut stat = fs::fstat(&found)?;
+        if let Some(ids) = self.root.remap_at(path) {
+            remap::owner_to_container(&mut stat, ids);
+        }
         let mut header = header(&stat);
         let Some(name) = name else {
             return Ok(names(&found)?);
@@ -123,7 +129,7 @@ impl Packer<'_> {
         }
         match kind(&stat) {
             FileType::Directory => return self.directory(path, name, &found, header),
-            FileType::RegularFile => self.file(name, found, &stat, header)?,
+            FileType::RegularFile => self.file(path, name, found, &stat, header)?,
             FileType::Symlink => {
                 let target = fs::readlinkat(&found, "", Vec::new())?;
                 header.set_entry_type(EntryType::Symlink);
@@ -175,6 +181,7 @@ impl Packer<'_> {
 
     fn file(
         &mut self,
+        path: &[u8],
         name: &[u8],
         found: OwnedFd,
         stat: &Stat,
@@ -189,7 +196,12 @@ impl Packer<'_> {
             self.links.insert((stat.st_dev, stat.st_ino), name.to_vec());
         }
         let opened = reopen(&found, OFlags::RDONLY)?;
-        let attributes = attributes(&opened)?;
+        let mut attributes = attributes(&opened)?;
+        if let Some(ids) = self.root.remap_at(path) {
+            for (key, value) in &mut attributes {
+                remap::attribute_to_container(&key.as_bytes()[PAX_XATTR.len()..], value, ids);
+            }
+        }
         let size = u64::try_from(stat.st_size).unwrap_or(0);
         header.set_size(size);
         // The container may write to the file meanwhile, so it is cut or padded to the size in the header.

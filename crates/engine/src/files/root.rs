@@ -15,6 +15,7 @@ use rustix::{
     },
     io::{Errno, fcntl_dupfd_cloexec},
 };
+use shoal_runtime::{ContainerRoot, IdMap};
 
 /// The kernel's limit on symbolic links in one path (path_resolution(7)).
 const LINKS_MAX: u32 = 40;
@@ -28,11 +29,24 @@ pub(super) struct Mount {
     /// The directory or file that covers the target. `None` if the kernel has already mounted it, or if there is no source.
     pub(super) source: Option<OwnedFd>,
     pub(super) read_only: bool,
+    /// Set if the owners in `source` are host IDs of this mapping.
+    remap: Option<IdMap>,
 }
 
 pub(super) struct Root {
     root: OwnedFd,
     mounts: Vec<Mount>,
+    /// Set if the owners below `root` are host IDs of this mapping, as they are while a remapped container runs.
+    pub(super) remap: Option<IdMap>,
+}
+
+impl From<ContainerRoot> for Root {
+    fn from(root: ContainerRoot) -> Self {
+        Self {
+            remap: root.remap,
+            ..Self::new(root.directory)
+        }
+    }
 }
 
 impl Root {
@@ -40,6 +54,7 @@ impl Root {
         Self {
             root,
             mounts: Vec::new(),
+            remap: None,
         }
     }
 
@@ -55,8 +70,24 @@ impl Root {
             at,
             source,
             read_only,
+            remap: None,
         });
         Ok(())
+    }
+
+    /// Declares that the source of the latest mount is a host directory, which the container sees through `ids`.
+    pub(super) fn remap_last_mount(&mut self, ids: &IdMap) {
+        if let Some(mount) = self.mounts.last_mut() {
+            mount.remap = Some(ids.clone());
+        }
+    }
+
+    /// Returns the mapping from the container's IDs to the owners that the host sees at `path`, if they differ.
+    pub(super) fn remap_at(&self, path: &[u8]) -> Option<&IdMap> {
+        match self.mount_of(path) {
+            Some(mount) if mount.source.is_some() => mount.remap.as_ref(),
+            _ => self.remap.as_ref(),
+        }
     }
 
     /// Returns the mount that contains `path`, or `None` for the root file system.

@@ -14,9 +14,11 @@ use rustix::{
     io::Errno,
 };
 use shoal_image::archive::{Kind, Member, TarError, TarReader, plain, remove_tree_at};
+use shoal_runtime::{IdMap, UnmappedId};
 
 use super::{
     pack::is_portable,
+    remap,
     root::{RealPath, Root, by_number, join, kind, reopen},
 };
 use crate::error::EngineError;
@@ -68,6 +70,8 @@ pub(super) enum Problem {
     Kernel(&'static str, #[source] Errno),
     #[error("copy content")]
     Copy(#[source] io::Error),
+    #[error("set owner")]
+    Owner(#[from] UnmappedId),
 }
 
 impl UnpackError {
@@ -76,7 +80,10 @@ impl UnpackError {
         match self {
             Self::Archive(_) | Self::Incomplete | Self::Damaged => true,
             Self::Entry { problem, .. } => match problem {
-                Problem::Outside | Problem::IsDirectory | Problem::IsNoDirectory => true,
+                Problem::Outside
+                | Problem::IsDirectory
+                | Problem::IsNoDirectory
+                | Problem::Owner(_) => true,
                 Problem::Kernel(_, errno) => {
                     matches!(
                         *errno,
@@ -113,6 +120,7 @@ pub(super) fn unpack(
         into,
         rules,
         last: None,
+        remap: None,
         directories: Vec::new(),
     };
     while let Some(member) = tar.next()? {
@@ -144,6 +152,8 @@ struct Unpacker<'a> {
     rules: Rules,
     /// Caches the last parent directory by its path in the archive, because siblings are usually adjacent.
     last: Option<(RealPath, RealPath, OwnedFd)>,
+    /// The mapping of the current entry's owner; see [`Root::remap_at`].
+    remap: Option<&'a IdMap>,
     /// Directory times are set last, because creating a file changes them.
     directories: Vec<(RealPath, Timestamps)>,
 }
@@ -162,6 +172,9 @@ impl Unpacker<'_> {
         };
         let (real, parent) = self.directory(parents)?;
         let path = join(&real, name);
+        self.remap = self.root.remap_at(&path);
+        // An owner that has no host ID fails before the entry is created.
+        let (uid, gid) = self.owner(member)?;
         let there = match self.root.find(&path) {
             Ok(found) => Some(fs::fstat(&found).map_err(failed("inspect"))?),
             Err(Errno::NOENT) => None,
@@ -217,7 +230,6 @@ impl Unpacker<'_> {
             Kind::Symlink => {
                 fs::symlinkat(&member.link[..], &parent, &name[..])
                     .map_err(failed("create symbolic link"))?;
-                let (uid, gid) = self.owner(member);
                 let (flags, name) = (AtFlags::SYMLINK_NOFOLLOW, &name[..]);
                 fs::chownat(&parent, name, Some(uid), Some(gid), flags)
                     .map_err(failed("set owner"))?;
@@ -291,16 +303,19 @@ impl Unpacker<'_> {
         Ok((directory, name.to_vec(), stat.map_err(failed(what))?))
     }
 
-    fn owner(&self, member: &Member) -> (Uid, Gid) {
-        let (uid, gid) = self.rules.owner.unwrap_or((member.uid, member.gid));
-        (Uid::from_raw(uid), Gid::from_raw(gid))
+    fn owner(&self, member: &Member) -> Result<(Uid, Gid), Problem> {
+        let (mut uid, mut gid) = self.rules.owner.unwrap_or((member.uid, member.gid));
+        if let Some(ids) = self.remap {
+            (uid, gid) = (ids.users.host_id(uid)?, ids.groups.host_id(gid)?);
+        }
+        Ok((Uid::from_raw(uid), Gid::from_raw(gid)))
     }
 
     /// Sets the metadata of a file or directory. The owner comes first, because changing it clears setuid bits and capabilities.
     fn finish(&self, found: &OwnedFd, member: &Member) -> Result<(), Problem> {
         let path = by_number(found);
         let path = path.as_str();
-        let (uid, gid) = self.owner(member);
+        let (uid, gid) = self.owner(member)?;
         fs::chownat(CWD, path, Some(uid), Some(gid), AtFlags::empty())
             .map_err(failed("set owner"))?;
         fs::chmod(path, Mode::from_raw_mode(member.mode)).map_err(failed("set mode"))?;
@@ -308,7 +323,11 @@ impl Unpacker<'_> {
             if !is_portable(&String::from_utf8_lossy(name)) {
                 continue;
             }
-            match fs::setxattr(path, &name[..], value, XattrFlags::empty()) {
+            let mut value = value.clone();
+            if let Some(ids) = self.remap {
+                remap::attribute_to_host(name, &mut value, ids);
+            }
+            match fs::setxattr(path, &name[..], &value, XattrFlags::empty()) {
                 // Ignored as in Docker: not all file systems and file types support extended attributes.
                 Ok(()) | Err(Errno::NOTSUP | Errno::PERM) => {}
                 Err(errno) => return Err(Problem::Kernel("set extended attribute", errno)),

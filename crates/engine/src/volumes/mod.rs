@@ -123,6 +123,20 @@ impl Volumes {
         }
     }
 
+    /// Whether a mount shows a directory of the host: it is a bind mount, or a volume with the mount option `bind`.
+    pub(crate) fn is_host_directory(&self, mount: &MountPoint) -> bool {
+        match &mount.source {
+            MountSource::Bind(_) => true,
+            MountSource::Volume(used) => self.get(&used.name).map_or(true, |volume| {
+                let options = volume.options.get("o").map_or("", String::as_str);
+                options
+                    .split(',')
+                    .any(|option| matches!(option, "bind" | "rbind"))
+            }),
+            MountSource::Image(_) | MountSource::Tmpfs(_) => false,
+        }
+    }
+
     /// Returns all volumes, sorted by name. Skips those whose record cannot be read.
     pub fn list(&self) -> Result<Vec<Volume>, VolumeError> {
         self.list_named(|_| true)

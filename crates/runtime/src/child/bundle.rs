@@ -202,7 +202,7 @@ fn settle(
 ) -> Result<user::User, ChildFailure> {
     let container = &plan.container;
     // The caller attaches networks before this point.
-    sysctl::write(&container.sysctls, None)?.map_or(Ok(()), sysctl::Deferred::write)?;
+    sysctl::write(&container.sysctls, None, false)?.map_or(Ok(()), sysctl::Deferred::write)?;
     if container.namespaces.owns(libc::CLONE_NEWNET) {
         process::loopback_up().context("bring up the loopback interface")?;
     }

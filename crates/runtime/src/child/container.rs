@@ -9,6 +9,7 @@ use super::directories::RootDirectories;
 use super::failure::{ChildFailure, Context, READY, fail};
 use super::setup::{Pipes, confine, names, open_fifo, set_oom_score, set_rlimits, settle};
 use super::stage::Stage;
+use super::user_namespace::{self, UserNamespace};
 use super::{exec, rootfs, sysctl, terminal, user};
 use crate::cgroup::Cgroup;
 use crate::errors::describe;
@@ -24,9 +25,11 @@ pub(crate) fn run(
     cgroup: &Cgroup,
     descriptors: &Rlimit,
     relay: Option<OwnedFd>,
+    users: Option<UserNamespace>,
 ) -> ! {
     // Close all other inherited descriptors, which would keep the supervisor's sockets open after the supervisor exits.
-    let kept: Vec<BorrowedFd<'_>> = relay.iter().map(AsFd::as_fd).collect();
+    let kept = relay.iter().chain(users.iter().map(|users| &users.fd));
+    let kept: Vec<BorrowedFd<'_>> = kept.map(AsFd::as_fd).collect();
     // This process's memory is a copy of the supervisor's. In a shared PID namespace, mark the process as not dumpable, so that
     // other processes cannot read that memory.
     let hidden = if plan.namespaces.owns(libc::CLONE_NEWPID) {
@@ -40,7 +43,7 @@ pub(crate) fn run(
     let Ok(mut report) = opened else {
         process::exit_now(128)
     };
-    let Err(failure) = build(plan, paths, cgroup, descriptors, relay, &mut report);
+    let Err(failure) = build(plan, paths, cgroup, descriptors, relay, users, &mut report);
     fail(&failure, &mut report)
 }
 
@@ -50,13 +53,18 @@ fn build(
     cgroup: &Cgroup,
     descriptors: &Rlimit,
     relay: Option<OwnedFd>,
+    users: Option<UserNamespace>,
     report: &mut fs::File,
 ) -> Result<std::convert::Infallible, ChildFailure> {
     let pipes = Pipes {
         relay,
+        users,
         ..Pipes::open(paths)?
     };
     settle(&plan.namespaces, cgroup)?;
+    if let Some(users) = &pipes.users {
+        users.own_new_files()?;
+    }
     let view = RootDirectories::of_host(&plan.rootfs, paths);
     complete(plan, &view, cgroup, descriptors, None, &pipes, report)
 }
@@ -76,10 +84,12 @@ pub(super) fn complete(
         set_oom_score(score);
     }
     names(plan)?;
-    rootfs::enter(plan, view, cgroup, stage.as_ref())?;
+    let users = pipes.users.as_ref();
+    rootfs::enter(plan, view, cgroup, stage.as_ref(), users)?;
     let is_staged = stage.is_some();
     // Drop the remaining setup state here, so that no host file descriptor stays open.
-    let deferred = sysctl::write(&plan.sysctls, stage.map(|stage| stage.sysctls))?;
+    let opened = stage.map(|stage| stage.sysctls);
+    let deferred = sysctl::write(&plan.sysctls, opened, users.is_some())?;
     if plan.namespaces.owns(libc::CLONE_NEWNET) && !is_staged {
         process::loopback_up().context("bring up the loopback interface")?;
     }
@@ -124,12 +134,20 @@ pub(super) fn complete(
     };
     for file in [own_input, out, err] {
         // Lets the program's user reopen /dev/stdout and the other standard streams.
-        rustix::fs::fchown(file, Some(rustix::fs::Uid::from_raw(user.uid)), None)
-            .context("change the owner of the FIFOs")?;
+        if let Some(users) = users {
+            let given = users.chown(file.as_fd(), user.uid);
+            given.context(format_args!("switch to user {}", user.uid))?;
+        } else {
+            rustix::fs::fchown(file, Some(rustix::fs::Uid::from_raw(user.uid)), None)
+                .context("change the owner of the FIFOs")?;
+        }
     }
     process::new_session_keyring(&format!("_ses.{}", plan.id))
         .context("create a session keyring")?;
     process::set_stdio(input, out, err).context("set the standard streams")?;
+    if let Some(users) = users {
+        user_namespace::enter(users.fd.as_fd())?;
+    }
 
     report.write_all(&[READY]).context("report readiness")?;
     // Unmap the supervisor's code now, so that `exec` need not do it while a client waits. Pages that are still needed are

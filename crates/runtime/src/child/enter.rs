@@ -8,14 +8,17 @@ use std::fs;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use nix::sched::{CloneFlags, setns};
+use rustix::fs::{Gid, Uid};
 
 use super::failure::{ChildFailure, Context, fail};
 use super::setup::{confine, join_v1, set_oom_score, set_rlimits};
-use super::{exec, terminal, user};
+use super::{exec, terminal, user, user_namespace};
 use crate::cgroup::Cgroup;
 use crate::plan::{Confinement, ProcessPlan};
 use crate::sys::process;
 use crate::sys::terminal::TerminalSize;
+
+const HAND_OVER: &str = "change the owner of the standard streams";
 
 /// The inputs of an additional process in a container.
 pub(crate) struct ExecSetup<'a> {
@@ -98,6 +101,13 @@ fn enter_container(
     // These steps need the host's files, which are inaccessible afterwards.
     join_v1(cgroup)?;
     set_oom_score(plan.oom_score_adj.unwrap_or(0));
+    // The keyring counts against its creator's quota, which is small for all users except the host's root.
+    process::new_session_keyring("_ses.exec").context("create a session keyring")?;
+    if let Some(ids) = &confinement.remap {
+        // The container's root can neither raise hard limits nor take over the host's pipes.
+        set_rlimits(&confinement.descriptors, plan)?;
+        hand_over(ids.users.root(), Some(ids.groups.root())).context(HAND_OVER)?;
+    }
     let namespaces = CloneFlags::CLONE_NEWNS
         | CloneFlags::CLONE_NEWNET
         | CloneFlags::CLONE_NEWIPC
@@ -105,26 +115,28 @@ fn enter_container(
         | CloneFlags::CLONE_NEWCGROUP;
     // The root of its mount namespace becomes our root and working directory.
     setns(container, namespaces).context("join the container's namespaces")?;
+    if confinement.remap.is_some() {
+        user_namespace::enter(container)?;
+    }
     process::close_all_but(&[report]).context("close the container's pidfd")?;
     let user = user::resolve(plan)?;
     set_rlimits(&confinement.descriptors, plan)?;
     if let Streams::Terminal(size) = streams {
         terminal::make_for_session(*size, report)?;
     }
-    hand_over(&user).context("change the owner of the standard streams")?;
+    hand_over(user.uid, None).context(HAND_OVER)?;
     let mut go = [0];
     if !matches!(rustix::io::read(report, &mut go), Ok(1)) {
         // The supervisor has exited, so nothing would track this process.
         process::exit_now(255);
     }
-    process::new_session_keyring("_ses.exec").context("create a session keyring")?;
     confine(plan, confinement.seccomp.as_ref(), &user, 0)?;
     Ok(user)
 }
 
 /// Lets the program's user reopen `/dev/stdout` and the other standard streams. `/dev/null` belongs
 /// to the host.
-fn hand_over(user: &user::User) -> rustix::io::Result<()> {
+fn hand_over(uid: u32, gid: Option<u32>) -> rustix::io::Result<()> {
     let streams = [
         rustix::stdio::stdin(),
         rustix::stdio::stdout(),
@@ -132,7 +144,7 @@ fn hand_over(user: &user::User) -> rustix::io::Result<()> {
     ];
     for stream in streams {
         if rustix::fs::fstat(stream)?.st_rdev != rustix::fs::makedev(1, 3) {
-            rustix::fs::fchown(stream, Some(rustix::fs::Uid::from_raw(user.uid)), None)?;
+            rustix::fs::fchown(stream, Some(Uid::from_raw(uid)), gid.map(Gid::from_raw))?;
         }
     }
     Ok(())

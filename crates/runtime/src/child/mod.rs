@@ -9,6 +9,7 @@
 //! - cgroups before the cgroup namespace, whose root is its creator's current cgroup;
 //! - host paths (bind sources, FIFOs, layers) are opened before `pivot_root`;
 //! - sysctls and the working directory before `/proc/sys` and the root become read-only;
+//! - a user namespace is entered after all mounts, which need the host's capabilities;
 //! - without `no_new_privileges` a filter needs `CAP_SYS_ADMIN`, so it comes before capabilities are dropped; with it, as late as
 //!   possible, so that it need not allow what the runtime itself does.
 
@@ -40,6 +41,7 @@ mod sysctl;
 mod target;
 mod terminal;
 mod user;
+mod user_namespace;
 
 pub(crate) use bundle::{BundleSetup, run as become_bundle};
 pub(crate) use container::run;
@@ -52,3 +54,4 @@ pub use populate::{needs_population, recover_population};
 pub(crate) use rootfs::{ETC, make_base, mount_detached};
 pub(crate) use sandbox::{SandboxSetup, WARM, wait};
 pub(crate) use sources::copy_up;
+pub(crate) use user_namespace::UserNamespace;

@@ -10,7 +10,7 @@ use std::fs;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use nix::sched::{CloneFlags, unshare};
 use rustix::fs::{CWD, Mode, OFlags};
@@ -21,8 +21,11 @@ use super::devices::{self, default_devices, make_device};
 use super::directories::RootDirectories;
 use super::failure::{ChildFailure, Context};
 use super::in_root::{attach, attach_to, open_directory, open_in_root, resolve};
-use super::sources::{Source, clone_source, complete_sources, own_mount, place, sources};
+use super::sources::{
+    Source, clone_source, complete_sources, idmap_sources, own_mount, place, sources,
+};
 use super::stage::Stage;
+use super::user_namespace::UserNamespace;
 use super::{copy, init, overlay, target};
 use crate::cgroup::Cgroup;
 use crate::paths::ContainerPaths;
@@ -59,14 +62,24 @@ pub(super) fn enter(
     view: &RootDirectories,
     cgroup: &Cgroup,
     stage: Option<&Stage>,
+    users: Option<&UserNamespace>,
 ) -> Result<(), ChildFailure> {
     let staged = stage.map_or(0, |stage| stage.mounts);
     let mounts = &plan.mounts[staged..];
     let is_bind = |mount: &MountPlan| mount.kind.is_bind();
+    let clone_sources = || idmap_sources(mounts, sources(mounts)?, users);
     let mut sources = match stage {
-        Some(stage) if mounts.iter().any(is_bind) => stage.on_host(|| sources(mounts))?,
-        _ => sources(mounts)?,
+        Some(stage) if mounts.iter().any(is_bind) => stage.on_host(clone_sources)?,
+        _ => clone_sources()?,
     };
+    let groups = clone_cgroups(mounts, cgroup, &plan.namespaces)?;
+    if stage.is_none() {
+        make_private()?;
+        // This comes after the sources are cloned, so that a bind mount of the data root is not idmapped.
+        if let Some(users) = users {
+            users.cover([&view.layers, &view.etc, &view.base].map(PathBuf::as_path))?;
+        }
+    }
     let mut etc = Vec::new();
     for name in ETC {
         let Some(target) = own_etc(plan, name) else {
@@ -77,10 +90,6 @@ pub(super) fn enter(
             own.attributes.set = attribute::RDONLY;
         }
         etc.push((clone_source(&view.etc.join(name), false, &own)?, own.target));
-    }
-    let groups = clone_cgroups(mounts, cgroup, &plan.namespaces)?;
-    if stage.is_none() {
-        make_private()?;
     }
     let init = (plan.process.init && !is_taken(plan, init::PATH)).then(init::file);
     let files: Vec<ContainerFile> = plan.files.iter().cloned().chain(init).collect();

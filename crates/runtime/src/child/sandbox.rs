@@ -21,6 +21,7 @@ use super::overlay::PremountedOverlay;
 use super::procfs::Procfs;
 use super::setup::{Pipes, open_fifo, set_oom_score, settle};
 use super::stage::Stage;
+use super::user_namespace::UserNamespace;
 use super::{in_root, rootfs};
 use crate::cgroup::Cgroup;
 use crate::paths::ContainerPaths;
@@ -52,15 +53,18 @@ pub(crate) struct SandboxSetup<'a> {
     /// The socket that wakes the sandbox. If the container has a terminal, the terminal relay's socket is passed over it. The
     /// sandbox exits when this socket is closed.
     pub(crate) wake: UnixStream,
+    /// The user namespace, if the shape is remapped.
+    pub(crate) users: Option<UserNamespace>,
 }
 
 /// Waits for a plan, and then runs that container in this process. Never returns; a failure is written to the report FIFO.
 pub(crate) fn wait(sandbox: SandboxSetup<'_>) -> ! {
-    let keep = [
+    let mut keep = vec![
         sandbox.host.as_fd(),
         sandbox.plan.as_fd(),
         sandbox.wake.as_fd(),
     ];
+    keep.extend(sandbox.users.iter().map(|users| users.fd.as_fd()));
     let opened =
         process::close_all_but(&keep).and_then(|()| open_fifo(&sandbox.paths.report_fifo()));
     let Ok(mut report) = opened else {
@@ -76,6 +80,9 @@ fn prepare_and_run(
 ) -> Result<std::convert::Infallible, ChildFailure> {
     let mut pipes = Pipes::open(sandbox.paths)?;
     settle(&sandbox.shape.namespaces, sandbox.cgroup)?;
+    if let Some(users) = &sandbox.users {
+        users.own_new_files()?;
+    }
     let states = sandbox.paths.state.parent().expect("a state has a parent");
     let stage = build(&sandbox, states)?;
     set_oom_score(0);
@@ -87,6 +94,7 @@ fn prepare_and_run(
         process::exit_now(0);
     }
     pipes.relay = fds.pop();
+    pipes.users = sandbox.users.take();
     let plan = read_plan(&mut sandbox.plan).context("read the plan")?;
     let view = view(sandbox.paths, plan.id.as_ref());
     let (cgroup, descriptors) = (sandbox.cgroup, sandbox.descriptors);
@@ -143,6 +151,9 @@ fn build(sandbox: &SandboxSetup<'_>, states: &Path) -> Result<Stage, ChildFailur
     rootfs::show(root.as_fd(), &sandbox.paths.base, BASE)?;
     rootfs::mount_staged(root.as_fd(), &shape.mounts, &groups)?;
     rootfs::pivot(&root_path)?;
+    if let Some(users) = &sandbox.users {
+        users.cover([LAYERS, STATES, BASE].map(Path::new))?;
+    }
     fs::create_dir(ROOT).context(format_args!("create {ROOT}"))?;
     let sysctls = Procfs::sysctls().context("open /proc/sys")?;
     let own = fs::File::open("/proc/self/ns/mnt").context("open the mount namespace")?;

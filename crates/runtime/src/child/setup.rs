@@ -8,6 +8,7 @@ use std::path::Path;
 use nix::sched::{CloneFlags, setns, unshare};
 
 use super::failure::{ChildFailure, Context};
+use super::user_namespace::UserNamespace;
 use super::{procfs, user};
 use crate::cgroup::Cgroup;
 use crate::paths::ContainerPaths;
@@ -29,6 +30,8 @@ pub(super) struct Pipes {
     pub(super) input: [fs::File; 2],
     /// The socket to the terminal relay, if there is a terminal.
     pub(super) relay: Option<OwnedFd>,
+    /// The user namespace that the supervisor created for a remapped container.
+    pub(super) users: Option<UserNamespace>,
 }
 
 impl Pipes {
@@ -50,6 +53,7 @@ impl Pipes {
             output,
             input,
             relay: None,
+            users: None,
         })
     }
 }

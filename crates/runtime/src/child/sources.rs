@@ -12,6 +12,7 @@ use rustix::mount::{self as rmount, OpenTreeFlags};
 use super::directories::RootDirectories;
 use super::failure::{ChildFailure, Context};
 use super::in_root::{attach_to, open_directory, open_in_root, open_subpath};
+use super::user_namespace::UserNamespace;
 use super::{copy, layers, populate, target};
 use crate::plan::{MountKind, MountPlan};
 use crate::sys::mount::{CLONE, MountAttributes, set_attributes};
@@ -53,6 +54,31 @@ pub(super) fn sources(mounts: &[MountPlan]) -> Result<Vec<Option<Source>>, Child
         _ => Ok(None),
     };
     mounts.iter().map(source).collect()
+}
+
+/// Idmaps the sources that ask for it. Call it in the mount namespace in which they were cloned.
+pub(super) fn idmap_sources(
+    mounts: &[MountPlan],
+    mut sources: Vec<Option<Source>>,
+    users: Option<&UserNamespace>,
+) -> Result<Vec<Option<Source>>, ChildFailure> {
+    for (mount, source) in mounts.iter().zip(&mut sources) {
+        let (true, Some(users), Some(source)) = (mount.remap, users, source) else {
+            continue;
+        };
+        let what = format_args!("create an idmapped mount on {}", mount.target);
+        match users.idmap(source.tree.as_fd()) {
+            // NFS and most FUSE file systems have no idmapped mounts. Their files have the host's IDs, as in a bind mount.
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => continue,
+            mapped => mapped.context(what)?,
+        }
+        // The files are copied through another mount, because the container's may be read-only.
+        if let Some(fill) = &mut source.fill {
+            let tree = users.idmapped_clone(fill.as_fd()).context(what)?;
+            *fill = copy::directory(tree.as_fd(), c".").context(what)?;
+        }
+    }
+    Ok(sources)
 }
 
 /// Opens the sources that come from images, and populates empty volumes from the image. Call it after the root is mounted, and
@@ -190,6 +216,7 @@ pub(super) fn own_mount(target: &str) -> MountPlan {
         recursive_attributes: false,
         top_only: 0,
         copy_up: false,
+        remap: false,
     }
 }
 

@@ -9,7 +9,8 @@ use super::procfs::Procfs;
 /// A file below `/proc/sys` and its value.
 type Setting = (String, String);
 
-/// Settings of network interfaces that do not exist yet: networks are attached between creation and start.
+/// Settings of network interfaces that do not exist yet: networks are attached between creation and start. In a remapped
+/// container, also the IPC settings, which only the root of its user namespace may write.
 pub(super) struct Deferred<'a> {
     sysctls: Procfs,
     settings: Vec<&'a Setting>,
@@ -19,6 +20,7 @@ pub(super) struct Deferred<'a> {
 pub(super) fn write(
     settings: &[Setting],
     opened: Option<Procfs>,
+    is_remapped: bool,
 ) -> Result<Option<Deferred<'_>>, ChildFailure> {
     if settings.is_empty() {
         return Ok(None);
@@ -29,6 +31,9 @@ pub(super) fn write(
     for setting @ (path, value) in settings {
         match sysctls.write(path, value) {
             Err(error) if error.kind() == io::ErrorKind::NotFound && interface(path).is_some() => {
+                deferred.push(setting);
+            }
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied && is_remapped => {
                 deferred.push(setting);
             }
             result => report(path, result)?,

@@ -35,7 +35,7 @@ pub use exec::ExecSpec;
 pub use fake::FakeSupervisor;
 pub use host_mount::{HostMount, own_mounts_below};
 pub use logs::{LogLine, LogOptions};
-pub use root::Population;
+pub use root::{ContainerRoot, Population};
 pub use runtime::{Runtime, Sandbox};
 pub use session::{ExecStart, ExecStreams, ExecTerminal, RunningExec};
 pub use streams::InputWriter;

@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::PathBuf;
 
 use nix::sched::{CloneFlags, unshare};
@@ -11,9 +11,24 @@ use rustix::fs::{Mode, OFlags};
 use super::error::{OpenError, OperationError};
 use super::runtime::{Runtime, unexpected};
 use crate::child::{copy_up, mount_detached, open_subpath};
+use crate::id_map::IdMap;
 use crate::plan::Rootfs;
 use crate::protocol::{Failure, Reply, Request};
 use crate::supervisor::with_layer;
+
+/// The root directory of a container.
+#[derive(Debug)]
+pub struct ContainerRoot {
+    pub directory: OwnedFd,
+    /// If set, the owners of its files are host IDs of this mapping. Otherwise they are the container's IDs.
+    pub remap: Option<IdMap>,
+}
+
+impl AsFd for ContainerRoot {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.directory.as_fd()
+    }
+}
 
 /// A volume to populate from the image.
 #[derive(Clone, Debug)]
@@ -27,7 +42,7 @@ pub struct Population {
 }
 
 impl Population {
-    fn run(&self, root: &OwnedFd) -> io::Result<()> {
+    fn run(&self, root: &ContainerRoot) -> io::Result<()> {
         let mut volume = OwnedFd::from(File::open(&self.volume)?);
         if !self.subpath.is_empty() {
             let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
@@ -49,13 +64,14 @@ impl Runtime {
     /// For a created or running container, it includes all mounts. For one that has exited or was never created, it is the
     /// container's writable layer over `rootfs`, mounted until the descriptor is dropped. Drop it before the next
     /// [`Self::create`] of the id, which waits for it, before [`Self::delete`], and before calling this again.
-    pub async fn root(&self, id: &str, rootfs: &Rootfs) -> Result<OwnedFd, OperationError> {
+    pub async fn root(&self, id: &str, rootfs: &Rootfs) -> Result<ContainerRoot, OperationError> {
         if crate::plan::check_id(id).is_err() {
             return Err(OperationError::NotFound(id.to_owned()));
         }
         match self.inner.ask(&Request::Root { id: id.to_owned() }).await? {
-            (Reply::Descriptors, mut fds) => {
-                return Ok(fds.pop().ok_or(OpenError::Protocol)?);
+            (Reply::Root { remap }, mut fds) => {
+                let directory = fds.pop().ok_or(OpenError::Protocol)?;
+                return Ok(ContainerRoot { directory, remap });
             }
             (Reply::Done, _) => {}
             (other, _) => return Err(unexpected(id, other)),
@@ -70,7 +86,10 @@ impl Runtime {
             Ok(with_layer(&own, mount))
         };
         let root = self.in_mount_namespace(mount).await?;
-        root.map_err(|failure| OperationError::from_failure(id, failure))
+        Ok(ContainerRoot {
+            directory: root.map_err(|failure| OperationError::from_failure(id, failure))?,
+            remap: None,
+        })
     }
 
     /// Populates empty volumes from a container that has not run yet, as its start would.
@@ -81,6 +100,10 @@ impl Runtime {
         volumes: Vec<Population>,
     ) -> Result<(), OperationError> {
         let root = self.root(id, rootfs).await?;
+        if root.remap.is_some() {
+            // The container's process exists, and has populated the volumes.
+            return Ok(());
+        }
         let copied = self.in_mount_namespace(move || {
             // Copying changes the umask, which this thread must not share.
             unshare(CloneFlags::CLONE_FS)?;

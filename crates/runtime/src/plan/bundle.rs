@@ -266,6 +266,7 @@ fn request(spec: Spec) -> CreateRequest {
         init: false,
         input: Input::Nothing,
         runtime: None,
+        remap: None,
     }
 }
 

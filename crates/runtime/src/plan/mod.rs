@@ -12,6 +12,7 @@ mod hooks;
 mod limits;
 mod mounts;
 mod prepare;
+mod remap;
 mod shape;
 mod sysctl;
 mod types;

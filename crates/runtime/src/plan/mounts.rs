@@ -104,6 +104,7 @@ pub(super) fn mount_plan(
         recursive_attributes: !recursive.is_empty(),
         top_only,
         copy_up: words.tmpfs_copy_up || words.bind_copy_up,
+        remap: words.remap,
     })
 }
 
@@ -180,6 +181,8 @@ struct MountOptions {
     bind_copy_up: bool,
     /// Also a Shoal extension.
     subpath: Option<String>,
+    /// Also a Shoal extension; see [`MountPlan::remap`].
+    remap: bool,
     /// Attributes of the top mount.
     top: MountAttributes,
     /// Attributes of the top mount and all mounts below it.
@@ -204,6 +207,7 @@ impl MountOptions {
             "rbind" => (self.bind, self.recursive_bind) = (true, true),
             "tmpcopyup" => self.tmpfs_copy_up = true,
             "copyup" => self.bind_copy_up = true,
+            "remap" => self.remap = true,
             "defaults" | "z" | "Z" | "nocopy" | "silent" | "loud" | "iversion" | "noiversion"
             | "acl" | "noacl" => {}
             "sync" | "async" | "dirsync" | "lazytime" | "nolazytime" | "mand" | "nomand" => {

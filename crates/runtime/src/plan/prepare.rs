@@ -14,8 +14,9 @@ use super::types::{
     DeviceNode, EtcFiles, ExternalRuntime, Input, Layer, LogConfig, Namespaces, Plan, ProcessPlan,
     Rlimit, Rootfs,
 };
-use super::{hooks, limits, mounts, sysctl};
+use super::{hooks, limits, mounts, remap, sysctl};
 use crate::capability::capability_number;
+use crate::id_map::IdMap;
 use crate::seccomp::{self, SeccompFilter};
 use crate::sys::process::CapabilitySets;
 use crate::sys::terminal::TerminalSize;
@@ -96,7 +97,7 @@ impl Plan {
             }),
             None => None,
         };
-        Ok(Self {
+        let mut plan = Self {
             other,
             readonly_root: spec
                 .root()
@@ -127,7 +128,11 @@ impl Plan {
             etc: request.etc,
             files: request.files,
             log: request.log,
-        })
+        };
+        if let Some(ids) = request.remap {
+            remap::apply(&mut plan, ids)?;
+        }
+        Ok(plan)
     }
 }
 
@@ -227,6 +232,7 @@ fn namespaces(linux: &Linux) -> Result<Namespaces, InvalidSpec> {
         cgroup: false,
         joined: Vec::new(),
         pids_of: None,
+        remap: None,
     };
     let mut seen = Vec::new();
     for namespace in linux.namespaces().iter().flatten() {
@@ -459,6 +465,9 @@ pub struct CreateRequest {
     pub input: Input,
     /// The path of an external OCI runtime that creates the container instead.
     pub runtime: Option<PathBuf>,
+    /// Runs the container in a user namespace with this mapping. The IDs in the other fields are the container's. Layers, and bind
+    /// mounts with the option `remap`, have the container's IDs on disk.
+    pub remap: Option<IdMap>,
 }
 
 #[cfg(test)]
@@ -486,6 +495,7 @@ mod tests {
             init: false,
             input: Input::Nothing,
             runtime: None,
+            remap: None,
         }
     }
 

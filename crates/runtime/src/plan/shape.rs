@@ -123,6 +123,7 @@ mod tests {
             init: false,
             input: Input::Nothing,
             runtime: None,
+            remap: None,
         })
         .expect("the default is a plan")
     }
@@ -137,6 +138,7 @@ mod tests {
             attributes: crate::sys::mount::MountAttributes::default(),
             recursive_attributes: false,
             top_only: 0,
+            remap: false,
             copy_up: false,
         }
     }

@@ -63,6 +63,7 @@ mod tests {
             cgroup: false,
             joined: Vec::new(),
             pids_of: None,
+            remap: None,
         };
         Some(plan(&linux, &namespaces).ok()?.pop()?.0)
     }

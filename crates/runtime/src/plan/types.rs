@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::file::ContainerFile;
 use super::hooks::HookPlan;
+use crate::id_map::IdMap;
 use crate::seccomp::SeccompFilter;
 use crate::sys::mount::MountAttributes;
 use crate::sys::process::CapabilitySets;
@@ -122,6 +123,9 @@ pub(crate) struct Namespaces {
     pub(crate) joined: Vec<(u64, PathBuf)>,
     /// The PID namespace in which to create the process. A running process cannot change its PID namespace.
     pub(crate) pids_of: Option<PathBuf>,
+    /// The mapping of the container's user namespace, or `None` for the host's user namespace.
+    #[serde(default)]
+    pub(crate) remap: Option<IdMap>,
 }
 
 impl Namespaces {
@@ -172,6 +176,9 @@ pub(crate) struct Confinement {
     pub(crate) seccomp: Option<SeccompFilter>,
     /// The default open file limit.
     pub(crate) descriptors: Rlimit,
+    /// See [`Namespaces::remap`].
+    #[serde(default)]
+    pub(crate) remap: Option<IdMap>,
 }
 
 /// An additional process in a running container. Fields that are `None` are inherited from the first
@@ -248,6 +255,9 @@ pub(crate) struct MountPlan {
     /// Copy the image's contents at the target into a new tmpfs, or into the mounted directory if it is
     /// empty.
     pub(crate) copy_up: bool,
+    /// In a remapped container, idmap the bind mount if its file system supports that.
+    #[serde(default)]
+    pub(crate) remap: bool,
 }
 
 impl MountPlan {

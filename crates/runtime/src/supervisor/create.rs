@@ -1,7 +1,7 @@
 //! Creates a container's directories, cgroups and process, and removes them.
 
 use std::fs;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use rustix::fs::{Mode, OFlags};
 
@@ -13,8 +13,9 @@ use super::journal::Output;
 use super::log::note;
 use super::sandbox::Sandbox;
 use super::spawn::{clone_inside, failed};
-use super::{adopt, relay};
+use super::{adopt, relay, remap};
 use crate::cgroup::CgroupHost;
+use crate::child::UserNamespace;
 use crate::errors::chain;
 use crate::paths::{ContainerPaths, Paths};
 use crate::plan::{Confinement, Plan, Rlimit};
@@ -125,26 +126,10 @@ fn create_directly(
         Some(_) => group.open_keeper()?,
         None => group.open_v2()?,
     };
-    // An external runtime creates the container's namespaces itself.
-    let flags = match plan.other {
-        Some(_) => u64::from(libc::CLONE_NEWNS.cast_unsigned()),
-        None => plan.namespaces.clone_flags,
-    };
-    let directory = directory.as_ref().map(AsFd::as_fd);
-    let cloned = match &plan.namespaces.pids_of {
-        Some(path) if plan.other.is_none() => {
-            // Opening the path must not block the supervisor.
-            let open = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
-            let namespace = rustix::fs::open(path, open, Mode::empty())
-                .map_err(|errno| step("open", path)(errno.into()))?;
-            clone_inside(namespace.as_fd(), flags, directory)?
-        }
-        _ => clone_child(flags, directory),
-    };
-    let cloned = cloned.map_err(|error| failed("clone the container's process", error))?;
+    let (cloned, users) = clone_process(plan, directory.as_ref().map(AsFd::as_fd))?;
     let Cloned::Parent { pid, pidfd } = cloned else {
         match &plan.other {
-            None => child::run(plan, own, &group, descriptors, relay),
+            None => child::run(plan, own, &group, descriptors, relay, users),
             Some(other) => child::keep(child::KeeperSetup {
                 plan,
                 other,
@@ -163,6 +148,30 @@ fn create_directly(
         fifos,
         report: Some(report),
         ..Container::new(own.clone(), record, group, output, Stage::Creating)
+    })
+}
+
+/// Clones the container's first process, or its keeper, into the v2 cgroup `directory`.
+fn clone_process(
+    plan: &Plan,
+    directory: Option<BorrowedFd<'_>>,
+) -> Result<(Cloned, Option<UserNamespace>), Failure> {
+    remap::clone_with(&plan.namespaces, &|flags| {
+        let cloned = match &plan.namespaces.pids_of {
+            // An external runtime creates the container's namespaces itself.
+            _ if plan.other.is_some() => {
+                clone_child(libc::CLONE_NEWNS.cast_unsigned().into(), directory)
+            }
+            Some(path) => {
+                // Opening the path must not block the supervisor.
+                let open = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+                let namespace = rustix::fs::open(path, open, Mode::empty())
+                    .map_err(|errno| step("open", path)(errno.into()))?;
+                clone_inside(namespace.as_fd(), flags, directory)?
+            }
+            None => clone_child(flags, directory),
+        };
+        cloned.map_err(|error| failed("clone the container's process", error))
     })
 }
 
@@ -244,6 +253,7 @@ fn write_records(
         process: plan.process.clone(),
         seccomp: plan.seccomp.clone(),
         descriptors: descriptors.clone(),
+        remap: plan.namespaces.remap.clone(),
     };
     let confinement = serde_json::to_vec(&confinement).expect("plain data always becomes JSON");
     fs::write(paths.confinement(), confinement).map_err(step("write", &paths.confinement()))

@@ -13,6 +13,7 @@ use super::container::{self, Container, Stage};
 use super::directories::{self, SandboxData};
 use super::log::note;
 use super::pool::{RETRY, SETTLE, to_mount};
+use super::remap;
 use super::sandbox::{SANDBOX_PREFIX, Sandbox};
 use super::server::{Server, Source};
 use super::spawn::failed;
@@ -161,11 +162,12 @@ impl Server {
         let (wake, woken) = UnixStream::pair().map_err(step("create a socket"))?;
         let directory = cgroup.open_v2()?;
         let data = SandboxData::make(paths)?;
-        let flags = shape.namespaces.clone_flags;
         let lower = self.pool.lower.clone();
-        let cloned = clone_child(flags, directory.as_ref().map(AsFd::as_fd));
-        let Cloned::Parent { pid, pidfd } = cloned.map_err(step("clone the sandbox's process"))?
-        else {
+        let (cloned, users) = remap::clone_with(&shape.namespaces, &|flags| {
+            let cloned = clone_child(flags, directory.as_ref().map(AsFd::as_fd));
+            cloned.map_err(step("clone the sandbox's process"))
+        })?;
+        let Cloned::Parent { pid, pidfd } = cloned else {
             child::wait(SandboxSetup {
                 shape,
                 lower: &lower,
@@ -175,6 +177,7 @@ impl Server {
                 host: host.into(),
                 plan: plan.into(),
                 wake: woken,
+                users,
             })
         };
         Ok(Sandbox {

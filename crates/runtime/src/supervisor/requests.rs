@@ -11,7 +11,7 @@ use rustix::process::pidfd_send_signal;
 use super::container::{Container, Stage, Waiter};
 use super::log::note;
 use super::server::{Rejected, Server};
-use super::spawn::failed;
+use super::spawn::{confinement, failed};
 use super::{adopt, create};
 use crate::errors::chain;
 use crate::plan::{Layer, Plan, check_id};
@@ -75,7 +75,11 @@ impl Server {
                 return Ok(Some((Reply::Descriptors, vec![netns])));
             }
             Request::Root { id } => match self.root(&id)? {
-                Some(root) => return Ok(Some((Reply::Descriptors, vec![root]))),
+                Some(root) => {
+                    let saved = confinement(&self.paths.container(&id)).ok();
+                    let remap = saved.and_then(|saved| saved.remap);
+                    return Ok(Some((Reply::Root { remap }, vec![root])));
+                }
                 None => Some(Reply::Done),
             },
             Request::Attach {

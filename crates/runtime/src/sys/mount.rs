@@ -26,6 +26,7 @@ pub(crate) const ATIME_MASK: u64 = 0x70;
 pub(crate) const NOATIME: u64 = 0x10;
 pub(crate) const STRICTATIME: u64 = 0x20;
 pub(crate) const NODIRATIME: u64 = 0x80;
+const IDMAP: u64 = 0x10_0000;
 pub(crate) const NOSYMFOLLOW: u64 = 0x20_0000;
 
 /// The flags of open_tree(2) that clone a mount.
@@ -44,6 +45,14 @@ impl MountAttributes {
             clear: 0,
             propagation,
             userns: 0,
+        }
+    }
+
+    /// Maps the owners of a mount's files as a user namespace maps its IDs.
+    pub(crate) fn idmapped(namespace: BorrowedFd<'_>) -> Self {
+        Self {
+            userns: namespace.as_raw_fd() as u64,
+            ..Self::new(IDMAP, 0)
         }
     }
 

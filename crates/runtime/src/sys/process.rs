@@ -289,6 +289,15 @@ pub(crate) fn set_ids(uid: u32, gid: u32, groups: &[u32]) -> io::Result<()> {
     Ok(())
 }
 
+/// Sets the owner of the files that this thread creates (setfsuid(2)), and keeps the capabilities that this would drop.
+pub(crate) fn set_file_owner(uid: u32, gid: u32) -> io::Result<()> {
+    let capabilities = thread::capabilities(None)?;
+    // These calls return the previous IDs and report no errors.
+    let _ = nix::unistd::setfsgid(gid.into());
+    let _ = nix::unistd::setfsuid(uid.into());
+    Ok(thread::set_capabilities(None, capabilities)?)
+}
+
 /// The open file limit (`<sys/resource.h>`), with the same type for every C library.
 pub(crate) const RLIMIT_NOFILE: u32 = 7;
 

@@ -98,6 +98,7 @@ impl Node {
             init: false,
             input: Input::Nothing,
             runtime: None,
+            remap: None,
         }
     }
 

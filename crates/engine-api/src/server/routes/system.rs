@@ -222,6 +222,7 @@ fn security_options(node: &NodeInfo) -> Vec<String> {
     let options = [
         (apparmor::is_on(), "apparmor"),
         (true, &format!("seccomp,profile={profile}")),
+        (node.remaps_users, "userns"),
         (!node.host_cgroupns, "cgroupns"),
         (node.no_new_privileges, "no-new-privileges"),
     ];

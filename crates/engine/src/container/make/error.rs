@@ -34,6 +34,8 @@ pub enum SpecError {
         "failed to join the IPC namespace of container {id}: non-shareable IPC: create that container with --ipc shareable"
     )]
     IpcNotShareable { id: ContainerId },
+    #[error("{setting} is incompatible with user namespaces: run the container with --userns=host")]
+    NeedsHostUsers { setting: &'static str },
     #[error(transparent)]
     Cdi(#[from] CdiError),
 }

@@ -8,6 +8,7 @@ mod limits;
 mod mounts;
 mod names;
 mod process;
+pub(crate) mod remap;
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -95,6 +96,11 @@ pub fn request(
         let is_recursive = !blueprint.host.writable_submounts.contains(&mount.target);
         mounts::add_mount(&mut oci, mount, is_recursive, volumes);
     }
+    let ids = node.defaults.remap_of(blueprint);
+    if ids.is_some() {
+        remap::check(blueprint, node.runtime.is_some())?;
+        remap::idmap_volumes(&mut oci, blueprint, volumes);
+    }
     let mut groups = spec.groups.clone();
     cdi::apply(
         &mut oci,
@@ -137,6 +143,7 @@ pub fn request(
         init: spec.init.unwrap_or(false),
         input: input(spec, blueprint.host.stdin_once),
         runtime: node.runtime.clone(),
+        remap: ids.cloned(),
         layer: if blueprint.keeps_layer {
             Layer::Kept
         } else {

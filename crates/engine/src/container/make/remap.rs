@@ -1,0 +1,49 @@
+//! Containers that run in a remapped user namespace (`--userns-remap`).
+
+use std::path::Path;
+
+use oci_spec::runtime::Spec;
+
+use super::error::SpecError;
+use crate::{
+    blueprint::{Blueprint, MountSource},
+    volumes::Volumes,
+};
+
+/// Rejects the settings that need the host's user namespace. `is_external` is set if another OCI runtime runs the container.
+pub(crate) fn check(blueprint: &Blueprint, is_external: bool) -> Result<(), SpecError> {
+    let setting = match (blueprint.host.privileged, is_external) {
+        (true, _) => "privileged mode",
+        (_, true) => "another OCI runtime",
+        _ => return Ok(()),
+    };
+    Err(SpecError::NeedsHostUsers { setting })
+}
+
+/// Idmaps the container's volumes, so that their files have the container's IDs on disk.
+///
+/// Host directories are never idmapped, even through a volume: the container's root would own the files of the host's root.
+pub(super) fn idmap_volumes(oci: &mut Spec, blueprint: &Blueprint, volumes: &Volumes) {
+    for mount in &blueprint.mounts {
+        if mount.volume_name().is_some() && !volumes.is_host_directory(mount) {
+            idmap(oci, &mount.target);
+        }
+    }
+}
+
+/// Idmaps the bind mounts of a build step. The builder has created their sources, with the container's IDs.
+pub(crate) fn idmap_binds(oci: &mut Spec, blueprint: &Blueprint) {
+    for mount in &blueprint.mounts {
+        if matches!(mount.source, MountSource::Bind(_)) {
+            idmap(oci, &mount.target);
+        }
+    }
+}
+
+fn idmap(oci: &mut Spec, target: &Path) {
+    let mut mounts = oci.mounts_mut().iter_mut().flatten();
+    if let Some(mount) = mounts.find(|mount| mount.destination() == target) {
+        let options = mount.options_mut().get_or_insert_default();
+        options.push("remap".to_owned());
+    }
+}

@@ -202,6 +202,7 @@ impl Node {
             instance: "bench".to_owned(),
             uplink_pool: "100.64.0.0/16".parse()?,
             dns_upstreams: Vec::new(),
+            dns_process: false,
             vxlan_nodes_only: false,
         };
         let runtime = namespace.thread(|| {

@@ -1,7 +1,8 @@
-//! The entry points of the router's processes. The daemon starts them; users never do.
+//! The entry points of the router's processes and the DNS resolver. The daemon starts them; users never do.
 
 use std::{ffi::OsString, path::Path, process::ExitCode};
 
+use shoal_engine::datapath::{RESOLVER, resolver_main};
 use shoal_router::process::{HOLDER, Hooks, WORKER, holder_main, worker_main};
 
 const HOOKS: Hooks = Hooks {
@@ -10,7 +11,7 @@ const HOOKS: Hooks = Hooks {
     release_idle_memory: || Box::pin(shoal_runtime::release_idle_memory()),
 };
 
-/// Runs the process that the command line names, or returns `None` if it names neither.
+/// Runs the process that the command line names, or returns `None` if it names none.
 pub(crate) fn run(words: &[OsString]) -> Option<ExitCode> {
     match words {
         [_, role, directory, log] if role == HOLDER => {
@@ -19,6 +20,9 @@ pub(crate) fn run(words: &[OsString]) -> Option<ExitCode> {
         [_, role, directory] if role == WORKER => {
             shoal_daemon::log_warnings_as_json();
             Some(worker_main(Path::new(directory), HOOKS))
+        }
+        [_, role, directory] if role == RESOLVER => {
+            Some(resolver_main(Path::new(directory), HOOKS))
         }
         _ => None,
     }

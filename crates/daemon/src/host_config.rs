@@ -30,6 +30,7 @@ pub(crate) fn network_config(
         instance: dirs.instance.clone(),
         uplink_pool,
         dns_upstreams,
+        dns_process: true,
         vxlan_nodes_only: false,
     }
 }

@@ -38,6 +38,7 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 use futures_util::FutureExt;
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use shoal_engine::{
     EngineConfig,
     datapath::Datapath,
@@ -252,6 +253,11 @@ async fn start_agent(
         Runtime::open(runtime).await
     };
     let runtime = runtime.context("failed to connect to the supervisor")?;
+    // Each container's DNS needs four descriptors. The supervisor is already running, so containers inherit the original limit.
+    if let Ok((_, most)) = getrlimit(Resource::RLIMIT_NOFILE) {
+        // Best effort: the current limit is still enough for many containers.
+        let _ = setrlimit(Resource::RLIMIT_NOFILE, most, most);
+    }
     let resolver = resolver::read().unwrap_or_default();
     let configured = config.containers.dns.nameservers.iter();
     let configured = configured.filter_map(|ip| ip.parse().ok());

@@ -42,6 +42,7 @@ impl Engine {
             if id.parse().is_ok_and(|id| is_wanted(&id)) {
                 continue;
             }
+            tools.datapath.forget(&id).await;
             if let Err(error) = tools.runtime.delete(&id).await {
                 let error = error_chain(&error);
                 warn!(container.id = id, error, "failed to remove container");

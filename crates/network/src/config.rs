@@ -24,6 +24,9 @@ pub struct NetworkConfig {
     pub uplink_pool: Ipv4Net,
     /// The DNS servers for names that no network defines, in the order they are tried.
     pub dns_upstreams: Vec<SocketAddr>,
+    /// Whether DNS is served by a process that outlives the datapath, instead of a task. The program must then call
+    /// [`resolver_main`](crate::resolver_main) if its first argument is [`RESOLVER`](crate::RESOLVER).
+    pub dns_process: bool,
     /// Whether the host drops VXLAN packets whose source is not a node.
     pub vxlan_nodes_only: bool,
 }
@@ -60,6 +63,11 @@ impl NetworkConfig {
 
     pub(crate) fn pins(&self) -> PathBuf {
         self.exec_root.join("netns")
+    }
+
+    /// Returns the directory with the control sockets of the DNS resolver.
+    pub(crate) fn dns_directory(&self) -> PathBuf {
+        self.exec_root.join("dns")
     }
 
     /// Returns the pin of the namespace that carries encrypted traffic. Its name is not a valid network ID.
@@ -136,6 +144,7 @@ mod tests {
             instance: instance.to_owned(),
             uplink_pool: pool.parse().unwrap(),
             dns_upstreams: Vec::new(),
+            dns_process: false,
             vxlan_nodes_only: false,
         }
     }

@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 
 use crate::{
     config::{ConfigError, NetworkConfig},
-    dns::Dns,
+    dns::{self, Dns},
     model::{ApplyError, AttachError, ContainerEndpoints, Difference, NetworkState},
     netlink::{KernelError, KernelWork},
     reserved::{HostPort, PortUser},
@@ -34,7 +34,7 @@ enum Message {
 }
 
 /// A handle to this node's networks. Clones share one datapath, which stops when the last clone is dropped. The kernel
-/// state is left in place, so traffic continues and only DNS stops.
+/// state is left in place, and a DNS resolver process keeps running.
 #[derive(Debug, Clone)]
 pub struct Datapath {
     /// `None` for an [inert](Self::inert) datapath.
@@ -59,11 +59,7 @@ impl Datapath {
     /// Opens the datapath in the calling thread's network namespace, which is the host's from
     /// here on. Nothing in the kernel changes before the first [`Datapath::apply`].
     ///
-    /// Call this in a Tokio runtime whose threads are in that namespace, because they forward DNS queries.
-    #[expect(
-        clippy::unused_async,
-        reason = "needs a runtime around it, and may come to wait"
-    )]
+    /// Call this in a Tokio runtime whose threads are in that namespace, because they start the DNS resolver.
     pub async fn open(config: NetworkConfig) -> Result<Self, OpenError> {
         config.check()?;
         let path = config.exec_root.clone();
@@ -72,10 +68,7 @@ impl Datapath {
             path: path.clone(),
             source,
         };
-        let dns = Dns::new(
-            tokio::runtime::Handle::current(),
-            config.dns_upstreams.clone(),
-        );
+        let dns = Dns::open(&config).await;
         let mut state = State::open(config, dns).map_err(failed)?;
         let (jobs, queue) = mpsc::channel();
         // The new thread inherits the namespaces of this one.
@@ -153,6 +146,12 @@ impl Datapath {
         self.run(move |state| state.detach(&network, addr, &owner))
             .await
             .unwrap_or(Ok(()))
+    }
+
+    /// Releases the DNS sockets of a container that was removed without being detached.
+    pub async fn forget(&self, owner: &str) {
+        let owner = owner.to_owned();
+        self.run(move |state| state.dns.forget(&owner)).await;
     }
 
     /// Disconnects a running container from a network and routes its outgoing traffic through the remaining ones. Like
@@ -271,30 +270,23 @@ impl Datapath {
             .unwrap_or_default()
     }
 
-    /// Stops the DNS servers and closes the datapath for all clones. The kernel state is left in place.
+    /// Closes the datapath for all clones. The kernel state is left in place.
     pub async fn close(self) {
         // This job runs after all earlier jobs have finished.
-        let servers = self.run(|state| state.dns.take_servers()).await;
-        for server in servers.into_iter().flatten() {
-            server.end().await;
-        }
+        self.run(|_| ()).await;
         let _ = self.jobs.map(|jobs| jobs.send(Message::Close));
     }
 
     /// Removes every trace of the instance from the kernel, in the calling thread's network
     /// namespace. No datapath of the instance may be open. Safe when nothing exists.
-    #[expect(
-        clippy::unused_async,
-        reason = "belongs to the asynchronous interface of the datapath"
-    )]
     pub async fn remove_all(config: NetworkConfig) -> Vec<RemoveError> {
         if let Err(error) = config.check() {
             return vec![RemoveError::Config(error)];
         }
-        leftovers::remove_all(&config)
-            .into_iter()
-            .map(RemoveError::Kernel)
-            .collect()
+        let resolver = dns::remove_all(&config.dns_directory()).await.err();
+        let resolver = resolver.map(|error| KernelError::new("DNS resolver", &error));
+        let errors = resolver.into_iter().chain(leftovers::remove_all(&config));
+        errors.map(RemoveError::Kernel).collect()
     }
 
     async fn run<T: Send + 'static>(
@@ -304,10 +296,15 @@ impl Datapath {
         let (answer, answered) = oneshot::channel();
         let job = move |state: &mut State| {
             // If the caller was cancelled, the job still runs and its result is dropped.
-            let _ = answer.send(job(state));
+            let _ = answer.send((job(state), state.dns.sync()));
         };
         self.jobs.as_ref()?.send(Message::Job(Box::new(job))).ok()?;
-        answered.await.ok()
+        let (result, synced) = answered.await.ok()?;
+        if let Some(synced) = synced {
+            // This fails only when the runtime shuts down.
+            let _ = synced.await;
+        }
+        Some(result)
     }
 }
 

@@ -8,18 +8,12 @@ use std::{
 
 use crate::{
     model::{AttachError, Endpoint, NetworkState},
-    netlink::{
-        Batch, KernelError, Net, Socket,
-        link::Mac,
-        route::{Route, TABLE_LOCAL},
-    },
+    netlink::{Batch, KernelError, Net, Socket, link::Mac, route::Route},
 };
 
 /// The upper bound for interface numbers. Routing rule priorities are derived from these numbers, and must stay below the
 /// kernel's limit.
 pub(crate) const NUMBERS: u32 = 10_000;
-/// The address of the embedded DNS server, as in Docker.
-pub(crate) const NAME_SERVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 /// The MAC address of the gateway end of every veth pair. Each pair is a point-to-point link, so all pairs can use the same
 /// address.
 pub(crate) const GATEWAY_MAC: Mac = [0x02, 0x53, 0x48, 0x4f, 0x41, 0x4c];
@@ -83,13 +77,11 @@ pub(crate) struct Attachment<'a> {
     is_default: bool,
     /// Whether this network provides the source address for sockets that have not chosen one.
     is_main: bool,
-    /// Whether DNS queries use this network.
-    has_names: bool,
 }
 
 impl<'a> Attachment<'a> {
     /// Creates the configuration for one network. Afterwards, pass all of the container's attachments to
-    /// [`assign_default_routes`], which chooses the networks for the default route and DNS.
+    /// [`assign_default_routes`], which chooses the network for the default route.
     pub(crate) fn new(endpoint: &'a Endpoint, mac: Mac, state: &Arc<NetworkState>) -> Self {
         Self {
             endpoint,
@@ -97,7 +89,6 @@ impl<'a> Attachment<'a> {
             way: ContainerRoutes::of(state),
             is_default: false,
             is_main: false,
-            has_names: false,
         }
     }
 
@@ -124,7 +115,6 @@ impl<'a> Attachment<'a> {
             self.join_link(&mut batch, interface);
             return batch;
         }
-        batch.route_localnet(interface);
         if self.way.0.ipv6 {
             batch.no_generated_addresses(interface);
         }
@@ -132,12 +122,6 @@ impl<'a> Attachment<'a> {
         batch.link_up(interface, true);
         for place in self.way.places(self.endpoint.addr) {
             self.use_gateway(&mut batch, interface, place);
-        }
-        if self.has_names {
-            // This route is more specific than 127.0.0.0/8, so DNS queries go to the gateway although the address is a loopback
-            // address. A program in the container can still bind port 53 on all addresses.
-            let to = Route::new(Net::host(NAME_SERVER), interface).via(self.way.0.gateway);
-            batch.add_route(to.source(self.endpoint.addr).table(TABLE_LOCAL));
         }
         batch
     }
@@ -194,7 +178,7 @@ impl<'a> Attachment<'a> {
     }
 }
 
-/// Chooses the networks for the default route and for DNS.
+/// Chooses the network for the default route.
 ///
 /// If the container is on the ingress network, that network gets the default route. Replies from a published port need this
 /// route, because clients can have any address. Also, a UDP server that sets no source address replies from the address of
@@ -213,9 +197,6 @@ pub(crate) fn assign_default_routes(attachments: &mut [Attachment<'_>]) {
     }
     if let Some(attachment) = attachments.get_mut(default.unwrap_or(0)) {
         attachment.is_main = true;
-    }
-    if let Some(attachment) = attachments.first_mut() {
-        attachment.has_names = true;
     }
 }
 

@@ -52,6 +52,7 @@ mod tables;
 
 pub use config::{ConfigError, NetworkConfig};
 pub use datapath::{Datapath, OpenError, RemoveError};
+pub use dns::{RESOLVER, resolver_main};
 pub use host::{Blocked, blocked_ranges};
 pub use model::{
     ApplyError, AttachError, Bridge, BridgeMode, ContainerEndpoints, Difference, Driver, Endpoint,

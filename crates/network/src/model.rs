@@ -7,6 +7,7 @@ use std::{
     sync::Arc,
 };
 
+use serde::{Deserialize, Serialize};
 use shoal_types::{TunnelKey, spec::Ipv4Net};
 
 use crate::{
@@ -172,7 +173,7 @@ impl NetworkState {
 
 /// The addresses of a name within one group of containers. For a container in the group, they take precedence over any
 /// other group's definition, on any of the container's networks.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupName {
     /// As in [`ContainerEndpoints::group`].
     pub group: Arc<str>,
@@ -272,8 +273,7 @@ pub struct ContainerEndpoints {
     /// The container's ID. An address belongs to the container that attached it last; a [`detach`](crate::Datapath::detach)
     /// by another container has no effect.
     pub owner: String,
-    /// The default route uses the ingress network, or else the first network with external access. DNS uses the first
-    /// endpoint.
+    /// The default route uses the ingress network, or else the first network with external access.
     pub endpoints: Vec<Endpoint>,
     /// The group whose names take precedence for this container. The empty string is an ordinary group.
     pub group: Arc<str>,
@@ -283,6 +283,8 @@ pub struct ContainerEndpoints {
     pub names: BTreeMap<String, Vec<Ipv4Addr>>,
     /// DNS servers that override the daemon's for this container.
     pub dns: Option<Vec<SocketAddr>>,
+    /// Whether the namespace needs no DNS server.
+    pub without_dns: bool,
 }
 
 /// A container's attachment to one network.
@@ -458,6 +460,8 @@ pub enum AttachError {
     },
     #[error("failed to open the container's network namespace")]
     Namespace(#[source] KernelError),
+    #[error("failed to set up DNS in the container")]
+    Dns(#[source] KernelError),
     #[error("the datapath has been closed")]
     Closed,
 }

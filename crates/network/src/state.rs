@@ -208,6 +208,11 @@ impl State {
             errors.extend(deleted.map(ApplyError::host("delete stale conntrack entries")));
         }
         self.remove_others(&networks, &untouched, &mut errors);
+        for state in self.states.values() {
+            self.dns.set_zone(state);
+        }
+        self.dns
+            .retain_zones(|id| networks.contains_key(id) || untouched.contains(id) || others(id));
         errors
     }
 

@@ -24,7 +24,7 @@ use nix::{
 const NSFS_MAGIC: i64 = 0x6e73_6673;
 
 /// The stack size of the helper threads, which make only a few system calls.
-const STACK: usize = 256 << 10;
+pub(crate) const STACK: usize = 256 << 10;
 
 /// Runs `work` in the network namespace `ns` on a new thread. No other thread changes its namespace, so a failure cannot
 /// leave one in the wrong namespace.
@@ -37,6 +37,19 @@ where
         setns(ns, CloneFlags::CLONE_NEWNET)?;
         Ok(work())
     })
+}
+
+/// Forks the calling process, which must have one thread. Returns `true` in the child.
+pub(crate) fn fork_is_child() -> io::Result<bool> {
+    if fs::read_dir("/proc/self/task")?.count() != 1 {
+        return Err(io::Error::other(
+            "a process with several threads cannot fork",
+        ));
+    }
+    #[expect(unsafe_code, reason = "there is no safe way to fork")]
+    // SAFETY: the process has one thread, so no lock is held and the child may call any function.
+    let forked = unsafe { nix::unistd::fork() }?;
+    Ok(forked.is_child())
 }
 
 /// Creates a network namespace and pins it with a bind mount on `path`, which must exist.

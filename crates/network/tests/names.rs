@@ -8,6 +8,7 @@ use std::{
     collections::BTreeMap,
     io::{Read, Write},
     net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket},
+    process::{Command, Stdio},
     time::Duration,
 };
 
@@ -244,7 +245,7 @@ fn a_container_knows_the_names_of_its_networks_and_of_no_other() {
 }
 
 #[test]
-fn a_restarted_daemon_answers_a_container_once_it_knows_its_group() {
+fn a_new_datapath_serves_a_container_of_release_0_2_0_with_its_group() {
     in_world(|world| async move {
         let meaning = |group: &str, addr| GroupName {
             group: group.into(),
@@ -271,17 +272,12 @@ fn a_restarted_daemon_answers_a_container_once_it_knows_its_group() {
         assert_eq!(ask(), [ip("10.0.1.30")]);
         datapath.close().await;
 
+        // That release routed queries to the gateway.
+        container.run(|| sh("ip route add 127.0.0.11 via 10.0.1.1 dev eth0 onlink table local"));
         let datapath = world.open().await;
         apply(&datapath, &[state]).await;
-        let asked = std::thread::scope(|scope| {
-            let asked = scope.spawn(ask);
-            // The question is there before the container is.
-            std::thread::sleep(Duration::from_millis(50));
-            let runtime = tokio::runtime::Handle::current();
-            tokio::task::block_in_place(|| runtime.block_on(attach(&datapath)));
-            asked.join().unwrap()
-        });
-        assert_eq!(asked, [ip("10.0.1.30")]);
+        attach(&datapath).await;
+        assert_eq!(ask(), [ip("10.0.1.30")]);
     });
 }
 
@@ -341,9 +337,8 @@ fn a_program_may_bind_port_53_of_every_address() {
 }
 
 #[test]
-fn other_names_are_forwarded_from_the_host() {
+fn other_names_are_forwarded() {
     in_world(|mut world| async move {
-        let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
         let loopback = upstream(ip("127.0.0.1"), ip("192.0.2.7"));
         world.config.dns_upstreams = vec![(ip("127.0.0.11"), 53).into(), loopback];
         let datapath = world.open().await;
@@ -376,9 +371,13 @@ fn other_names_are_forwarded_from_the_host() {
         let answer = ask_udp(&container, "example.com.", RecordType::A);
         assert_eq!(addresses(&answer), [ip("192.0.2.9")]);
 
-        // Servers of its own: the first is silent, the second is asked after 4 s.
+        // Its own servers, on its own loopback interface: the first is silent, the second is asked after 4 s.
         let own = Container::new();
-        let other = upstream(ip("127.0.0.1"), ip("192.0.2.8"));
+        let (silent, other) = own.run(|| {
+            sh("ip link set lo up");
+            let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
+            (silent, upstream(ip("127.0.0.1"), ip("192.0.2.8")))
+        });
         let group = ContainerEndpoints {
             dns: Some(vec![silent.local_addr().unwrap(), other]),
             names: BTreeMap::from([("Link".to_owned(), vec![ip("10.0.1.77")])]),
@@ -411,5 +410,103 @@ fn without_an_upstream_the_answer_is_a_failure_and_not_silence() {
         let container = world.attached(&datapath, &[("a", "10.0.1.5")]).await;
         let answer = ask_udp(&container, "example.com.", RecordType::A);
         assert_eq!(answer.metadata.response_code, ResponseCode::ServFail);
+    });
+}
+
+#[test]
+fn a_kill_switch_blocks_forwarded_queries_but_not_local_names() {
+    in_world(|mut world| async move {
+        world.config.dns_upstreams = vec![world.client.run(|| upstream(CLIENT, ip("192.0.2.7")))];
+        let datapath = world.open().await;
+        apply(
+            &datapath,
+            &[named("a", "10.0.1.0/24", &[("web", &["10.0.1.11"])])],
+        )
+        .await;
+        let container = world.attached(&datapath, &[("a", "10.0.1.5")]).await;
+        for ask in [ask_udp, ask_tcp] {
+            let answer = ask(&container, "example.com.", RecordType::A);
+            assert_eq!(addresses(&answer), [ip("192.0.2.7")]);
+        }
+        let rules = "flush ruleset; add table inet k; add chain inet k out { type filter hook output priority 0; }; \
+            add rule inet k out ct state invalid drop; add rule inet k out oif != lo reject";
+        for cut in [
+            format!("nft '{rules}'").as_str(),
+            "ip link set eth0 down; ip link set eth0 up",
+        ] {
+            container.run(|| sh(cut));
+            for ask in [ask_udp, ask_tcp] {
+                let local = ask(&container, "web.", RecordType::A);
+                assert_eq!(addresses(&local), [ip("10.0.1.11")], "{cut}");
+                let outside = ask(&container, "example.com.", RecordType::A);
+                assert_eq!(
+                    outside.metadata.response_code,
+                    ResponseCode::ServFail,
+                    "{cut}"
+                );
+            }
+        }
+    });
+}
+
+#[test]
+fn a_server_in_an_internal_network_is_queried_by_its_containers() {
+    in_world(|world| async move {
+        let datapath = world.open().await;
+        let mut internal = network("i", "10.0.2.0/24");
+        internal.internal = true;
+        apply(&datapath, &[internal]).await;
+        let server = world.attached(&datapath, &[("i", "10.0.2.53")]).await;
+        let endpoints = ContainerEndpoints {
+            dns: Some(vec![
+                server.run(|| upstream(ip("10.0.2.53"), ip("192.0.2.7"))),
+            ]),
+            ..group(&[("i", "10.0.2.5")])
+        };
+        let container = Container::new();
+        let namespace = container.ns.try_clone().unwrap();
+        datapath.attach(namespace, endpoints).await.unwrap();
+        for ask in [ask_udp, ask_tcp] {
+            let answer = ask(&container, "example.com.", RecordType::A);
+            assert_eq!(addresses(&answer), [ip("192.0.2.7")]);
+        }
+    });
+}
+
+#[test]
+fn a_container_in_a_user_namespace_resolves_names() {
+    in_world(|world| async move {
+        let datapath = world.open().await;
+        apply(
+            &datapath,
+            &[named("a", "10.0.1.0/24", &[("web", &["10.0.1.11"])])],
+        )
+        .await;
+        let mut unshare = Command::new("unshare");
+        unshare.args(["--user", "--net", "sh", "-c", "echo; exec cat"]);
+        let mut process = unshare
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        process
+            .stdout
+            .as_mut()
+            .unwrap()
+            .read_exact(&mut [0])
+            .unwrap();
+        let namespace = std::fs::File::open(format!("/proc/{}/ns/net", process.id()));
+        process.wait().unwrap();
+        let container = Container {
+            ns: namespace.unwrap().into(),
+        };
+        container.attach(&datapath, &[("a", "10.0.1.5")]).await;
+        let _server = container.serve("dns", 53);
+        for ask in [ask_udp, ask_tcp] {
+            assert_eq!(
+                addresses(&ask(&container, "web.", RecordType::A)),
+                [ip("10.0.1.11")]
+            );
+        }
     });
 }

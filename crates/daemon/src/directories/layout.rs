@@ -33,10 +33,11 @@ pub(super) const IN_DATA_ROOT: [&str; 10] = [
 ];
 
 /// The entries that a daemon creates in its exec root. `purge` also removes stale sockets there.
-pub(super) const IN_EXEC_ROOT: [&str; 13] = [
+pub(super) const IN_EXEC_ROOT: [&str; 14] = [
     MARK,
     "agent-boot",
     "containers",
+    "dns",
     "dropped",
     "engine",
     "journal",

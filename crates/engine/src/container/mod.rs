@@ -290,6 +290,7 @@ impl Container {
             search: Vec::new(),
             names: BTreeMap::new(),
             dns: (!servers.is_empty()).then_some(servers),
+            without_dns: false,
         }
     }
 

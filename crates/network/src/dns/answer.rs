@@ -56,7 +56,9 @@ pub(super) fn answer(
     }
     match look_up(query, client, zones) {
         Some((code, records)) => finish(&message, code, records, datagram),
-        None if zones.iter().any(|zone| zone.forwards) => Answer::Forward,
+        // The container's own servers may be on an internal network.
+        None if client.upstreams.is_some() => Answer::Forward,
+        None if zones.iter().any(|zone| zone.settings.forwards) => Answer::Forward,
         // The client has only internal networks, so its queries must not leave the node.
         None => finish(&message, ResponseCode::NXDomain, Vec::new(), datagram),
     }
@@ -183,51 +185,24 @@ fn malformed(question: &[u8]) -> Answer {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use super::*;
-    use crate::{
-        model::NetworkState,
-        subnet6::{Addresses6, Subnet6},
-    };
+    use crate::subnet6::{Addresses6, Subnet6};
 
     fn zone(internal: bool, names: &[(&str, &[[u8; 4]])]) -> Arc<Zone> {
-        Arc::new(Zone::new(Arc::new(NetworkState {
-            id: "n".to_owned(),
-            name: "Back.end".to_owned(),
-            subnet: "10.0.1.0/24".parse().unwrap(),
-            gateway: Ipv4Addr::new(10, 0, 1, 1),
-            internal,
-            driver: crate::Driver::Overlay,
-            mtu: None,
-            ipv6: false,
-            subnet6: None,
-            vips: Vec::new(),
-            published: Vec::new(),
-            names: names
-                .iter()
-                .map(|(name, addrs)| {
-                    (
-                        (*name).to_owned(),
-                        addrs.iter().map(|a| Ipv4Addr::from(*a)).collect(),
-                    )
-                })
-                .collect(),
-            group_names: BTreeMap::new(),
-            overlay: None,
-        })))
+        let names = names.iter().map(|(name, addrs)| {
+            let addrs = addrs.iter().copied().map(Ipv4Addr::from).collect();
+            ((*name).to_owned(), addrs)
+        });
+        let mut zone = Zone::for_test("Back.end", names.collect());
+        zone.settings.forwards = !internal;
+        Arc::new(zone)
     }
 
     fn ask(name: &str, kind: RecordType, zones: &[Arc<Zone>]) -> Option<Message> {
         let mut message = Message::query();
         message.metadata.id = 7;
         message.add_query(Query::query(Name::from_ascii(name).unwrap(), kind));
-        match answer(
-            &message.to_vec().unwrap(),
-            &Client::of_network("n"),
-            zones,
-            true,
-        ) {
+        match answer(&message.to_vec().unwrap(), &Client::default(), zones, true) {
             Answer::Message(bytes) => Some(Message::from_vec(&bytes).unwrap()),
             _ => None,
         }
@@ -291,17 +266,14 @@ mod tests {
             ],
         );
         let addr = |text: &str| text.parse::<Ipv6Addr>().unwrap();
-        let mut state = NetworkState::clone(known.state());
-        state.subnet6 = Some(Subnet6 {
+        let mut dual = Arc::unwrap_or_clone(known);
+        dual.settings.subnet6 = Some(Subnet6 {
             subnet: "fd00:1::/64".parse().unwrap(),
             gateway: addr("fd00:1::1"),
             addrs: Addresses6::Listed([([10, 0, 1, 2].into(), addr("fd00:1::9"))].into()),
         });
         // Another network with the same addresses of IPv4.
-        let zones = [
-            zone(false, &[("other", &[[10, 0, 1, 2]])]),
-            Arc::new(Zone::new(Arc::new(state))),
-        ];
+        let zones = [zone(false, &[("other", &[[10, 0, 1, 2]])]), Arc::new(dual)];
         let answers = |name, kind| {
             let message = ask(name, kind, &zones).unwrap();
             let mut found: Vec<_> = message.answers.iter().map(|a| a.data.to_string()).collect();
@@ -372,8 +344,7 @@ mod tests {
         message.edns = Some(edns);
         let question = message.to_vec().unwrap();
         let zones = [zone(false, &[("web", &[[10, 0, 1, 2]])])];
-        let Answer::Message(bytes) = answer(&question, &Client::of_network("n"), &zones, true)
-        else {
+        let Answer::Message(bytes) = answer(&question, &Client::default(), &zones, true) else {
             panic!("no answer");
         };
         let message = Message::from_vec(&bytes).unwrap();
@@ -385,7 +356,7 @@ mod tests {
 
     #[test]
     fn junk_gets_no_answer_or_a_format_error() {
-        let client = Client::of_network("n");
+        let client = Client::default();
         assert_eq!(answer(&[1, 2, 3], &client, &[], true), Answer::Nothing);
         let Answer::Message(bytes) = answer(
             &[0, 9, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 99],

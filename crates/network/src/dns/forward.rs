@@ -1,21 +1,23 @@
-//! Forwards DNS queries to the host's name servers. Only the query ID is changed.
+//! Forwards DNS queries to upstream servers. Only the query ID is changed.
 
 use std::{
     io,
-    net::{Ipv4Addr, SocketAddr},
-    sync::Arc,
+    net::SocketAddr,
+    os::fd::{BorrowedFd, OwnedFd},
     time::Duration,
 };
 
-use parking_lot::RwLock;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::{TcpStream, UdpSocket},
+    net::{TcpSocket, UdpSocket},
     sync::Semaphore,
     time::timeout,
 };
 
-use crate::endpoint::NAME_SERVER;
+use super::{
+    opener::{Kind, Opener},
+    sockets::NAME_SERVER,
+};
 
 /// The timeout for each server, as in Docker's resolver.
 const TIMEOUT: Duration = Duration::from_secs(4);
@@ -26,51 +28,74 @@ const CONCURRENCY: usize = 1024;
 const SERVFAIL: u8 = 2;
 const REFUSED: u8 = 5;
 
+/// The network namespace from which a query is sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Origin {
+    Container,
+    Host,
+}
+
+/// Returns the servers to try for a container that has its `own` servers or else inherits those of the `host`.
+///
+/// Queries leave from the container, so its routes and its firewall apply. The exceptions are inherited servers that a container
+/// cannot reach: those on the host's loopback interface, and IPv6 servers if the container has no IPv6. The latter are skipped
+/// if there is an IPv4 server, so that a query that the container blocks does not leave from the host instead.
+pub(super) fn upstreams(
+    own: Option<&[SocketAddr]>,
+    host: &[SocketAddr],
+    has_ipv6: bool,
+) -> Vec<(SocketAddr, Origin)> {
+    // Forwarding to 127.0.0.11 would loop.
+    let is_other = |server: &&SocketAddr| server.ip() != NAME_SERVER;
+    let has_v4_server = host.iter().filter(is_other).any(SocketAddr::is_ipv4);
+    let origin = |server: &SocketAddr| match server {
+        _ if own.is_some() => Some(Origin::Container),
+        _ if server.ip().is_loopback() => Some(Origin::Host),
+        SocketAddr::V6(_) if !has_ipv6 => (!has_v4_server).then_some(Origin::Host),
+        _ => Some(Origin::Container),
+    };
+    let servers = own.unwrap_or(host).iter().filter(is_other);
+    let servers = servers.filter_map(|server| Some((*server, origin(server)?)));
+    servers.take(SERVERS).collect()
+}
+
 #[derive(Debug)]
 pub(super) struct Forwarder {
-    upstreams: RwLock<Arc<[SocketAddr]>>,
+    opener: Opener,
     permits: Semaphore,
 }
 
 impl Forwarder {
-    pub(super) fn new(upstreams: Vec<SocketAddr>) -> Self {
+    pub(super) fn new(opener: Opener) -> Self {
         Self {
-            upstreams: RwLock::new(upstreams.into()),
+            opener,
             permits: Semaphore::new(CONCURRENCY),
         }
     }
 
-    /// Sets the servers for future queries.
-    pub(super) fn set_upstreams(&self, upstreams: Vec<SocketAddr>) {
-        *self.upstreams.write() = upstreams.into();
-    }
-
-    pub(super) fn upstreams(&self) -> Arc<[SocketAddr]> {
-        let upstreams = self.upstreams.read();
-        upstreams.clone()
-    }
-
-    /// Tries each server in turn. Returns `None` if none of them answers.
+    /// Tries each server in turn, for the container with this namespace. Returns `None` if none of them answers.
     pub(super) async fn ask(
         &self,
         question: &[u8],
-        servers: Option<&[SocketAddr]>,
-        over_tcp: bool,
+        servers: &[(SocketAddr, Origin)],
+        namespace: BorrowedFd<'_>,
+        is_tcp: bool,
     ) -> Option<Vec<u8>> {
         let _permit = self.permits.try_acquire().ok()?;
-        let upstreams = self.upstreams();
-        let servers = servers.unwrap_or(&upstreams);
         let mut refused = None;
-        for server in servers
-            .iter()
-            .filter(|server| !is_ourselves(**server))
-            .take(SERVERS)
-        {
+        for &(server, origin) in servers {
             let asked = async {
-                if over_tcp {
-                    ask_tcp(question, *server).await
+                let is_v6 = server.is_ipv6();
+                let kind = Kind { is_tcp, is_v6 };
+                // A socket and a random ID per query: a forged response must guess both the port and the ID.
+                let socket = match origin {
+                    Origin::Container => self.opener.open(namespace, kind)?,
+                    Origin::Host => kind.open()?,
+                };
+                if is_tcp {
+                    ask_tcp(socket, question, server).await
                 } else {
-                    ask_udp(question, *server).await
+                    ask_udp(socket, question, server).await
                 }
             };
             match timeout(TIMEOUT, asked).await {
@@ -78,44 +103,30 @@ impl Forwarder {
                     refused = Some(answer);
                 }
                 Ok(Ok(answer)) => return Some(answer),
-                Ok(Err(error)) => {
-                    tracing::debug!(%server, %error, "failed to query an upstream DNS server");
-                }
-                Err(_) => {
-                    tracing::debug!(%server, "failed to query an upstream DNS server: timed out");
-                }
+                _ => {}
             }
         }
         refused
     }
 }
 
-/// Returns whether forwarding to `server` would loop back to this server.
-fn is_ourselves(server: SocketAddr) -> bool {
-    server.ip() == NAME_SERVER
-}
-
-async fn ask_udp(question: &[u8], server: SocketAddr) -> io::Result<Vec<u8>> {
-    let any: SocketAddr = match server {
-        SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
-        SocketAddr::V6(_) => (std::net::Ipv6Addr::UNSPECIFIED, 0).into(),
-    };
-    // A socket and a random id per question: a forged answer must guess both port and id.
-    let socket = UdpSocket::bind(any).await?;
+async fn ask_udp(socket: OwnedFd, question: &[u8], server: SocketAddr) -> io::Result<Vec<u8>> {
+    let socket = UdpSocket::from_std(socket.into())?;
     socket.connect(server).await?;
     let sent = with_id(question, rand::random());
     socket.send(&sent).await?;
-    let mut buffer = vec![0; usize::from(u16::MAX)];
-    loop {
-        let length = socket.recv(&mut buffer).await?;
-        if answers(&sent, &buffer[..length]) {
-            return Ok(with_id(&buffer[..length], id(question)));
-        }
+    let mut buffer = Vec::with_capacity(u16::MAX.into());
+    while !answers(&sent, &buffer) {
+        buffer.clear();
+        socket.recv_buf(&mut buffer).await?;
     }
+    Ok(with_id(&buffer, id(question)))
 }
 
-async fn ask_tcp(question: &[u8], server: SocketAddr) -> io::Result<Vec<u8>> {
-    let mut stream = TcpStream::connect(server).await?;
+async fn ask_tcp(socket: OwnedFd, question: &[u8], server: SocketAddr) -> io::Result<Vec<u8>> {
+    let mut stream = TcpSocket::from_std_stream(socket.into())
+        .connect(server)
+        .await?;
     let sent = with_id(question, rand::random());
     stream.write_all(&framed(&sent)).await?;
     let length = stream.read_u16().await?;
@@ -165,4 +176,34 @@ fn question_end(message: &[u8]) -> usize {
         at += 1 + usize::from(*length);
     }
     (at + 5).min(message.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        Origin::{Container, Host},
+        *,
+    };
+
+    #[test]
+    fn only_inherited_servers_that_no_container_can_reach_are_queried_from_the_host() {
+        let [lan, stub, v6, embedded]: [SocketAddr; 4] = [
+            "192.0.2.1:53",
+            "127.0.0.53:53",
+            "[2001:db8::1]:53",
+            "127.0.0.11:53",
+        ]
+        .map(|text| text.parse().unwrap());
+        let inherited = |host: &[SocketAddr], has_ipv6| upstreams(None, host, has_ipv6);
+        assert_eq!(
+            inherited(&[embedded, stub, lan], false),
+            [(stub, Host), (lan, Container)]
+        );
+        assert_eq!(inherited(&[v6, lan], false), [(lan, Container)]);
+        assert_eq!(inherited(&[v6, embedded], false), [(v6, Host)]);
+        assert_eq!(inherited(&[v6], true), [(v6, Container)]);
+        assert_eq!(inherited(&[lan; 4], true), [(lan, Container); 3]);
+        let own = upstreams(Some(&[stub, v6, embedded]), &[lan], false);
+        assert_eq!(own, [(stub, Container), (v6, Container)]);
+    }
 }

@@ -1,218 +1,178 @@
 //! The embedded DNS server, at 127.0.0.11 in every container.
 //!
-//! Each network has one UDP and one TCP socket at 127.0.0.11 in its namespace. A route in the container sends queries there
-//! from the container's own address. The server can therefore identify the client without a socket or NAT rule per
-//! container.
+//! ```text
+//! datapath ──► link ══ table and sockets ══► resolver ──► opener
+//! └─── the daemon ───┘                     unprivileged    root
+//! ```
 //!
-//! Names in the client's networks are answered from a table that is replaced atomically. All other queries are forwarded
-//! from the host's namespace.
+//! Each container has its own [`sockets`] in its own namespace, so DNS does not depend on the network's driver, and a socket
+//! identifies its client. The [`resolver`] process answers from a [`table`], and keeps answering while no daemon runs. It forwards
+//! other queries from the container's namespace, with sockets from the [`opener`].
+//!
+//! The daemon and the resolver each have the complete table and all sockets, so either can restore the other ([`link`]).
 
 mod answer;
 mod forward;
+mod link;
+mod opener;
+mod resolver;
 mod server;
+mod sockets;
+mod table;
 mod zone;
 
 use std::{
-    collections::{BTreeMap, HashMap},
-    io,
-    net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket},
+    collections::BTreeMap,
+    net::{Ipv4Addr, SocketAddr},
     os::fd::BorrowedFd,
     sync::Arc,
-    time::{Duration, Instant},
 };
 
-use parking_lot::RwLock;
-use tokio::{runtime::Handle, task::JoinHandle};
+use tokio::sync::{mpsc, oneshot};
 
 use crate::{
-    endpoint::NAME_SERVER,
+    config::NetworkConfig,
     model::{ContainerEndpoints, NetworkState},
-    sys,
+    netlink::KernelError,
 };
-use forward::Forwarder;
-use zone::{Client, Zone};
+pub(crate) use link::remove_all;
+use link::{Command, Link};
+pub use resolver::{RESOLVER, resolver_main};
+use sockets::Sockets;
+use table::{ClientKey, Update};
+use zone::Client;
 
-const PORT: u16 = 53;
-/// How long a query waits for its container to be attached. Clients retry after 2.5 s at the earliest (musl).
-const REATTACH_TIMEOUT: Duration = Duration::from_secs(2);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The time after startup within which the daemon has reattached all its containers.
-const STARTUP_PERIOD: Duration = Duration::from_secs(30);
-
-/// The name servers of all networks. They stop when this is dropped.
+/// The datapath's side of DNS. No method waits for the resolver.
 #[derive(Debug)]
 pub(crate) struct Dns {
-    runtime: Handle,
-    shared: Arc<Shared>,
-    servers: BTreeMap<String, Server>,
-}
-
-/// The state shared by all servers. Locks are held only to clone an `Arc`.
-#[derive(Debug)]
-struct Shared {
-    started: Instant,
-    zones: RwLock<HashMap<String, Arc<Zone>>>,
-    /// The clients, by network and source address.
-    clients: RwLock<HashMap<(String, Ipv4Addr), Arc<Client>>>,
-    forwarder: Forwarder,
-}
-
-/// One network's server task. It stops shortly after this is dropped.
-#[derive(Debug)]
-pub(crate) struct Server(JoinHandle<()>);
-
-impl Server {
-    /// Stops the server and waits until its address is free.
-    pub(crate) async fn end(mut self) {
-        self.0.abort();
-        // An abort is the expected end.
-        let _ = (&mut self.0).await;
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
+    link: mpsc::UnboundedSender<Command>,
+    upstreams: Vec<SocketAddr>,
+    /// The state from which each zone was last set, or `None` if a previous daemon set it.
+    zones: BTreeMap<String, Option<Arc<NetworkState>>>,
+    clients: BTreeMap<ClientKey, Client>,
+    /// Whether an answer may have changed since the last [`Self::sync`].
+    has_changed: bool,
 }
 
 impl Dns {
-    pub(crate) fn new(runtime: Handle, upstreams: Vec<SocketAddr>) -> Self {
-        let shared = Shared {
-            started: Instant::now(),
-            zones: RwLock::default(),
-            clients: RwLock::default(),
-            forwarder: Forwarder::new(upstreams),
+    /// Takes over the table of a running resolver, if there is one.
+    pub(crate) async fn open(config: &NetworkConfig) -> Self {
+        let link = Link::adopt(config.dns_process.then(|| config.dns_directory())).await;
+        let (sender, commands) = mpsc::unbounded_channel();
+        let zones = link.table.zones.keys().map(|id| (id.clone(), None));
+        let clients = link.table.clients.iter();
+        let clients = clients.map(|(key, (client, _))| (*key, Client::clone(client)));
+        let mut dns = Self {
+            link: sender,
+            upstreams: Vec::new(),
+            zones: zones.collect(),
+            clients: clients.collect(),
+            has_changed: false,
         };
-        Self {
-            runtime,
-            shared: Arc::new(shared),
-            servers: BTreeMap::new(),
-        }
+        dns.set_upstreams(config.dns_upstreams.clone());
+        tokio::spawn(link.run(commands));
+        dns
     }
 
     /// Sets the servers for names that no network defines.
-    pub(crate) fn set_upstreams(&self, upstreams: Vec<SocketAddr>) {
-        self.shared.forwarder.set_upstreams(upstreams);
+    pub(crate) fn set_upstreams(&mut self, upstreams: Vec<SocketAddr>) {
+        self.upstreams.clone_from(&upstreams);
+        self.change(Command::Update(Update::Upstreams(upstreams), None));
     }
 
-    pub(crate) fn upstreams(&self) -> Arc<[SocketAddr]> {
-        self.shared.forwarder.upstreams()
+    pub(crate) fn upstreams(&self) -> &[SocketAddr] {
+        &self.upstreams
     }
 
-    /// Starts serving the network's current names.
-    pub(crate) fn serve(
-        &mut self,
-        id: &str,
-        state: &Arc<NetworkState>,
-        namespace: BorrowedFd<'_>,
-    ) -> io::Result<()> {
-        let known = self.shared.zone(id);
-        if known.is_none_or(|zone| !zone.is_of(state)) {
-            let zone = Arc::new(Zone::new(state.clone()));
-            let mut zones = self.shared.zones.write();
-            zones.insert(id.to_owned(), zone);
+    /// Serves the network's current names.
+    pub(crate) fn set_zone(&mut self, state: &Arc<NetworkState>) {
+        let last = self.zones.insert(state.id.clone(), Some(state.clone()));
+        if !last.flatten().is_some_and(|last| Arc::ptr_eq(&last, state)) {
+            self.change(Command::Zone(state.clone()));
         }
-        if self
-            .servers
-            .get(id)
-            .is_some_and(|server| !server.0.is_finished())
-        {
+    }
+
+    /// Removes the other networks, also from their containers.
+    pub(crate) fn retain_zones(&mut self, keep: impl Fn(&String) -> bool) {
+        let removed = self.zones.keys().filter(|id| !keep(id));
+        for id in removed.cloned().collect::<Vec<_>>() {
+            self.zones.remove(&id);
+            self.remove_endpoints(|_, _, (network, _)| *network == id);
+            self.change(Command::Update(Update::RemoveZone(id), None));
+        }
+    }
+
+    /// Serves a container, whose loopback interface must be up. Other containers lose the addresses that it has.
+    pub(crate) fn attach(
+        &mut self,
+        namespace: BorrowedFd<'_>,
+        container: &ContainerEndpoints,
+    ) -> Result<(), KernelError> {
+        let key = sockets::key(namespace)?;
+        let client = Client::new(container);
+        let known = self.clients.get(&key);
+        if known == Some(&client) {
             return Ok(());
         }
-        let address = SocketAddr::from((NAME_SERVER, PORT));
-        let (udp, tcp) = sys::in_namespace(namespace, || {
-            let (udp, tcp) = (UdpSocket::bind(address)?, TcpListener::bind(address)?);
-            udp.set_nonblocking(true)?;
-            tcp.set_nonblocking(true)?;
-            io::Result::Ok((udp, tcp))
-        })??;
-        let _context = self.runtime.enter();
-        let udp = tokio::net::UdpSocket::from_std(udp)?;
-        let tcp = tokio::net::TcpListener::from_std(tcp)?;
-        let serve = server::serve(self.shared.clone(), id.to_owned(), udp, tcp);
-        self.servers
-            .insert(id.to_owned(), Server(self.runtime.spawn(serve)));
+        let is_new = known.is_none();
+        self.remove_endpoints(|other, _, at| other != key && client.endpoints.contains(at));
+        if container.without_dns || client.endpoints.is_empty() {
+            return Ok(());
+        }
+        let sockets = is_new.then(|| Sockets::open(namespace)).transpose()?;
+        self.clients.insert(key, client.clone());
+        // The queries of a new client wait in its sockets, so its start need not wait for the resolver.
+        self.has_changed |= !is_new;
+        self.send(Command::Update(Update::Client(key, client), sockets));
         Ok(())
     }
 
-    /// Stops and removes a network's server.
-    pub(crate) fn stop(&mut self, id: &str) {
-        self.servers.remove(id);
-        self.shared.zones.write().remove(id);
-        let mut clients = self.shared.clients.write();
-        clients.retain(|(network, _), _| network != id);
+    pub(crate) fn detach(&mut self, network: &str, addr: Ipv4Addr) {
+        self.remove_endpoints(|_, _, at| at.0 == network && at.1 == addr);
     }
 
-    /// Removes and returns all servers, so that the caller can stop them.
-    pub(crate) fn take_servers(&mut self) -> Vec<Server> {
-        std::mem::take(&mut self.servers).into_values().collect()
+    /// Stops serving the container with this ID.
+    pub(crate) fn forget(&mut self, owner: &str) {
+        self.remove_endpoints(|_, other, _| other == owner);
     }
 
-    /// Registers a container as a client. It can query from any of its addresses, and can resolve the names of all its
-    /// networks.
-    pub(crate) fn attach(&self, group: &ContainerEndpoints) {
-        let client = Arc::new(Client::new(group));
-        let mut clients = self.shared.clients.write();
-        for endpoint in &group.endpoints {
-            clients.insert((endpoint.network.clone(), endpoint.addr), client.clone());
-        }
+    /// If an answer has changed, returns a receiver that completes when the resolver has all changes.
+    pub(crate) fn sync(&mut self) -> Option<oneshot::Receiver<()>> {
+        std::mem::take(&mut self.has_changed).then(|| {
+            let (sender, receiver) = oneshot::channel();
+            self.send(Command::Sync(sender));
+            receiver
+        })
     }
 
-    pub(crate) fn detach(&self, network: &str, addr: Ipv4Addr) {
-        let mut clients = self.shared.clients.write();
-        let Some(gone) = clients.remove(&(network.to_owned(), addr)) else {
-            return;
-        };
-        // The container's other addresses no longer know this network's names.
-        let rest = Arc::new(gone.without(network));
-        for client in clients
-            .values_mut()
-            .filter(|client| Arc::ptr_eq(client, &gone))
-        {
-            *client = rest.clone();
-        }
-    }
-}
-
-impl Shared {
-    fn zone(&self, id: &str) -> Option<Arc<Zone>> {
-        self.zones.read().get(id).cloned()
-    }
-
-    /// Returns the client, or `None` if it has not been attached since the daemon started.
-    fn client(&self, network: &str, addr: Ipv4Addr) -> Option<Arc<Client>> {
-        let clients = self.clients.read();
-        clients.get(&(network.to_owned(), addr)).cloned()
-    }
-
-    /// Returns the client. Shortly after a restart, this waits for the container to be reattached, because without its
-    /// group a name could resolve to another group's service. After [`REATTACH_TIMEOUT`], it uses only the network on which
-    /// the query arrived.
-    async fn wait_for_client(&self, network: &str, addr: Ipv4Addr) -> Arc<Client> {
-        let client = async {
-            loop {
-                if let Some(client) = self.client(network, addr) {
-                    return client;
-                }
-                tokio::time::sleep(POLL_INTERVAL).await;
+    /// Removes the endpoints that match, given their client's key and owner. A client is removed with its last endpoint,
+    /// because its sockets keep its namespace alive.
+    fn remove_endpoints(&mut self, matches: impl Fn(ClientKey, &str, &(String, Ipv4Addr)) -> bool) {
+        let mut updates = Vec::new();
+        self.clients.retain(|key, client| {
+            let before = client.endpoints.len();
+            let owner = &client.owner;
+            client.endpoints.retain(|at| !matches(*key, owner, at));
+            if client.endpoints.is_empty() {
+                updates.push(Update::RemoveClient(*key));
+            } else if client.endpoints.len() < before {
+                updates.push(Update::Client(*key, client.clone()));
             }
-        };
-        let patience = if self.started.elapsed() < STARTUP_PERIOD {
-            REATTACH_TIMEOUT
-        } else {
-            Duration::ZERO
-        };
-        let known = tokio::time::timeout(patience, client).await;
-        known.unwrap_or_else(|_| Arc::new(Client::of_network(network)))
+            !client.endpoints.is_empty()
+        });
+        for update in updates {
+            self.has_changed |= matches!(update, Update::Client(..));
+            self.send(Command::Update(update, None));
+        }
     }
 
-    fn zones_of(&self, client: &Client) -> Vec<Arc<Zone>> {
-        let zones = self.zones.read();
-        client
-            .networks
-            .iter()
-            .filter_map(|id| zones.get(id).cloned())
-            .collect()
+    fn change(&mut self, command: Command) {
+        self.has_changed = true;
+        self.send(command);
+    }
+
+    fn send(&self, command: Command) {
+        // The link ends first only when the runtime shuts down.
+        let _ = self.link.send(command);
     }
 }

@@ -1,143 +1,149 @@
-//! The sockets of one network's DNS server.
+//! Serves one container's DNS sockets.
 
-use std::{
-    net::{IpAddr, Ipv4Addr, SocketAddr},
-    sync::Arc,
-    time::Duration,
-};
+use std::{io, os::fd::AsFd, sync::Arc, time::Duration};
 
+use parking_lot::RwLock;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream, UdpSocket},
-    sync::Semaphore,
+    sync::{Semaphore, watch},
     task::JoinSet,
     time::timeout,
 };
 
 use super::{
-    Shared,
     answer::{Answer, answer, failure},
-    forward::framed,
-    zone::Client,
+    forward::{Forwarder, framed, upstreams},
+    sockets::Sockets,
+    table::{ClientKey, Table},
 };
 
 /// The idle timeout of a TCP connection.
 const IDLE: Duration = Duration::from_secs(10);
-/// The maximum number of TCP connections per network.
-const CONNECTIONS: usize = 256;
+/// The maximum number of TCP connections per container. Further connections are closed.
+const CONNECTIONS: usize = 64;
+/// The maximum number of concurrent forwarded queries per container. It is an eighth of the node's limit, so one container cannot
+/// starve the others.
+const FORWARDED: usize = 128;
+/// The largest query over UDP. A name has at most 255 bytes.
+const LARGEST_QUERY: usize = 2048;
 /// The delay after a failed `accept`, for example when file descriptors run out.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Serves queries until the future is dropped.
-pub(super) async fn serve(shared: Arc<Shared>, network: String, udp: UdpSocket, tcp: TcpListener) {
-    let network: Arc<str> = network.into();
-    tokio::join!(
-        serve_udp(shared.clone(), network.clone(), udp),
-        serve_tcp(shared, network, tcp)
-    );
+/// The state that the servers of all containers share.
+#[derive(Debug)]
+pub(super) struct Shared {
+    pub(super) table: RwLock<Table>,
+    pub(super) forwarder: Forwarder,
 }
 
-async fn serve_udp(shared: Arc<Shared>, network: Arc<str>, socket: UdpSocket) {
-    let socket = Arc::new(socket);
-    // Dropping the set aborts its tasks, so no query outlives its network.
-    let mut waiting = JoinSet::new();
-    let mut buffer = vec![0; usize::from(u16::MAX)];
-    loop {
-        // An error affects only one datagram, for example an ICMP error for an earlier response.
-        let Ok((length, from)) = socket.recv_from(&mut buffer).await else {
-            continue;
-        };
-        while waiting.try_join_next().is_some() {}
-        let question = &buffer[..length];
-        let IpAddr::V4(addr) = from.ip() else {
-            continue;
-        };
-        let client = shared.client(&network, addr);
-        let at_once = client.map(|client| shared.answer(&client, question, true));
-        match at_once {
-            Some(Answer::Nothing) => {}
-            Some(Answer::Message(bytes)) => drop(socket.send_to(&bytes, from).await),
-            Some(Answer::Forward) | None => {
-                let (shared, socket, network) = (shared.clone(), socket.clone(), network.clone());
-                let question = question.to_vec();
-                waiting.spawn(async move {
-                    if let Some(bytes) = shared.respond(&network, addr, &question, true).await {
-                        drop(socket.send_to(&bytes, from).await);
+pub(super) struct Server {
+    shared: Arc<Shared>,
+    key: ClientKey,
+    sockets: Arc<Sockets>,
+    udp: UdpSocket,
+    tcp: TcpListener,
+    permits: Semaphore,
+}
+
+impl Server {
+    pub(super) fn new(
+        shared: Arc<Shared>,
+        key: ClientKey,
+        sockets: Arc<Sockets>,
+    ) -> io::Result<Self> {
+        Ok(Self {
+            shared,
+            key,
+            udp: UdpSocket::from_std(sockets.udp.try_clone()?)?,
+            tcp: TcpListener::from_std(sockets.tcp.try_clone()?)?,
+            sockets,
+            permits: Semaphore::new(FORWARDED),
+        })
+    }
+
+    /// Serves queries until `retired` changes, and then finishes those that it has read. Dropping the future cancels them.
+    pub(super) async fn run(self: Arc<Self>, mut retired: watch::Receiver<bool>) {
+        let (mut queries, mut connections) = (JoinSet::new(), JoinSet::new());
+        let mut buffer = vec![0; LARGEST_QUERY];
+        loop {
+            // Every branch is cancel-safe. An error affects only one query or connection.
+            tokio::select! {
+                received = self.udp.recv_from(&mut buffer) => {
+                    let Ok((length, from)) = received else { continue };
+                    let question = &buffer[..length];
+                    match self.answer(question, true) {
+                        Answer::Nothing => {}
+                        Answer::Message(bytes) => drop(self.udp.send_to(&bytes, from).await),
+                        Answer::Forward => {
+                            let (server, question) = (self.clone(), question.to_vec());
+                            queries.spawn(async move {
+                                // The container can block sending, so the response must not wait.
+                                if let Some(bytes) = server.forward(&question, false).await {
+                                    drop(server.udp.try_send_to(&bytes, from));
+                                }
+                            });
+                        }
                     }
-                });
+                }
+                accepted = self.tcp.accept() => match accepted {
+                    Ok((stream, _)) => {
+                        while connections.try_join_next().is_some() {}
+                        if connections.len() < CONNECTIONS {
+                            connections.spawn(self.clone().serve_connection(stream));
+                        }
+                    }
+                    Err(_) => tokio::time::sleep(PAUSE).await,
+                },
+                _ = retired.changed() => break,
             }
+            while queries.try_join_next().is_some() {}
+        }
+        while queries.join_next().await.is_some() {}
+        while connections.join_next().await.is_some() {}
+    }
+
+    async fn serve_connection(self: Arc<Self>, mut stream: TcpStream) -> io::Result<()> {
+        loop {
+            let length = timeout(IDLE, stream.read_u16()).await??;
+            let mut question = vec![0; length.into()];
+            timeout(IDLE, stream.read_exact(&mut question)).await??;
+            let response = match self.answer(&question, false) {
+                Answer::Nothing => None,
+                Answer::Message(bytes) => Some(bytes),
+                Answer::Forward => self.forward(&question, true).await,
+            };
+            let Some(bytes) = response else {
+                return Ok(());
+            };
+            timeout(IDLE, stream.write_all(&framed(&bytes))).await??;
         }
     }
-}
 
-async fn serve_tcp(shared: Arc<Shared>, network: Arc<str>, listener: TcpListener) {
-    let permits = Arc::new(Semaphore::new(CONNECTIONS));
-    let mut connections = JoinSet::new();
-    loop {
-        let Ok(permit) = permits.clone().acquire_owned().await else {
-            return;
-        };
-        let Ok((stream, from)) = listener.accept().await else {
-            tokio::time::sleep(PAUSE).await;
-            continue;
-        };
-        while connections.try_join_next().is_some() {}
-        let (shared, network) = (shared.clone(), network.clone());
-        connections.spawn(async move {
-            // An error affects only this client, which sees the connection close.
-            let _ = serve_connection(&shared, &network, stream, from).await;
-            drop(permit);
-        });
-    }
-}
-
-async fn serve_connection(
-    shared: &Shared,
-    network: &str,
-    mut stream: TcpStream,
-    from: SocketAddr,
-) -> std::io::Result<()> {
-    let IpAddr::V4(addr) = from.ip() else {
-        return Ok(());
-    };
-    loop {
-        let length = timeout(IDLE, stream.read_u16()).await??;
-        let mut question = vec![0; length.into()];
-        timeout(IDLE, stream.read_exact(&mut question)).await??;
-        let Some(bytes) = shared.respond(network, addr, &question, false).await else {
-            return Ok(());
-        };
-        timeout(IDLE, stream.write_all(&framed(&bytes))).await??;
-    }
-}
-
-impl Shared {
-    fn answer(&self, client: &Client, question: &[u8], datagram: bool) -> Answer {
-        answer(question, client, &self.zones_of(client), datagram)
-    }
-
-    /// Returns the response to send, if any.
-    async fn respond(
-        &self,
-        network: &str,
-        from: Ipv4Addr,
-        question: &[u8],
-        datagram: bool,
-    ) -> Option<Vec<u8>> {
-        let client = self.wait_for_client(network, from).await;
-        match self.answer(&client, question, datagram) {
-            Answer::Nothing => None,
-            Answer::Message(bytes) => Some(bytes),
-            Answer::Forward => {
-                let answered = match client.permits.try_acquire() {
-                    Ok(_permit) => {
-                        let upstreams = client.upstreams.as_deref();
-                        self.forwarder.ask(question, upstreams, !datagram).await
-                    }
-                    Err(_) => None,
-                };
-                answered.or_else(|| failure(question))
-            }
+    fn answer(&self, question: &[u8], datagram: bool) -> Answer {
+        let table = self.shared.table.read();
+        match table.clients.get(&self.key) {
+            Some((client, _)) => answer(question, client, &table.zones_of(client), datagram),
+            None => Answer::Nothing,
         }
+    }
+
+    /// Returns the response of an upstream server, or else SERVFAIL.
+    async fn forward(&self, question: &[u8], is_tcp: bool) -> Option<Vec<u8>> {
+        let Ok(_permit) = self.permits.try_acquire() else {
+            return failure(question);
+        };
+        let servers = {
+            let table = self.shared.table.read();
+            let (client, _) = table.clients.get(&self.key)?;
+            let has_ipv6 = table.zones_of(client).iter().any(|zone| zone.has_ipv6());
+            upstreams(client.upstreams.as_deref(), &table.upstreams, has_ipv6)
+        };
+        let namespace = self.sockets.namespace.as_fd();
+        let asked = self
+            .shared
+            .forwarder
+            .ask(question, &servers, namespace, is_tcp);
+        asked.await.or_else(|| failure(question))
     }
 }

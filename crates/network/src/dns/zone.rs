@@ -12,78 +12,119 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use tokio::sync::Semaphore;
+use serde::{Deserialize, Serialize};
+use shoal_types::spec::Ipv4Net;
 
 use crate::{
     check::fold_names,
     model::{ContainerEndpoints, GroupName, NetworkState},
+    subnet6::Subnet6,
 };
 
 /// Names of one network, in lower case and without the final dot.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Zone {
-    state: Arc<NetworkState>,
+    pub(super) settings: Settings,
+    names: BTreeMap<String, Vec<Ipv4Addr>>,
+    group_names: BTreeMap<String, Vec<GroupName>>,
     /// The reverse index. It is built on first use, because names change often and reverse lookups are rare.
     by_address: OnceLock<HashMap<Ipv4Addr, String>>,
-    /// Whether unknown names are forwarded upstream, which requires external access.
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Settings {
+    /// The network's name.
+    name: String,
+    subnet: Ipv4Net,
+    pub(super) subnet6: Option<Subnet6>,
+    /// Whether unknown names are forwarded to the host's servers, which requires external access.
     pub(super) forwards: bool,
 }
 
-/// A container that sends DNS queries.
-#[derive(Debug)]
-pub(super) struct Client {
-    /// The container's networks, in search order.
-    pub(super) networks: Vec<String>,
-    pub(super) group: Arc<str>,
-    /// Names that only this container can resolve.
-    pub(super) names: BTreeMap<String, Vec<Ipv4Addr>>,
-    pub(super) upstreams: Option<Vec<SocketAddr>>,
-    /// Limits the number of its queries that are being forwarded at once.
-    pub(super) permits: Semaphore,
+/// The new value of each changed name, or `None` if the name was removed.
+type Changes<T> = Vec<(String, Option<T>)>;
+
+/// The difference between two versions of a zone.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct ZoneChange {
+    settings: Settings,
+    names: Changes<Vec<Ipv4Addr>>,
+    group_names: Changes<Vec<GroupName>>,
 }
 
-/// The maximum number of concurrent forwarded queries per container. It is an eighth of the node's limit, so one
-/// container cannot starve the others.
-const OPEN_QUESTIONS: usize = 128;
+impl ZoneChange {
+    /// Returns the change that makes `zone` match a validated state, or `None` if it already does.
+    pub(super) fn between(zone: Option<&Zone>, state: &NetworkState) -> Option<Self> {
+        let change = Self {
+            settings: Settings {
+                name: state.name.clone(),
+                subnet: state.subnet,
+                subnet6: state.subnet6.clone(),
+                forwards: state.has_egress(),
+            },
+            names: changes(zone.map(|zone| &zone.names), &state.names),
+            group_names: changes(zone.map(|zone| &zone.group_names), &state.group_names),
+        };
+        let has_same_names = change.names.is_empty() && change.group_names.is_empty();
+        let has_same_settings = zone.is_some_and(|zone| zone.settings == change.settings);
+        (!has_same_names || !has_same_settings).then_some(change)
+    }
+}
+
+/// Compares two maps in one pass.
+fn changes<T: Clone + PartialEq>(
+    old: Option<&BTreeMap<String, T>>,
+    new: &BTreeMap<String, T>,
+) -> Changes<T> {
+    let (mut found, mut old) = (Vec::new(), old.into_iter().flatten().peekable());
+    for (name, value) in new {
+        while let Some((removed, _)) = old.next_if(|(other, _)| *other < name) {
+            found.push((removed.clone(), None));
+        }
+        let before = old.next_if(|(other, _)| *other == name);
+        if before.is_none_or(|(_, before)| before != value) {
+            found.push((name.clone(), Some(value.clone())));
+        }
+    }
+    found.extend(old.map(|(removed, _)| (removed.clone(), None)));
+    found
+}
+
+fn apply<T>(map: &mut BTreeMap<String, T>, changes: Changes<T>) {
+    for (name, value) in changes {
+        match value {
+            Some(value) => map.insert(name, value),
+            None => map.remove(&name),
+        };
+    }
+}
+
+/// A container that sends DNS queries.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Client {
+    pub(super) owner: String,
+    /// The container's networks in search order, each with its address there.
+    pub(super) endpoints: Vec<(String, Ipv4Addr)>,
+    group: Arc<str>,
+    /// Names that only this container can resolve.
+    names: BTreeMap<String, Vec<Ipv4Addr>>,
+    /// The container's own servers, which replace the host's.
+    pub(super) upstreams: Option<Vec<SocketAddr>>,
+}
 
 impl Client {
     pub(super) fn new(container: &ContainerEndpoints) -> Self {
-        let mut networks: Vec<String> = container
-            .endpoints
-            .iter()
-            .map(|e| e.network.clone())
-            .collect();
+        let endpoints = container.endpoints.iter();
+        let mut endpoints: Vec<_> = endpoints.map(|at| (at.network.clone(), at.addr)).collect();
         // Networks that are not in `search` come last, in their original order.
         let place = |id: &String| container.search.iter().position(|other| other == id);
-        networks.sort_by_key(|id| place(id).unwrap_or(usize::MAX));
+        endpoints.sort_by_key(|(id, _)| place(id).unwrap_or(usize::MAX));
         Self {
-            networks,
+            owner: container.owner.clone(),
+            endpoints,
             group: container.group.clone(),
             names: fold_names(container.names.clone()),
             upstreams: container.dns.clone(),
-            permits: Semaphore::new(OPEN_QUESTIONS),
-        }
-    }
-
-    pub(super) fn of_network(id: &str) -> Self {
-        Self {
-            networks: vec![id.to_owned()],
-            group: "".into(),
-            names: BTreeMap::new(),
-            upstreams: None,
-            permits: Semaphore::new(OPEN_QUESTIONS),
-        }
-    }
-
-    /// Returns a copy without the given network.
-    pub(super) fn without(&self, network: &str) -> Self {
-        let networks = self.networks.iter().filter(|id| *id != network);
-        Self {
-            networks: networks.cloned().collect(),
-            group: self.group.clone(),
-            names: self.names.clone(),
-            upstreams: self.upstreams.clone(),
-            permits: Semaphore::new(OPEN_QUESTIONS),
         }
     }
 }
@@ -143,18 +184,54 @@ enum Whose<'a> {
 }
 
 impl Zone {
-    /// Creates the zone of a validated state, whose names are already in lower case.
-    pub(super) fn new(state: Arc<NetworkState>) -> Self {
+    /// Creates a zone from its difference to an empty one.
+    pub(super) fn new(contents: ZoneChange) -> Self {
+        let mut zone = Self {
+            settings: contents.settings.clone(),
+            names: BTreeMap::new(),
+            group_names: BTreeMap::new(),
+            by_address: OnceLock::new(),
+        };
+        zone.apply(contents);
+        zone
+    }
+
+    /// The inverse of [`Self::new`].
+    pub(super) fn contents(&self) -> ZoneChange {
+        ZoneChange {
+            settings: self.settings.clone(),
+            names: changes(None, &self.names),
+            group_names: changes(None, &self.group_names),
+        }
+    }
+
+    pub(super) fn apply(&mut self, change: ZoneChange) {
+        self.settings = change.settings;
+        apply(&mut self.names, change.names);
+        apply(&mut self.group_names, change.group_names);
+        self.by_address = OnceLock::new();
+    }
+
+    /// Returns a zone for 10.0.1.0/24 with external access.
+    #[cfg(test)]
+    pub(super) fn for_test(name: &str, names: BTreeMap<String, Vec<Ipv4Addr>>) -> Self {
+        let settings = Settings {
+            name: name.to_owned(),
+            subnet: "10.0.1.0/24".parse().unwrap(),
+            subnet6: None,
+            forwards: true,
+        };
         Self {
-            forwards: state.has_egress(),
-            state,
+            settings,
+            names,
+            group_names: BTreeMap::new(),
             by_address: OnceLock::new(),
         }
     }
 
-    #[cfg(test)]
-    pub(super) fn state(&self) -> &NetworkState {
-        &self.state
+    /// Returns whether the containers have IPv6 with external access.
+    pub(super) fn has_ipv6(&self) -> bool {
+        self.settings.forwards && self.settings.subnet6.is_some()
     }
 
     fn own_names(&self) -> HashMap<Ipv4Addr, String> {
@@ -168,10 +245,10 @@ impl Zone {
                 }
             }
         };
-        for (name, addrs) in &self.state.names {
+        for (name, addrs) in &self.names {
             consider(name, addrs);
         }
-        for (name, meanings) in &self.state.group_names {
+        for (name, meanings) in &self.group_names {
             // A name that has other addresses in another group is not unique to this address.
             consider(name, &union(meanings.iter()));
         }
@@ -181,36 +258,25 @@ impl Zone {
             .collect()
     }
 
-    pub(super) fn is_of(&self, state: &Arc<NetworkState>) -> bool {
-        let old = &self.state;
-        Arc::ptr_eq(old, state)
-            || (old.names == state.names
-                && old.group_names == state.group_names
-                && old.name == state.name
-                && old.subnet == state.subnet
-                && old.subnet6 == state.subnet6
-                && self.forwards == state.has_egress())
-    }
-
     fn addresses(&self, name: &str, whose: Whose<'_>) -> Option<Vec<Ipv4Addr>> {
         let is_meant = |meaning: &&GroupName| match whose {
             Whose::Group(group) => *meaning.group == *group,
             Whose::Anybody => true,
         };
-        let meanings = self.state.group_names.get(name).into_iter().flatten();
+        let meanings = self.group_names.get(name).into_iter().flatten();
         let mut meant = meanings.filter(is_meant).peekable();
         match whose {
             _ if meant.peek().is_some() => Some(union(meant)),
             Whose::Group(_) => None,
-            Whose::Anybody => self.state.names.get(name).cloned(),
+            Whose::Anybody => self.names.get(name).cloned(),
         }
     }
 
     /// Strips the network's name from the end of `name`.
     fn without_network<'a>(&self, name: &'a str) -> Option<&'a str> {
-        let length = name.len().checked_sub(self.state.name.len())?;
+        let length = name.len().checked_sub(self.settings.name.len())?;
         let (name, network) = name.split_at_checked(length)?;
-        if !network.eq_ignore_ascii_case(&self.state.name) {
+        if !network.eq_ignore_ascii_case(&self.settings.name) {
             return None;
         }
         name.strip_suffix('.')
@@ -219,12 +285,12 @@ impl Zone {
     /// Returns a container's IPv6 address in the network's explicit subnet. Derived addresses only serve published
     /// ports, and are never returned.
     fn v6(&self, addr: Ipv4Addr) -> Option<Ipv6Addr> {
-        self.state.subnet6.as_ref()?.of(addr)
+        self.settings.subnet6.as_ref()?.of(addr)
     }
 
     /// Like [`Zone::name`], for an IPv6 address.
     pub(super) fn name6(&self, addr: Ipv6Addr) -> Option<&str> {
-        let own = self.state.subnet6.as_ref()?;
+        let own = self.settings.subnet6.as_ref()?;
         match own.v4_of(addr) {
             Some(v4) => self.name(v4),
             None => own.subnet.contains(addr).then_some(""),
@@ -235,7 +301,7 @@ impl Zone {
     pub(super) fn name(&self, addr: Ipv4Addr) -> Option<&str> {
         let own_names = self.by_address.get_or_init(|| self.own_names());
         let name = own_names.get(&addr).map(String::as_str);
-        name.or_else(|| self.state.subnet.contains(addr).then_some(""))
+        name.or_else(|| self.settings.subnet.contains(addr).then_some(""))
     }
 }
 
@@ -293,28 +359,17 @@ mod tests {
             };
             group_names.entry(name(*called)).or_default().push(meaning);
         }
-        Arc::new(Zone::new(Arc::new(NetworkState {
-            id: id.to_owned(),
-            name: id.to_owned(),
-            subnet: "10.0.1.0/24".parse().unwrap(),
-            gateway: addr(1),
-            internal: false,
-            driver: crate::Driver::Overlay,
-            mtu: None,
-            ipv6: false,
-            subnet6: None,
-            vips: Vec::new(),
-            published: Vec::new(),
-            names: [("name0".to_owned(), vec![addr(99)])].into(),
+        let names = [("name0".to_owned(), vec![addr(99)])].into();
+        Arc::new(Zone {
             group_names,
-            overlay: None,
-        })))
+            ..Zone::for_test(id, names)
+        })
     }
 
     fn client(of: u8) -> Client {
         Client {
             group: group(of),
-            ..Client::of_network("a")
+            ..Client::default()
         }
     }
 
@@ -358,7 +413,20 @@ mod tests {
         proptest::collection::vec((0_u8..3, 1_u8..3, addrs), 0..6)
     }
 
+    fn map() -> impl Strategy<Value = BTreeMap<String, u8>> {
+        proptest::collection::btree_map((0_u8..8).prop_map(name), 0_u8..2, 0..8)
+    }
+
     proptest! {
+        #[test]
+        fn changes_are_complete_and_minimal(old in map(), new in map()) {
+            let found = changes(Some(&old), &new);
+            prop_assert!(found.iter().all(|(name, value)| old.get(name) != value.as_ref()));
+            let mut changed = old;
+            apply(&mut changed, found);
+            prop_assert_eq!(changed, new);
+        }
+
         #[test]
         fn what_others_call_so_changes_nothing_for_who_has_the_name(
             before in proptest::collection::vec(names(), 1..4),

@@ -179,6 +179,10 @@ impl Socket {
         })
     }
 
+    pub(crate) fn into_fd(self) -> OwnedFd {
+        self.fd
+    }
+
     /// Sends the batch and returns the kernel's errors. rtnetlink applies each message independently. An `nf_tables` batch
     /// is one transaction, so any error rolls all of it back.
     pub(crate) fn transact(&mut self, batch: Batch) -> Vec<KernelError> {

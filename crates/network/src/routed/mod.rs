@@ -33,7 +33,7 @@ use crate::{
 };
 
 /// The sysctls of a network's namespace. New interfaces inherit the `default` values, so these are written first.
-const SYSCTLS: [(&str, &str); 11] = [
+const SYSCTLS: [(&str, &str); 10] = [
     ("ipv4/ip_forward", "1"),
     // The kernel uses the larger of `all` and the interface's value, so 0 lets each interface decide.
     ("ipv4/conf/all/rp_filter", "0"),
@@ -42,8 +42,6 @@ const SYSCTLS: [(&str, &str); 11] = [
     // Answer ARP probes on the tunnel for the gateway address, which is on another interface.
     ("ipv4/conf/all/arp_ignore", "0"),
     ("ipv4/conf/default/arp_ignore", "0"),
-    // The name server at 127.0.0.11 is reached over the containers' interfaces.
-    ("ipv4/conf/default/route_localnet", "1"),
     // Packets from a backend to itself through a VIP leave on their incoming interface. An ICMP redirect would be
     // wrong.
     ("ipv4/conf/all/send_redirects", "0"),

@@ -84,11 +84,6 @@ impl State {
                     .map(failed("delete stale conntrack entries")),
             );
         }
-        if let Err(error) = self.dns.serve(id, state, network.namespace()) {
-            // Connections work without DNS, so continue.
-            let source = KernelError::new("name server at 127.0.0.11", &error);
-            errors.push(failed("start the DNS server")(source));
-        }
         if !was_known {
             let uplink = self.networks[id].uplink();
             let settled = uplink.map_or(Ok(()), |slot| self.host.settle_uplink(slot));

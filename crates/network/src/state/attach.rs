@@ -26,8 +26,8 @@ impl State {
         group: &ContainerEndpoints,
     ) -> Result<(), AttachError> {
         self.connect(container, &group.owner, &group.endpoints)?;
-        self.dns.attach(group);
-        Ok(())
+        let served = self.dns.attach(container.as_fd(), group);
+        served.map_err(AttachError::Dns)
     }
 
     /// Connects the container to these networks and sets up its routes. Its other networks are unchanged.
@@ -110,7 +110,7 @@ impl State {
         turned
     }
 
-    /// Moves the container's default route and DNS to its other networks.
+    /// Moves the container's default route to its other networks.
     fn reroute_without(
         &mut self,
         network: &str,

@@ -39,7 +39,6 @@ impl State {
             }
         };
         for (id, pin) in pins.into_iter().filter(|(id, _)| !keep(id)) {
-            self.dns.stop(&id);
             self.states.remove(&id);
             self.attached.retain(|(network, _), _| *network != id);
             let tunnel = match self.networks.remove(&id) {

@@ -133,6 +133,7 @@ impl Host {
             instance: "test1".to_owned(),
             uplink_pool: "169.254.0.0/18".parse().unwrap(),
             dns_upstreams: Vec::new(),
+            dns_process: false,
             vxlan_nodes_only: false,
         };
         Self::with(inside, addr, config)

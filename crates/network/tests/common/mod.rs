@@ -131,6 +131,7 @@ impl World {
             instance: "test1".to_owned(),
             uplink_pool: "169.254.0.0/18".parse().unwrap(),
             dns_upstreams: Vec::new(),
+            dns_process: false,
             vxlan_nodes_only: false,
         };
         Self { config, client }

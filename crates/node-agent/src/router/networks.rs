@@ -80,6 +80,7 @@ impl Networks {
         let group = ContainerEndpoints {
             owner: OWNER.to_owned(),
             endpoints: after.1.iter().map(endpoint).collect(),
+            without_dns: true,
             ..ContainerEndpoints::default()
         };
         let namespace = namespace.try_clone_to_owned()?;

@@ -50,11 +50,19 @@ const RTN_LOCAL: u32 = 2;
 /// `NFT_CMP`_* operators.
 const EQUAL: u32 = 0;
 const UNEQUAL: u32 = 1;
+const NFT_PAYLOAD_CSUM_INET: u32 = 1;
 const NFT_LOOKUP_F_INV: u32 = 1;
 const NFT_REJECT_TCP_RST: u32 = 1;
 /// An ICMP or ICMPv6 error, depending on the packet.
 const NFT_REJECT_ICMPX_UNREACH: u32 = 2;
 const ICMPX_PORT_UNREACHABLE: u8 = 1;
+
+/// The offset of a port in a TCP or UDP header.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PortField {
+    Source = 0,
+    Destination = 2,
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Expr {
@@ -113,6 +121,15 @@ pub(crate) enum Expr {
     /// Matches if the reverse path check fails.
     SourceIsElsewhere,
     ProtocolIs(u8),
+    PortIs(PortField, u16),
+    /// Rewrites a port of a TCP or UDP packet, without connection tracking.
+    SetPort {
+        field: PortField,
+        to: u16,
+        is_tcp: bool,
+    },
+    /// Translates the destination port of an IPv4 connection.
+    DnatPort(u16),
     /// The destination is an address of this namespace.
     DestinationIsLocal,
     /// Matches the original direction of a connection without DNAT.
@@ -205,6 +222,30 @@ impl Expr {
             Self::ProtocolIs(protocol) => {
                 meta(batch, META_L4PROTO, reg::R0);
                 equals(batch, &[*protocol]);
+            }
+            Self::PortIs(field, port) => {
+                payload(batch, reg::R0, TRANSPORT_HEADER, *field as u32, 2);
+                equals(batch, &port.to_be_bytes());
+            }
+            Self::SetPort { field, to, is_tcp } => {
+                immediate(batch, &to.to_be_bytes());
+                let checksum_offset = if *is_tcp { 16 } else { 6 };
+                expr(batch, "payload", |b| {
+                    b.attr_be32(2, TRANSPORT_HEADER)
+                        .attr_be32(3, *field as u32)
+                        .attr_be32(4, 2)
+                        .attr_be32(5, reg::R0)
+                        .attr_be32(6, NFT_PAYLOAD_CSUM_INET)
+                        .attr_be32(7, checksum_offset);
+                });
+            }
+            Self::DnatPort(port) => {
+                immediate(batch, &port.to_be_bytes());
+                expr(batch, "nat", |b| {
+                    b.attr_be32(1, 1)
+                        .attr_be32(2, NFPROTO_IPV4.into())
+                        .attr_be32(5, reg::R0);
+                });
             }
             Self::DestinationIsLocal => {
                 fib(batch, FIB_RESULT_ADDRTYPE, FIB_F_DADDR);

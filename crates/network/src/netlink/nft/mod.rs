@@ -18,7 +18,7 @@ use crate::hash::fnv64;
 
 pub(crate) use drops::dropped_sources;
 pub(crate) use dump::{Found, dump, generation, next_generation, own_generation, tables};
-pub(crate) use expr::{Expr, padded, reg};
+pub(crate) use expr::{Expr, PortField, padded, reg};
 pub(crate) use foreign::{
     ChainName, ClosedChain, ForeignRule, change_foreign, closed_chains, foreign_rules,
 };
@@ -46,6 +46,7 @@ pub(super) const GETSETELEM: u16 = message(13);
 const DELSETELEM: u16 = message(14);
 pub(super) const GETGEN: u16 = message(16);
 
+const NFT_TABLE_F_OWNER: u32 = 0x2;
 const NFT_SET_MAP: u32 = 0x8;
 /// Key type of a map's data when it holds verdicts (`NFT_DATA_VERDICT`).
 const NFT_DATA_VERDICT: u32 = 0xffff_ff00;
@@ -271,10 +272,19 @@ impl<'a> Transaction<'a> {
 
     /// Creates the table with its sets, chains and rules.
     pub(crate) fn create_table(&mut self) {
+        self.create_table_with(0);
+    }
+
+    /// Like [`Self::create_table`], but only the sending socket can change the table, and closing that socket deletes it.
+    pub(crate) fn create_owned_table(&mut self) {
+        self.create_table_with(NFT_TABLE_F_OWNER);
+    }
+
+    fn create_table_with(&mut self, flags: u32) {
         let table = self.table;
         self.message(format!("table {}", table.name), NEWTABLE, NLM_F_CREATE)
             .attr_str(1, &table.name)
-            .attr_be32(2, 0);
+            .attr_be32(2, flags);
         for (set, id) in table.sets.iter().zip(1..) {
             self.create_set(set, id);
         }

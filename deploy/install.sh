@@ -59,7 +59,7 @@ if [ -z "$DESTDIR" ]; then
     [ $((major * 1000 + minor)) -ge 5012 ] || die "kernel $release is too old: containers need 5.12 or later; Debian 11 has one in its backports"
     # Ignore errors: many kernels have these modules built in.
     for module in overlay veth vxlan nf_tables; do modprobe -q "$module" 2>/dev/null || true; done
-    grep -qw overlay /proc/filesystems || die "this kernel has no overlayfs, which image layers need"
+    grep -qw overlay /proc/filesystems || echo "warning: this kernel has no overlayfs, so each container gets a full copy of its image" >&2
     [ -e /sys/fs/cgroup ] || die "no cgroups are mounted at /sys/fs/cgroup"
 fi
 

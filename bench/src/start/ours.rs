@@ -41,6 +41,7 @@ impl OurRuntime {
             state_root: plan.dir.join("state"),
             supervisor_exe: std::env::current_exe().context("find the path of this program")?,
             cgroup_parent: plan.cgroup.clone(),
+            storage_driver: None,
         })
         .await
         .context("open the runtime")?;

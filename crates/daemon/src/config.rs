@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeMap, path::PathBuf};
 
-use shoal_engine::{defaults::Defaults, image::RegistryConfig, network::NetworkDefaults};
+use shoal_engine::{
+    defaults::Defaults, image::RegistryConfig, network::NetworkDefaults, runtime::StorageDriver,
+};
 use shoal_types::spec::{GenericResource, Ipv4Net, LogDriver};
 
 use crate::{api_tls::ApiTls, listen::Address, logging::LogConfig};
@@ -11,6 +13,8 @@ use crate::{api_tls::ApiTls, listen::Address, logging::LogConfig};
 pub struct Config {
     pub data_root: PathBuf,
     pub exec_root: PathBuf,
+    /// If it is `None`, the driver is selected automatically.
+    pub storage_driver: Option<StorageDriver>,
     pub pidfile: PathBuf,
     /// Where the API listens.
     pub addresses: Vec<Address>,

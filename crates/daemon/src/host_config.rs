@@ -17,6 +17,7 @@ pub(crate) fn runtime_config(dirs: &Directories) -> Result<RuntimeConfig> {
         supervisor_exe: std::env::current_exe()
             .context("failed to find the daemon's executable")?,
         cgroup_parent: dirs.cgroup_parent(),
+        storage_driver: None,
     })
 }
 

@@ -246,7 +246,8 @@ async fn start_agent(
     })
     .await
     .context("failed to open the image store")?;
-    let runtime = runtime_config(dirs)?;
+    let mut runtime = runtime_config(dirs)?;
+    runtime.storage_driver = config.storage_driver;
     let runtime = if config.null_runtime {
         Runtime::fake(runtime)
     } else {

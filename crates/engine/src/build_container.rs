@@ -1,7 +1,7 @@
 //! Runs the containers of build steps. These containers have no record, are not listed, and are removed when their handle is
 //! dropped. If the daemon is killed, it removes them when it starts again.
 
-use std::{fs::File, io, path::PathBuf};
+use std::{fs::File, io};
 
 use shoal_network::Endpoint;
 use shoal_runtime::{ContainerFile, CreateRequest, ExitStatus, Keep, Phase, StartError};
@@ -64,8 +64,7 @@ pub type StepOutput<'a> = &'a (dyn Fn(u8, &[u8]) + Send + Sync);
 pub struct Ran {
     pub code: i32,
     pub oom_killed: bool,
-    layer: PathBuf,
-    _guard: Guard,
+    guard: Guard,
 }
 
 impl Ran {
@@ -77,8 +76,10 @@ impl Ran {
         without: &[Vec<u8>],
         latest: Option<i64>,
     ) -> io::Result<()> {
-        remove_empty(&self.layer, without)?;
-        pack_layer(&self.layer, file, latest)
+        let (runtime, id) = (self.guard.engine.runtime(), self.guard.id);
+        let changes = runtime.changes(id.as_str(), true)?;
+        remove_empty(changes.path(), without)?;
+        pack_layer(changes.path(), file, latest)
     }
 }
 
@@ -181,8 +182,7 @@ impl Engine {
         Ok(Ran {
             code: exit.code,
             oom_killed: exit.oom_killed,
-            layer: tools.runtime.layer(id.as_str()),
-            _guard: guard,
+            guard,
         })
     }
 

@@ -15,6 +15,7 @@ pub async fn fake_engine(dir: &Path) -> Engine {
         state_root: dir.join("containers"),
         supervisor_exe: dir.join("unused"),
         cgroup_parent: "unused".to_owned(),
+        storage_driver: None,
     });
     let images = ImageStore::open(ImageConfig::new(dir.join("images"))).await;
     let uplinks = Ipv6Net::containing(Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 0), 64);

@@ -34,7 +34,7 @@ mod sys;
 pub use capability::capability_names;
 pub use cgroup::{BlockStatistic, CpuStatistics, LimitSupport, MemoryStatistics, Statistics};
 pub use child::{needs_population, open_subpath, recover_population};
-pub use client::{ContainerOutput, ContainerRoot, FakeSupervisor, Population};
+pub use client::{Changes, ContainerOutput, ContainerRoot, FakeSupervisor, Population};
 pub use client::{
     CreateError, DataPaths, DeleteError, ExecError, ExecSpec, ExecStart, ExecStreams, ExecTerminal,
     HostMount, HostMountError, InputWriter, Keep, LogError, LogLine, LogOptions, OpenError,
@@ -45,7 +45,7 @@ pub use id_map::{FileOwnerGuard, IdMap, IdRanges, InvalidRanges, UnmappedId};
 pub use idle_memory::release_idle_memory;
 pub use plan::{
     ContainerFile, CreateRequest, EtcFiles, Input, InvalidSpec, Layer, LogConfig, Rootfs,
-    default_spec,
+    StorageDriver, default_spec,
 };
 pub use seccomp::{
     ProfileError, SeccompError, SeccompFilter, default_seccomp, docker_profile, section_of_default,

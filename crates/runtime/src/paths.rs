@@ -219,6 +219,11 @@ impl ContainerPaths {
         self.state.join("work")
     }
 
+    /// The container's root and its index, if it was created with the `vfs` driver; see `child::vfs`.
+    pub(crate) fn copy(&self) -> PathBuf {
+        self.state.join("copy")
+    }
+
     /// Exists until it has been checked that the layer is no longer mounted; see `child::overlay`.
     pub(crate) fn trial(&self) -> PathBuf {
         self.state.join("trial")

@@ -144,6 +144,9 @@ pub(super) struct DaemonArgs {
     /// Default seccomp profile of containers: a file, "builtin" or "unconfined"
     #[arg(long, value_name = "string", default_value = "builtin")]
     pub(super) seccomp_profile: String,
+    /// Storage driver ("overlay2"|"vfs"; default: overlay2 if the data root supports it)
+    #[arg(long, value_name = "string")]
+    pub(super) storage_driver: Option<String>,
     /// Use TLS on TCP sockets; implies --tlsverify
     #[arg(long)]
     pub(super) tls: bool,

@@ -16,6 +16,7 @@ use shoal_engine::{
     image::RegistryConfig,
     network::{NetworkDefaults, NewNetwork},
 };
+use shoal_runtime::StorageDriver;
 use shoal_types::spec::{DnsConfig, SeccompMode, Ulimit};
 
 use super::{args::DaemonArgs, log_opts, merge::Merged, proxies, remap, runtimes, values::Pool};
@@ -32,6 +33,7 @@ pub(super) fn resolve(merged: &Merged) -> Result<Config> {
     Ok(Config {
         data_root: args.data_root.clone(),
         exec_root: args.exec_root.clone(),
+        storage_driver: storage_driver(args, &mut warnings),
         pidfile: args.pidfile.clone(),
         addresses: addresses(&args.host)?,
         tls: tls(args)?,
@@ -57,6 +59,22 @@ pub(super) fn resolve(merged: &Merged) -> Result<Config> {
         commit: shoal_commands::COMMIT,
         warnings,
     })
+}
+
+/// Returns the selected driver. The names of dockerd's other drivers are accepted, so that its configuration files keep working.
+fn storage_driver(args: &DaemonArgs, warnings: &mut Vec<String>) -> Option<StorageDriver> {
+    let name = args
+        .storage_driver
+        .as_deref()
+        .filter(|name| !name.is_empty())?;
+    let mut drivers = [StorageDriver::Overlay, StorageDriver::Vfs].into_iter();
+    let driver = drivers.find(|driver| driver.name() == name);
+    if driver.is_none() {
+        warnings.push(format!(
+            "the storage-driver {name} has no effect in Shoal, which has overlay2 and vfs"
+        ));
+    }
+    driver
 }
 
 /// Parses the `--host` values and drops duplicates.

@@ -49,7 +49,7 @@ pub(crate) fn image_summary(image: &Image, containers: usize) -> wire::ImageSumm
     }
 }
 
-pub(crate) fn image_inspect(image: &Image) -> wire::ImageInspect {
+pub(crate) fn image_inspect(image: &Image, storage_driver: &str) -> wire::ImageInspect {
     let (document, docker, config) = (
         image.config.oci(),
         image.config.docker(),
@@ -90,7 +90,7 @@ pub(crate) fn image_inspect(image: &Image) -> wire::ImageInspect {
         size: signed(image.size),
         graph_driver: wire::DriverData {
             data: None,
-            name: "overlay2".to_owned(),
+            name: storage_driver.to_owned(),
         },
         metadata: wire::ImageMetadata {
             last_tag_time: image

@@ -202,22 +202,25 @@ impl Files {
 
     /// Returns the container's changes to its image.
     pub async fn changes(&self) -> Result<Vec<Change>, EngineError> {
-        let runtime = self.engine.runtime();
-        let upper = runtime.layer(self.container.id().as_str());
+        let (runtime, id) = (self.engine.runtime().clone(), self.container.id());
         let rootfs = self.rootfs()?;
         let lower = rootfs.lower.iter().map(|name| rootfs.layers_dir.join(name));
         let lower: Vec<PathBuf> = lower.chain([runtime.base_layer()]).collect();
-        let listed = blocking(move || {
-            let upper = match open(&upper) {
+        let listed = blocking(move || -> std::io::Result<Vec<Change>> {
+            let layer = runtime.changes(id.as_str(), false)?;
+            let upper = match open(layer.path()) {
                 // It was never started.
                 Err(Errno::NOENT) => return Ok(Vec::new()),
                 upper => Root::new(upper?),
             };
             let lower = lower.iter().map(|path| open(path));
-            changes::changes(&upper, &lower.collect::<Result<Vec<_>, _>>()?)
+            Ok(changes::changes(
+                &upper,
+                &lower.collect::<Result<Vec<_>, _>>()?,
+            )?)
         });
-        listed.await.map_err(|errno: Errno| {
-            EngineError::Failed(format!("failed to list the container's changes: {errno}"))
+        listed.await.map_err(|error| {
+            EngineError::Failed(format!("failed to list the container's changes: {error}"))
         })
     }
 
@@ -262,7 +265,7 @@ impl Files {
                 Err(error) => return Err(EngineError::failed(error)),
             }
         }
-        let layer = runtime.layer(id.as_str());
+        let runtime = runtime.clone();
         let commit = Commit {
             parent: self.container.desired.image_id.clone(),
             config: new.config,
@@ -277,11 +280,12 @@ impl Files {
         let committed = images.commit(commit, move |file| {
             // Dropped when this closure returns, which lets the container resume.
             let _until_packed = (lock, packing);
+            let layer = runtime.changes(id.as_str(), true)?;
             // A container that was never started has no layer.
-            if !layer.try_exists()? {
+            if !layer.path().try_exists()? {
                 return Ok(());
             }
-            pack_layer(&layer, file, None)
+            pack_layer(layer.path(), file, None)
         });
         let unpaused = async {
             let _ = packed.await;

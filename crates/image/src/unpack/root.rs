@@ -25,6 +25,10 @@ use super::{
 /// The attribute with which a directory hides its contents in lower layers
 /// (Documentation/filesystems/overlayfs.rst, "whiteouts and opaque directories").
 const OPAQUE: &str = "trusted.overlay.opaque";
+/// A file system that is itself an overlay refuses that attribute and whiteout devices. These attributes replace them, and only
+/// the `vfs` storage driver uses such layers.
+const USER_OPAQUE: &str = "user.overlay.opaque";
+const USER_WHITEOUT: &str = "user.overlay.whiteout";
 /// The maximum path length: `PATH_MAX` without the terminating NUL.
 const PATH_LENGTH_MAX: usize = 4095;
 const NAME_LENGTH_MAX: usize = 255;
@@ -184,15 +188,15 @@ impl LayerRoot {
 
     /// Removes any existing entry called `name`. Returns `true` if it was a whiteout.
     pub(crate) fn displace(&mut self, parent: &OwnedFd, name: &[u8]) -> Result<bool, EntryProblem> {
-        let stat = match fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
-            Ok(stat) => stat,
+        let was_whiteout = match fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
+            Ok(_) => is_whiteout(parent, name),
             Err(Errno::NOENT) => return Ok(false),
             Err(errno) => return Err(EntryProblem::Kernel("inspect", errno)),
         };
         // The cached directory may be the one being removed, or be reached through it.
         self.last = None;
         remove_tree_at(parent, name).map_err(|errno| EntryProblem::Kernel("replace", errno))?;
-        Ok(is_mark(&stat))
+        Ok(was_whiteout)
     }
 
     /// Creates the directory `name` if needed, and applies the member's metadata.
@@ -234,11 +238,8 @@ impl LayerRoot {
                 set_opaque(&directory)
             }
             Ok(_) => Ok(()),
-            Err(Errno::NOENT) => {
-                let kind = FileType::CharacterDevice;
-                fs::mknodat(parent, name, kind, Mode::empty(), fs::makedev(0, 0))
-                    .map_err(|errno| EntryProblem::Kernel("create whiteout", errno))
-            }
+            Err(Errno::NOENT) => create_whiteout(parent, name)
+                .map_err(|errno| EntryProblem::Kernel("create whiteout", errno)),
             Err(errno) => Err(EntryProblem::Kernel("inspect", errno)),
         }
     }
@@ -246,16 +247,53 @@ impl LayerRoot {
 
 /// Whether `name` is an overlay whiteout.
 fn is_whiteout(parent: &OwnedFd, name: &[u8]) -> bool {
-    fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW).is_ok_and(|stat| is_mark(&stat))
+    let Ok(stat) = fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) else {
+        return false;
+    };
+    match FileType::from_raw_mode(stat.st_mode) {
+        FileType::CharacterDevice => stat.st_rdev == 0,
+        FileType::RegularFile if stat.st_size == 0 => {
+            let file = fs::openat(
+                parent,
+                name,
+                OFlags::RDONLY | OFlags::CLOEXEC,
+                Mode::empty(),
+            );
+            file.is_ok_and(|file| is_set(&file, USER_WHITEOUT))
+        }
+        _ => false,
+    }
 }
 
-fn is_mark(stat: &fs::Stat) -> bool {
-    FileType::from_raw_mode(stat.st_mode) == FileType::CharacterDevice && stat.st_rdev == 0
+fn create_whiteout(parent: &OwnedFd, name: &[u8]) -> Result<(), Errno> {
+    match fs::mknodat(parent, name, FileType::CharacterDevice, Mode::empty(), 0) {
+        Err(Errno::PERM) if is_on_overlay(parent) => {
+            let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+            let file = fs::openat(parent, name, flags, Mode::RUSR | Mode::WUSR)?;
+            fs::fsetxattr(file, USER_WHITEOUT, b"y", XattrFlags::empty())
+        }
+        created => created,
+    }
+}
+
+/// Whether a file is on overlayfs (`OVERLAYFS_SUPER_MAGIC`).
+fn is_on_overlay(file: &OwnedFd) -> bool {
+    fs::fstatfs(file).is_ok_and(|status| status.f_type == 0x794c_7630)
+}
+
+fn is_set(file: &OwnedFd, attribute: &str) -> bool {
+    let mut value = [0; 1];
+    fs::fgetxattr(file, attribute, &mut value) == Ok(1) && value == *b"y"
 }
 
 /// Marks a directory as opaque, which hides its contents in lower layers.
 pub(crate) fn set_opaque(directory: &OwnedFd) -> Result<(), EntryProblem> {
-    fs::fsetxattr(directory, OPAQUE, b"y", XattrFlags::empty())
+    let name = if is_on_overlay(directory) {
+        USER_OPAQUE
+    } else {
+        OPAQUE
+    };
+    fs::fsetxattr(directory, name, b"y", XattrFlags::empty())
         .map_err(|errno| EntryProblem::Kernel("mark directory opaque", errno))
 }
 
@@ -360,8 +398,7 @@ pub(crate) fn set_xattr(
 
 /// Whether a directory hides its contents in lower layers.
 pub(crate) fn is_opaque(directory: &OwnedFd) -> bool {
-    let mut value = [0; 1];
-    fs::fgetxattr(directory, OPAQUE, &mut value) == Ok(1) && value == *b"y"
+    is_set(directory, OPAQUE) || is_set(directory, USER_OPAQUE)
 }
 
 /// Whether a layer hides all below it.

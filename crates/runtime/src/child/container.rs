@@ -65,7 +65,7 @@ fn build(
     if let Some(users) = &pipes.users {
         users.own_new_files()?;
     }
-    let view = RootDirectories::of_host(&plan.rootfs, paths);
+    let view = RootDirectories::of_host(&plan.rootfs, plan.storage, paths);
     complete(plan, &view, cgroup, descriptors, None, &pipes, report)
 }
 

@@ -141,7 +141,7 @@ pub(super) fn keep_times(from: &impl AsFd, to: &impl AsFd) -> io::Result<()> {
 }
 
 /// Copies the owner and times to a file that cannot be opened.
-fn keep_unopened(at: &OwnedFd, name: &std::ffi::CStr, stat: &Stat) -> io::Result<()> {
+pub(super) fn keep_unopened(at: &OwnedFd, name: &std::ffi::CStr, stat: &Stat) -> io::Result<()> {
     let ((user, group), itself) = (owner(stat), AtFlags::SYMLINK_NOFOLLOW);
     rustix::fs::chownat(at, name, user, group, itself)?;
     Ok(rustix::fs::utimensat(at, name, &times(stat), itself)?)
@@ -165,7 +165,10 @@ fn times(stat: &Stat) -> Timestamps {
 
 fn keep_extended(from: BorrowedFd<'_>, to: BorrowedFd<'_>) -> io::Result<()> {
     let mut names = Vec::with_capacity(LONGEST);
-    rustix::fs::flistxattr(from, spare_capacity(&mut names))?;
+    match rustix::fs::flistxattr(from, spare_capacity(&mut names)) {
+        Ok(_) | Err(Errno::NOTSUP) => {}
+        Err(errno) => return Err(errno.into()),
+    }
     for name in names.split(|byte| *byte == 0) {
         if name.is_empty() || OVERLAYS.iter().any(|own| name.starts_with(own)) {
             continue;

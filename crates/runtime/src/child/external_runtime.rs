@@ -84,7 +84,7 @@ fn begin(
     let (plan, paths) = (setup.plan, setup.paths);
     rustix::process::setsid().context("create a session")?;
     set_oom_score(plan.process.oom_score_adj.unwrap_or(0));
-    let view = RootDirectories::of_host(&plan.rootfs, paths);
+    let view = RootDirectories::of_host(&plan.rootfs, plan.storage, paths);
     let (bound, user) = mount(plan, &view, &paths.bound())?;
     let place = HostPaths {
         root: view.root.clone(),
@@ -141,7 +141,7 @@ fn mount(
     rootfs::make_private()?;
     // The files remain on the mounted tmpfs after the handle is dropped.
     drop(files::make(&plan.files, &view.files)?);
-    super::overlay::mount(&plan.rootfs.lower, view, plan.layer)?;
+    rootfs::mount_root(plan, view, None)?;
     let root = in_root::open_directory(&view.root).context("open the root")?;
     sources::complete_sources(&plan.mounts, &mut sources, root.as_fd(), view)?;
     fs::create_dir_all(place).context(format_args!("create {}", place.display()))?;

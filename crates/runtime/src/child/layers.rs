@@ -9,7 +9,8 @@ use rustix::mount::{self as rmount, FsOpenFlags, MountAttrFlags, OpenTreeFlags, 
 use super::directories::RootDirectories;
 use super::failure::{ChildFailure, Context};
 use super::in_root::{self, attach};
-use crate::plan::MountPlan;
+use super::vfs;
+use crate::plan::{MountPlan, StorageDriver};
 use crate::sys::mount::{CLONE, create_mount};
 
 /// The kernel's length limit for one option.
@@ -29,6 +30,9 @@ pub(super) fn source(
         [only] => {
             let layer = in_root::open_directory(&view.layers.join(only)).context(what)?;
             cloned(&layer, path)
+        }
+        _ if view.storage == StorageDriver::Vfs => {
+            vfs::copy_image(lower, view).and_then(|image| cloned(&image, path))
         }
         _ => overlay(lower, view).and_then(|image| {
             // Before Linux 6.15, only attached mounts can be cloned. This mount over the root is private to this

@@ -42,6 +42,7 @@ mod target;
 mod terminal;
 mod user;
 mod user_namespace;
+mod vfs;
 
 pub(crate) use bundle::{BundleSetup, run as become_bundle};
 pub(crate) use container::run;
@@ -55,3 +56,4 @@ pub(crate) use rootfs::{ETC, make_base, mount_detached};
 pub(crate) use sandbox::{SandboxSetup, WARM, wait};
 pub(crate) use sources::copy_up;
 pub(crate) use user_namespace::UserNamespace;
+pub(crate) use vfs::write_changes;

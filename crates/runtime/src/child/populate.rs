@@ -131,7 +131,7 @@ fn discard(volume: BorrowedFd<'_>, name: &CStr) -> io::Result<()> {
 }
 
 /// Removes a tree without following links.
-fn remove(parent: BorrowedFd<'_>, name: &CStr) -> io::Result<()> {
+pub(super) fn remove(parent: BorrowedFd<'_>, name: &CStr) -> io::Result<()> {
     // Deeper than any path of an image. A container can create a tree that would overflow the stack.
     remove_to_depth(parent, name, 2048)
 }
@@ -187,7 +187,7 @@ fn has_files(volume: BorrowedFd<'_>) -> io::Result<bool> {
     Ok(false)
 }
 
-fn names(directory: BorrowedFd<'_>) -> io::Result<Vec<CString>> {
+pub(super) fn names(directory: BorrowedFd<'_>) -> io::Result<Vec<CString>> {
     let mut names = Vec::new();
     for entry in Dir::read_from(directory)? {
         let name = entry?.file_name().to_owned();

@@ -26,10 +26,12 @@ use super::sources::{
 };
 use super::stage::Stage;
 use super::user_namespace::UserNamespace;
-use super::{copy, init, overlay, target};
+use super::{copy, init, overlay, target, vfs};
 use crate::cgroup::Cgroup;
 use crate::paths::ContainerPaths;
-use crate::plan::{ContainerFile, Layer, MountKind, MountPlan, Namespaces, Plan, Rootfs, STAGED};
+use crate::plan::{
+    ContainerFile, Layer, MountKind, MountPlan, Namespaces, Plan, Rootfs, STAGED, StorageDriver,
+};
 use crate::sys::mount::{self as attribute, CLONE, MountAttributes, create_mount, set_attributes};
 
 /// Files of [`crate::EtcFiles`], as they are named in the state directory and in `/etc`.
@@ -94,10 +96,7 @@ pub(super) fn enter(
     let init = (plan.process.init && !is_taken(plan, init::PATH)).then(init::file);
     let files: Vec<ContainerFile> = plan.files.iter().cloned().chain(init).collect();
     let mut files = super::files::make(&files, &view.files)?.into_iter();
-    match stage.and_then(|stage| stage.overlay.as_ref()) {
-        Some(mounted) => mounted.assign_to(&plan.rootfs.lower, view, plan.layer)?,
-        None => overlay::mount(&plan.rootfs.lower, view, plan.layer)?,
-    }
+    mount_root(plan, view, stage)?;
     let root = open_directory(&view.root).context("open the root")?;
     complete_sources(mounts, &mut sources, root.as_fd(), view)?;
     if stage.is_some() {
@@ -136,6 +135,20 @@ pub(super) fn enter(
     pivot(&view.root)
 }
 
+/// Mounts the image's layers and the writable one, with the container's storage driver.
+pub(super) fn mount_root(
+    plan: &Plan,
+    view: &RootDirectories,
+    stage: Option<&Stage>,
+) -> Result<(), ChildFailure> {
+    let (lower, layer) = (&plan.rootfs.lower, plan.layer);
+    match stage.and_then(|stage| stage.overlay.as_ref()) {
+        _ if view.is_copied() => vfs::mount(lower, view, layer),
+        Some(mounted) => mounted.assign_to(lower, view, layer),
+        None => overlay::mount(lower, view, layer),
+    }
+}
+
 /// Returns the mount target of one of [`ETC`], or `None` if a mount or file of the user replaces
 /// it.
 pub(super) fn own_etc(plan: &Plan, name: &str) -> Option<String> {
@@ -153,7 +166,8 @@ fn is_taken(plan: &Plan, target: &str) -> bool {
 fn is_leftover(path: &Path, rootfs: &Rootfs, view: &RootDirectories) -> bool {
     let path = path.strip_prefix("/").unwrap_or(path);
     let mut layers = rootfs.lower.iter().map(|name| view.layers.join(name));
-    view.upper.join(path).is_dir() && !layers.any(|layer| layer.join(path).is_dir())
+    let writable = [view.upper.join(path), view.copy.join(vfs::ROOT).join(path)];
+    writable.iter().any(|path| path.is_dir()) && !layers.any(|layer| layer.join(path).is_dir())
 }
 
 fn mount_file(root: BorrowedFd<'_>, tree: BorrowedFd<'_>, path: &str) -> Result<(), ChildFailure> {
@@ -452,6 +466,7 @@ pub(super) fn mount_console(terminal: &str) -> Result<(), ChildFailure> {
 /// an fsync.
 pub(crate) fn mount_detached(
     rootfs: &Rootfs,
+    storage: StorageDriver,
     paths: &ContainerPaths,
 ) -> Result<OwnedFd, ChildFailure> {
     // This also unshares the thread's working directory.
@@ -460,8 +475,12 @@ pub(crate) fn mount_detached(
     let view = RootDirectories {
         // The mount over it is private to this namespace.
         root: paths.upper(),
-        ..RootDirectories::of_host(rootfs, paths)
+        ..RootDirectories::of_host(rootfs, storage, paths)
     };
-    overlay::mount(&rootfs.lower, &view, Layer::Volatile)?;
+    if view.is_copied() {
+        vfs::mount(&rootfs.lower, &view, Layer::Kept)?;
+    } else {
+        overlay::mount(&rootfs.lower, &view, Layer::Volatile)?;
+    }
     rmount::open_tree(CWD, &view.root, CLONE).context("open the container's root")
 }

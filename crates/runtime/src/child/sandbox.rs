@@ -25,7 +25,7 @@ use super::user_namespace::UserNamespace;
 use super::{in_root, rootfs};
 use crate::cgroup::Cgroup;
 use crate::paths::ContainerPaths;
-use crate::plan::{Plan, Rlimit, Shape};
+use crate::plan::{Plan, Rlimit, Shape, StorageDriver};
 use crate::sys::{fdpass, process};
 
 /// The byte by which a sandbox reports that it is ready.
@@ -96,7 +96,7 @@ fn prepare_and_run(
     pipes.relay = fds.pop();
     pipes.users = sandbox.users.take();
     let plan = read_plan(&mut sandbox.plan).context("read the plan")?;
-    let view = view(sandbox.paths, plan.id.as_ref());
+    let view = view(sandbox.paths, plan.id.as_ref(), plan.storage);
     let (cgroup, descriptors) = (sandbox.cgroup, sandbox.descriptors);
     complete(
         &plan,
@@ -110,13 +110,15 @@ fn prepare_and_run(
 }
 
 /// Returns a container's directories as seen from the temporary root. `name` is the name of its state directory.
-fn view(paths: &ContainerPaths, name: &Path) -> RootDirectories {
+fn view(paths: &ContainerPaths, name: &Path, storage: StorageDriver) -> RootDirectories {
     let state = Path::new(STATES).join(name);
     let of_state = |path: PathBuf| state.join(path.file_name().expect("a name below the state"));
     RootDirectories {
+        storage,
         layers: LAYERS.into(),
         upper: of_state(paths.upper()),
         work: of_state(paths.work()),
+        copy: of_state(paths.copy()),
         trial: of_state(paths.trial()),
         etc: state.clone(),
         base: BASE.into(),
@@ -164,7 +166,7 @@ fn build(sandbox: &SandboxSetup<'_>, states: &Path) -> Result<Stage, ChildFailur
         .try_clone()
         .context("duplicate the host's mount namespace descriptor")?;
     let state = sandbox.paths.state.file_name().expect("a state has a name");
-    let view = view(sandbox.paths, state.as_ref());
+    let view = view(sandbox.paths, state.as_ref(), StorageDriver::Overlay);
     Ok(Stage {
         mounts: shape.mounts.len(),
         sysctls,

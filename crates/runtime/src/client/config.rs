@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::error::OpenError;
 use crate::paths::Paths;
+use crate::plan::StorageDriver;
 
 /// The longest path a unix socket can have (unix(7)), without its final NUL.
 const SOCKET_PATH_LIMIT: usize = 107;
@@ -19,6 +20,8 @@ pub struct RuntimeConfig {
     pub supervisor_exe: PathBuf,
     /// The name of the containers' parent cgroup. Each daemon on a host needs a different one.
     pub cgroup_parent: String,
+    /// `None` selects overlayfs if it can be mounted in `state_root`, and `vfs` otherwise.
+    pub storage_driver: Option<StorageDriver>,
 }
 
 pub(super) fn check(config: &RuntimeConfig, paths: &Paths) -> Result<(), OpenError> {

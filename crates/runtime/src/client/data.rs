@@ -81,7 +81,7 @@ impl Runtime {
     /// Returns the size in bytes of the container's writable layer, counting each file once. The container may
     /// keep writing meanwhile. This call blocks.
     pub fn layer_size(&self, id: &str) -> io::Result<u64> {
-        tree_size(self.inner.paths.container(id).upper())
+        tree_size(self.changes(id, false)?.path().to_owned())
     }
 }
 
@@ -134,7 +134,7 @@ fn remove_state(state: &Path, log: &Path, aside: &Path, keep: Keep) -> Result<()
     if keep == Keep::default() {
         put_aside(state, &aside.join("state")).map_err(failed(state))?;
     } else {
-        for name in ["upper", "work"].iter().filter(|_| !keep.layer) {
+        for name in ["upper", "work", "copy"].iter().filter(|_| !keep.layer) {
             let path = state.join(name);
             put_aside(&path, &aside.join(name)).map_err(failed(&path))?;
         }

@@ -77,10 +77,11 @@ impl Runtime {
             (other, _) => return Err(unexpected(id, other)),
         }
         let (own, rootfs) = (self.inner.paths.container(id), rootfs.clone());
+        let storage = self.storage_driver();
         self.inner.layers.unmounted(id).await;
         let mount = move || {
             let mount = || {
-                let mounted = mount_detached(&rootfs, &own);
+                let mounted = mount_detached(&rootfs, storage, &own);
                 mounted.map_err(|failure| Failure::Step(failure.message))
             };
             Ok(with_layer(&own, mount))
@@ -112,8 +113,13 @@ impl Runtime {
         Ok(copied.await?)
     }
 
-    /// Returns the path of a container's writable layer, which holds its changes in overlayfs format. It need not exist.
+    /// Returns the directory that stores the files that a container writes. It need not exist. See also [`Self::changes`].
     pub fn layer(&self, id: &str) -> PathBuf {
-        self.inner.paths.container(id).upper()
+        let own = self.inner.paths.container(id);
+        if own.copy().exists() {
+            own.copy()
+        } else {
+            own.upper()
+        }
     }
 }

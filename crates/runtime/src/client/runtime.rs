@@ -14,6 +14,7 @@ use super::connection::Disconnected;
 use super::error::{CreateError, OpenError, OperationError, StartError};
 use super::fake::FakeSupervisor;
 use super::link::{FIRST_BACKOFF, Inner, LONGEST_BACKOFF, TIMEOUT};
+use super::storage;
 use crate::Signal;
 use crate::errors::ignore;
 use crate::paths::Paths;
@@ -107,13 +108,16 @@ impl Runtime {
         self.inner.fake.is_some()
     }
 
-    fn new(config: RuntimeConfig, fake: Option<FakeSupervisor>) -> Result<Self, OpenError> {
+    fn new(mut config: RuntimeConfig, fake: Option<FakeSupervisor>) -> Result<Self, OpenError> {
         let paths = Paths {
             exec_root: config.exec_root.clone(),
             state_root: config.state_root.clone(),
         };
         check(&config, &paths)?;
         empty_trash(&paths)?;
+        if config.storage_driver.is_none() && fake.is_none() {
+            config.storage_driver = Some(storage::detect(&paths));
+        }
         Ok(Self {
             inner: Arc::new(Inner::new(config, paths, fake)),
         })
@@ -149,7 +153,8 @@ impl Runtime {
     /// sandbox.
     pub fn create(&self, request: CreateRequest) -> BoxFuture<'_, Result<Sandbox, CreateError>> {
         Box::pin(async move {
-            let plan = Plan::new(request)?;
+            let mut plan = Plan::new(request)?;
+            plan.storage = self.storage_driver();
             let id = plan.id.clone();
             self.inner.layers.unmounted(&id).await;
             let (reply, mut fds) = self.inner.ask(&Request::Create(Box::new(plan))).await?;

@@ -32,4 +32,4 @@ pub(crate) use types::{
     Confinement, DeviceKind, DeviceNode, DeviceRule, ExecPlan, ExternalRuntime, Limits, MountKind,
     MountPlan, Namespaces, Plan, ProcessPlan, Rlimit, SessionPlan, ThrottleKind,
 };
-pub use types::{EtcFiles, Input, Layer, LogConfig, Rootfs};
+pub use types::{EtcFiles, Input, Layer, LogConfig, Rootfs, StorageDriver};

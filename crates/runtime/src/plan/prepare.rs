@@ -12,7 +12,7 @@ use super::error::InvalidSpec;
 use super::file::{self, ContainerFile};
 use super::types::{
     DeviceNode, EtcFiles, ExternalRuntime, Input, Layer, LogConfig, Namespaces, Plan, ProcessPlan,
-    Rlimit, Rootfs,
+    Rlimit, Rootfs, StorageDriver,
 };
 use super::{hooks, limits, mounts, remap, sysctl};
 use crate::capability::capability_number;
@@ -125,6 +125,7 @@ impl Plan {
             id: request.id,
             rootfs: request.rootfs,
             layer: request.layer,
+            storage: StorageDriver::default(),
             etc: request.etc,
             files: request.files,
             log: request.log,

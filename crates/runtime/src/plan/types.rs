@@ -19,6 +19,8 @@ pub(crate) struct Plan {
     pub(crate) id: String,
     pub(crate) rootfs: Rootfs,
     pub(crate) layer: Layer,
+    #[serde(default)]
+    pub(crate) storage: StorageDriver,
     pub(crate) readonly_root: bool,
     pub(crate) namespaces: Namespaces,
     pub(crate) hostname: Option<String>,
@@ -100,6 +102,26 @@ pub enum Layer {
     Volatile,
     /// The layer is kept across exits, restarts and reboots until it is deleted.
     Kept,
+}
+
+/// How a container's root is created from its image's layers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StorageDriver {
+    /// The layers are mounted with overlayfs.
+    #[default]
+    Overlay,
+    /// The layers are copied.
+    Vfs,
+}
+
+impl StorageDriver {
+    /// Returns Docker's name for the driver.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Overlay => "overlay2",
+            Self::Vfs => "vfs",
+        }
+    }
 }
 
 /// The program's standard input. With a terminal, the input is always the terminal.

@@ -76,8 +76,8 @@ fn renew_layer(own: &ContainerPaths, layer: Layer) -> Result<(), Failure> {
     let of_this_boot =
         || fs::read_to_string(own.boot()).is_ok_and(|boot| boot == process_info::boot_id());
     let is_whole = layer == Layer::Kept || of_this_boot();
-    let outdated = [Some(own.work()), (!is_whole).then(|| own.upper())];
-    for directory in outdated.into_iter().flatten() {
+    let contents = (!is_whole).then(|| [own.upper(), own.copy()]);
+    for directory in contents.into_iter().flatten().chain([own.work()]) {
         ignore(NotFound, fs::remove_dir_all(&directory)).map_err(step("remove", &directory))?;
     }
     if layer == Layer::Kept {

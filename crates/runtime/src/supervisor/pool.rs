@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use super::sandbox::Sandbox;
-use crate::plan::{Layer, Plan, Shape};
+use crate::plan::{Layer, Plan, Shape, StorageDriver};
 
 /// The maximum number of sandboxes. Each uses about 0.7 MB, mostly kernel memory.
 const CAPACITY: usize = 16;
@@ -74,9 +74,9 @@ pub(super) struct Pool {
 /// Returns the layers that a sandbox mounts in advance for such a plan. There are none if the layer is kept: the container
 /// could not use a volatile mount, and removing a non-volatile one would block on the disk.
 pub(super) fn to_mount(plan: &Plan) -> &[String] {
-    match plan.layer {
-        Layer::Volatile => &plan.rootfs.lower,
-        Layer::Kept => &[],
+    match (plan.storage, plan.layer) {
+        (StorageDriver::Overlay, Layer::Volatile) => &plan.rootfs.lower,
+        (StorageDriver::Vfs, _) | (_, Layer::Kept) => &[],
     }
 }
 

@@ -54,6 +54,7 @@ impl Node {
             state_root: directory.path().join("state"),
             supervisor_exe: supervisor_exe(),
             cgroup_parent: format!("shoal-test-{}-{number}", std::process::id()),
+            storage_driver: None,
         };
         let runtime = Runtime::open(config.clone())
             .await

@@ -127,6 +127,7 @@ pub(crate) async fn info(backend: Backend) -> ApiResult<Json<wire::Info>> {
         containers_paused: paused,
         containers_stopped: total - running - paused,
         images: backend.engine.list_images().len() as u64,
+        driver: backend.engine.runtime().storage_driver().name().to_owned(),
         swarm: swarm_info(backend.membership.swarm()),
         ..describe(node)
     }))
@@ -157,7 +158,6 @@ fn describe(node: NodeInfo) -> wire::Info {
         cdi_spec_dirs: cdi_dirs.collect(),
         id: node.id,
 
-        driver: "overlay2".to_owned(),
         plugins: wire::Plugins {
             volume: list(&["local"]),
             network: list(&["bridge", "host", "null", "overlay"]),

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use axum::extract::Path;
 use shoal_api_types::convert::signed;
 use shoal_engine::{
-    EngineError, Selection, Snapshot, container::health::Probe, runtime::default_spec,
+    EngineError, Selection, Snapshot,
+    container::health::Probe,
+    runtime::{StorageDriver, default_spec},
     standalone::Status,
 };
 use shoal_types::Timestamp;
@@ -88,7 +90,9 @@ fn show_files(shown: &mut wire::ContainerInspect, backend: &Backend, container: 
         }
     };
     data.insert("MergedDir".to_owned(), merged);
-    shown.graph_driver.data = Some(data);
+    if backend.engine.runtime().storage_driver() == StorageDriver::Overlay {
+        shown.graph_driver.data = Some(data);
+    }
 }
 
 pub(super) fn details(backend: &Backend, container: &Snapshot) -> wire::ContainerInspect {
@@ -104,6 +108,7 @@ pub(super) fn details(backend: &Backend, container: &Snapshot) -> wire::Containe
         .filter(|_| !is_privileged(container));
     let linux = linux.as_ref();
     let ulimits = spec.ulimits.iter().map(convert::ulimit).collect();
+    let storage = backend.engine.runtime().storage_driver().name();
     wire::ContainerInspect {
         id: container.id().to_string(),
         created: container.desired.created.into(),
@@ -113,7 +118,7 @@ pub(super) fn details(backend: &Backend, container: &Snapshot) -> wire::Containe
         image: container.desired.image_id.clone(),
         name: format!("/{}", container.name()),
         restart_count: container.observed.run.restarts.into(),
-        driver: "overlay2".to_owned(),
+        driver: storage.to_owned(),
         platform: "linux".to_owned(),
         app_armor_profile: profile(container),
         host_config: wire::HostConfig {
@@ -159,7 +164,7 @@ pub(super) fn details(backend: &Backend, container: &Snapshot) -> wire::Containe
         },
         graph_driver: wire::DriverData {
             data: None,
-            name: "overlay2".to_owned(),
+            name: storage.to_owned(),
         },
         mounts: mounts(backend, container),
         config: wire::ContainerConfig {

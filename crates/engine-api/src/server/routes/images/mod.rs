@@ -171,7 +171,8 @@ pub(crate) async fn inspect(
     query: Query,
 ) -> ApiResult<Json<wire::ImageInspect>> {
     check_platform(&backend, &name, &query)?;
-    let mut image = convert::image_inspect(&*backend.engine.inspect_image(&name)?);
+    let storage = backend.engine.runtime().storage_driver().name();
+    let mut image = convert::image_inspect(&*backend.engine.inspect_image(&name)?, storage);
     if has_virtual_size(version) {
         image.virtual_size = image.size;
     }

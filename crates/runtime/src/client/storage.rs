@@ -1,0 +1,100 @@
+//! Selects the storage driver, and reads a container's changes with either driver.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+
+use rustix::mount::{self, FsOpenFlags};
+
+use super::runtime::Runtime;
+use crate::child::write_changes;
+use crate::paths::Paths;
+use crate::plan::StorageDriver;
+
+/// ext4, XFS and btrfs, which always support overlayfs (`<linux/magic.h>`).
+const KNOWN_FILE_SYSTEMS: [u64; 3] = [0xef53, 0x5846_5342, 0x9123_683e];
+
+/// Returns overlayfs, unless the kernel lacks it or rejects the data root. Another error, such as a full disk, may be temporary and
+/// does not change the driver.
+pub(super) fn detect(paths: &Paths) -> StorageDriver {
+    match probe(paths) {
+        Err(error) if matches!(error.raw_os_error(), Some(libc::ENODEV | libc::EINVAL)) => {
+            tracing::warn!(%error, "failed to mount overlayfs in the data root; using the slower vfs storage driver");
+            StorageDriver::Vfs
+        }
+        _ => StorageDriver::Overlay,
+    }
+}
+
+/// Creates an overlay that is never attached.
+fn probe(paths: &Paths) -> io::Result<()> {
+    let context = mount::fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC)?;
+    let kind = rustix::fs::statfs(&paths.state_root)?.f_type;
+    if u64::try_from(kind).is_ok_and(|kind| KNOWN_FILE_SYSTEMS.contains(&kind)) {
+        return Ok(());
+    }
+    let scratch = Scratch::create(paths.trash().join("probe"))?;
+    // A path through the descriptor is short and needs no escaping.
+    let directory = File::open(&scratch.0)?;
+    for name in ["lowerdir", "upperdir", "workdir"] {
+        let path = format!("/proc/self/fd/{}/{name}", directory.as_raw_fd());
+        fs::create_dir(&path)?;
+        mount::fsconfig_set_string(&context, name, path)?;
+    }
+    mount::fsconfig_set_flag(&context, "volatile")?;
+    Ok(mount::fsconfig_create(context)?)
+}
+
+/// A directory in the trash, which is removed when this is dropped or the daemon next starts.
+struct Scratch(PathBuf);
+
+impl Scratch {
+    fn create(path: PathBuf) -> io::Result<Self> {
+        fs::create_dir_all(&path).map(|()| Self(path))
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+/// A container's changes to its image, as the upper directory of an overlay. Dropping it may block.
+pub struct Changes {
+    upper: PathBuf,
+    computed: Option<Scratch>,
+}
+
+impl Changes {
+    /// Returns the directory. It does not exist if the container's root was never mounted.
+    pub fn path(&self) -> &Path {
+        self.computed
+            .as_ref()
+            .map_or(&self.upper, |scratch| &scratch.0)
+    }
+}
+
+impl Runtime {
+    /// Returns the driver for containers that have no root yet.
+    pub fn storage_driver(&self) -> StorageDriver {
+        self.inner.config.storage_driver.unwrap_or_default()
+    }
+
+    /// Returns a container's changes. Without `with_data`, only the metadata of the files is valid. This call blocks.
+    pub fn changes(&self, id: &str, with_data: bool) -> io::Result<Changes> {
+        let own = self.inner.paths.container(id);
+        let mut computed = None;
+        if own.copy().exists() {
+            let number = self.inner.trash_number.fetch_add(1, Ordering::Relaxed);
+            let name = format!("{id}.{}.{number}", std::process::id());
+            let scratch = Scratch::create(self.inner.paths.trash().join(name))?;
+            write_changes(&own.copy(), &scratch.0, with_data)?;
+            computed = Some(scratch);
+        }
+        let upper = own.upper();
+        Ok(Changes { upper, computed })
+    }
+}

@@ -231,6 +231,10 @@ pub enum AgentMessage {
 
 /// From the dispatcher to an agent.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a message is sent or handled at once, and never stored"
+)]
 pub enum ManagerMessage {
     /// Answer to `Hello`.
     Welcome { heartbeat: Duration },

@@ -300,7 +300,7 @@ pub(crate) fn add_vips6(content: &mut Content, subnet: Option<&Subnet6>) {
         ("be", "be6", 1, 1),
         ("self", "self6", 2, 0),
     ] {
-        let elements = subnet.and(content.get(v4)).into_iter().flatten();
+        let elements = subnet.and_then(|_| content.get(v4)).into_iter().flatten();
         let elements: Elements = elements
             .filter_map(|(key, data)| widen(key, in_key).zip(widen(data, in_data)))
             .collect();

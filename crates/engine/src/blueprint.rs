@@ -94,6 +94,24 @@ pub struct HostLimits {
     pub throttles: Vec<Throttle>,
 }
 
+impl HostLimits {
+    /// Adds a zero, which removes a rule from a cgroup, for each per-device rule of `previous` that these limits lack.
+    pub(crate) fn lift_rules_of(&mut self, previous: &Self) {
+        for old in &previous.throttles {
+            let is_same = |new: &Throttle| new.device == old.device && new.kind == old.kind;
+            if !self.throttles.iter().any(is_same) && old.device.exists() {
+                self.throttles.push(Throttle { rate: 0, ..old.clone() });
+            }
+        }
+        for DeviceWeight { device, .. } in &previous.device_weights {
+            if !self.device_weights.iter().any(|new| new.device == *device) && device.exists() {
+                let device = device.clone();
+                self.device_weights.push(DeviceWeight { device, weight: 0 });
+            }
+        }
+    }
+}
+
 /// A container's relative share of a block device's IO time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceWeight {

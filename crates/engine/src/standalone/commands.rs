@@ -334,9 +334,11 @@ impl Engine {
                 "Restart policy cannot be updated because AutoRemove is enabled for the container";
             return Err(EngineError::Invalid(text.to_owned()));
         }
-        let next = update.apply((*desired).clone());
+        let mut next = update.apply((*desired).clone());
         make::check(&next.blueprint).map_err(EngineError::invalid)?;
         if entry.observed().pid != 0 {
+            let limits = &mut next.blueprint.host.limits;
+            limits.lift_rules_of(&desired.blueprint.host.limits);
             let resources = make::resources_of(&next.blueprint).map_err(EngineError::invalid)?;
             let updated = self.runtime().update(entry.id.as_str(), &resources).await;
             updated.map_err(EngineError::failed)?;

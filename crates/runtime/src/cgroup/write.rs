@@ -54,6 +54,10 @@ pub(super) fn v2(
     }
     if has("io") {
         let put_weight = |device: &str, weight: u16| {
+            if weight == 0 && !device.is_empty() {
+                let files = ["io.bfq.weight", "io.weight"];
+                return first(group, files.map(|file| (file, format!("{device}default"))));
+            }
             let bfq = ("io.bfq.weight", format!("{device}{weight}"));
             first(
                 group,
@@ -143,7 +147,10 @@ pub(super) fn v1(controller: &str, group: &Path, limits: &Limits) -> Result<(), 
                 first(group, files.map(|file| (file, text.clone())))?;
             }
             for (major, minor, weight) in &limits.device_weights {
-                let text = format!("{major}:{minor} {weight}");
+                let text = match weight {
+                    0 => format!("{major}:{minor} default"),
+                    weight => format!("{major}:{minor} {weight}"),
+                };
                 let files = ["blkio.weight_device", "blkio.bfq.weight_device"];
                 first(group, files.map(|file| (file, text.clone())))?;
             }

@@ -23,7 +23,7 @@ pub use keys::DetachKeys;
 ///
 /// The suffix has no dots because cAdvisor refuses a version string with more than one `X.Y.Z` in it.
 pub const DOCKER_VERSION: &str = concat!(
-    "28.5.2+shoal-",
+    "29.7.2+shoal-",
     env!("CARGO_PKG_VERSION_MAJOR"),
     "-",
     env!("CARGO_PKG_VERSION_MINOR"),

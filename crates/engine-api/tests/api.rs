@@ -34,7 +34,7 @@ async fn bad_requests_are_answered_as_docker_does() {
             "",
             "",
             400,
-            "client version 1.99 is too new. Maximum supported API version is 1.51",
+            "client version 1.99 is too new. Maximum supported API version is 1.55",
         ),
         (
             "GET",
@@ -208,7 +208,7 @@ async fn bad_requests_are_answered_as_docker_does() {
             head.contains("content-type: application/json\r\n"),
             "{head}"
         );
-        assert!(head.contains("api-version: 1.51"), "{head}");
+        assert!(head.contains("api-version: 1.55"), "{head}");
     }
     let (status, _, body) = raw(&server, "GET", "/services?filters={} {}", "", "").await;
     assert!(
@@ -236,7 +236,7 @@ async fn ping_says_who_answers() {
     let (status, head, body) = raw(&server, "GET", "/_ping", "", "").await;
     assert_eq!((status, body.as_str()), (200, "OK"));
     for header in [
-        "api-version: 1.51",
+        "api-version: 1.55",
         "ostype: linux",
         "docker-experimental: false",
         "builder-version: 1",

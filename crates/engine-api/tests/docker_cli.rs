@@ -9,11 +9,11 @@ async fn version_and_info_are_shown() {
     let server = TestServer::start();
     let version = docker(&server, &["version"]).await;
     assert!(version.contains("Server: Shoal"), "{version}");
-    assert!(version.contains("1.51 (minimum version 1.12)"), "{version}");
+    assert!(version.contains("1.55 (minimum version 1.12)"), "{version}");
     // Tools expect exactly one `X.Y.Z`, that of a Docker release.
     let release = docker(&server, &["version", "-f", "{{.Server.Version}}"]).await;
     assert!(
-        release.starts_with("28.") && release.matches('.').count() == 2,
+        release.starts_with("29.") && release.matches('.').count() == 2,
         "{release}"
     );
     assert!(

@@ -169,7 +169,7 @@ async fn docker_does_everything_through_a_manager_that_does_not_lead() {
         (missing.0, message(&missing.2)),
         (404, "service nope not found".into())
     );
-    assert!(missing.1.contains("api-version: 1.51"), "{}", missing.1);
+    assert!(missing.1.contains("api-version: 1.55"), "{}", missing.1);
 
     docker(&follower, &["service", "rm", "web"]).await;
     docker(&follower, &["network", "rm", "net"]).await;

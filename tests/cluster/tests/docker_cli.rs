@@ -20,7 +20,7 @@ fn a_swarm_begins_and_ends() {
             "Server: Shoal",
             "Version:          28.",
             " Shoal:\n  Version:          0.",
-            "1.51 (minimum version 1.12)",
+            "1.55 (minimum version 1.12)",
         ],
     );
     let info = docker(&host, "info");

@@ -252,7 +252,7 @@ fn what_scripts_ask_is_answered_alike() {
     );
     host.wait_running("web", 1);
     for (line, wanted) in [
-        ("version --format {{.Server.APIVersion}}", "1.51\n"),
+        ("version --format {{.Server.APIVersion}}", "1.55\n"),
         ("version --format {{.Server.Os}}", "linux\n"),
         ("ps --quiet --filter volume=nope", ""),
         ("ps --filter volume=data --format {{.Image}}", "busybox:1\n"),

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::wire::{ErrorBody, json};
 
-/// The API version that this client requests.
+/// The API version that this client requests. Every release of the daemon accepts it.
 pub const API_VERSION: &str = "1.51";
 
 /// The maximum size of an error response, as in Docker's client.

@@ -31,6 +31,8 @@ object! {
         state: String = "State";
         /// Human-readable, such as `Up 5 minutes`.
         status: String = "Status";
+        /// Since API 1.52.
+        health: Option<SummaryHealth> = "Health" omitempty;
         host_config: SummaryHostConfig = "HostConfig";
         network_settings: SummaryNetworks = "NetworkSettings";
         mounts: Vec<MountPoint> = "Mounts";
@@ -127,6 +129,12 @@ object! {
         started_at: Time = "StartedAt";
         finished_at: Time = "FinishedAt";
         health: Option<ContainerHealth> = "Health" omitempty;
+    }
+
+    SummaryHealth {
+        /// `none`, `starting`, `healthy` or `unhealthy`.
+        status: String = "Status";
+        failing_streak: u32 = "FailingStreak";
     }
 
     ContainerHealth {

@@ -4,7 +4,7 @@ use super::common::{Map, object};
 
 object! {
     Event {
-        /// The same as `action`. It is sent only before API 1.52, and only for containers and images.
+        /// The same as `action`. It is sent only for containers and images.
         status: String = "status" omitempty;
         id: String = "id" omitempty;
         /// The image.

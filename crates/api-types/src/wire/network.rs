@@ -34,6 +34,23 @@ object! {
         peers: Vec<NetworkPeer> = "Peers" omitempty;
         /// The services, keyed by name. They are included only with `verbose=true`.
         services: BTreeMap<String, NetworkServiceInfo> = "Services" omitempty;
+        /// Since API 1.52. It is omitted when networks are listed.
+        status: Option<NetworkStatus> = "Status" omitempty;
+    }
+
+    NetworkStatus {
+        ipam: IpamStatus = "IPAM";
+    }
+
+    IpamStatus {
+        subnets: BTreeMap<String, SubnetStatus> = "Subnets" omitempty;
+    }
+
+    SubnetStatus {
+        /// The addresses that are assigned or reserved.
+        in_use: u64 = "IPsInUse";
+        /// The free addresses in the range for automatic assignment.
+        available: u64 = "DynamicIPsAvailable";
     }
 
     Ipam {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::response::Response;
 use futures_util::{StreamExt, future, stream};
+use http::{HeaderMap, header};
 use shoal_engine::clock::now;
 use shoal_types::Timestamp;
 use tokio::time::{Duration, sleep};
@@ -15,10 +16,13 @@ use super::{
     filters::Filters,
     query::Query,
     routes::images::names::repository,
-    stream::json_lines,
+    stream::response,
     version::ApiVersion,
 };
-use crate::wire::Event;
+use crate::wire::{Event, json};
+
+/// Each record of this format begins with the byte 0x1e (RFC 7464).
+const JSON_SEQ: &str = "application/json-seq";
 
 const FILTERS: &[&str] = &[
     "type",
@@ -43,6 +47,7 @@ const FILTERS: &[&str] = &[
 pub(crate) async fn events(
     backend: Backend,
     version: ApiVersion,
+    headers: HeaderMap,
     query: Query,
 ) -> ApiResult<Response> {
     let filters = query.filters(FILTERS)?;
@@ -71,7 +76,22 @@ pub(crate) async fn events(
             future::ready(!(is_old && event.kind == "image" && event.action == "create"))
         })
         .map(Arc::unwrap_or_clone);
-    Ok(json_lines(events))
+    let media_type = media_type(&headers);
+    let separator: &[u8] = if media_type == JSON_SEQ { b"\x1e" } else { b"" };
+    let records = events.map(move |event| [separator, &json::to_bytes(&event)[..]].concat().into());
+    Ok(response(media_type, records))
+}
+
+/// Returns the first stream format that the client accepts. Clients of API 1.52 name one.
+fn media_type(headers: &HeaderMap) -> &'static str {
+    let known = ["application/jsonl", "application/x-ndjson", JSON_SEQ];
+    let lists = headers.get_all(header::ACCEPT).iter();
+    let mut accepted = lists.flat_map(|list| list.to_str().unwrap_or_default().split(','));
+    let found = accepted.find_map(|item| {
+        let name = item.split(';').next()?.trim();
+        known.into_iter().find(|known| *known == name)
+    });
+    found.unwrap_or("application/json")
 }
 
 fn in_time(event: &Event, end: Option<Timestamp>) -> bool {

@@ -12,7 +12,7 @@ use hyper_util::rt::TokioIo;
 use shoal_types::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite, copy_bidirectional};
 
-use super::version::ApiVersion;
+use super::version::{ApiVersion, CLIENT_VERSION, COMMON};
 
 /// Set by a manager to ask the leader to forward the request to the named node.
 pub(super) const ON_NODE: HeaderName = HeaderName::from_static("x-shoal-node");
@@ -41,12 +41,16 @@ pub(super) async fn send(
     let client = parts.extensions.remove::<OnUpgrade>();
     let mut outgoing = Request::new(body);
     *outgoing.method_mut() = parts.method;
-    *outgoing.uri_mut() = versioned(&parts.uri, parts.extensions.get());
+    let version: Option<&ApiVersion> = parts.extensions.get();
+    *outgoing.uri_mut() = versioned(&parts.uri, version);
     let headers = outgoing.headers_mut();
     *headers = parts.headers;
     remove_hop_by_hop(headers, client.is_some());
     let host = HeaderValue::from_static("api.shoal.localhost");
     headers.insert(header::HOST, host);
+    if let Some(Ok(version)) = version.map(|version| HeaderValue::try_from(version.to_string())) {
+        headers.insert(CLIENT_VERSION, version);
+    }
     headers.remove(ON_NODE);
     if let Some(Ok(node)) = on_node.map(|node| HeaderValue::from_str(node.as_str())) {
         headers.insert(ON_NODE, node);
@@ -108,10 +112,10 @@ fn remove_hop_by_hop(headers: &mut HeaderMap, keep_upgrade: bool) {
     }
 }
 
-/// Returns the path and query of `uri`, with the version prefix that the client sent.
+/// Returns the path and query of `uri`, with the version prefix that the client sent, lowered to one that every node accepts.
 fn versioned(uri: &Uri, version: Option<&ApiVersion>) -> Uri {
     let target = uri.path_and_query().map_or("/", |target| target.as_str());
-    let prefix = version.map(|version| format!("/v{version}"));
+    let prefix = version.map(|version| format!("/v{}", COMMON.min(*version)));
     let target = prefix.unwrap_or_default() + target;
     target.parse().unwrap_or_else(|_| uri.clone())
 }
@@ -130,11 +134,11 @@ mod tests {
     use super::{super::version::MAX, *};
 
     #[test]
-    fn a_forwarded_request_keeps_its_version_and_query() {
+    fn a_forwarded_request_keeps_its_query_and_has_a_version_that_older_nodes_accept() {
         let uri = Uri::from_static("http://host/containers/web.1/logs?stdout=1&tail=5");
         let uri = with_path(&uri, "/containers/0707/logs");
         let expected = "/containers/0707/logs?stdout=1&tail=5";
         assert_eq!(versioned(&uri, None), expected);
-        assert_eq!(versioned(&uri, Some(&MAX)), *format!("/v{MAX}{expected}"));
+        assert_eq!(versioned(&uri, Some(&MAX)), *format!("/v1.51{expected}"));
     }
 }

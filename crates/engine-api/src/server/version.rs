@@ -7,20 +7,28 @@ use axum::{
     extract::FromRequestParts,
     response::{IntoResponse, Response},
 };
-use http::{HeaderValue, Request, Uri, request::Parts, uri::PathAndQuery};
+use http::{HeaderName, HeaderValue, Request, Uri, request::Parts, uri::PathAndQuery};
 
 use super::{drain::Drained, error::ApiError, query::unescape};
 
 /// The newest and the oldest supported version.
 pub(crate) const MAX: ApiVersion = ApiVersion {
     major: 1,
-    minor: 51,
+    minor: 55,
 };
 pub(crate) const MIN: ApiVersion = ApiVersion {
     major: 1,
     // Debian 12's skopeo speaks 1.22.
     minor: 12,
 };
+
+/// The newest version that every release of Shoal accepts. A request to another node has at most this version in its path.
+pub(super) const COMMON: ApiVersion = ApiVersion {
+    major: 1,
+    minor: 51,
+};
+/// The client's version, in a forwarded request whose path has [`COMMON`]. Older releases ignore it.
+pub(super) const CLIENT_VERSION: HeaderName = HeaderName::from_static("x-shoal-api-version");
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ApiVersion {
@@ -57,7 +65,7 @@ pub(super) async fn negotiate<F: Future<Output = Response>>(
     };
     for (name, value) in [
         ("server", SERVER.as_str()),
-        ("api-version", "1.51"),
+        ("api-version", "1.55"),
         ("ostype", "linux"),
         ("docker-experimental", "false"),
     ] {
@@ -101,6 +109,9 @@ fn unversioned(mut request: Request<Body>) -> Result<Request<Body>, ApiError> {
     parts.path_and_query = Some(path);
     *request.uri_mut() = Uri::from_parts(parts)
         .map_err(|error| ApiError::bad_request(format!("invalid path: {error}")))?;
+    let forwarded = request.headers_mut().remove(CLIENT_VERSION);
+    let forwarded = forwarded.and_then(|value| parse(value.to_str().ok()?));
+    let version = forwarded.map_or(version, |client| client.clamp(version, MAX));
     request.extensions_mut().insert(version);
     Ok(request)
 }
@@ -132,6 +143,16 @@ mod tests {
         let error = ask("/v1.43/services/%ff").unwrap_err();
         assert!(error.message.contains("UTF-8"), "{error:?}");
         assert!(ask("/services/%c3%a4").is_ok());
+    }
+
+    #[test]
+    fn a_forwarded_request_has_the_version_of_its_client() {
+        for (client, expected) in [("1.54", 54), ("1.99", MAX.minor), ("x", 51)] {
+            let request = Request::get("/v1.51/info").header(CLIENT_VERSION, client);
+            let request = unversioned(request.body(Body::empty()).unwrap()).unwrap();
+            let version = request.extensions().get::<ApiVersion>().unwrap();
+            assert_eq!(version.minor, expected);
+        }
     }
 
     #[test]

@@ -1,13 +1,15 @@
 //! Routes about the daemon: ping, version, info, login and disk usage.
 
 mod disk;
+mod usage;
 
 use axum::response::{IntoResponse, Response};
 use shoal_api_types::DOCKER_VERSION;
-use shoal_engine::{Selection, container::apparmor, image::RegistryAuth, standalone::Status};
+use shoal_engine::{container::apparmor, image::RegistryAuth, standalone::Status};
 use shoal_types::spec::LogDriver;
 
-use super::{containers, images, route_status, volumes};
+pub(crate) use self::usage::disk_usage;
+use super::route_status;
 use crate::{
     NodeInfo, convert,
     server::{
@@ -15,7 +17,6 @@ use crate::{
         body::Json,
         engine_errors::resolve_error,
         error::ApiResult,
-        query::Query,
         version::{MAX, MIN},
     },
     swarm::{ActiveSwarm, ControlError, SwarmState},
@@ -321,28 +322,6 @@ pub(crate) async fn doctor(backend: Backend) -> ApiResult<Json<wire::Diagnosis>>
         diagnosis.warnings.extend(warnings);
     }
     Ok(Json(diagnosis))
-}
-
-pub(crate) async fn disk_usage(backend: Backend, query: Query) -> ApiResult<Json<wire::DiskUsage>> {
-    let kinds: Vec<&str> = query.all("type").collect();
-    let wanted = |kind: &str| kinds.is_empty() || kinds.contains(&kind);
-    let mut usage = wire::DiskUsage::default();
-    if wanted("image") {
-        let (images, bytes) = images::usage(&backend);
-        usage.images = Some(images);
-        usage.layers_size = bytes;
-    }
-    if wanted("container") {
-        let containers = backend.engine.containers(Selection::All).await?;
-        usage.containers = Some(containers::summaries(&backend, &containers, true).await);
-    }
-    if wanted("volume") {
-        usage.volumes = Some(volumes::usage(&backend).await?);
-    }
-    if wanted("build-cache") {
-        usage.build_cache = Some(super::build::usage(&backend).await);
-    }
-    Ok(Json(usage))
 }
 
 pub(crate) async fn plugins() -> Json<[(); 0]> {

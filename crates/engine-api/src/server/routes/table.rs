@@ -88,6 +88,7 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         DELETE "/images/{*name}"                  Node,        Admin   => images::remove;
         GET    "/images/{*name}/json"             Node,        Inspect => images::inspect;
         GET    "/images/{*name}/history"          Node,        Read    => images::history;
+        GET    "/images/{*name}/attestations"     Node,        Read    => images::attestations;
         GET    "/images/{*name}/get"              Node,        Admin   => transfer::save_one;
         POST   "/images/{*name}/tag"              Node,        Admin   => images::tag;
         POST   "/images/{*name}/push"             Node,        Admin   => transfer::push;

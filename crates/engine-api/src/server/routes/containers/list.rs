@@ -22,6 +22,7 @@ use crate::{
         error::{ApiError, ApiResult},
         filters::{Filters, matches},
         query::Query,
+        version::ApiVersion,
     },
     wire,
 };
@@ -46,6 +47,7 @@ const FILTERS: &[&str] = &[
 
 pub(crate) async fn list(
     backend: Backend,
+    version: ApiVersion,
     query: Query,
 ) -> ApiResult<Json<Vec<wire::ContainerSummary>>> {
     let filters = query.filters(FILTERS)?;
@@ -115,11 +117,20 @@ pub(crate) async fn list(
     containers.sort_by_key(|container| std::cmp::Reverse(container.desired.created));
     containers.truncate(limit.unwrap_or(usize::MAX));
     let mut shown = summaries(&backend, &containers, query.flag("size")).await;
-    for container in &mut shown {
-        let names = linked.get(&container.id);
-        container.names.extend(names.into_iter().flatten().cloned());
+    for (summary, container) in shown.iter_mut().zip(&containers) {
+        let names = linked.get(&summary.id);
+        summary.names.extend(names.into_iter().flatten().cloned());
+        summary.health = (version.minor >= 52).then(|| health(container));
     }
     Ok(Json(shown))
+}
+
+fn health(container: &Snapshot) -> wire::SummaryHealth {
+    let (status, observed) = (container.health_status(), container.observed.health.as_ref());
+    wire::SummaryHealth {
+        status: status.map_or("none", HealthStatus::as_str).to_owned(),
+        failing_streak: observed.map_or(0, |health| health.failing_streak),
+    }
 }
 
 /// Converts containers for a list, optionally with their disk usage.

@@ -190,6 +190,11 @@ pub(crate) async fn history(
     )))
 }
 
+/// Fails as Docker does with its classic image store, which has no attestations either.
+pub(crate) async fn attestations() -> ApiError {
+    ApiError::not_yet("reading the attestations of an image")
+}
+
 pub(crate) async fn tag(
     backend: Backend,
     Path(name): Path<String>,

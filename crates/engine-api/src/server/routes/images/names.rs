@@ -35,9 +35,10 @@ pub(super) fn check_target(text: &str) -> ApiResult<()> {
 
 /// Fails if the request names a platform that the image is not built for.
 pub(super) fn check_platform(backend: &Backend, name: &str, query: &Query) -> ApiResult<()> {
-    let Some(wanted) = platform(query)? else {
+    let wanted = platforms(query)?;
+    if wanted.is_empty() {
         return Ok(());
-    };
+    }
     let image = backend.engine.inspect_image(name)?;
     let config = image.config.oci();
     let variant = config
@@ -50,9 +51,10 @@ pub(super) fn check_platform(backend: &Backend, name: &str, query: &Query) -> Ap
         variant,
     ];
     let has = parts.into_iter().flatten().collect::<Vec<_>>().join("/");
-    if has.parse().is_ok_and(|has| wanted.fits(&has)) {
+    let is_provided = |wanted: &Platform| has.parse().is_ok_and(|has| wanted.fits(&has));
+    let Some(wanted) = wanted.iter().find(|wanted| !is_provided(wanted)) else {
         return Ok(());
-    }
+    };
     let message = format!(
         "image with reference {name} was found but does not provide the specified platform ({wanted}): it is for {has}"
     );
@@ -86,12 +88,21 @@ pub(super) fn with_tag(name: &str, tag: &str) -> String {
     }
 }
 
-/// Parses the `platform` parameter.
+/// Parses the `platform` parameter. Of several, returns the one that this node runs, because the node unpacks one platform of an
+/// image.
 pub(super) fn platform(query: &Query) -> ApiResult<Option<Platform>> {
-    let text = query.text("platform");
-    if text.is_empty() {
-        return Ok(None);
-    }
+    let (all, host) = (platforms(query)?, Platform::host());
+    let native = all.iter().find(|platform| platform.fits(&host));
+    Ok(native.or_else(|| all.first()).cloned())
+}
+
+/// Parses all `platform` parameters. Clients of API 1.52 can send several.
+fn platforms(query: &Query) -> ApiResult<Vec<Platform>> {
+    let given = query.all("platform").filter(|text| !text.is_empty());
+    given.map(parse_platform).collect()
+}
+
+fn parse_platform(text: &str) -> ApiResult<Platform> {
     // Newer endpoints receive the platform as a JSON object instead of a string.
     let parts = wire::json::from_slice::<wire::OciPlatform>(text.as_bytes())
         .ok()
@@ -102,7 +113,6 @@ pub(super) fn platform(query: &Query) -> ApiResult<Option<Platform>> {
         });
     let parsed = parts.as_deref().unwrap_or(text).parse();
     parsed
-        .map(Some)
         .map_err(|error: ParsePlatformError| ApiError::bad_request(error.to_string()))
 }
 

@@ -6,4 +6,5 @@
 pub(super) mod connect;
 pub(super) mod node;
 pub(super) mod swarm;
+mod usage;
 mod view;

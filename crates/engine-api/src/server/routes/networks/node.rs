@@ -29,6 +29,7 @@ use crate::{
         leader_proxy::{LeaderRequest, is_short},
         query::Query,
         router::Router,
+        version::ApiVersion,
         routes::containers::network_members,
     },
     wire::{self, json},
@@ -68,6 +69,7 @@ pub(crate) async fn inspect(
     Extension(router): Extension<Router>,
     Extension(caller): Extension<Caller>,
     Path(reference): Path<String>,
+    version: ApiVersion,
     query: Query,
 ) -> ApiResult<Response> {
     let add_members = |mut network: wire::NetworkInspect| async {
@@ -77,7 +79,9 @@ pub(crate) async fn inspect(
     if matches!(query.text("scope"), "" | "local")
         && let Some(network) = find(&backend, &reference).await
     {
-        return Ok(Json(add_members(view(&backend, &network)).await?).into_response());
+        let mut shown = add_members(view(&backend, &network)).await?;
+        super::usage::add_status(&mut shown, version);
+        return Ok(Json(shown).into_response());
     }
     let response = amend(&leader, add_members).await?;
     // A client that creates a service first looks up the service's networks in the swarm scope. If such a network exists only

@@ -28,6 +28,7 @@ use crate::{
         error::{ApiError, ApiResult},
         find,
         query::Query,
+        version::ApiVersion,
         routes::containers::network_members,
     },
     swarm::{Control, ControlError},
@@ -100,6 +101,7 @@ fn is_used(state: &Cluster, network: &Network) -> bool {
 pub(crate) async fn inspect(
     backend: Backend,
     Path(id): Path<String>,
+    version: ApiVersion,
     query: Query,
 ) -> ApiResult<Json<wire::NetworkInspect>> {
     let scope = query.text("scope");
@@ -127,16 +129,20 @@ pub(crate) async fn inspect(
     };
     let state = manager.state().await?;
     let network = find::network(&state, &id)?;
-    Ok(Json(wire::NetworkInspect {
+    let is_verbose = query.flag("verbose");
+    let mut shown = wire::NetworkInspect {
         containers: Some(network_members(&backend, network.id.as_str()).await?),
-        services: if query.flag("verbose") {
-            services(&state, network)
-        } else {
-            BTreeMap::new()
-        },
         peers: peers(&state, network),
         ..convert::network_inspect(network)
-    }))
+    };
+    if is_verbose || version.minor >= 52 {
+        shown.services = services(&state, network);
+    }
+    super::usage::add_status(&mut shown, version);
+    if !is_verbose {
+        shown.services.clear();
+    }
+    Ok(Json(shown))
 }
 
 /// Returns the nodes that run tasks on the network. Every node is on the ingress network.

@@ -1,6 +1,6 @@
 //! Finds or pulls the images that a build uses.
 
-use std::sync::Arc;
+use std::{io, sync::Arc};
 
 use serde_json::json;
 use shoal_engine::image::{Image, Platform, ProgressSink, Reference};
@@ -14,6 +14,24 @@ use crate::{
 };
 
 impl Build {
+    /// Returns the image or one of its other platforms, if the node has one that runs on `platform`.
+    pub(crate) async fn local_image(
+        &self,
+        image: &Image,
+        platform: &Platform,
+    ) -> io::Result<Option<Arc<Image>>> {
+        let own = image.config.platform();
+        if !own.fits(platform)
+            && let Some(other) = self.store.hold_platform(&image.id, platform).await?
+        {
+            return Ok(Some(other));
+        }
+        Ok(own
+            .runs_on(platform)
+            .then(|| self.store.hold(&image.id))
+            .flatten())
+    }
+
     /// Returns the node's image of this name, or else pulls it.
     pub(crate) async fn image(
         &self,
@@ -23,11 +41,11 @@ impl Build {
     ) -> Result<Arc<Image>, BuildError> {
         let images = self.engine.images();
         let local = images.get(name).ok();
-        let usable = local
-            .as_ref()
-            .filter(|image| !self.request.pull && image.config.platform().runs_on(platform));
-        if let Some(image) = usable.and_then(|image| self.store.hold(&image.id)) {
-            return Ok(image);
+        if let Some(local) = local.as_ref().filter(|_| !self.request.pull) {
+            let held = self.local_image(local, platform).await;
+            if let Some(image) = held.map_err(|error| active.error(error_chain(&error)))? {
+                return Ok(image);
+            }
         }
         let reference = Reference::parse(name).map_err(|error| {
             active.error(format!("failed to parse stage name {name:?}: {error}"))

@@ -115,12 +115,21 @@ impl Build {
         active: &ActiveStep,
     ) -> Result<Imported, BuildError> {
         // Prefer the local image, because a pull would replace its tag.
-        let own = self.engine.images().get(name).ok();
-        let own = own.filter(|image| {
-            !self.shared.is_multi_platform || image.config.platform().fits(&self.plan.platform)
-        });
-        if let Some(image) = own.and_then(|image| self.store.hold(&image.id)) {
-            return Ok(Imported::Image(steps_of(&image).unwrap_or_default()));
+        if let Ok(own) = self.engine.images().get(name) {
+            let held = self
+                .local_image(&own, &self.plan.platform)
+                .await
+                .ok()
+                .flatten();
+            // Only a multi-platform build pulls without moving the tag.
+            let fallback = || {
+                self.store
+                    .hold(&own.id)
+                    .filter(|_| !self.shared.is_multi_platform)
+            };
+            if let Some(image) = held.or_else(fallback) {
+                return Ok(Imported::Image(steps_of(&image).unwrap_or_default()));
+            }
         }
         let reference = Reference::parse(name).map_err(|error| active.error(error))?;
         let auth = self.credentials.registry_login(reference.domain()).await;

@@ -100,7 +100,10 @@ impl HostLimits {
         for old in &previous.throttles {
             let is_same = |new: &Throttle| new.device == old.device && new.kind == old.kind;
             if !self.throttles.iter().any(is_same) && old.device.exists() {
-                self.throttles.push(Throttle { rate: 0, ..old.clone() });
+                self.throttles.push(Throttle {
+                    rate: 0,
+                    ..old.clone()
+                });
             }
         }
         for DeviceWeight { device, .. } in &previous.device_weights {

@@ -146,6 +146,19 @@ impl BuildStore {
         self.images.inner.catalog().image(id)
     }
 
+    /// Like [`Self::hold`], for another platform of a multi-platform image that was built or loaded on this node.
+    pub async fn hold_platform(
+        &self,
+        id: &ImageId,
+        wanted: &Platform,
+    ) -> io::Result<Option<Arc<Image>>> {
+        let (operation, id, wanted) = (self.operation.clone(), id.clone(), wanted.clone());
+        let unpack =
+            move |inner: &Arc<Inner>| image_index::unpack_platform(inner, &operation, &id, &wanted);
+        let unpacked = self.images.blocking(unpack).await?;
+        Ok(unpacked.and_then(|id| self.hold(&id)))
+    }
+
     /// Protects layers from deletion during this build. Leading layers that the previous call already protected are skipped.
     fn pin(&self, layers: &[Digest]) {
         let mut last = self.last_pinned.lock();

@@ -1,4 +1,4 @@
-//! Creates the OCI index of a multi-platform build.
+//! Creates the OCI index of a multi-platform build, and unpacks other platforms of a stored index.
 //!
 //! The catalog has one image per name. The other platforms are stored as blobs of that image, as after loading a
 //! multi-platform archive, so that a push or a save exports all of them.
@@ -9,12 +9,13 @@ use serde::Serialize;
 
 use crate::{
     catalog::Descriptor,
-    digest::Digest,
+    digest::{Digest, ImageId},
     document::ImageDocument,
-    export::oci_manifest,
+    export::{LocalContent, oci_manifest},
     platform::Platform,
     push::recompress_layer,
-    registry::{OCI_CONFIG, OCI_INDEX, OCI_MANIFEST},
+    record::{Names, record_image},
+    registry::{Manifest, OCI_CONFIG, OCI_INDEX, OCI_MANIFEST, choose},
     store::{Inner, Operation},
 };
 
@@ -62,4 +63,63 @@ pub(crate) fn store(
     })?;
     content.insert(operation.put_blob(OCI_INDEX, &index)?.digest);
     Ok(content.into_iter().collect())
+}
+
+/// Records another platform of a multi-platform image as an untagged image. Returns `None` if the node does not have the content
+/// of that platform. Blocks.
+pub(crate) fn unpack_platform(
+    inner: &Inner,
+    operation: &Operation,
+    id: &ImageId,
+    wanted: &Platform,
+) -> io::Result<Option<ImageId>> {
+    let catalog = inner.catalog();
+    let Some(stored) = catalog.stored(id) else {
+        return Ok(None);
+    };
+    let content = LocalContent::of(inner, &catalog, stored, &operation.pins)?;
+    let parse = |digest: &Digest| {
+        Some(
+            Manifest::parse(None, content.documents.get(digest)?)
+                .ok()?
+                .0,
+        )
+    };
+    let found = content.indexes().find_map(|index| {
+        let Manifest::Index(entries) = parse(index)? else {
+            return None;
+        };
+        let digest = choose(&entries, wanted).ok()?.descriptor.digest.clone();
+        let Manifest::Image { config, layers } = parse(&digest)? else {
+            return None;
+        };
+        let is_complete = layers
+            .iter()
+            .chain([&config])
+            .all(|blob| content.present.contains(&blob.digest));
+        is_complete.then_some((digest, config, layers))
+    });
+    let Some((manifest, config, layers)) = found else {
+        return Ok(None);
+    };
+    let raw = inner.blobs.read(&config.digest)?;
+    let document = ImageDocument::parse(&raw).map_err(io::Error::other)?;
+    if document.diff_ids().len() != layers.len() {
+        return Ok(None);
+    }
+    for (blob, diff_id) in layers.into_iter().zip(document.diff_ids()) {
+        operation.pins.add(diff_id);
+        if inner.catalog().layer(diff_id).is_none() {
+            let archive = inner.blobs.open_blob(&blob.digest)?;
+            let pending = inner.unpack_layer(diff_id.as_str(), archive, Some(diff_id), &|_| {});
+            let recorded = pending.and_then(|pending| inner.record_layer(pending, blob));
+            recorded.map_err(io::Error::other)?;
+        }
+    }
+    let names = Names {
+        manifests: vec![manifest],
+        ..Names::default()
+    };
+    let recorded = record_image(inner, &raw, &operation.pins, names);
+    recorded.map(Some).map_err(io::Error::other)
 }

@@ -244,7 +244,9 @@ pub(crate) async fn update(
     let host: wire::HostConfig = request.read()?;
     convert::check_reservation(&host)?;
     // Since API 1.55, an empty list of devices removes the per-device IO limits.
-    let is_set = |value: &serde_json::Value| !is_zero_value(value) || version.minor >= 55 && value.is_array();
+    let is_set = |value: &serde_json::Value| {
+        !is_zero_value(value) || version.minor >= 55 && value.is_array()
+    };
     let mut given: serde_json::Map<_, _> = convert::document(&host)
         .into_iter()
         .filter(|(key, value)| is_updatable(key) && is_set(value))

@@ -126,7 +126,10 @@ pub(crate) async fn list(
 }
 
 fn health(container: &Snapshot) -> wire::SummaryHealth {
-    let (status, observed) = (container.health_status(), container.observed.health.as_ref());
+    let (status, observed) = (
+        container.health_status(),
+        container.observed.health.as_ref(),
+    );
     wire::SummaryHealth {
         status: status.map_or("none", HealthStatus::as_str).to_owned(),
         failing_streak: observed.map_or(0, |health| health.failing_streak),

@@ -112,8 +112,7 @@ fn parse_platform(text: &str) -> ApiResult<Platform> {
             known.collect::<Vec<_>>().join("/")
         });
     let parsed = parts.as_deref().unwrap_or(text).parse();
-    parsed
-        .map_err(|error: ParsePlatformError| ApiError::bad_request(error.to_string()))
+    parsed.map_err(|error: ParsePlatformError| ApiError::bad_request(error.to_string()))
 }
 
 #[cfg(test)]

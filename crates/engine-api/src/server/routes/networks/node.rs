@@ -29,8 +29,8 @@ use crate::{
         leader_proxy::{LeaderRequest, is_short},
         query::Query,
         router::Router,
-        version::ApiVersion,
         routes::containers::network_members,
+        version::ApiVersion,
     },
     wire::{self, json},
 };

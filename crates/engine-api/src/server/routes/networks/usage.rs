@@ -33,7 +33,9 @@ fn count(pool: &wire::IpamConfig, assigned: &[&String]) -> Option<wire::SubnetSt
     let subnet = range(&pool.subnet)?;
     let dynamic = range(&pool.ip_range).unwrap_or_else(|| subnet.clone());
     let reserved = pool.aux_address.values().chain([&pool.gateway]);
-    let used = reserved.chain(assigned.iter().copied()).filter_map(|text| number(text));
+    let used = reserved
+        .chain(assigned.iter().copied())
+        .filter_map(|text| number(text));
     let mut used: BTreeSet<u128> = used.filter(|address| subnet.contains(address)).collect();
     used.insert(*subnet.start());
     // Only IPv4 has a broadcast address.
@@ -57,7 +59,9 @@ fn number(text: &str) -> Option<u128> {
 fn range(subnet: &str) -> Option<RangeInclusive<u128>> {
     let length: u32 = subnet.split_once('/')?.1.parse().ok()?;
     let mapped = if subnet.contains('.') { 96 } else { 0 };
-    let hosts = u128::MAX.checked_shr(length.saturating_add(mapped)).unwrap_or(0);
+    let hosts = u128::MAX
+        .checked_shr(length.saturating_add(mapped))
+        .unwrap_or(0);
     let address = number(subnet)?;
     Some((address & !hosts)..=(address | hosts))
 }
@@ -68,7 +72,8 @@ mod tests {
 
     #[test]
     fn reserved_and_assigned_addresses_are_not_available() {
-        let assigned = ["10.0.0.130/24", "10.0.0.5", "10.1.0.2/24", "fd00::2/48", ""].map(str::to_owned);
+        let assigned =
+            ["10.0.0.130/24", "10.0.0.5", "10.1.0.2/24", "fd00::2/48", ""].map(str::to_owned);
         let counts = |subnet: &str, ip_range: &str, gateway: &str| {
             let pool = wire::IpamConfig {
                 subnet: subnet.to_owned(),

@@ -46,7 +46,11 @@ struct Usage<'a, T> {
 
 impl<'a, T> Usage<'a, T> {
     /// `measure` returns the bytes that only this object uses, and whether it is in use.
-    fn of(items: Option<&'a [T]>, is_verbose: bool, measure: fn(&T) -> (i64, bool)) -> Option<Self> {
+    fn of(
+        items: Option<&'a [T]>,
+        is_verbose: bool,
+        measure: fn(&T) -> (i64, bool),
+    ) -> Option<Self> {
         let items = items?;
         let mut usage = Self {
             active_count: 0,
@@ -80,7 +84,10 @@ fn report(lists: &wire::DiskUsage, is_verbose: bool) -> Report<'_> {
             ..usage
         }),
         container_usage: Usage::of(lists.containers.as_deref(), is_verbose, |container| {
-            let is_active = matches!(container.state.as_str(), "running" | "paused" | "restarting");
+            let is_active = matches!(
+                container.state.as_str(),
+                "running" | "paused" | "restarting"
+            );
             (container.size_rw, is_active)
         }),
         volume_usage: Usage::of(lists.volumes.as_deref(), is_verbose, |volume| {
@@ -94,7 +101,11 @@ fn report(lists: &wire::DiskUsage, is_verbose: bool) -> Report<'_> {
     }
 }
 
-pub(crate) async fn disk_usage(backend: Backend, version: ApiVersion, query: Query) -> ApiResult<Response> {
+pub(crate) async fn disk_usage(
+    backend: Backend,
+    version: ApiVersion,
+    query: Query,
+) -> ApiResult<Response> {
     let kinds: Vec<&str> = query.all("type").collect();
     let wanted = |kind: &str| kinds.is_empty() || kinds.contains(&kind);
     let mut usage = wire::DiskUsage::default();

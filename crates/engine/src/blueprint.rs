@@ -219,6 +219,9 @@ pub struct VolumeUse {
     /// removes it too.
     pub anonymous: bool,
     pub no_copy: bool,
+    /// The volume's driver. Empty accepts an existing volume of any driver, and otherwise creates a local one.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub driver: String,
     /// The volume's labels, if this mount creates it.
     pub labels: BTreeMap<String, String>,
     /// The volume's driver options, if this mount creates it.

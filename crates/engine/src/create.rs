@@ -10,7 +10,6 @@ use shoal_image::Image;
 use shoal_types::{
     ContainerId,
     spec::{ContainerSpec, MountKind, Protocol},
-    text::error_chain,
 };
 
 use self::request::{Entrypoint, NetworkChoice, NetworkRequest, NewContainer};
@@ -29,7 +28,7 @@ use crate::{
     network::{error::NetworkError, scope::Scope},
     spawn::blocking,
     standalone::{Desired, Goal, GoalState, Lookup, Membership, Run, entry::Entry},
-    volumes::VolumeError,
+    volume_commands::volume_error,
 };
 
 pub use self::mounts::clean_path;
@@ -59,8 +58,8 @@ impl Inner {
         for volume in desired.blueprint.volumes() {
             let owner = volume.anonymous.then_some(id);
             let volumes = &self.tools.volumes;
-            let made = volumes.ensure(&volume.name, &volume.labels, &volume.options, owner);
-            let made = made.map_err(|error| volume_error(&volume.name, error))?;
+            let made = volumes.provide(volume, owner);
+            let made = made.map_err(|error| volume_error("create", &volume.name, &error))?;
             if volume.anonymous && !made.is_new {
                 // It is borrowed. The cleanup after a removed `--rm` owner must not delete it.
                 volumes.disown(&volume.name).map_err(EngineError::failed)?;
@@ -312,13 +311,6 @@ pub fn exposed(text: &str) -> Option<(u16, Protocol)> {
     let all = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp];
     let protocol = all.into_iter().find(|known| known.as_str() == protocol)?;
     Some((number.parse().ok()?, protocol))
-}
-
-fn volume_error(name: &str, error: VolumeError) -> EngineError {
-    if error.is_invalid() {
-        return EngineError::Invalid(format!("create {name}: {}", error_chain(&error)));
-    }
-    EngineError::failed(error)
 }
 
 #[cfg(test)]

@@ -29,7 +29,7 @@ use crate::{
         worker::Worker,
     },
     tools::Tools,
-    volumes::{Volumes, mounted::Mounted},
+    volumes::{Volumes, drivers::PLUGIN_DIRECTORIES, mounted::Mounted},
 };
 
 pub struct EngineConfig {
@@ -67,6 +67,9 @@ impl Engine {
     pub fn open(mut config: EngineConfig) -> Result<Self, OpenError> {
         if config.runtime.is_fake() {
             config.datapath = Datapath::inert(config.datapath.uplinks6());
+        } else {
+            let directories = PLUGIN_DIRECTORIES.map(PathBuf::from);
+            config.volumes.search_plugins_in(directories.into());
         }
         let volumes = Arc::new(config.volumes);
         let stand_ins = StandIns {

@@ -1,40 +1,46 @@
 //! Volume operations for users. File system work runs on blocking threads.
 
-use std::collections::BTreeMap;
-
 use shoal_types::{ContainerId, text::error_chain};
 
 use crate::{
-    blueprint::MountPoint,
+    blueprint::{MountPoint, VolumeUse},
     engine::{Engine, Inner},
     error::EngineError,
     owner::Stage,
     row::Row,
+    spawn::blocking,
     standalone::GoalState,
-    volumes::{Volume, VolumeError, Volumes},
+    volumes::{PluginError, Volume, VolumeError, Volumes, mounted::MountError},
 };
 
 impl Engine {
+    /// Returns the volumes that the node has created or used.
     pub async fn list_volumes(&self) -> Result<Vec<Volume>, EngineError> {
         self.on_volume("list", "volumes", |volumes, _| volumes.list())
             .await
     }
 
+    /// Like [`Self::list_volumes`], with all volumes of the plugins. Also returns a warning for each plugin that failed.
+    pub async fn list_all_volumes(&self) -> Result<(Vec<Volume>, Vec<String>), EngineError> {
+        self.on_volume("list", "volumes", |volumes, _| volumes.list_with_plugins())
+            .await
+    }
+
+    /// Returns the names of the available volume plugins.
+    pub async fn volume_plugins(&self) -> Vec<String> {
+        let volumes = self.volumes().clone();
+        blocking(move || volumes.drivers().for_each(|driver| driver.name)).await
+    }
+
     pub async fn inspect_volume(&self, name: &str) -> Result<Volume, EngineError> {
-        self.on_volume("get", name, Volumes::get).await
+        self.on_volume("get", name, Volumes::find).await
     }
 
     /// Creates a volume, or returns the existing one unchanged.
-    pub async fn create_volume(
-        &self,
-        name: &str,
-        labels: BTreeMap<String, String>,
-        options: BTreeMap<String, String>,
-    ) -> Result<Volume, EngineError> {
-        self.on_volume("create", name, move |volumes, name| {
-            volumes.ensure(name, &labels, &options, None)
-        })
-        .await
+    pub async fn create_volume(&self, wanted: VolumeUse) -> Result<Volume, EngineError> {
+        let name = wanted.name.clone();
+        self.on_volume("create", &name, move |volumes, _| volumes.provide(&wanted, None))
+            .await
     }
 
     /// Returns the size of a volume's files in bytes.
@@ -42,17 +48,27 @@ impl Engine {
         self.on_volume("measure", name, Volumes::size).await
     }
 
-    /// Unmounts and removes a volume. Fails with a conflict if a container uses it.
-    pub async fn remove_volume(&self, name: &str) -> Result<(), EngineError> {
+    /// Unmounts and removes a volume. Fails with a conflict if a container uses it. With `force`, the node forgets a volume whose
+    /// plugin is unavailable.
+    pub async fn remove_volume(&self, name: &str, force: bool) -> Result<(), EngineError> {
         let mounted = &self.inner.tools.mounted;
-        let released = mounted.release(name, || self.runs_with_volume(name)).await;
-        released.map_err(|error| {
-            let error = error_chain(&error);
-            EngineError::Failed(format!("failed to unmount volume {name}: {error}"))
-        })?;
+        match mounted.release(name, || self.runs_with_volume(name)).await {
+            Ok(()) => {}
+            Err(MountError::PluginUnmount(_)) if force => {}
+            Err(error) => {
+                let error = error_chain(&error);
+                return Err(EngineError::Failed(format!("failed to unmount volume {name}: {error}")));
+            }
+        }
         let inner = self.inner.clone();
         self.on_volume("remove", name, move |volumes, name| {
-            volumes.remove(name, || inner.users_of_volume(name, None))
+            let users = || inner.users_of_volume(name, None);
+            match volumes.remove(name, users) {
+                Err(VolumeError::Plugin(error)) if force && !error.is_refusal() => {
+                    volumes.remove_copy(name, None, users)
+                }
+                result => result,
+            }
         })
         .await
     }
@@ -83,14 +99,20 @@ impl Engine {
         let (volumes, owned) = (self.volumes().clone(), name.to_owned());
         let done = tokio::task::spawn_blocking(move || operation(&volumes, &owned)).await;
         done.map_err(EngineError::failed)?
-            .map_err(|error| match error {
-                VolumeError::NotFound { .. } => EngineError::Missing(error.to_string()),
-                VolumeError::InUse { .. } => EngineError::Conflict(error.to_string()),
-                _ if error.is_invalid() => {
-                    EngineError::Invalid(format!("{action} {name}: {error}"))
-                }
-                _ => EngineError::Failed(format!("{action} {name}: {}", error_chain(&error))),
-            })
+            .map_err(|error| volume_error(action, name, &error))
+    }
+}
+
+pub(crate) fn volume_error(action: &str, name: &str, error: &VolumeError) -> EngineError {
+    let text = format!("{action} {name}: {}", error_chain(error));
+    match error {
+        VolumeError::NotFound { .. } => EngineError::Missing(error.to_string()),
+        VolumeError::InUse { .. } => EngineError::Conflict(error.to_string()),
+        VolumeError::OtherDriver { .. } => EngineError::Conflict(text),
+        // A removal must not look as if the volume were missing.
+        VolumeError::Plugin(PluginError::NotFound { .. }) if action == "create" => EngineError::Missing(text),
+        _ if error.is_invalid() => EngineError::Invalid(text),
+        _ => EngineError::Failed(text),
     }
 }
 

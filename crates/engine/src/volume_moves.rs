@@ -131,7 +131,7 @@ impl Engine {
         is_final: bool,
     ) -> Result<(), TransferError> {
         let (volumes, name) = (self.volumes(), volume.name.as_str());
-        if !volume.options.is_empty() {
+        if volume.has_options() {
             let name = name.to_owned();
             return Err(VolumeError::NotLocal { name }.into());
         }

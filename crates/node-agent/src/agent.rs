@@ -183,6 +183,13 @@ impl Agent {
         // The first description must be complete, because managers act on the volumes that it omits.
         report(volumes::list(inner.engine.volumes()).unwrap_or_default());
         let describing = inner.clone();
+        let built_in = inner.description.borrow().plugins.clone();
+        let report_plugins = move |names: Vec<String>| {
+            let volumes = names.into_iter().map(|name| ("Volume".to_owned(), name));
+            let plugins = built_in.iter().cloned().chain(volumes).collect();
+            describing.describe(|node| &mut node.plugins, plugins);
+        };
+        let describing = inner.clone();
         let reports = router::Reports {
             applied: inner.applied.clone(),
             wanted: inner.wanted.clone(),
@@ -195,6 +202,7 @@ impl Agent {
         *inner.loops.lock() = vec![
             tokio::spawn(router.run(inner.router_target.subscribe())),
             tokio::spawn(volumes::watch(inner.engine.clone(), report)),
+            tokio::spawn(volumes::watch_plugins(inner.engine.clone(), report_plugins)),
             tokio::spawn(inner.clone().track_images()),
             tokio::spawn(inner.clone().fetch_copies()),
             tokio::spawn(inner.clone().reconcile()),

@@ -19,6 +19,8 @@ use tracing::warn;
 const REPORT_LIMIT: usize = 2000;
 /// The volumes are listed this often even without a notification, because other programs may change their directory.
 const RESCAN: Duration = Duration::from_mins(1);
+/// The interval at which the node looks for plugins that run outside of the daemon.
+const PLUGIN_RESCAN: Duration = Duration::from_secs(10);
 /// The minimum interval between reports, so that a burst of changes causes few writes on the managers.
 const GATHER: Duration = Duration::from_millis(100);
 
@@ -35,7 +37,7 @@ pub(crate) fn list(volumes: &Volumes) -> Option<BTreeMap<String, VolumeCopy>> {
     let copies = named.into_iter().take(REPORT_LIMIT).map(|volume| {
         let copy = VolumeCopy {
             epoch: volume.epoch,
-            has_options: !volume.options.is_empty(),
+            has_options: volume.has_options(),
         };
         (volume.name, copy)
     });
@@ -53,6 +55,15 @@ pub(crate) async fn watch(engine: Engine, report: impl Fn(BTreeMap<String, Volum
         time::sleep(GATHER).await;
         // The sender lives as long as the engine, and a timeout starts a rescan.
         let _ = time::timeout(RESCAN, changed.changed()).await;
+    }
+}
+
+/// Calls `report` with the names of the node's volume plugins whenever they may have changed. Never returns.
+pub(crate) async fn watch_plugins(engine: Engine, report: impl Fn(Vec<String>)) {
+    let mut changed = engine.volumes().drivers().watch();
+    loop {
+        report(engine.volume_plugins().await);
+        let _ = time::timeout(PLUGIN_RESCAN, changed.changed()).await;
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use shoal_types::spec::{Bind, Mount, MountKind, Tmpfs, VolumeMount};
+use shoal_types::spec::{Bind, LOCAL_DRIVER, Mount, MountKind, Tmpfs, VolumeMount, is_plugin};
 
 use super::{
     error::{Result, SpecError},
@@ -10,6 +10,9 @@ use super::{
     reference::image_reference,
 };
 use crate::wire;
+
+/// The maximum length of a volume driver's name: a repository name and a tag.
+const DRIVER_NAME_LIMIT: usize = 384;
 
 /// Converts a mount. `base` is the path of the field that contains the mount.
 pub fn mount(base: &str, mut mount: wire::Mount) -> Result<Mount> {
@@ -112,19 +115,28 @@ fn volume(name: String, options: wire::VolumeOptions, base: &str) -> Result<Moun
     }
     within(&options.subpath, "volume", &field("Subpath"))?;
     let driver = options.driver_config.unwrap_or_default();
-    if !matches!(driver.name.as_str(), "" | "local") {
-        let message = format!("there is no volume driver {:?}; use local", driver.name);
-        return Err(SpecError::unsupported(field("DriverConfig.Name"), message));
+    if !is_plugin(&driver.name) {
+        VolumeMount::of(&driver.options).map_err(|error| {
+            SpecError::invalid(field("DriverConfig.Options"), error.to_string())
+        })?;
+    } else if driver.name.len() > DRIVER_NAME_LIMIT || !driver.name.bytes().all(is_in_driver_name) {
+        let message = format!(
+            "invalid volume driver name: use up to {DRIVER_NAME_LIMIT} letters, digits and the characters _.-:/"
+        );
+        return Err(SpecError::invalid(field("DriverConfig.Name"), message));
     }
-    VolumeMount::of(&driver.options)
-        .map_err(|error| SpecError::invalid(field("DriverConfig.Options"), error.to_string()))?;
-    Ok(MountKind::Volume {
+    let volume = MountKind::Volume {
         name,
         no_copy: options.no_copy,
         labels: options.labels,
         driver_options: driver.options,
         subpath: options.subpath,
-    })
+    };
+    Ok(volume.with_driver(&driver.name))
+}
+
+fn is_in_driver_name(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"_.-:/".contains(&byte)
 }
 
 fn image(image: String, options: wire::ImageOptions, base: &str) -> Result<MountKind> {
@@ -217,15 +229,24 @@ pub(super) fn mount_out(mount: &Mount) -> wire::Mount {
             labels,
             driver_options,
             subpath,
+        }
+        | MountKind::PluginVolume {
+            name,
+            no_copy,
+            labels,
+            driver_options,
+            subpath,
+            ..
         } => {
+            let plugin = mount.kind.plugin();
             let driver = wire::DriverConfig {
-                name: "local".into(),
+                name: plugin.unwrap_or(LOCAL_DRIVER).into(),
                 options: driver_options.clone(),
             };
             let options = wire::VolumeOptions {
                 no_copy: *no_copy,
                 labels: labels.clone(),
-                driver_config: (!driver_options.is_empty()).then_some(driver),
+                driver_config: (plugin.is_some() || !driver_options.is_empty()).then_some(driver),
                 subpath: subpath.clone(),
             };
             wire::Mount {

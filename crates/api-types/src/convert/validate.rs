@@ -117,7 +117,7 @@ fn runnable(spec: &ContainerSpec) -> Result<()> {
             let message = "the destination can't be '/'";
             return Err(invalid(&format!("Mounts[{n}].Target"), message));
         }
-        if let MountKind::Volume { name, .. } = &mount.kind
+        if let MountKind::Volume { name, .. } | MountKind::PluginVolume { name, .. } = &mount.kind
             && !is_volume(name)
         {
             let message = format!(
@@ -180,6 +180,13 @@ fn templates(spec: &ContainerSpec) -> Result<()> {
                 check(&format!("{field}.Source"), &bind.source.to_string_lossy())?;
             }
             MountKind::Volume {
+                name,
+                labels,
+                driver_options,
+                subpath,
+                ..
+            }
+            | MountKind::PluginVolume {
                 name,
                 labels,
                 driver_options,

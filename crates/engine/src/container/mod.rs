@@ -270,7 +270,7 @@ impl Container {
                 let volume = volume.name.clone();
                 self.events.emit(EventKind::VolumeCreated { volume });
             }
-            if !volume.options.is_empty() {
+            if volume.has_file_system() {
                 let mounted = self.tools.mounted.provide(volume).await;
                 mounted.map_err(StepError::permanent)?;
             }

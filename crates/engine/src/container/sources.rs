@@ -39,7 +39,7 @@ pub(super) fn provide(
         }
         MountSource::Volume(volume) => {
             let owner = volume.anonymous.then_some(container);
-            match volumes.ensure(&volume.name, &volume.labels, &volume.options, owner) {
+            match volumes.provide(volume, owner) {
                 Ok(found) => {
                     if !volume.options.is_empty() && found.options != volume.options {
                         warn!(
@@ -47,7 +47,7 @@ pub(super) fn provide(
                             "ignoring the requested volume options because the volume already exists with different options"
                         );
                     }
-                    if volume.no_copy && found.options.is_empty() {
+                    if volume.no_copy && !found.has_file_system() {
                         // An earlier copy of image files into the volume may have been interrupted, so recover from it. A mount
                         // that copies files into the volume does its own recovery.
                         let recovered = shoal_runtime::recover_population(&found.mountpoint);
@@ -55,7 +55,7 @@ pub(super) fn provide(
                     }
                     Ok(Some(found))
                 }
-                Err(error) if error.is_invalid() => {
+                Err(error) if error.is_invalid() || error.is_about_driver() => {
                     let (name, error) = (&volume.name, error_chain(&error));
                     Err(StepError::Permanent(format!("create {name}: {error}")))
                 }

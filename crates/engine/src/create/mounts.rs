@@ -8,11 +8,11 @@ use std::{
 use shoal_image::Image;
 use shoal_types::{
     ContainerId,
-    spec::{Bind, MountKind},
+    spec::{Bind, MountKind, is_plugin},
     text::error_chain,
 };
 
-use super::request::{NewContainer, NewMount, VolumesFrom};
+use super::request::{NewContainer, VolumesFrom};
 use crate::{
     blueprint::{ImageUse, MountPoint, MountSource, VolumeUse},
     container::make,
@@ -81,17 +81,12 @@ impl Engine {
         let of_image = config.volumes().iter().flatten().map(PathBuf::from);
         let of_image = of_image.filter(|target| target.is_absolute());
         let anonymous: Vec<PathBuf> = new.volumes.iter().cloned().chain(of_image).collect();
-        let driver = &new.volume_driver;
-        let is_volume = |mount: &NewMount| matches!(mount.kind, MountKind::Volume { .. });
-        let needs_driver = new.mounts.iter().any(is_volume) || !anonymous.is_empty();
-        if needs_driver && !matches!(driver.as_str(), "" | "local") {
-            return Err(EngineError::Missing(format!(
-                "error looking up volume plugin {driver}: plugin {driver:?} not found"
-            )));
-        }
         for target in anonymous.iter().map(|target| clean_path(target)) {
             mounts.entry(target.clone()).or_insert_with(|| MountPoint {
-                source: MountSource::Volume(volume(String::new())),
+                source: MountSource::Volume(VolumeUse {
+                    driver: Some(new.volume_driver.clone()).filter(|driver| is_plugin(driver)).unwrap_or_default(),
+                    ..volume(String::new())
+                }),
                 target,
                 read_only: false,
             });
@@ -132,8 +127,17 @@ impl Engine {
                 labels,
                 driver_options,
                 subpath,
+            }
+            | MountKind::PluginVolume {
+                name,
+                no_copy,
+                labels,
+                driver_options,
+                subpath,
+                ..
             } => {
                 let mut volume = volume(name.clone());
+                volume.driver.extend(kind.plugin());
                 volume.subpath.clone_from(subpath);
                 volume.no_copy = *no_copy;
                 volume.labels.extend(labels.clone());

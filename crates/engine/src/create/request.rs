@@ -25,7 +25,7 @@ pub struct NewContainer {
     /// Paths in the container that get an anonymous volume, unless something else is mounted there.
     pub volumes: Vec<PathBuf>,
     pub volumes_from: Vec<VolumesFrom>,
-    /// The driver for volumes that do not specify one. An empty string means `local`.
+    /// The driver of the anonymous volumes in `volumes` and in the image. An empty string means `local`.
     pub volume_driver: String,
     pub host: HostOptions,
     /// The containers whose PID, IPC and UTS namespaces are joined.

@@ -23,6 +23,7 @@ use crate::{
     error::EngineError,
     image_config::image_config,
     spawn::blocking,
+    volumes::Volume,
 };
 
 impl Files {
@@ -101,7 +102,7 @@ impl Files {
     async fn mount_volume(&self, name: &str) -> Result<Option<OwnedFd>, EngineError> {
         let tools = &self.engine.inner.tools;
         let volume = tools.volumes.get(name).ok();
-        let Some(volume) = volume.filter(|volume| !volume.options.is_empty()) else {
+        let Some(volume) = volume.filter(Volume::has_file_system) else {
             return Ok(None);
         };
         let target = volume.mountpoint.clone();

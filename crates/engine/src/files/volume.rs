@@ -35,7 +35,7 @@ impl Engine {
     /// moment. If that cannot be guaranteed, the archive ends with an error.
     pub async fn export_volume(&self, name: &str, pause: bool) -> Result<Archive, EngineError> {
         let volume = self.inspect_volume(name).await?;
-        if !volume.options.is_empty() {
+        if volume.has_file_system() {
             return Err(EngineError::Invalid(format!(
                 "cannot export volume {name}: it has driver options; back up the storage that it mounts"
             )));

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use shoal_types::spec::VolumeOptionError;
 
+use super::protocol::PluginError;
 use crate::json_file::RecordError;
 
 /// The maximum length of a file name.
@@ -59,11 +60,20 @@ pub enum VolumeError {
     Touched { name: String },
     #[error("volume {name} has mount options, so it cannot be moved")]
     NotLocal { name: String },
+    #[error("volume name must be unique: driver {driver} already has a volume named {name}")]
+    OtherDriver { name: String, driver: String },
+    #[error(transparent)]
+    Plugin(#[from] PluginError),
     #[error(transparent)]
     Io(#[from] RecordError),
 }
 
 impl VolumeError {
+    /// Whether the volume has another driver, or its plugin failed.
+    pub(crate) fn is_about_driver(&self) -> bool {
+        matches!(self, Self::OtherDriver { .. } | Self::Plugin(_))
+    }
+
     /// Whether the volume's name or options are invalid.
     pub(crate) fn is_invalid(&self) -> bool {
         matches!(

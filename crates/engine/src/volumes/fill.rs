@@ -26,14 +26,14 @@ impl Engine {
                 && self.has_more(image, &mount.target).unwrap_or(false)
             {
                 let directory = volume.mountpoint.clone();
-                let is_needed = if volume.options.is_empty() {
-                    !used.subpath.is_empty() || needs_population(&directory)
-                } else if with_options {
-                    let mounted = tools.mounted.provide(volume).await;
-                    mounted.map_err(EngineError::failed)?;
-                    true
+                let is_needed = if volume.has_file_system() {
+                    if with_options {
+                        let mounted = tools.mounted.provide(volume).await;
+                        mounted.map_err(EngineError::failed)?;
+                    }
+                    with_options
                 } else {
-                    false
+                    !used.subpath.is_empty() || needs_population(&directory)
                 };
                 empty.extend(is_needed.then(|| Population {
                     target: mount.target.to_string_lossy().into_owned(),

@@ -82,7 +82,7 @@ impl Volumes {
                 error,
             ))),
         };
-        let problem = if !volume.options.is_empty() {
+        let problem = if volume.has_options() {
             "it has driver options"
         } else if !is_empty()? {
             "it is not empty"

@@ -2,14 +2,21 @@
 //!
 //! `volumes/NAME` holds `_data`, which containers mount, and `volume.json`. A volume is created and removed by a single rename,
 //! so it is never partly there. A crash leaves its remains in `.making` or `.removing`, which are emptied at the next start. A
-//! volume with options has its own file system mounted on `_data` while containers use it; see `mounted`.
+//! volume with options has its own file system mounted on `_data` while containers use it; see `mounted`. So does a volume
+//! of a plugin; see `plugin`.
 
+pub(crate) mod drivers;
 mod epochs;
 mod error;
 mod fill;
 mod import;
 pub(crate) mod incoming;
 pub(crate) mod mounted;
+mod name_locks;
+mod plugin;
+#[cfg(test)]
+mod plugin_tests;
+pub(crate) mod protocol;
 mod record;
 mod remove;
 #[cfg(test)]
@@ -23,12 +30,13 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use shoal_types::{ContainerId, Timestamp, spec::VolumeMount, text::error_chain};
+use shoal_types::{ContainerId, Timestamp, spec::{LOCAL_DRIVER, VolumeMount}, text::error_chain};
 use tokio::sync::watch;
 
-pub use self::error::VolumeError;
+pub use self::{drivers::Drivers, error::VolumeError, protocol::PluginError, record::ANONYMOUS_LABEL};
 use self::{
     error::NAME_LIMIT,
+    name_locks::NameLocks,
     record::{Record, write_record},
 };
 use crate::{
@@ -36,9 +44,6 @@ use crate::{
     json_file::{self, RecordError, failed, sync_parent},
     names,
 };
-
-/// Docker's label for anonymous volumes.
-pub const ANONYMOUS_LABEL: &str = "com.docker.volume.anonymous";
 
 const MAKING: &str = ".making";
 const REMOVING: &str = ".removing";
@@ -55,7 +60,11 @@ pub struct Volume {
     pub name: String,
     pub created: Timestamp,
     pub labels: BTreeMap<String, String>,
-    /// The options of the `local` driver, which is the only one.
+    /// The name of the volume's plugin, or `None` for the `local` driver.
+    pub plugin: Option<String>,
+    /// The plugin offers the same volume on every node.
+    pub is_global: bool,
+    /// The options of the driver.
     pub options: BTreeMap<String, String>,
     /// The directory that containers mount.
     pub mountpoint: PathBuf,
@@ -71,6 +80,20 @@ impl Volume {
     pub fn is_anonymous(&self) -> bool {
         self.labels.contains_key(ANONYMOUS_LABEL)
     }
+
+    pub fn driver(&self) -> &str {
+        self.plugin.as_deref().unwrap_or(LOCAL_DRIVER)
+    }
+
+    /// Whether the volume has a plugin or driver options. Such a volume is never claimed or moved.
+    pub fn has_options(&self) -> bool {
+        self.plugin.is_some() || !self.options.is_empty()
+    }
+
+    /// Whether the volume has its own file system, which the engine mounts and unmounts.
+    pub fn has_file_system(&self) -> bool {
+        self.plugin.is_some() || self.options.get("type").is_some_and(|kind| !kind.is_empty())
+    }
 }
 
 /// The volumes in one directory. Only one process may use it at a time.
@@ -80,6 +103,9 @@ pub struct Volumes {
     /// Held while a volume is created or removed, including the checks before that.
     changing: Mutex<u64>,
     named_changed: watch::Sender<()>,
+    drivers: Drivers,
+    /// Held while a plugin is called, and taken before `changing`.
+    locks: NameLocks,
 }
 
 impl Volumes {
@@ -94,7 +120,18 @@ impl Volumes {
             dir,
             changing: Mutex::new(0),
             named_changed: watch::Sender::new(()),
+            drivers: Drivers::new(Vec::new()),
+            locks: NameLocks::default(),
         })
+    }
+
+    /// Sets the directories that are searched for external plugins.
+    pub(crate) fn search_plugins_in(&mut self, directories: Vec<PathBuf>) {
+        self.drivers = Drivers::new(directories);
+    }
+
+    pub fn drivers(&self) -> &Drivers {
+        &self.drivers
     }
 
     /// Returns the parent directory of all volumes.
@@ -102,10 +139,8 @@ impl Volumes {
         &self.dir
     }
 
-    /// Whether the volume `name` has its own file system, which the engine mounts and unmounts.
-    fn has_options(&self, name: &str) -> bool {
-        self.get(name)
-            .is_ok_and(|volume| !volume.options.is_empty())
+    fn has_file_system(&self, name: &str) -> bool {
+        self.get(name).is_ok_and(|volume| volume.has_file_system())
     }
 
     /// Returns the data directory of the volume `name`.
@@ -186,17 +221,26 @@ impl Volumes {
     }
 
     pub fn get(&self, name: &str) -> Result<Volume, VolumeError> {
-        let record = self.record(name)?;
-        Ok(Volume {
+        Ok(self.volume(name, self.record(name)?))
+    }
+
+    fn volume(&self, name: &str, record: Record) -> Volume {
+        let (plugin, is_global, options) = match record.plugin {
+            Some(plugin) => (Some(plugin.driver), plugin.is_global, plugin.options),
+            None => (None, false, record.options),
+        };
+        Volume {
             name: name.to_owned(),
             created: record.created,
             labels: record.labels,
-            options: record.options,
+            plugin,
+            is_global,
+            options,
             mountpoint: self.mountpoint(name),
             owner: record.owner,
             epoch: record.epoch,
             is_new: false,
-        })
+        }
     }
 
     /// Returns the total size of the files in the volume `name`.
@@ -221,7 +265,7 @@ impl Volumes {
         Ok(bytes)
     }
 
-    /// Returns the volume `name`, creating it if needed. An existing volume keeps its labels and options.
+    /// Returns the volume `name`, creating it with the `local` driver if needed. An existing volume keeps its labels and options.
     pub fn ensure(
         &self,
         name: &str,
@@ -242,17 +286,11 @@ impl Volumes {
             }
             other => return other,
         }
-        let mut record = Record {
+        let record = Record {
             options: options.clone(),
-            owner,
             ..Record::new(labels.clone())
         };
-        if owner.is_some() {
-            record
-                .labels
-                .insert(ANONYMOUS_LABEL.to_owned(), String::new());
-        }
-        self.make(name, &record)?;
+        self.make(name, &record.owned_by(owner))?;
         let made = self.get(name)?;
         Ok(Volume {
             is_new: true,

@@ -8,21 +8,21 @@ use std::{
     collections::BTreeMap,
     io,
     net::{IpAddr, ToSocketAddrs},
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::Arc,
 };
 
 use parking_lot::Mutex;
-use shoal_runtime::{HostMount, HostMountError, Runtime};
+use shoal_runtime::{HostMount, HostMountError, Phase, Runtime};
 use shoal_types::{
     ContainerId,
     spec::{VolumeMount, VolumeOptionError},
 };
 
-use super::{Volume, Volumes};
+use super::{Volume, VolumeError, Volumes, plugin::PluginMount};
 use crate::spawn::{blocking, to_completion};
 
-/// A failure to mount a volume. The message omits the options, which may contain a password.
+/// A failure to mount or unmount a volume. The message omits the options, which may contain a password.
 #[derive(Debug, thiserror::Error)]
 pub enum MountError {
     #[error("error while mounting volume '{name}'")]
@@ -49,6 +49,18 @@ pub enum MountError {
         #[source]
         source: HostMountError,
     },
+    #[error(transparent)]
+    Host(#[from] HostMountError),
+    #[error("error while mounting volume '{name}'")]
+    PluginMount {
+        name: String,
+        #[source]
+        source: VolumeError,
+    },
+    #[error("error while mounting volume '{name}': its plugin has exited")]
+    PluginExited { name: String },
+    #[error(transparent)]
+    PluginUnmount(VolumeError),
 }
 
 /// A per-volume lock, held while the volume is mounted or unmounted.
@@ -72,6 +84,9 @@ impl Mounted {
 
     /// Mounts the volume if needed. The caller must already count as one of its users.
     pub async fn provide(self: &Arc<Self>, volume: Volume) -> Result<(), MountError> {
+        if volume.plugin.is_some() {
+            return to_completion(Box::pin(self.clone().mount_from_plugin(volume))).await;
+        }
         let wanted = VolumeMount::of(&volume.options).map_err(|source| MountError::Options {
             name: volume.name.clone(),
             source,
@@ -106,12 +121,7 @@ impl Mounted {
         if found.map_err(failed)?.contains(&target) {
             return Ok(());
         }
-        // An interrupted removal may have deleted this directory.
-        if let Err(error) = std::fs::create_dir(&target)
-            && error.kind() != io::ErrorKind::AlreadyExists
-        {
-            return Err(failed(HostMountError::Kernel(error)));
-        }
+        create_mountpoint(&target).map_err(failed)?;
         // Host names are resolved with getaddrinfo(3), which blocks.
         let resolved = blocking(move || host_mount(wanted, target, resolve)).await;
         let wanted = resolved.map_err(|(host, source)| MountError::Resolve {
@@ -122,15 +132,52 @@ impl Mounted {
         self.runtime.mount(wanted).await.map_err(failed)
     }
 
+    /// Asks the volume's plugin to mount it, and binds the result to the volume's directory.
+    async fn mount_from_plugin(self: Arc<Self>, volume: Volume) -> Result<(), MountError> {
+        let (name, target) = (volume.name, volume.mountpoint);
+        let lock = self.lock_of(&name);
+        let _guard = lock.lock().await;
+        let found = self.runtime.mounts_below(&self.volumes.dir.join(&name)).await?;
+        if found.contains(&target) {
+            match self.runtime.open_mounted(target.clone()).await {
+                // The FUSE server has exited. Running containers keep the broken mount, and new ones get a working one.
+                Err(HostMountError::Kernel(error)) if error.kind() == io::ErrorKind::NotConnected => {
+                    self.runtime.unmount(target.clone()).await?;
+                }
+                _ => return Ok(()),
+            }
+        }
+        create_mountpoint(&target)?;
+        let (volumes, owned) = (self.volumes.clone(), name.clone());
+        let PluginMount { path, container } = match blocking(move || volumes.mount_in_plugin(&owned)).await {
+            Ok(mount) => mount,
+            Err(source) => return Err(MountError::PluginMount { name, source }),
+        };
+        let mut pid = None;
+        if let Some(id) = container {
+            let state = self.runtime.state(id.as_str()).await.ok().flatten();
+            let Some(Phase::Running(process)) = state.map(|state| state.phase) else {
+                return Err(MountError::PluginExited { name });
+            };
+            pid = Some(process.pid);
+        }
+        let device = path.display().to_string();
+        let bound = self.runtime.bind(pid, path, target).await;
+        bound.map_err(|source| MountError::Mount { name, device, source })
+    }
+
     /// Finds the volumes that a previous daemon mounted.
     pub async fn look(&self) -> Result<(), HostMountError> {
+        for name in self.volumes.mounted_by_plugins() {
+            self.lock_of(&name);
+        }
         let dir = &self.volumes.dir;
         for target in self.runtime.mounts_below(dir).await? {
             let below = target.strip_prefix(dir).ok();
             let name = below.and_then(|path| path.components().next());
             let name = name.map(|name| name.as_os_str().to_string_lossy());
             // Mounts on other volumes were not created by the engine.
-            if let Some(name) = name.filter(|name| self.volumes.has_options(name)) {
+            if let Some(name) = name.filter(|name| self.volumes.has_file_system(name)) {
                 self.lock_of(&name);
             }
         }
@@ -146,7 +193,7 @@ impl Mounted {
     pub async fn release_owned(
         &self,
         is_owner: impl Fn(&ContainerId) -> bool,
-    ) -> Result<(), HostMountError> {
+    ) -> Result<(), MountError> {
         for name in self.names() {
             let owner = self.volumes.get(&name).ok().and_then(|v| v.owner);
             if owner.is_some_and(|owner| is_owner(&owner)) {
@@ -161,9 +208,9 @@ impl Mounted {
         &self,
         name: &str,
         is_used: impl Fn() -> bool,
-    ) -> Result<(), HostMountError> {
+    ) -> Result<(), MountError> {
         // Checked before locking, because a mount in progress may take a long time.
-        if !self.volumes.has_options(name) || is_used() {
+        if !self.volumes.has_file_system(name) || is_used() {
             return Ok(());
         }
         let lock = self.lock_of(name);
@@ -172,6 +219,9 @@ impl Mounted {
             return Ok(());
         }
         self.runtime.unmount(self.volumes.mountpoint(name)).await?;
+        let (volumes, owned) = (self.volumes.clone(), name.to_owned());
+        let unmounted = blocking(move || volumes.unmount_in_plugin(&owned)).await;
+        unmounted.map_err(MountError::PluginUnmount)?;
         let mut known = self.known.lock();
         // A task that waits for the lock took it from the map, and needs the entry to stay.
         if Arc::strong_count(&lock) <= 2 {
@@ -192,6 +242,14 @@ impl Mounted {
             .entry(name.to_owned())
             .or_default()
             .clone()
+    }
+}
+
+/// Creates a volume's directory, which an interrupted removal may have deleted.
+fn create_mountpoint(path: &Path) -> Result<(), HostMountError> {
+    match std::fs::create_dir(path) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(HostMountError::Kernel(error)),
+        _ => Ok(()),
     }
 }
 

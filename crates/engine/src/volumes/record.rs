@@ -11,10 +11,14 @@ use std::{
 use serde::{Deserialize, Serialize};
 use shoal_types::{ContainerId, Timestamp};
 
+use super::protocol::Driver;
 use crate::clock;
 
+/// Docker's label for anonymous volumes.
+pub const ANONYMOUS_LABEL: &str = "com.docker.volume.anonymous";
+
 /// The contents of `volume.json`.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) version: u32,
     pub(super) created: Timestamp,
@@ -24,6 +28,18 @@ pub(super) struct Record {
     pub(super) owner: Option<ContainerId>,
     #[serde(default)]
     pub(super) epoch: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) plugin: Option<PluginRecord>,
+}
+
+/// The part of the record that only a plugin's volume has.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct PluginRecord {
+    pub(super) driver: String,
+    pub(super) options: BTreeMap<String, String>,
+    pub(super) is_global: bool,
+    /// The ID in this node's `Mount` and `Unmount` calls.
+    pub(super) mount_id: ContainerId,
 }
 
 impl Record {
@@ -35,7 +51,36 @@ impl Record {
             options: BTreeMap::new(),
             owner: None,
             epoch: 0,
+            plugin: None,
         }
+    }
+
+    /// Creates the record of a plugin's volume. Asks the plugin for its scope.
+    pub(super) fn of_plugin(
+        driver: &Driver,
+        labels: BTreeMap<String, String>,
+        options: BTreeMap<String, String>,
+    ) -> Self {
+        let plugin = PluginRecord {
+            driver: driver.name.clone(),
+            options,
+            is_global: driver.is_global(),
+            mount_id: ContainerId::from_random(rand::random()),
+        };
+        Self {
+            // Releases without plugins reject this option, instead of mounting an empty directory.
+            options: [("plugin".to_owned(), driver.name.clone())].into(),
+            plugin: Some(plugin),
+            ..Self::new(labels)
+        }
+    }
+
+    /// Sets the owner. A volume with an owner is anonymous.
+    pub(super) fn owned_by(mut self, owner: Option<ContainerId>) -> Self {
+        if owner.is_some() {
+            self.labels.insert(ANONYMOUS_LABEL.to_owned(), String::new());
+        }
+        Self { owner, ..self }
     }
 }
 

@@ -5,7 +5,7 @@ use std::{fs, io, path::Path};
 use shoal_types::ContainerId;
 
 use super::{REMOVED, REMOVING, VolumeError, Volumes, is_anonymous_name, remove_tree};
-use crate::json_file::{RecordError, failed};
+use crate::json_file::{self, RecordError, failed};
 
 impl Volumes {
     /// Removes the volume `name`, unless `users` returns containers that use it. `users` is called under the lock that creation
@@ -13,12 +13,27 @@ impl Volumes {
     pub fn remove(
         &self,
         name: &str,
-        users: impl FnOnce() -> Vec<String>,
+        users: impl Fn() -> Vec<String>,
     ) -> Result<(), VolumeError> {
+        let _guard = self.locks.lock(name);
+        match self.record(name).map(|record| record.plugin) {
+            Ok(Some(plugin)) => {
+                refuse_used(name, users())?;
+                remove_mountpoint(&self.mountpoint(name))?;
+                self.settle(name, &plugin)?;
+                self.drivers.find(&plugin.driver)?.remove(name)?;
+            }
+            Err(VolumeError::NotFound { .. }) => {
+                if let Some(driver) = self.plugin_with(name) {
+                    return Ok(driver.remove(name)?);
+                }
+            }
+            Ok(None) | Err(_) => {}
+        }
         self.remove_copy(name, None, users)
     }
 
-    /// Like [`Self::remove`]. With `redundant`, removes the volume only if it has that epoch, and does not record a user's removal.
+    /// Like [`Self::remove`], but does not call the volume's plugin. With `redundant`, removes the volume only if it has that epoch, and does not record a user's removal.
     pub(crate) fn remove_copy(
         &self,
         name: &str,
@@ -35,13 +50,10 @@ impl Volumes {
                 let name = name.to_owned();
                 return Err(VolumeError::Touched { name });
             }
-            let users = users();
-            if !users.is_empty() {
-                let name = name.to_owned();
-                return Err(VolumeError::InUse { name, users });
-            }
-            if !volume.options.is_empty() {
+            refuse_used(name, users())?;
+            if volume.has_options() {
                 remove_mountpoint(&volume.mountpoint)?;
+                json_file::remove(&self.mount_marker(name))?;
             }
             if volume.epoch != 0 && redundant.is_none() {
                 let path = self.tombstone(name);
@@ -85,6 +97,14 @@ impl Volumes {
         }
         (removed, errors)
     }
+}
+
+fn refuse_used(name: &str, users: Vec<String>) -> Result<(), VolumeError> {
+    if users.is_empty() {
+        return Ok(());
+    }
+    let name = name.to_owned();
+    Err(VolumeError::InUse { name, users })
 }
 
 /// Removes a volume's mount point. Fails without touching any data while a file system is mounted there.

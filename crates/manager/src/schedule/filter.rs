@@ -3,7 +3,7 @@
 use shoal_types::{
     NetworkId, ServiceId, Version,
     object::{Node, NodeResources, Task},
-    spec::{GenericResource, Platform, Protocol, Resources},
+    spec::{GenericResource, Platform, Protocol, Resources, names_driver},
 };
 
 use super::{
@@ -24,6 +24,7 @@ pub(crate) struct Request {
     platforms: Vec<Platform>,
     ports: Vec<(Protocol, u16)>,
     networks: Vec<NetworkId>,
+    volume_plugins: Vec<String>,
     /// 0: no limit.
     max_replicas: u64,
     pub(crate) spread: Vec<String>,
@@ -34,6 +35,7 @@ pub(crate) struct Request {
 pub(crate) enum Filter {
     Ready,
     Resources,
+    Plugin,
     Constraints,
     Platform,
     HostPorts,
@@ -41,9 +43,10 @@ pub(crate) enum Filter {
     Encryption,
 }
 
-const FILTERS: [Filter; 7] = [
+const FILTERS: [Filter; 8] = [
     Filter::Ready,
     Filter::Resources,
+    Filter::Plugin,
     Filter::Constraints,
     Filter::Platform,
     Filter::HostPorts,
@@ -54,6 +57,8 @@ const FILTERS: [Filter; 7] = [
 impl Request {
     pub(crate) fn of(task: &Task) -> Self {
         let placement = &task.spec.placement;
+        let mounts = task.spec.container.mounts.iter();
+        let plugins = mounts.filter_map(|mount| mount.kind.plugin());
         Self {
             service: task.service,
             spec_version: task.spec_version,
@@ -63,6 +68,7 @@ impl Request {
             platforms: placement.platforms.clone(),
             ports: host_ports(&task.endpoint.ports),
             networks: task.attachments.iter().map(|a| a.network).collect(),
+            volume_plugins: plugins.map(str::to_owned).collect(),
             max_replicas: placement.max_replicas_per_node,
             spread: placement.spread.clone(),
         }
@@ -99,6 +105,7 @@ impl Request {
                     && self.reservations.memory_bytes <= info.free_memory()
                     && info.claim_generic(&self.reservations.generic).is_some()
             }
+            Filter::Plugin => self.volume_plugins.iter().all(|name| has_volume_plugin(node, name)),
             Filter::Constraints => self.meets_constraints(node),
             Filter::Platform => self.has_platform(node),
             Filter::HostPorts => !self.ports.iter().any(|port| info.uses_port(*port)),
@@ -108,6 +115,11 @@ impl Request {
             Filter::Encryption => !self.networks.iter().any(|id| index.is_cut_off(*id, info)),
         }
     }
+}
+
+fn has_volume_plugin(node: &Node, requested: &str) -> bool {
+    let mut plugins = node.description.plugins.iter();
+    plugins.any(|(kind, name)| kind == "Volume" && names_driver(requested, name))
 }
 
 fn platform_matches(wanted: &Platform, has: &Platform) -> bool {
@@ -157,6 +169,11 @@ pub(crate) fn unmet<'a>(
     for (constraint, text) in constraints.zip(&request.expressions) {
         if !nodes.clone().any(|info| constraint.matches(&info.node)) {
             unmet.push(text.clone());
+        }
+    }
+    for name in &request.volume_plugins {
+        if !nodes.clone().any(|info| has_volume_plugin(&info.node, name)) {
+            unmet.push(format!("the volume plugin {name}"));
         }
     }
     let most = |of: fn(&NodeResources) -> u64| {
@@ -223,6 +240,7 @@ impl Filter {
         match self {
             Self::Ready => format!("{nodes} not available for new tasks"),
             Self::Resources => format!("insufficient resources on {nodes}"),
+            Self::Plugin => format!("missing plugin on {nodes}"),
             Self::Constraints => format!("scheduling constraints not satisfied on {nodes}"),
             Self::Platform => format!("unsupported platform on {nodes}"),
             Self::HostPorts => format!("host-mode port already in use on {nodes}"),
@@ -243,6 +261,19 @@ mod tests {
 
     fn matches(node: &Node, text: &str) -> bool {
         Constraint::parse(text).expect("a constraint").matches(node)
+    }
+
+    #[test]
+    fn a_volume_plugin_matches_with_or_without_the_default_tag() {
+        let mut node = testing::node(1);
+        let plugins = [("Volume", "rclone:latest"), ("Volume", "ceph:v2"), ("Log", "sshfs")];
+        node.description.plugins = plugins.map(|(kind, name)| (kind.into(), name.into())).into();
+        for name in ["rclone", "rclone:latest", "ceph:v2"] {
+            assert!(has_volume_plugin(&node, name), "{name}");
+        }
+        for name in ["rc", "rclone:v2", "ceph", "sshfs"] {
+            assert!(!has_volume_plugin(&node, name), "{name}");
+        }
     }
 
     #[test]

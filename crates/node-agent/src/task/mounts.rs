@@ -48,6 +48,14 @@ pub(crate) fn mounts(
                 labels,
                 driver_options,
                 subpath,
+            }
+            | MountKind::PluginVolume {
+                name,
+                no_copy,
+                labels,
+                driver_options,
+                subpath,
+                ..
             } => {
                 let expand_all = |map: &BTreeMap<String, String>| {
                     let pairs = map.iter();
@@ -55,6 +63,7 @@ pub(crate) fn mounts(
                     pairs.collect::<Result<_, template::TemplateError>>()
                 };
                 MountSource::Volume(VolumeUse {
+                    driver: mount.kind.plugin().unwrap_or_default().to_owned(),
                     no_copy: *no_copy,
                     labels: expand_all(labels)?,
                     options: expand_all(driver_options)?,
@@ -121,10 +130,7 @@ fn volume(task: &Task, target: &Path, name: String) -> VolumeUse {
             name
         },
         anonymous,
-        no_copy: false,
-        labels: BTreeMap::new(),
-        options: BTreeMap::new(),
-        subpath: String::new(),
+        ..VolumeUse::default()
     }
 }
 

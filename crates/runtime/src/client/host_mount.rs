@@ -5,17 +5,17 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
 use nix::sched::{CloneFlags, setns, unshare};
-use rustix::fs::{AtFlags, StatxAttributes, StatxFlags, statx};
-use rustix::mount::{self, MountFlags, MountPropagationFlags, UnmountFlags};
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
+use rustix::mount::{self, MountFlags, MountPropagationFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags};
 
 use super::error::{HostMountError, OpenError};
 use super::runtime::Runtime;
-use crate::sys::mount::parse_propagation;
+use crate::sys::mount::{CLONE, MountAttributes, parse_propagation, set_attributes};
 
 /// A file system to mount on a directory of the node.
 #[derive(Clone, PartialEq, Eq)]
@@ -46,6 +46,28 @@ impl Runtime {
     /// respond, and cancelling the call does not cancel the mount.
     pub async fn mount(&self, wanted: HostMount) -> Result<(), HostMountError> {
         self.in_mount_namespace(move || mount(&wanted)).await
+    }
+
+    /// Binds the directory `source` and its submounts to `target`. With `pid`, `source` is a path in that process's mount
+    /// namespace, and its symbolic links cannot lead to other files of the host.
+    pub async fn bind(
+        &self,
+        pid: Option<u32>,
+        source: PathBuf,
+        target: PathBuf,
+    ) -> Result<(), HostMountError> {
+        self.in_mount_namespace(move || {
+            let home = File::open("/proc/thread-self/ns/mnt")?;
+            pid.map_or(Ok(()), enter)?;
+            let tree = mount::open_tree(CWD, &source, CLONE | OpenTreeFlags::AT_RECURSIVE)?;
+            // Otherwise, unmounting a submount of the copy would unmount the original too.
+            set_attributes(tree.as_fd(), MountAttributes::PRIVATE, true)?;
+            unshare(CloneFlags::CLONE_FS)?;
+            setns(home, CloneFlags::CLONE_NEWNS)?;
+            let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
+            Ok(mount::move_mount(&tree, "", CWD, &target, flags)?)
+        })
+        .await
     }
 
     /// Unmounts all mounts on `target`. Containers that use them keep them until they exit.

@@ -151,6 +151,48 @@ pub enum MountKind {
         /// The relative path to mount; empty mounts everything.
         subpath: String,
     },
+    /// A volume of a volume plugin. The other fields are those of [`Self::Volume`].
+    PluginVolume {
+        #[serde(serialize_with = "format::variant_since_networks")]
+        driver: String,
+        name: String,
+        no_copy: bool,
+        labels: BTreeMap<String, String>,
+        driver_options: BTreeMap<String, String>,
+        subpath: String,
+    },
+}
+
+impl MountKind {
+    /// Assigns a volume to `driver`. Other mounts are returned unchanged, and so is a volume if `driver` is empty or `local`.
+    #[must_use]
+    pub fn with_driver(self, driver: &str) -> Self {
+        match self {
+            Self::Volume {
+                name,
+                no_copy,
+                labels,
+                driver_options,
+                subpath,
+            } if super::volume::is_plugin(driver) => Self::PluginVolume {
+                driver: driver.to_owned(),
+                name,
+                no_copy,
+                labels,
+                driver_options,
+                subpath,
+            },
+            other => other,
+        }
+    }
+
+    /// Returns the driver of a plugin's volume.
+    pub fn plugin(&self) -> Option<&str> {
+        match self {
+            Self::PluginVolume { driver, .. } => Some(driver),
+            _ => None,
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,8 +1,21 @@
-//! The options of Docker's `local` volume driver.
+//! The names of volume drivers, and the options of the `local` driver.
 
 use std::collections::BTreeMap;
 
 use super::log::human_size;
+
+/// The built-in volume driver.
+pub const LOCAL_DRIVER: &str = "local";
+
+/// Returns whether the volume driver of a request is a plugin.
+pub fn is_plugin(driver: &str) -> bool {
+    !driver.is_empty() && driver != LOCAL_DRIVER
+}
+
+/// Returns whether `requested` names the volume driver `installed`. The tag `latest` may be omitted.
+pub fn names_driver(requested: &str, installed: &str) -> bool {
+    matches!(installed.strip_prefix(requested), Some("" | ":latest"))
+}
 
 /// A file system that is mounted on a volume's directory while containers use the volume.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -14,7 +14,9 @@ use crate::wire;
 pub(super) fn mounts(host: &wire::HostConfig) -> Result<Vec<NewMount>> {
     let mut mounts = Vec::new();
     for text in host.binds.iter().flatten() {
-        mounts.push(bind(text)?);
+        let mut mount = bind(text)?;
+        mount.kind = mount.kind.with_driver(&host.volume_driver);
+        mounts.push(mount);
     }
     for (n, given) in host.mounts.iter().enumerate() {
         let (field, mut given) = (format!("HostConfig.Mounts[{n}]"), given.clone());
@@ -27,7 +29,7 @@ pub(super) fn mounts(host: &wire::HostConfig) -> Result<Vec<NewMount>> {
             return Err(SpecError::invalid(format!("{field}.BindOptions"), message));
         }
         let made = mount(&field, given)?;
-        if let MountKind::Volume { name, subpath, .. } = &made.kind
+        if let MountKind::Volume { name, subpath, .. } | MountKind::PluginVolume { name, subpath, .. } = &made.kind
             && name.is_empty()
             && !subpath.is_empty()
         {

@@ -8,7 +8,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use shoal_api_types::convert::options;
-use shoal_types::format::FeatureLevel;
+use shoal_types::{format::FeatureLevel, spec::is_plugin};
 
 use super::route_labels;
 use crate::{
@@ -96,6 +96,18 @@ pub(super) fn check_routes(backend: &Backend, spec: &wire::ServiceSpec) -> ApiRe
         return Ok(());
     }
     require(backend, FeatureLevel::ROUTES)
+}
+
+/// Requires [`FeatureLevel::NETWORKS`] if the spec mounts a volume of a plugin.
+pub(super) fn check_volumes(backend: &Backend, spec: &wire::ServiceSpec) -> ApiResult<()> {
+    let containers = spec.task_template.container_spec.iter();
+    let mut drivers = containers
+        .flat_map(|container| &container.mounts)
+        .filter_map(|mount| mount.volume_options.as_ref()?.driver_config.as_ref());
+    if drivers.any(|driver| is_plugin(&driver.name)) {
+        return require(backend, FeatureLevel::NETWORKS);
+    }
+    Ok(())
 }
 
 fn require(backend: &Backend, level: FeatureLevel) -> ApiResult<()> {

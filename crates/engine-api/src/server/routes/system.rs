@@ -122,6 +122,8 @@ pub(crate) async fn info(backend: Backend) -> ApiResult<Json<wire::Info>> {
     let count = |state| containers.iter().filter(|c| **c == state).count() as u64;
     let (running, paused) = (count(Status::Running), count(Status::Paused));
     let total = containers.len() as u64;
+    let mut described = describe(node);
+    described.plugins.volume.extend(backend.engine.volume_plugins().await);
     Ok(Json(wire::Info {
         containers: total,
         containers_running: running,
@@ -130,7 +132,7 @@ pub(crate) async fn info(backend: Backend) -> ApiResult<Json<wire::Info>> {
         images: backend.engine.list_images().len() as u64,
         driver: backend.engine.runtime().storage_driver().name().to_owned(),
         swarm: swarm_info(backend.membership.swarm()),
-        ..describe(node)
+        ..described
     }))
 }
 

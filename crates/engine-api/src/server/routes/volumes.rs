@@ -11,9 +11,10 @@ use http::{HeaderMap, StatusCode, header};
 use shoal_api_types::convert::signed;
 use shoal_engine::{
     EngineError, Selection,
+    blueprint::VolumeUse,
     volumes::{ANONYMOUS_LABEL, Volume},
 };
-use shoal_types::ContainerId;
+use shoal_types::{ContainerId, spec::{LOCAL_DRIVER, names_driver}};
 
 use crate::{
     server::{
@@ -31,21 +32,21 @@ use crate::{
 pub(crate) async fn list(backend: Backend, query: Query) -> ApiResult<Json<wire::VolumeList>> {
     let filters = query.filters(&["dangling", "driver", "label", "name"])?;
     let dangling = filters.flag("dangling")?;
-    let volumes = backend.engine.list_volumes().await?;
+    let (volumes, warnings) = backend.engine.list_all_volumes().await?;
     let users = match dangling {
         Some(_) => users(&backend).await?,
         None => BTreeMap::new(),
     };
     let wanted = |volume: &Volume| {
         filters.any("name", |name| matches(name, &volume.name))
-            && filters.exact("driver", "local")
+            && filters.any("driver", |driver| names_driver(driver, volume.driver()))
             && filters.labels("label", &volume.labels)
             && dangling.is_none_or(|wanted| wanted != users.contains_key(&volume.name))
     };
     let volumes = volumes.into_iter().filter(wanted).map(shown);
     Ok(Json(wire::VolumeList {
         volumes: volumes.collect(),
-        warnings: None,
+        warnings: (!warnings.is_empty()).then_some(warnings),
     }))
 }
 
@@ -75,25 +76,24 @@ pub(crate) async fn create(
             "creating cluster volumes (ClusterVolumeSpec)",
         ));
     }
-    if !matches!(request.driver.as_str(), "" | "local") {
-        let driver = &request.driver;
-        let message =
-            format!("error looking up volume plugin {driver}: plugin {driver:?} not found");
-        return Err(EngineError::Missing(message).into());
-    }
-    if request.name.is_empty() {
+    let anonymous = request.name.is_empty();
+    if anonymous {
         request.name = ContainerId::from_random(rand::random()).to_string();
         request
             .labels
             .insert(ANONYMOUS_LABEL.to_owned(), String::new());
     }
-    let is_new = backend.engine.inspect_volume(&request.name).await.is_err();
-    let volume = backend
-        .engine
-        .create_volume(&request.name, request.labels, request.options)
-        .await?;
-    if is_new {
-        note(&backend, "create", &volume.name);
+    let wanted = VolumeUse {
+        name: request.name,
+        anonymous,
+        driver: request.driver,
+        labels: request.labels,
+        options: request.options,
+        ..VolumeUse::default()
+    };
+    let volume = backend.engine.create_volume(wanted).await?;
+    if volume.is_new {
+        note(&backend, "create", &volume.name, volume.driver());
     }
     Ok((StatusCode::CREATED, Json(shown(volume))).into_response())
 }
@@ -103,13 +103,18 @@ pub(crate) async fn remove(
     Path(name): Path<String>,
     query: Query,
 ) -> ApiResult<StatusCode> {
-    match backend.engine.remove_volume(&name).await {
+    let force = query.flag("force");
+    let removed = async {
+        // A volume with a damaged record is reported by the removal.
+        let found = backend.engine.inspect_volume(&name).await;
+        backend.engine.remove_volume(&name, force).await?;
+        found
+    };
+    match removed.await {
         // As in Docker, `force` ignores a missing volume but does not remove one that is in use.
-        Err(EngineError::Missing(_)) if query.flag("force") => {}
-        other => {
-            other.map_err(|error| about(&name, error))?;
-            note(&backend, "destroy", &name);
-        }
+        Err(EngineError::Missing(_)) if force => {}
+        Err(error) => return Err(about(&name, error)),
+        Ok(volume) => note(&backend, "destroy", &name, volume.driver()),
     }
     Ok(StatusCode::NO_CONTENT)
 }
@@ -145,15 +150,15 @@ pub(crate) async fn import(
 ) -> ApiResult<Json<wire::Volume>> {
     let volume = backend.engine.import_volume(&name, reader(body)).await?;
     if volume.is_new {
-        note(&backend, "create", &name);
+        note(&backend, "create", &name, volume.driver());
     }
     Ok(Json(shown(volume)))
 }
 
-fn note(backend: &Backend, action: &str, name: &str) {
+fn note(backend: &Backend, action: &str, name: &str, driver: &str) {
     backend
         .journal
-        .note("volume", action, name, [("driver", "local")]);
+        .note("volume", action, name, [("driver", driver)]);
 }
 
 /// Removes unused volumes: the anonymous ones, or all with the filter `all`.
@@ -171,16 +176,16 @@ pub(crate) async fn prune(
         ..wire::VolumesPruned::default()
     };
     for volume in backend.engine.list_volumes().await? {
-        // A volume that a service has claimed is removed only by name.
-        let is_claimed = volume.epoch != 0;
-        if is_claimed || !(all || volume.is_anonymous()) || !filters.selects(&volume.labels) {
+        // A volume that a service has claimed is removed only by name. So is a plugin's, which other nodes may use.
+        let is_protected = volume.epoch != 0 || volume.plugin.is_some();
+        if is_protected || !(all || volume.is_anonymous()) || !filters.selects(&volume.labels) {
             continue;
         }
         let size = size(&backend, &volume).await.unwrap_or(0);
         let name = volume.name;
-        match backend.engine.remove_volume(&name).await {
+        match backend.engine.remove_volume(&name, false).await {
             Ok(()) => {
-                note(&backend, "destroy", &name);
+                note(&backend, "destroy", &name, LOCAL_DRIVER);
                 pruned.reclaimed += size;
                 pruned.deleted.get_or_insert_default().push(name);
             }
@@ -211,9 +216,9 @@ pub(super) async fn usage(backend: &Backend) -> ApiResult<Vec<wire::Volume>> {
     Ok(volumes)
 }
 
-/// Returns `None` for a volume with options, which may be remote and too slow to measure.
+/// Returns `None` for a volume with its own file system, which may be remote and too slow to measure.
 async fn size(backend: &Backend, volume: &Volume) -> Option<u64> {
-    if !volume.options.is_empty() {
+    if volume.has_file_system() {
         return None;
     }
     backend.engine.volume_size(&volume.name).await.ok()
@@ -235,12 +240,12 @@ async fn users(backend: &Backend) -> ApiResult<BTreeMap<String, i64>> {
 fn shown(volume: Volume) -> wire::Volume {
     wire::Volume {
         created_at: volume.created.into(),
-        driver: "local".to_owned(),
+        driver: volume.driver().to_owned(),
         labels: volume.labels,
         mountpoint: volume.mountpoint.to_string_lossy().into_owned(),
         name: volume.name,
         options: (!volume.options.is_empty()).then_some(volume.options),
-        scope: "local".to_owned(),
+        scope: if volume.is_global { "global" } else { "local" }.to_owned(),
         usage: None,
     }
 }

@@ -111,6 +111,7 @@ pub(crate) async fn forward_spec(
     headers.remove(REBUILT);
     if let Ok(spec) = spec {
         feature_gate::check_routes(&backend, &spec)?;
+        feature_gate::check_volumes(&backend, &spec)?;
         describe_image(&backend, spec.image(), headers);
     }
     leader.send().await

@@ -1,0 +1,175 @@
+//! Volumes of plugins. Such a volume has a record like any other, and the plugin's mount is bound to its `_data` directory.
+//!
+//! Plugins are not idempotent: they may refuse a second `Create`, `Mount` or `Unmount`. The node therefore mounts a volume once
+//! for all containers, always with the same ID, and creates a marker in `.mounts` before the call. If it finds a marker without a
+//! working mount, the outcome of an earlier call is unknown, and it sends `Unmount` first.
+
+use std::{collections::BTreeMap, fs, path::PathBuf};
+
+use shoal_types::{
+    ContainerId,
+    spec::{is_plugin, names_driver},
+    text::error_chain,
+};
+use tracing::warn;
+
+use super::{
+    Volume, VolumeError, Volumes, check_name,
+    protocol::{Address, Driver, QUERY_TIMEOUT},
+    record::{PluginRecord, Record},
+};
+use crate::{
+    blueprint::VolumeUse,
+    json_file::{self, failed, sync_parent},
+};
+
+const MOUNTS: &str = ".mounts";
+
+/// The directory that a plugin has mounted a volume on.
+pub(super) struct PluginMount {
+    pub(super) path: PathBuf,
+    /// The container that `path` is in, or `None` for the host.
+    pub(super) container: Option<ContainerId>,
+}
+
+impl Volumes {
+    /// Like [`Self::ensure`], for a volume of any driver. If the request names no driver, an existing volume of a plugin takes
+    /// precedence over a new local one.
+    pub(crate) fn provide(
+        &self,
+        wanted: &VolumeUse,
+        owner: Option<ContainerId>,
+    ) -> Result<Volume, VolumeError> {
+        let (name, requested) = (wanted.name.as_str(), wanted.driver.as_str());
+        check_name(name)?;
+        let _guard = self.locks.lock(name);
+        let (driver, is_new) = match self.get(name) {
+            Ok(found) if !requested.is_empty() && !names_driver(requested, found.driver()) => {
+                let (name, driver) = (name.to_owned(), found.driver().to_owned());
+                return Err(VolumeError::OtherDriver { name, driver });
+            }
+            Ok(found) if found.plugin.is_some() => return Ok(found),
+            Err(VolumeError::NotFound { .. }) if is_plugin(requested) => {
+                let driver = self.drivers.find(requested)?;
+                let is_new = driver.ensure(name, &wanted.options)?;
+                (Some(driver), is_new)
+            }
+            Err(VolumeError::NotFound { .. })
+                if requested.is_empty() && wanted.options.is_empty() && !wanted.anonymous =>
+            {
+                (self.plugin_with(name), false)
+            }
+            _ => (None, false),
+        };
+        let Some(driver) = driver else {
+            return self.ensure(name, &wanted.labels, &wanted.options, owner);
+        };
+        let record = Record::of_plugin(&driver, wanted.labels.clone(), wanted.options.clone());
+        let _changing = self.changing.lock();
+        self.make(name, &record.owned_by(owner))?;
+        Ok(Volume {
+            is_new,
+            ..self.get(name)?
+        })
+    }
+
+    /// Like [`Self::get`], but also finds a volume that only a plugin knows, such as one that another node created.
+    pub(crate) fn find(&self, name: &str) -> Result<Volume, VolumeError> {
+        let found = self.get(name);
+        if matches!(found, Err(VolumeError::NotFound { .. }))
+            && let Some(driver) = self.plugin_with(name)
+        {
+            let record = Record::of_plugin(&driver, BTreeMap::new(), BTreeMap::new());
+            return Ok(self.volume(name, record));
+        }
+        found
+    }
+
+    /// Like [`Self::list`], with the volumes that only plugins know. Also returns a warning for each plugin that failed.
+    pub(crate) fn list_with_plugins(&self) -> Result<(Vec<Volume>, Vec<String>), VolumeError> {
+        let (mut volumes, mut warnings) = (self.list()?, Vec::new());
+        let list = |driver: Driver| {
+            let record = || Record::of_plugin(&driver, BTreeMap::new(), BTreeMap::new());
+            driver.list(QUERY_TIMEOUT).map(|names| (names, record()))
+        };
+        for listed in self.drivers.for_each(list) {
+            match listed {
+                Ok((names, record)) => {
+                    let names = names.iter().filter(|name| check_name(name).is_ok());
+                    volumes.extend(names.map(|name| self.volume(name, record.clone())));
+                }
+                Err(error) => warnings.push(error_chain(&error)),
+            }
+        }
+        // The sort is stable, so the volumes with a record are kept.
+        volumes.sort_by(|a, b| a.name.cmp(&b.name));
+        volumes.dedup_by(|a, b| a.name == b.name);
+        Ok((volumes, warnings))
+    }
+
+    /// Returns the plugin that has the volume `name`.
+    pub(super) fn plugin_with(&self, name: &str) -> Option<Driver> {
+        check_name(name).ok()?;
+        let ask = |driver: Driver| {
+            let answer = driver.has(name, QUERY_TIMEOUT);
+            matches!(answer, Ok(true)).then_some(driver)
+        };
+        self.drivers.for_each(ask).into_iter().flatten().next()
+    }
+
+    /// Asks the plugin to mount the volume. The caller must have removed any earlier mount from the volume's directory.
+    pub(super) fn mount_in_plugin(&self, name: &str) -> Result<PluginMount, VolumeError> {
+        let _guard = self.locks.lock(name);
+        let missing = || VolumeError::NotFound {
+            name: name.to_owned(),
+        };
+        let plugin = self.record(name)?.plugin.ok_or_else(missing)?;
+        let driver = self.drivers.wait_for(&plugin.driver)?;
+        self.settle(name, &plugin)?;
+        // The plugin may have been installed again, without its state.
+        driver.ensure(name, &plugin.options)?;
+        let (directory, marker) = (self.dir.join(MOUNTS), self.mount_marker(name));
+        let created = fs::create_dir_all(directory).and_then(|()| fs::write(&marker, ""));
+        created.map_err(failed("create", &marker))?;
+        sync_parent(&marker)?;
+        let path = driver.mount(name, &plugin.mount_id)?;
+        let container = match driver.address {
+            Address::Managed(_, id) => Some(id),
+            Address::Unix(_) | Address::Tcp(_) => None,
+        };
+        Ok(PluginMount { path, container })
+    }
+
+    /// Asks the plugin to unmount the volume, if it may have mounted it.
+    pub(super) fn unmount_in_plugin(&self, name: &str) -> Result<(), VolumeError> {
+        let _guard = self.locks.lock(name);
+        let plugin = self.record(name).ok().and_then(|record| record.plugin);
+        plugin.map_or(Ok(()), |plugin| self.settle(name, &plugin))
+    }
+
+    /// Sends `Unmount` if the volume has a marker. The marker stays until the plugin has answered.
+    pub(super) fn settle(&self, name: &str, plugin: &PluginRecord) -> Result<(), VolumeError> {
+        let marker = self.mount_marker(name);
+        if !marker.exists() {
+            return Ok(());
+        }
+        match self.drivers.find(&plugin.driver)?.unmount(name, &plugin.mount_id) {
+            // The `Mount` may have failed, or the plugin may have restarted since.
+            Err(error) if error.is_refusal() => {
+                warn!(volume.name = name, %error, "failed to unmount the volume; assuming that it is not mounted");
+            }
+            result => result?,
+        }
+        Ok(json_file::remove(&marker)?)
+    }
+
+    pub(super) fn mount_marker(&self, name: &str) -> PathBuf {
+        self.dir.join(MOUNTS).join(name)
+    }
+
+    /// Returns the volumes that a plugin may have mounted.
+    pub(super) fn mounted_by_plugins(&self) -> Vec<String> {
+        let entries = fs::read_dir(self.dir.join(MOUNTS)).into_iter().flatten().flatten();
+        entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
+    }
+}

@@ -1,0 +1,139 @@
+//! Tests of plugin volumes against a plugin that, like real ones, refuses repeated calls.
+
+use std::{
+    collections::BTreeSet,
+    io::{BufRead, BufReader, Read, Write},
+    os::unix::net::{UnixListener, UnixStream},
+    path::Path,
+    sync::Arc,
+};
+
+use parking_lot::Mutex;
+use rand::{RngExt, SeedableRng, rngs::StdRng};
+use serde_json::{Value, json};
+
+use super::{VolumeError, Volumes};
+use crate::blueprint::VolumeUse;
+
+#[derive(Default)]
+struct Plugin {
+    volumes: BTreeSet<String>,
+    /// The volume and ID of each mount.
+    mounts: BTreeSet<(String, String)>,
+    /// The plugin performs the next call with this name, and closes the connection without an answer.
+    loses_answer_to: Option<&'static str>,
+}
+
+impl Plugin {
+    fn answer(&mut self, call: &str, request: &Value) -> Value {
+        let text = |key: &str| request[key].as_str().unwrap_or_default().to_owned();
+        let (name, id) = (text("Name"), text("ID"));
+        let is_mounted = self.mounts.iter().any(|(volume, _)| *volume == name);
+        let succeeded = match call {
+            "Create" => self.volumes.insert(name.clone()),
+            "Get" => self.volumes.contains(&name),
+            "Remove" => !is_mounted && self.volumes.remove(&name),
+            "Mount" => self.volumes.contains(&name) && self.mounts.insert((name.clone(), id)),
+            "Unmount" => self.mounts.remove(&(name.clone(), id)),
+            _ => true,
+        };
+        if !succeeded {
+            return json!({"Err": format!("{call} is not possible")});
+        }
+        let all: Vec<Value> = self.volumes.iter().map(|name| json!({"Name": name})).collect();
+        json!({"Implements": ["VolumeDriver"], "Capabilities": {"Scope": "global"}, "Volumes": all,
+            "Volume": {"Name": name}, "Mountpoint": "/mnt/volume"})
+    }
+
+    fn serve(&mut self, mut stream: &UnixStream) -> Option<()> {
+        let mut reader = BufReader::new(stream);
+        let lines = reader.by_ref().lines().map_while(Result::ok);
+        let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+        let call = head.first()?.split([' ', '.']).nth(2)?;
+        let length = head.iter().find_map(|line| line.strip_prefix("Content-Length: "))?;
+        let request = serde_json::from_reader(reader.take(length.parse().ok()?)).ok()?;
+        let answer = self.answer(call, &request);
+        if self.loses_answer_to.take_if(|lost| *lost == call).is_none() {
+            write!(stream, "HTTP/1.0 200 OK\r\n\r\n{answer}").ok()?;
+        }
+        Some(())
+    }
+}
+
+fn start(directory: &Path) -> Arc<Mutex<Plugin>> {
+    let listener = UnixListener::bind(directory.join("strict.sock")).unwrap();
+    let plugin = Arc::new(Mutex::new(Plugin::default()));
+    let served = plugin.clone();
+    std::thread::spawn(move || {
+        for stream in listener.incoming() {
+            served.lock().serve(&stream.unwrap());
+        }
+    });
+    plugin
+}
+
+fn open(directory: &Path) -> Volumes {
+    let mut volumes = Volumes::open(directory.join("volumes")).unwrap();
+    volumes.search_plugins_in(vec![directory.to_owned()]);
+    volumes
+}
+
+fn wanted(name: &str, driver: &str) -> VolumeUse {
+    VolumeUse {
+        name: name.to_owned(),
+        driver: driver.to_owned(),
+        ..VolumeUse::default()
+    }
+}
+
+#[test]
+fn every_operation_succeeds_when_it_is_repeated_after_a_lost_answer() {
+    let directory = tempfile::tempdir().unwrap();
+    let plugin = start(directory.path());
+    let mut random = StdRng::seed_from_u64(58);
+    for round in 0..20 {
+        for step in ["Create", "Mount", "Mount", "Unmount", "Mount", "Remove"] {
+            let run = || {
+                // Each attempt is the work of a new daemon.
+                let volumes = open(directory.path());
+                match step {
+                    "Create" => volumes.provide(&wanted("data", "strict"), None).map(drop),
+                    "Mount" => volumes.mount_in_plugin("data").map(drop),
+                    "Unmount" => volumes.unmount_in_plugin("data"),
+                    _ => volumes.remove("data", Vec::new),
+                }
+            };
+            let calls = ["Get", "Unmount", step, step, "none"];
+            plugin.lock().loses_answer_to = Some(calls[random.random_range(0..calls.len())]);
+            let first = run();
+            plugin.lock().loses_answer_to = None;
+            first.or_else(|_| run()).unwrap();
+            let plugin = plugin.lock();
+            let expected = (usize::from(step != "Remove"), usize::from(step == "Mount"));
+            assert_eq!((plugin.volumes.len(), plugin.mounts.len()), expected, "{round} {step}");
+        }
+    }
+}
+
+#[test]
+fn a_volume_that_only_the_plugin_knows_is_listed_used_and_removed() {
+    let directory = tempfile::tempdir().unwrap();
+    let plugin = start(directory.path());
+    plugin.lock().volumes = ["shared", "other", "../escape"].map(str::to_owned).into();
+    let volumes = open(directory.path());
+    let used = volumes.provide(&wanted("shared", ""), None).unwrap();
+    assert_eq!((used.driver(), used.is_global, used.is_new), ("strict", true, false));
+    assert_eq!(volumes.provide(&wanted("own", ""), None).unwrap().driver(), "local");
+    let (listed, warnings) = volumes.list_with_plugins().unwrap();
+    assert!(listed.iter().map(|volume| &volume.name).eq(["other", "own", "shared"]));
+    assert!(warnings.is_empty());
+
+    for (name, driver) in [("shared", "local"), ("own", "strict")] {
+        let refused = volumes.provide(&wanted(name, driver), None);
+        assert!(matches!(refused, Err(VolumeError::OtherDriver { .. })));
+    }
+    let refused = volumes.remove("shared", || vec!["user".to_owned()]);
+    assert!(matches!(refused, Err(VolumeError::InUse { .. })));
+    volumes.remove("other", Vec::new).unwrap();
+    assert!(plugin.lock().volumes.iter().eq(["../escape", "shared"]));
+}

@@ -37,7 +37,8 @@ mod object;
 pub mod opts;
 pub mod output;
 mod platform;
-pub mod probe;
+pub mod plugin;
+mod probe;
 mod prune;
 mod remote;
 mod route;
@@ -146,6 +147,7 @@ async fn run(session: &Session, command: TopCommand) -> Result {
         TopCommand::Manifest(command) => manifest::run(session, command).await,
         TopCommand::Network(command) => network::run(session, command).await,
         TopCommand::Node(command) => node::run(session, command).await,
+        TopCommand::Plugin(command) => plugin::run(session, command).await,
         TopCommand::Route(command) => route::run(session, command).await,
         TopCommand::Router(command) => router::run(session, command).await,
         TopCommand::Secret(command) => object::run_secret(session, command).await,

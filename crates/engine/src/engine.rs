@@ -15,6 +15,7 @@ use crate::{
     events::Events,
     exec::table::Execs,
     network::Networks,
+    plugins::store::Plugins,
     row::Row,
     standalone::records::Records,
     table::Table,
@@ -32,6 +33,7 @@ pub(crate) struct Inner {
     pub(crate) tools: Arc<Tools>,
     pub(crate) records: Records,
     pub(crate) networks: Networks,
+    pub(crate) plugins: Plugins,
     pub(crate) boot: String,
     pub(crate) containers: Mutex<Table<Row>>,
     /// The names of containers that are being created.

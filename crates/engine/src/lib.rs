@@ -33,6 +33,7 @@ mod logs;
 mod names;
 pub mod network;
 mod owner;
+pub mod plugins;
 mod row;
 mod shutdown;
 mod snapshot;

@@ -20,6 +20,7 @@ use crate::{
     json_file::RecordError,
     log_drivers::Forwarding,
     network::{NetworkDefaults, Networks, error::NetworkError},
+    plugins::store::Plugins,
     row::Row,
     standalone::{
         Desired, GoalState, Run,
@@ -97,6 +98,7 @@ impl Engine {
             stand_ins,
             ports: Holders::default(),
         };
+        let plugins = Plugins::open(config.dir.join("plugins"), config.volatile.join("plugins"));
         let records = Records::open(config.dir.clone(), config.volatile)?;
         let networks = config.dir.join("networks");
         let networks = Networks::open(config.datapath, networks, config.networks)?;
@@ -110,6 +112,7 @@ impl Engine {
             tools: Arc::new(tools),
             records,
             networks,
+            plugins,
             boot,
             containers: Mutex::default(),
             reserved: Mutex::default(),
@@ -122,18 +125,23 @@ impl Engine {
             volume_request: Mutex::default(),
             volume_transfer: Mutex::default(),
         });
+        let engine = Self {
+            inner: inner.clone(),
+        };
+        // Containers that restart may need the plugins.
+        engine.resume_plugins();
         // Reserve the addresses of all existing containers before any worker can allocate a new one.
         let adopt = |(desired, run)| inner.adopt(desired, run);
         let entries: Vec<_> = whole.into_iter().map(adopt).collect();
         for entry in entries {
             inner.clone().spawn_worker(entry, false);
         }
-        let (engine, held) = (inner.clone(), inner.records.held());
-        let resume = async move { engine.resume_all(held).await };
+        let (resuming, held) = (inner.clone(), inner.records.held());
+        let resume = async move { resuming.resume_all(held).await };
         inner.workers.lock().spawn(resume);
         let dropped_lines = inner.tools.runtime.clone().report_dropped_lines();
         inner.workers.lock().spawn(dropped_lines);
-        Ok(Self { inner })
+        Ok(engine)
     }
 
     /// Replaces the previous daemon's API socket in the containers that mount it.

@@ -39,8 +39,10 @@ impl Engine {
     /// Creates a volume, or returns the existing one unchanged.
     pub async fn create_volume(&self, wanted: VolumeUse) -> Result<Volume, EngineError> {
         let name = wanted.name.clone();
-        self.on_volume("create", &name, move |volumes, _| volumes.provide(&wanted, None))
-            .await
+        self.on_volume("create", &name, move |volumes, _| {
+            volumes.provide(&wanted, None)
+        })
+        .await
     }
 
     /// Returns the size of a volume's files in bytes.
@@ -57,7 +59,9 @@ impl Engine {
             Err(MountError::PluginUnmount(_)) if force => {}
             Err(error) => {
                 let error = error_chain(&error);
-                return Err(EngineError::Failed(format!("failed to unmount volume {name}: {error}")));
+                return Err(EngineError::Failed(format!(
+                    "failed to unmount volume {name}: {error}"
+                )));
             }
         }
         let inner = self.inner.clone();
@@ -110,7 +114,9 @@ pub(crate) fn volume_error(action: &str, name: &str, error: &VolumeError) -> Eng
         VolumeError::InUse { .. } => EngineError::Conflict(error.to_string()),
         VolumeError::OtherDriver { .. } => EngineError::Conflict(text),
         // A removal must not look as if the volume were missing.
-        VolumeError::Plugin(PluginError::NotFound { .. }) if action == "create" => EngineError::Missing(text),
+        VolumeError::Plugin(PluginError::NotFound { .. }) if action == "create" => {
+            EngineError::Missing(text)
+        }
         _ if error.is_invalid() => EngineError::Invalid(text),
         _ => EngineError::Failed(text),
     }

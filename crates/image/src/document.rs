@@ -28,7 +28,7 @@ pub enum DocumentError {
 }
 
 /// `OVL_MAX_STACK` of the kernel's fs/overlayfs.
-const MAX_LAYERS: usize = 500;
+pub(crate) const MAX_LAYERS: usize = 500;
 
 /// The fields of an image's `config` object.
 #[rustfmt::skip]

@@ -18,6 +18,7 @@ pub mod json;
 mod log;
 mod network;
 mod node;
+mod plugin;
 mod route;
 mod secret;
 mod service;
@@ -39,6 +40,7 @@ pub use self::{
     log::*,
     network::*,
     node::*,
+    plugin::*,
     route::*,
     secret::*,
     service::*,

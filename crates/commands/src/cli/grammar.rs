@@ -94,6 +94,9 @@ pub(crate) enum TopCommand {
     /// Manage Swarm nodes
     #[command(subcommand)]
     Node(NodeCommand),
+    /// Manage volume plugins
+    #[command(subcommand)]
+    Plugin(crate::plugin::PluginCommand),
     /// Show the routes from host names to services
     #[command(subcommand)]
     Route(RouteCommand),

@@ -113,7 +113,6 @@ pub(super) fn command(group: &Command, path: &str, word: &str, words: &[OsString
                 .to_owned();
         }
         "docker" | "shoal" | "podman" => return format!("\nRemove the extra word {word}"),
-        "plugin" => return "\nPlugins are not supported".to_owned(),
         _ => {}
     }
     let next = words.iter().skip_while(|typed| *typed != word).nth(1);

@@ -165,6 +165,7 @@ fn filters(path: &str) -> &'static [&'static str] {
         ],
         "shoal images" | "shoal image ls" => &["before", "dangling", "label", "reference", "since"],
         "shoal network ls" => &["dangling", "driver", "id", "label", "name", "scope", "type"],
+        "shoal plugin ls" => &["capability", "enabled"],
         "shoal volume ls" => &["dangling", "driver", "label", "name"],
         "shoal node ls" => &["id", "label", "membership", "name", "node.label", "role"],
         "shoal route ls" => &["host", "service", "stack"],

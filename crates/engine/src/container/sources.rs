@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// Creates the source of a mount if needed. Returns the volume if the source is one.
-pub(super) fn provide(
+pub(crate) fn provide(
     volumes: &Volumes,
     mount: &MountPoint,
     container: ContainerId,

@@ -84,7 +84,9 @@ impl Engine {
         for target in anonymous.iter().map(|target| clean_path(target)) {
             mounts.entry(target.clone()).or_insert_with(|| MountPoint {
                 source: MountSource::Volume(VolumeUse {
-                    driver: Some(new.volume_driver.clone()).filter(|driver| is_plugin(driver)).unwrap_or_default(),
+                    driver: Some(new.volume_driver.clone())
+                        .filter(|driver| is_plugin(driver))
+                        .unwrap_or_default(),
                     ..volume(String::new())
                 }),
                 target,

@@ -216,8 +216,16 @@ impl Inner {
         with_volumes: bool,
     ) -> Result<(), StepError> {
         let (inner, desired, entry) = (self.clone(), entry.desired(), entry.clone());
-        for volume in desired.blueprint.anonymous_volumes().filter(|_| with_volumes) {
-            let is_shared = || !self.users_of_volume(&volume.name, Some(entry.id)).is_empty();
+        for volume in desired
+            .blueprint
+            .anonymous_volumes()
+            .filter(|_| with_volumes)
+        {
+            let is_shared = || {
+                !self
+                    .users_of_volume(&volume.name, Some(entry.id))
+                    .is_empty()
+            };
             // If the volume stays mounted, its removal below fails.
             let _ = self.tools.mounted.release(&volume.name, is_shared).await;
         }

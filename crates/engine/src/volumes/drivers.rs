@@ -195,13 +195,24 @@ mod tests {
             ("local.sock", ""),
             ("0123abcd/of-dockerd.sock", ""),
             ("nested/nested.spec", "unix:///run/x.sock\n"),
-            ("remote.json", r#"{"Name": "remote", "Addr": "http://127.0.0.1:80/"}"#),
-            ("secure.json", r#"{"Addr": "tcp://127.0.0.1:80", "TLSConfig": {}}"#),
+            (
+                "remote.json",
+                r#"{"Name": "remote", "Addr": "http://127.0.0.1:80/"}"#,
+            ),
+            (
+                "secure.json",
+                r#"{"Addr": "tcp://127.0.0.1:80", "TLSConfig": {}}"#,
+            ),
         ] {
             fs::write(root.join(file), text).unwrap();
         }
         let drivers = Drivers::new(vec![root.to_owned()]);
-        assert!(drivers.candidates().iter().eq(["a.b", "nested", "remote", "secure"]));
+        assert!(
+            drivers
+                .candidates()
+                .iter()
+                .eq(["a.b", "nested", "remote", "secure"])
+        );
         let address = |name| address_in(&drivers.file_of(name)?.0);
         assert_eq!(address("nested"), Some(Address::Unix("/run/x.sock".into())));
         assert_eq!(address("remote"), Some(Address::Tcp("127.0.0.1:80".into())));

@@ -30,10 +30,16 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use shoal_types::{ContainerId, Timestamp, spec::{LOCAL_DRIVER, VolumeMount}, text::error_chain};
+use shoal_types::{
+    ContainerId, Timestamp,
+    spec::{LOCAL_DRIVER, VolumeMount},
+    text::error_chain,
+};
 use tokio::sync::watch;
 
-pub use self::{drivers::Drivers, error::VolumeError, protocol::PluginError, record::ANONYMOUS_LABEL};
+pub use self::{
+    drivers::Drivers, error::VolumeError, protocol::PluginError, record::ANONYMOUS_LABEL,
+};
 use self::{
     error::NAME_LIMIT,
     name_locks::NameLocks,
@@ -92,7 +98,11 @@ impl Volume {
 
     /// Whether the volume has its own file system, which the engine mounts and unmounts.
     pub fn has_file_system(&self) -> bool {
-        self.plugin.is_some() || self.options.get("type").is_some_and(|kind| !kind.is_empty())
+        self.plugin.is_some()
+            || self
+                .options
+                .get("type")
+                .is_some_and(|kind| !kind.is_empty())
     }
 }
 

@@ -137,11 +137,16 @@ impl Mounted {
         let (name, target) = (volume.name, volume.mountpoint);
         let lock = self.lock_of(&name);
         let _guard = lock.lock().await;
-        let found = self.runtime.mounts_below(&self.volumes.dir.join(&name)).await?;
+        let found = self
+            .runtime
+            .mounts_below(&self.volumes.dir.join(&name))
+            .await?;
         if found.contains(&target) {
             match self.runtime.open_mounted(target.clone()).await {
                 // The FUSE server has exited. Running containers keep the broken mount, and new ones get a working one.
-                Err(HostMountError::Kernel(error)) if error.kind() == io::ErrorKind::NotConnected => {
+                Err(HostMountError::Kernel(error))
+                    if error.kind() == io::ErrorKind::NotConnected =>
+                {
                     self.runtime.unmount(target.clone()).await?;
                 }
                 _ => return Ok(()),
@@ -149,10 +154,11 @@ impl Mounted {
         }
         create_mountpoint(&target)?;
         let (volumes, owned) = (self.volumes.clone(), name.clone());
-        let PluginMount { path, container } = match blocking(move || volumes.mount_in_plugin(&owned)).await {
-            Ok(mount) => mount,
-            Err(source) => return Err(MountError::PluginMount { name, source }),
-        };
+        let PluginMount { path, container } =
+            match blocking(move || volumes.mount_in_plugin(&owned)).await {
+                Ok(mount) => mount,
+                Err(source) => return Err(MountError::PluginMount { name, source }),
+            };
         let mut pid = None;
         if let Some(id) = container {
             let state = self.runtime.state(id.as_str()).await.ok().flatten();
@@ -163,7 +169,11 @@ impl Mounted {
         }
         let device = path.display().to_string();
         let bound = self.runtime.bind(pid, path, target).await;
-        bound.map_err(|source| MountError::Mount { name, device, source })
+        bound.map_err(|source| MountError::Mount {
+            name,
+            device,
+            source,
+        })
     }
 
     /// Finds the volumes that a previous daemon mounted.
@@ -204,11 +214,7 @@ impl Mounted {
     }
 
     /// Unmounts a volume unless it is in use. `is_used` is checked again under the volume's lock.
-    pub async fn release(
-        &self,
-        name: &str,
-        is_used: impl Fn() -> bool,
-    ) -> Result<(), MountError> {
+    pub async fn release(&self, name: &str, is_used: impl Fn() -> bool) -> Result<(), MountError> {
         // Checked before locking, because a mount in progress may take a long time.
         if !self.volumes.has_file_system(name) || is_used() {
             return Ok(());
@@ -248,7 +254,9 @@ impl Mounted {
 /// Creates a volume's directory, which an interrupted removal may have deleted.
 fn create_mountpoint(path: &Path) -> Result<(), HostMountError> {
     match std::fs::create_dir(path) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(HostMountError::Kernel(error)),
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
+            Err(HostMountError::Kernel(error))
+        }
         _ => Ok(()),
     }
 }

@@ -153,7 +153,11 @@ impl Volumes {
         if !marker.exists() {
             return Ok(());
         }
-        match self.drivers.find(&plugin.driver)?.unmount(name, &plugin.mount_id) {
+        match self
+            .drivers
+            .find(&plugin.driver)?
+            .unmount(name, &plugin.mount_id)
+        {
             // The `Mount` may have failed, or the plugin may have restarted since.
             Err(error) if error.is_refusal() => {
                 warn!(volume.name = name, %error, "failed to unmount the volume; assuming that it is not mounted");
@@ -169,7 +173,12 @@ impl Volumes {
 
     /// Returns the volumes that a plugin may have mounted.
     pub(super) fn mounted_by_plugins(&self) -> Vec<String> {
-        let entries = fs::read_dir(self.dir.join(MOUNTS)).into_iter().flatten().flatten();
-        entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
+        let entries = fs::read_dir(self.dir.join(MOUNTS))
+            .into_iter()
+            .flatten()
+            .flatten();
+        entries
+            .filter_map(|entry| entry.file_name().into_string().ok())
+            .collect()
     }
 }

@@ -40,7 +40,11 @@ impl Plugin {
         if !succeeded {
             return json!({"Err": format!("{call} is not possible")});
         }
-        let all: Vec<Value> = self.volumes.iter().map(|name| json!({"Name": name})).collect();
+        let all: Vec<Value> = self
+            .volumes
+            .iter()
+            .map(|name| json!({"Name": name}))
+            .collect();
         json!({"Implements": ["VolumeDriver"], "Capabilities": {"Scope": "global"}, "Volumes": all,
             "Volume": {"Name": name}, "Mountpoint": "/mnt/volume"})
     }
@@ -50,7 +54,9 @@ impl Plugin {
         let lines = reader.by_ref().lines().map_while(Result::ok);
         let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
         let call = head.first()?.split([' ', '.']).nth(2)?;
-        let length = head.iter().find_map(|line| line.strip_prefix("Content-Length: "))?;
+        let length = head
+            .iter()
+            .find_map(|line| line.strip_prefix("Content-Length: "))?;
         let request = serde_json::from_reader(reader.take(length.parse().ok()?)).ok()?;
         let answer = self.answer(call, &request);
         if self.loses_answer_to.take_if(|lost| *lost == call).is_none() {
@@ -110,7 +116,11 @@ fn every_operation_succeeds_when_it_is_repeated_after_a_lost_answer() {
             first.or_else(|_| run()).unwrap();
             let plugin = plugin.lock();
             let expected = (usize::from(step != "Remove"), usize::from(step == "Mount"));
-            assert_eq!((plugin.volumes.len(), plugin.mounts.len()), expected, "{round} {step}");
+            assert_eq!(
+                (plugin.volumes.len(), plugin.mounts.len()),
+                expected,
+                "{round} {step}"
+            );
         }
     }
 }
@@ -122,10 +132,21 @@ fn a_volume_that_only_the_plugin_knows_is_listed_used_and_removed() {
     plugin.lock().volumes = ["shared", "other", "../escape"].map(str::to_owned).into();
     let volumes = open(directory.path());
     let used = volumes.provide(&wanted("shared", ""), None).unwrap();
-    assert_eq!((used.driver(), used.is_global, used.is_new), ("strict", true, false));
-    assert_eq!(volumes.provide(&wanted("own", ""), None).unwrap().driver(), "local");
+    assert_eq!(
+        (used.driver(), used.is_global, used.is_new),
+        ("strict", true, false)
+    );
+    assert_eq!(
+        volumes.provide(&wanted("own", ""), None).unwrap().driver(),
+        "local"
+    );
     let (listed, warnings) = volumes.list_with_plugins().unwrap();
-    assert!(listed.iter().map(|volume| &volume.name).eq(["other", "own", "shared"]));
+    assert!(
+        listed
+            .iter()
+            .map(|volume| &volume.name)
+            .eq(["other", "own", "shared"])
+    );
     assert!(warnings.is_empty());
 
     for (name, driver) in [("shared", "local"), ("own", "strict")] {

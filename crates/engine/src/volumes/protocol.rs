@@ -96,7 +96,10 @@ impl Driver {
             implements: Vec<String>,
         }
         let manifest: Manifest = self.call("Plugin.Activate", &json!({}), QUERY_TIMEOUT)?;
-        Ok(manifest.implements.iter().any(|kind| kind == "VolumeDriver"))
+        Ok(manifest
+            .implements
+            .iter()
+            .any(|kind| kind == "VolumeDriver"))
     }
 
     /// Returns whether all nodes see the same volumes. The call is optional, so any failure means `false`.
@@ -119,7 +122,11 @@ impl Driver {
             volumes: Vec<Named>,
         }
         let response: Response = self.call("VolumeDriver.List", &json!({}), timeout)?;
-        Ok(response.volumes.into_iter().map(|volume| volume.name).collect())
+        Ok(response
+            .volumes
+            .into_iter()
+            .map(|volume| volume.name)
+            .collect())
     }
 
     /// Returns whether the volume exists. The protocol does not distinguish a missing volume from other errors.
@@ -144,7 +151,10 @@ impl Driver {
         if self.has(name, OPERATION_TIMEOUT)? {
             return Ok(false);
         }
-        self.run("VolumeDriver.Create", &json!({"Name": name, "Opts": options}))?;
+        self.run(
+            "VolumeDriver.Create",
+            &json!({"Name": name, "Opts": options}),
+        )?;
         Ok(true)
     }
 
@@ -177,7 +187,10 @@ impl Driver {
     }
 
     pub(super) fn unmount(&self, name: &str, id: &ContainerId) -> Result<(), PluginError> {
-        self.run("VolumeDriver.Unmount", &json!({"Name": name, "ID": id.as_str()}))
+        self.run(
+            "VolumeDriver.Unmount",
+            &json!({"Name": name, "ID": id.as_str()}),
+        )
     }
 
     /// Returns whether the plugin accepts connections.
@@ -197,7 +210,8 @@ impl Driver {
         timeout: Duration,
     ) -> Result<T, PluginError> {
         let body = self.send(call, request, timeout)?;
-        shoal_go_json::from_slice(&body).map_err(|error| self.no_answer(call, io::Error::other(error)))
+        shoal_go_json::from_slice(&body)
+            .map_err(|error| self.no_answer(call, io::Error::other(error)))
     }
 
     /// Returns the body of a successful response.
@@ -267,7 +281,8 @@ impl Driver {
             Address::Tcp(address) => {
                 let mut result = Err(io::ErrorKind::AddrNotAvailable.into());
                 for address in address.to_socket_addrs()? {
-                    result = result.or_else(|_| TcpStream::connect_timeout(&address, QUERY_TIMEOUT));
+                    result =
+                        result.or_else(|_| TcpStream::connect_timeout(&address, QUERY_TIMEOUT));
                 }
                 let stream = result?;
                 stream.set_read_timeout(Some(timeout))?;
@@ -283,9 +298,17 @@ impl<T: Read + Write> Stream for T {}
 
 /// Connects through a descriptor, because `path` may exceed the length limit of a socket address.
 fn connect_unix(path: &Path, flags: i32, timeout: Duration) -> io::Result<Box<dyn Stream>> {
-    let file = File::options().read(true).custom_flags(O_PATH | flags).open(path)?;
+    let file = File::options()
+        .read(true)
+        .custom_flags(O_PATH | flags)
+        .open(path)?;
     let address = UnixAddr::new(format!("/proc/self/fd/{}", file.as_raw_fd()).as_str())?;
-    let created = socket::socket(AddressFamily::Unix, SockType::Stream, SockFlag::SOCK_CLOEXEC, None);
+    let created = socket::socket(
+        AddressFamily::Unix,
+        SockType::Stream,
+        SockFlag::SOCK_CLOEXEC,
+        None,
+    );
     let stream = UnixStream::from(created?);
     stream.set_read_timeout(Some(timeout))?;
     // This timeout also applies to connect(2), which blocks while the plugin's backlog is full.
@@ -319,8 +342,14 @@ mod tests {
     fn a_response_ends_at_its_length_or_with_the_connection() {
         let body = |text: &'static str, is_closed| parse(text.as_bytes(), is_closed).unwrap();
         let complete = Some((200, &b"{}"[..]));
-        assert_eq!(body("HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}", false), complete);
-        assert_eq!(body("HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\n{}", true), None);
+        assert_eq!(
+            body("HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}", false),
+            complete
+        );
+        assert_eq!(
+            body("HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\n{}", true),
+            None
+        );
         assert_eq!(body("HTTP/1.0 200 OK\r\n\r\n{}", false), None);
         assert_eq!(body("HTTP/1.0 200 OK\r\n\r\n{}", true), complete);
         assert!(parse(b"SSH-2.0\r\n", false).is_err());

@@ -78,7 +78,8 @@ impl Record {
     /// Sets the owner. A volume with an owner is anonymous.
     pub(super) fn owned_by(mut self, owner: Option<ContainerId>) -> Self {
         if owner.is_some() {
-            self.labels.insert(ANONYMOUS_LABEL.to_owned(), String::new());
+            self.labels
+                .insert(ANONYMOUS_LABEL.to_owned(), String::new());
         }
         Self { owner, ..self }
     }

@@ -10,11 +10,7 @@ use crate::json_file::{self, RecordError, failed};
 impl Volumes {
     /// Removes the volume `name`, unless `users` returns containers that use it. `users` is called under the lock that creation
     /// takes, so no new user can appear in between.
-    pub fn remove(
-        &self,
-        name: &str,
-        users: impl Fn() -> Vec<String>,
-    ) -> Result<(), VolumeError> {
+    pub fn remove(&self, name: &str, users: impl Fn() -> Vec<String>) -> Result<(), VolumeError> {
         let _guard = self.locks.lock(name);
         match self.record(name).map(|record| record.plugin) {
             Ok(Some(plugin)) => {

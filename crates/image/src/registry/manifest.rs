@@ -44,6 +44,8 @@ pub enum ManifestError {
     Ambiguous,
     #[error("unsupported media type {0}: not a container image")]
     MediaType(String),
+    #[error("not a plugin: its configuration has the media type {0:?}")]
+    NotPlugin(String),
     #[error("no matching manifest for {platform} in the manifest list entries")]
     NoPlatform { platform: String },
     #[error("manifest lists nest too deeply")]

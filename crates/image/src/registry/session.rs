@@ -189,7 +189,7 @@ impl Session {
     }
 
     /// Fetches a manifest of any kind, and its media type if the registry sends one.
-    pub(super) async fn document(
+    pub(crate) async fn document(
         &self,
         named: &str,
         expected: Option<&Digest>,

@@ -105,7 +105,10 @@ impl Request {
                     && self.reservations.memory_bytes <= info.free_memory()
                     && info.claim_generic(&self.reservations.generic).is_some()
             }
-            Filter::Plugin => self.volume_plugins.iter().all(|name| has_volume_plugin(node, name)),
+            Filter::Plugin => self
+                .volume_plugins
+                .iter()
+                .all(|name| has_volume_plugin(node, name)),
             Filter::Constraints => self.meets_constraints(node),
             Filter::Platform => self.has_platform(node),
             Filter::HostPorts => !self.ports.iter().any(|port| info.uses_port(*port)),
@@ -172,7 +175,10 @@ pub(crate) fn unmet<'a>(
         }
     }
     for name in &request.volume_plugins {
-        if !nodes.clone().any(|info| has_volume_plugin(&info.node, name)) {
+        if !nodes
+            .clone()
+            .any(|info| has_volume_plugin(&info.node, name))
+        {
             unmet.push(format!("the volume plugin {name}"));
         }
     }
@@ -266,8 +272,14 @@ mod tests {
     #[test]
     fn a_volume_plugin_matches_with_or_without_the_default_tag() {
         let mut node = testing::node(1);
-        let plugins = [("Volume", "rclone:latest"), ("Volume", "ceph:v2"), ("Log", "sshfs")];
-        node.description.plugins = plugins.map(|(kind, name)| (kind.into(), name.into())).into();
+        let plugins = [
+            ("Volume", "rclone:latest"),
+            ("Volume", "ceph:v2"),
+            ("Log", "sshfs"),
+        ];
+        node.description.plugins = plugins
+            .map(|(kind, name)| (kind.into(), name.into()))
+            .into();
         for name in ["rclone", "rclone:latest", "ceph:v2"] {
             assert!(has_volume_plugin(&node, name), "{name}");
         }

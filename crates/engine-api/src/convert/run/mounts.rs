@@ -29,7 +29,8 @@ pub(super) fn mounts(host: &wire::HostConfig) -> Result<Vec<NewMount>> {
             return Err(SpecError::invalid(format!("{field}.BindOptions"), message));
         }
         let made = mount(&field, given)?;
-        if let MountKind::Volume { name, subpath, .. } | MountKind::PluginVolume { name, subpath, .. } = &made.kind
+        if let MountKind::Volume { name, subpath, .. }
+        | MountKind::PluginVolume { name, subpath, .. } = &made.kind
             && name.is_empty()
             && !subpath.is_empty()
         {

@@ -8,6 +8,7 @@ pub(super) mod images;
 mod named;
 mod networks;
 mod nodes;
+mod plugins;
 mod route_labels;
 mod route_status;
 mod secrets;

@@ -123,7 +123,10 @@ pub(crate) async fn info(backend: Backend) -> ApiResult<Json<wire::Info>> {
     let (running, paused) = (count(Status::Running), count(Status::Paused));
     let total = containers.len() as u64;
     let mut described = describe(node);
-    described.plugins.volume.extend(backend.engine.volume_plugins().await);
+    described
+        .plugins
+        .volume
+        .extend(backend.engine.volume_plugins().await);
     Ok(Json(wire::Info {
         containers: total,
         containers_running: running,
@@ -324,10 +327,6 @@ pub(crate) async fn doctor(backend: Backend) -> ApiResult<Json<wire::Diagnosis>>
         diagnosis.warnings.extend(warnings);
     }
     Ok(Json(diagnosis))
-}
-
-pub(crate) async fn plugins() -> Json<[(); 0]> {
-    Json([])
 }
 
 #[cfg(test)]

@@ -8,7 +8,8 @@ use super::{
     containers::{self, exec, files, inspect, lifecycle, stats, streams, websocket},
     dry_run, feature_gate,
     images::{self, cluster, transfer},
-    named, networks, nodes, services, swarm, swarm_router, swarm_volumes, system, tasks, volumes,
+    named, networks, nodes, plugins, services, swarm, swarm_router, swarm_volumes, system, tasks,
+    volumes,
 };
 use crate::server::{
     auth::Permission::{Admin, Deploy, Exec, Inspect, Read},
@@ -119,10 +120,17 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         POST   "/networks/{id}/connect"   Node,                          Admin   => networks::connect::connect;
         POST   "/networks/{id}/disconnect" Node,                          Admin   => networks::connect::disconnect;
 
-        GET    "/plugins"                         Node,        Inspect => system::plugins;
-        GET    "/plugins/privileges"              Node,        Admin   => unsupported("plugins");
-        POST   "/plugins/pull"                    Node,        Admin   => unsupported("plugins");
-        POST   "/plugins/create"                  Node,        Admin   => unsupported("plugins");
+        GET    "/plugins"                         Node,        Inspect => plugins::list;
+        GET    "/plugins/privileges"              Node,        Admin   => plugins::privileges;
+        POST   "/plugins/pull"                    Node,        Admin   => plugins::pull;
+        POST   "/plugins/create"                  Node,        Admin   => unsupported("creating plugins");
+        DELETE "/plugins/{*name}"                 Node,        Admin   => plugins::remove;
+        GET    "/plugins/{*name}/json"            Node,        Inspect => plugins::inspect;
+        POST   "/plugins/{*name}/enable"          Node,        Admin   => plugins::enable;
+        POST   "/plugins/{*name}/disable"         Node,        Admin   => plugins::disable;
+        POST   "/plugins/{*name}/set"             Node,        Admin   => plugins::set;
+        POST   "/plugins/{*name}/push"            Node,        Admin   => unsupported("pushing plugins");
+        POST   "/plugins/{*name}/upgrade"         Node,        Admin   => unsupported("upgrading plugins");
 
         POST   "/swarm/init"                      Node,        Admin   => swarm::init;
         POST   "/swarm/join"                      Node,        Admin   => swarm::join;

@@ -14,7 +14,10 @@ use shoal_engine::{
     blueprint::VolumeUse,
     volumes::{ANONYMOUS_LABEL, Volume},
 };
-use shoal_types::{ContainerId, spec::{LOCAL_DRIVER, names_driver}};
+use shoal_types::{
+    ContainerId,
+    spec::{LOCAL_DRIVER, names_driver},
+};
 
 use crate::{
     server::{

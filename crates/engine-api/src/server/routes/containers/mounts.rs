@@ -21,11 +21,17 @@ pub(super) fn mounts(backend: &Backend, container: &Snapshot) -> Vec<wire::Mount
         !tmpfs.any(|(target, _)| is_at(mount, target))
     };
     let shown = |mount: &MountPoint| {
-        let volume = mount.volume_name().and_then(|name| backend.engine.volumes().get(name).ok());
+        let volume = mount
+            .volume_name()
+            .and_then(|name| backend.engine.volumes().get(name).ok());
         let (kind, driver, propagation) = match &mount.source {
             MountSource::Bind(bind) if bind.propagation.is_empty() => ("bind", "", "rprivate"),
             MountSource::Bind(bind) => ("bind", "", bind.propagation.as_str()),
-            MountSource::Volume(_) => ("volume", volume.as_ref().map_or(LOCAL_DRIVER, Volume::driver), ""),
+            MountSource::Volume(_) => (
+                "volume",
+                volume.as_ref().map_or(LOCAL_DRIVER, Volume::driver),
+                "",
+            ),
             MountSource::Tmpfs(_) => ("tmpfs", "", ""),
             MountSource::Image(_) => ("image", "", ""),
         };

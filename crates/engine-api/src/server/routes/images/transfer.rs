@@ -242,7 +242,7 @@ pub(crate) async fn distribution(
 }
 
 /// Returns the client's credentials. As in Docker, a malformed header is ignored.
-fn credentials(headers: &HeaderMap) -> Option<RegistryAuth> {
+pub(crate) fn credentials(headers: &HeaderMap) -> Option<RegistryAuth> {
     RegistryAuth::from_header(&registry_auth(headers)?).ok()?
 }
 

@@ -1,0 +1,55 @@
+//! The endpoints of installed plugins.
+
+use crate::{
+    client::{
+        call::{Call, Client},
+        options::Filters,
+        stream::JsonStream,
+    },
+    wire,
+};
+
+impl Client {
+    pub fn plugins(&self, filters: &Filters) -> Call<Vec<wire::Plugin>> {
+        self.get(&["plugins"]).filters(filters).decode()
+    }
+
+    pub fn plugin(&self, plugin: &str) -> Call<wire::Plugin> {
+        self.get(&["plugins", plugin, "json"]).decode()
+    }
+
+    pub fn plugin_privileges(&self, remote: &str) -> Call<Vec<wire::PluginPrivilege>> {
+        self.get(&["plugins", "privileges"])
+            .query("remote", remote)
+            .decode()
+    }
+
+    pub fn pull_plugin(
+        &self,
+        remote: &str,
+        name: &str,
+        granted: &[wire::PluginPrivilege],
+    ) -> Call<JsonStream<wire::Progress>> {
+        let call = self.post(&["plugins", "pull"]).query("remote", remote);
+        call.query("name", name).json(&granted).lines()
+    }
+
+    /// A `timeout` of 0 seconds selects the daemon's default.
+    pub fn enable_plugin(&self, plugin: &str, timeout: u32) -> Call<()> {
+        self.post(&["plugins", plugin, "enable"])
+            .query("timeout", timeout.to_string())
+    }
+
+    pub fn disable_plugin(&self, plugin: &str, force: bool) -> Call<()> {
+        self.post(&["plugins", plugin, "disable"])
+            .flag("force", force)
+    }
+
+    pub fn set_plugin(&self, plugin: &str, settings: &[String]) -> Call<()> {
+        self.post(&["plugins", plugin, "set"]).json(&settings)
+    }
+
+    pub fn remove_plugin(&self, plugin: &str, force: bool) -> Call<()> {
+        self.delete(&["plugins", plugin]).flag("force", force)
+    }
+}

@@ -55,24 +55,12 @@ pub(crate) fn network(
         },
     };
     Some(NetworkState {
-        id: ID.to_owned(),
-        name: ID.to_owned(),
-        subnet,
-        gateway,
-        internal: false,
-        driver: Driver::Overlay,
-        mtu: None,
-        ipv6: false,
-        subnet6: None,
-        vips: Vec::new(),
         published: [overlay.port]
             .into_iter()
             .chain(sealed)
             .map(published)
             .collect(),
-        names: BTreeMap::new(),
-        group_names: BTreeMap::new(),
-        overlay: None,
+        ..NetworkState::new(ID, subnet, gateway, Driver::Overlay)
     })
 }
 

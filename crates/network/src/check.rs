@@ -208,6 +208,10 @@ fn check_access(
     if !host_access {
         state.fall_back(BridgeMode::Nat);
     }
+    let lacks_access6 = state.subnet6.as_ref().is_some_and(|own| !own.host_access);
+    if lacks_access6 || !state.vips.is_empty() {
+        state.route_instead();
+    }
 }
 
 fn is_node_address(addr: IpAddr) -> bool {

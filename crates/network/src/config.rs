@@ -92,6 +92,12 @@ impl NetworkConfig {
         format!("s{}u", self.instance)
     }
 
+    /// Returns the interface group that marks this instance's other host interfaces, whose names users choose.
+    pub(crate) fn link_group(&self) -> u32 {
+        // 0 is the default group, and `ip` treats groups as signed numbers.
+        (fnv32(self.instance.as_bytes()) >> 1).max(1)
+    }
+
     pub(crate) fn uplink_name(&self, slot: Slot) -> String {
         format!("{}{:x}", self.uplink_prefix(), slot.0)
     }

@@ -246,6 +246,19 @@ impl Datapath {
         self.run(State::taken_subnets).await.unwrap_or_default()
     }
 
+    /// Returns whether a new bridge cannot have this name, because the host has such an interface or uplinks may need it.
+    pub async fn is_interface_name_taken(&self, name: String) -> bool {
+        let is_taken = move |state: &mut State| {
+            name.starts_with(&state.config.uplink_prefix())
+                || state
+                    .host
+                    .route
+                    .link(&name)
+                    .is_ok_and(|link| link.is_some())
+        };
+        self.run(is_taken).await.unwrap_or(false)
+    }
+
     /// Returns this node's WireGuard public key, or `None` if the kernel has no WireGuard.
     pub async fn tunnel_key(&self) -> Option<TunnelKey> {
         self.run(|state| state.sealed.public()).await.flatten()
@@ -257,7 +270,7 @@ impl Datapath {
     /// appends rules that accept the containers' outgoing traffic, unless a rule there already names its interfaces. Access
     /// to published ports is left to the administrator.
     pub async fn warnings(&self) -> Vec<String> {
-        let found = self.run(|state| state.host.warnings()).await;
+        let found = self.run(State::warnings).await;
         found.map_or_else(Vec::new, |found| {
             found.unwrap_or_else(|error| vec![error.to_string()])
         })

@@ -29,6 +29,8 @@ pub(crate) struct Target<'a> {
     pub(crate) socket: &'a mut Socket,
     /// All of the container's endpoints.
     pub(crate) endpoints: &'a [Endpoint],
+    /// Whether the default route moves to an interface that the container already has.
+    pub(crate) takes_default_route: bool,
 }
 
 impl Target<'_> {
@@ -74,7 +76,7 @@ pub(crate) struct Attachment<'a> {
     pub(crate) mac: Mac,
     pub(crate) way: ContainerRoutes,
     /// Whether the container's default route uses this network.
-    is_default: bool,
+    pub(crate) is_default: bool,
     /// Whether this network provides the source address for sockets that have not chosen one.
     is_main: bool,
 }

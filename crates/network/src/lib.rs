@@ -15,18 +15,20 @@
 //! ```
 //!
 //! Invariants:
-//! - Networks are routed, not bridged: each container has its own veth pair and a /32 route. Each network is a namespace,
-//!   so two networks can use the same addresses and are isolated from each other.
-//! - A network's addresses exist only in its namespace. Published ports are translated to the uplink's address, and
-//!   outgoing traffic is masqueraded to it. The exception is local networks with host access ([`host::access`]): the host
-//!   has routes to their subnets and owns their gateway addresses, so these subnets must not overlap.
+//! - Overlay networks are routed, as in the picture: each container has its own veth pair and a /32 route. Each network is a
+//!   namespace, so two networks can use the same addresses and are isolated from each other. Published ports are
+//!   translated to the uplink's address, and outgoing traffic is masqueraded to it.
+//! - A bridge network is a Linux bridge in the host's namespace ([`bridge`]), so its subnet must not overlap the host's
+//!   routes. If it does, or if containers of an older release run on it, the network is routed too ([`BridgeMode`]).
+//! - Each driver reads the kernel's state, plans the changes with a pure function, and applies them.
 //! - A container on another node is reached by a route to that node. VXLAN learning and flooding are off.
 //! - A connection to a VIP or a published port keeps its client's address, regardless of the nodes that it passes through.
 //! - The kernel is compared with the desired set, and existing state is adopted after a restart. Traffic never depends on a
 //!   running daemon.
-//! - Every object in the host's namespace has the instance in its name.
+//! - Every object in the host's namespace has the instance in its name, or is in the instance's interface group.
 
 mod apart;
+mod bridge;
 mod check;
 mod config;
 mod datapath;
@@ -50,6 +52,7 @@ mod subnet6;
 mod sys;
 mod tables;
 
+pub use bridge::bridge_names;
 pub use config::{ConfigError, NetworkConfig};
 pub use datapath::{Datapath, OpenError, RemoveError};
 pub use dns::{RESOLVER, resolver_main};

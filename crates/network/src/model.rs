@@ -62,6 +62,10 @@ pub enum Driver {
 /// The settings of a bridge network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bridge {
+    /// The name of the host's interface. If it is unset, invalid or taken, the name is `br-` and the start of the ID.
+    pub name: Option<String>,
+    /// Whether outgoing connections get the host's address as their source. The routed modes always do this.
+    pub masquerade: bool,
     /// Whether the network's containers can reach each other (inter-container communication).
     pub icc: bool,
     /// The preferred mode. The datapath falls back to a later one if the host does not allow it.
@@ -71,6 +75,8 @@ pub struct Bridge {
 /// The implementation of a bridge network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BridgeMode {
+    /// A Linux bridge in the host's namespace, which has the gateway address. It cannot have VIPs.
+    Linux,
     /// A routed network whose subnet the host has a route to. The gateway address belongs to the host.
     Routed,
     /// A routed network behind NAT. Its subnet can overlap any other, and the host cannot reach its containers.
@@ -80,13 +86,45 @@ pub enum BridgeMode {
 impl Default for Bridge {
     fn default() -> Self {
         Self {
+            name: None,
+            masquerade: true,
             icc: true,
-            mode: BridgeMode::Routed,
+            mode: BridgeMode::Linux,
         }
     }
 }
 
+impl Bridge {
+    /// Returns whether an interface can have this name. The kernel reserves `all` and `default` for its sysctls.
+    pub fn is_valid_name(name: &str) -> bool {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+        (1..=15).contains(&name.len())
+            && name.bytes().all(is_allowed)
+            && !["all", "default", ".", ".."].contains(&name)
+    }
+}
+
 impl NetworkState {
+    /// Returns an IPv4 network that is named after its ID, without names, ports or other nodes.
+    pub fn new(id: &str, subnet: Ipv4Net, gateway: Ipv4Addr, driver: Driver) -> Self {
+        Self {
+            id: id.to_owned(),
+            name: id.to_owned(),
+            subnet,
+            gateway,
+            driver,
+            internal: false,
+            mtu: None,
+            ipv6: false,
+            subnet6: None,
+            vips: Vec::new(),
+            published: Vec::new(),
+            names: BTreeMap::new(),
+            group_names: BTreeMap::new(),
+            overlay: None,
+        }
+    }
+
     pub(crate) fn bridge(&self) -> Option<&Bridge> {
         match &self.driver {
             Driver::Bridge(bridge) => Some(bridge),
@@ -98,6 +136,20 @@ impl NetworkState {
     pub(crate) fn fall_back(&mut self, mode: BridgeMode) {
         if let Driver::Bridge(bridge) = &mut self.driver {
             bridge.mode = mode;
+        }
+    }
+
+    pub(crate) fn is_linux_bridge(&self) -> bool {
+        self.bridge()
+            .is_some_and(|bridge| bridge.mode == BridgeMode::Linux)
+    }
+
+    /// Replaces a Linux bridge by a routed network. The host has no access to an internal one.
+    pub(crate) fn route_instead(&mut self) {
+        match (self.is_linux_bridge(), self.internal) {
+            (true, false) => self.fall_back(BridgeMode::Routed),
+            (true, true) => self.fall_back(BridgeMode::Nat),
+            (false, _) => {}
         }
     }
 
@@ -122,6 +174,12 @@ impl NetworkState {
     /// Returns whether traffic between the network's containers is blocked.
     pub(crate) fn isolates(&self) -> bool {
         self.bridge().is_some_and(|bridge| !bridge.icc)
+    }
+
+    /// Returns whether the network's packets pass through the host's forward chains. With `br_netfilter`, even those within
+    /// an internal bridge do.
+    pub(crate) fn is_forwarded(&self) -> bool {
+        self.is_linux_bridge() || (self.is_routed() && self.has_egress())
     }
 
     /// Returns whether the network has a link to the host.
@@ -149,7 +207,7 @@ impl NetworkState {
     /// Returns the IPv6 subnet that the host has a route to.
     pub(crate) fn access6(&self) -> Option<&Subnet6> {
         let own = self.subnet6.as_ref().filter(|own| own.host_access);
-        own.filter(|_| self.has_egress6())
+        own.filter(|_| self.has_egress6() || self.is_linux_bridge())
     }
 
     /// Returns the overlay if it has any peers.

@@ -3,6 +3,7 @@
 
 mod apply_network;
 mod attach;
+mod bridges;
 mod differences;
 pub(crate) mod leftovers;
 mod ports;
@@ -22,15 +23,16 @@ use shoal_types::spec::Ipv4Net;
 
 use crate::{
     apart::{self, Underlay},
+    bridge::{Bridges, States},
     check::{self, Checked},
     config::{NetworkConfig, Slot},
     dns::Dns,
     encrypted::{self, EncryptedTunnel},
     host::Host,
     loopback,
-    model::{ApplyError, BridgeMode, Endpoint, NetworkState, Refusal},
+    model::{ApplyError, Endpoint, NetworkState},
     mtu::Mtu,
-    netlink::{KernelError, KernelWork, Net, link::Mac},
+    netlink::{Connections, KernelError, KernelWork, Net, link::Mac},
     overlay::between_nodes,
     path::Paths,
     reach::Reach,
@@ -53,6 +55,7 @@ pub(crate) struct State {
     left: Vec<tables::host::Entry>,
     /// The state of each network that containers can attach to, regardless of its driver.
     states: BTreeMap<String, Arc<NetworkState>>,
+    bridges: Bridges,
     /// The routed networks.
     pub(crate) networks: BTreeMap<String, Network>,
     /// The namespace that carries traffic between nodes; `None` means the host's.
@@ -79,6 +82,8 @@ pub(crate) struct State {
 pub(crate) struct Attached {
     pub(crate) owner: String,
     pub(crate) mac: Mac,
+    /// Whether this network has the container's default route.
+    is_default: bool,
     pub(crate) container: Arc<Container>,
 }
 
@@ -99,6 +104,7 @@ impl State {
         let mtu = host.mtu().map_err(|error| io::Error::from(error.errno()))?;
         let sealed = EncryptedTunnel::open(&config)?;
         Ok(Self {
+            bridges: Bridges::new(config.link_group()),
             config,
             host,
             mtu,
@@ -149,11 +155,18 @@ impl State {
         if networks.values().any(|state| state.has_egress()) {
             match self.host.enable_forwarding() {
                 Ok(false) => {}
-                Ok(true) => self.networks.values_mut().for_each(Network::forget_base),
+                Ok(true) => {
+                    self.networks.values_mut().for_each(Network::forget_base);
+                    self.bridges.forget();
+                }
                 Err(source) => errors.push(ApplyError::host("enable IP forwarding")(source)),
             }
         }
-        self.leave_subnets(&mut networks, &mut errors);
+        self.choose_modes(&mut networks, &mut errors);
+        let bridges = networks.iter().filter(|(_, state)| state.is_linux_bridge());
+        let bridges: States = bridges.map(|(id, s)| (id.clone(), s.clone())).collect();
+        let keep = |id: &str| untouched.contains(id) || (others(id) && !networks.contains_key(id));
+        self.apply_bridges(&bridges, &keep, &mut errors);
         self.free_vnis(&networks, &untouched, &mut errors);
         let content = self.host.content().ok().flatten().unwrap_or_default();
         if self.config.vxlan_nodes_only {
@@ -162,10 +175,10 @@ impl State {
             self.host
                 .set_vxlan_filter(tables::vxlan::elements(overlays, current));
         }
-        let are_any = networks.values().any(|state| state.has_egress());
+        let are_any = networks.values().any(|state| state.is_forwarded());
         let accepted = self.host.accept_forwarded(are_any).err();
         errors.extend(accepted.map(ApplyError::host("add firewall rules for outbound traffic")));
-        let mut entries = Vec::new();
+        let mut entries = self.bridge_ports();
         let sender = self.sender();
         if let Some(state) = self.underlay_wanted(&networks) {
             let state = Arc::new(state);
@@ -182,6 +195,9 @@ impl State {
         }
         self.apply_encryption(&mut networks, &untouched, &mut errors);
         for (id, state) in networks.iter().filter(|(id, _)| *id != apart::ID) {
+            if !state.is_routed() {
+                continue;
+            }
             match self.apply_network(id, state, &content, &mut errors) {
                 Ok(ports) => entries.extend(ports.host),
                 Err(error) => {
@@ -216,54 +232,6 @@ impl State {
         errors
     }
 
-    /// Disables host access for networks whose subnet the host already reaches by another route.
-    fn leave_subnets(
-        &mut self,
-        networks: &mut BTreeMap<String, Arc<NetworkState>>,
-        errors: &mut Vec<ApplyError>,
-    ) {
-        let is_known = |id: &String, state: &NetworkState| {
-            let network = self.networks.get(id);
-            network.is_some_and(|network| network.uplink_is_known(state))
-        };
-        let has_access =
-            |state: &NetworkState| state.has_host_access() || state.access6().is_some();
-        let new = networks.iter_mut().filter(|(_, state)| has_access(state));
-        let new: Vec<_> = new.filter(|(id, state)| !is_known(id, state)).collect();
-        if new.is_empty() {
-            return;
-        }
-        let subnets = match self.host.subnets() {
-            Ok(subnets) => subnets,
-            Err(source) => {
-                errors.push(ApplyError::host("list the routes")(source));
-                return;
-            }
-        };
-        for (id, state) in new {
-            let mut refuse = |subnet, other| {
-                errors.push(ApplyError::Refused {
-                    network: id.clone(),
-                    reason: Refusal::SubnetInUse { subnet, other },
-                });
-            };
-            let subnet = Net::from(state.subnet);
-            let other = subnets.conflict(subnet).filter(|_| state.has_host_access());
-            if let Some(other) = other {
-                Arc::make_mut(state).fall_back(BridgeMode::Nat);
-                refuse(subnet, other);
-            }
-            let subnet = state.access6().map(|own| Net::from(own.subnet));
-            let taken = subnet.and_then(|subnet| Some((subnet, subnets.conflict(subnet)?)));
-            if let Some((subnet, other)) = taken
-                && let Some(own) = &mut Arc::make_mut(state).subnet6
-            {
-                own.host_access = false;
-                refuse(subnet, other);
-            }
-        }
-    }
-
     /// Returns the subnets that a network with host access cannot use.
     pub(crate) fn taken_subnets(&mut self) -> Vec<Ipv4Net> {
         let mut taken: BTreeSet<Ipv4Net> = match self.host.subnets() {
@@ -283,6 +251,9 @@ impl State {
     }
 
     pub(crate) fn host_address(&self, network: &str) -> Option<Ipv4Addr> {
+        if self.bridges.get(network).is_some() {
+            return self.states.get(network).map(|state| state.gateway);
+        }
         let uplink = self.networks.get(network)?.uplink()?;
         Some(self.config.uplink_addresses(uplink).0)
     }
@@ -305,7 +276,9 @@ impl State {
         let ends = senders
             .map(IpAddr::from)
             .chain(tunnel.map(|overlay| overlay.local));
-        self.host.forget_unanswered(&ends.collect::<Vec<_>>())
+        let ends: Vec<_> = ends.collect();
+        self.host
+            .forget_connections_to(&ends, Connections::Unanswered)
     }
 
     fn underlay_wanted(
@@ -363,6 +336,7 @@ impl State {
     pub(crate) fn recheck(&mut self) {
         self.host.doubt();
         self.networks.values_mut().for_each(Network::forget_base);
+        self.bridges.forget();
         self.swept = None;
         self.sealed.forget();
         self.refresh_mtu();

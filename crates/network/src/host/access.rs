@@ -194,7 +194,11 @@ impl Subnets {
 impl Host {
     /// Returns the subnets of the host's addresses and of its routes in all tables.
     pub(crate) fn subnets(&mut self) -> Result<Subnets, KernelError> {
-        let ours = self.uplinks()?.into_values().map(|link| link.index);
+        let (links, config) = (self.route.links()?, &self.config);
+        let ours = links.iter().filter(|link| {
+            link.is_bridge_in(config.link_group()) || config.uplink_slot(&link.name).is_some()
+        });
+        let ours = ours.map(|link| link.index);
         let routes = self.route.routes()?.into_iter();
         let routes = routes.map(|(route, _)| (route.interface, route.to));
         Ok(Subnets::of(

@@ -3,7 +3,8 @@
 //! A packet is dropped if any chain drops it, regardless of other tables. If the host drops forwarded packets by default,
 //! as with ufw or Docker, containers cannot reach anything. This module appends two rules to such a chain to accept the
 //! containers' traffic and its replies. They override only the default policy: the administrator's rules come first,
-//! including rules added later. A table that already has a rule for Shoal's interfaces is left unchanged.
+//! including rules added later. There is one pair for all uplinks, unless the table already has a rule for them, and one
+//! pair for each bridge.
 //!
 //! The administrator decides who can reach a published port. The exception is a default policy set by Docker: Docker opens
 //! its own published ports, so Shoal's are opened too.
@@ -11,9 +12,12 @@
 use std::collections::BTreeSet;
 
 use super::Host;
-use crate::netlink::{
-    KernelError,
-    nft::{self, ChainName, ClosedChain, Expr, ForeignRule},
+use crate::{
+    hash::fnv32,
+    netlink::{
+        KernelError,
+        nft::{self, ChainName, ClosedChain, Expr, ForeignRule},
+    },
 };
 
 /// The traffic that Shoal's rules accept. It is recorded in each rule's comment, after the table name.
@@ -24,21 +28,26 @@ enum Accepted {
 }
 
 impl Accepted {
-    fn comment(self, table: &str) -> String {
-        match self {
+    fn comment(self, table: &str, bridges: &[String]) -> String {
+        let text = match self {
             Self::Sent => format!("{table}: outbound container traffic"),
             Self::SentAndPublished => format!("{table}: outbound and published container traffic"),
+        };
+        if bridges.is_empty() {
+            return text;
         }
+        // The hash shows whether the rules are for the current bridges.
+        format!("{text} ({:08x})", fnv32(bridges.join("/").as_bytes()))
     }
 
-    fn rules(self, chain: &ChainName, uplinks: &str) -> [Vec<Expr>; 2] {
-        let to = Expr::ToPrefix(uplinks.to_owned());
+    fn rules(self, chain: &ChainName, prefix: &str) -> [Vec<Expr>; 2] {
+        let to = Expr::ToPrefix(prefix.to_owned());
         let to = match self {
             Self::SentAndPublished => vec![to],
             Self::Sent if chain.is_of_iptables() => vec![to, Expr::IsAcceptedForIptables],
             Self::Sent => vec![to, Expr::IsAccepted],
         };
-        let from = vec![Expr::FromPrefix(uplinks.to_owned())];
+        let from = vec![Expr::FromPrefix(prefix.to_owned())];
         [from, to].map(|rule| [rule, vec![Expr::Accept]].concat())
     }
 }
@@ -48,20 +57,28 @@ impl Accepted {
 struct Change {
     chain: ChainName,
     deleted: Vec<ForeignRule>,
-    /// The pair of rules to append, if any.
+    /// The kind of rules to append, if any.
     added: Option<Accepted>,
+    /// Whether they include a pair for the uplinks.
+    has_uplinks: bool,
 }
 
 /// Returns the changes that make the `closed` chains accept container traffic. `rules` lists all existing rules, and
 /// `table` is the name of Shoal's table.
-fn decide(table: &str, closed: &[ClosedChain], rules: &[ForeignRule]) -> Vec<Change> {
+fn decide(
+    table: &str,
+    bridges: &[String],
+    closed: &[ClosedChain],
+    rules: &[ForeignRule],
+) -> Vec<Change> {
     let is_ours = |rule: &&ForeignRule| is_of(table, rule);
     let ours = rules.iter().filter(is_ours).map(|rule| &rule.chain);
     let chains: BTreeSet<&ChainName> = ours.chain(closed.iter().map(|c| &c.name)).collect();
     let change = |chain: &ChainName| {
-        let is_open = |chain: &&ClosedChain| !is_decided(table, &chain.name, rules);
+        let has_uplinks = !is_decided(table, chain, rules);
+        let count = 2 * (bridges.len() + usize::from(has_uplinks));
         let closed = closed.iter().find(|closed| closed.name == *chain);
-        let wanted = closed.filter(is_open).map(|closed| {
+        let wanted = closed.filter(|_| count > 0).map(|closed| {
             if closed.is_of_docker {
                 Accepted::SentAndPublished
             } else {
@@ -73,15 +90,16 @@ fn decide(table: &str, closed: &[ClosedChain], rules: &[ForeignRule]) -> Vec<Cha
         let is_done = match wanted {
             None => ours.is_empty(),
             Some(accepted) => {
-                let comment = accepted.comment(table);
-                let mut last = here.iter().rev().take(2);
-                ours.len() == 2 && last.all(|rule| rule.comment == comment)
+                let comment = accepted.comment(table, bridges);
+                let mut last = here.iter().rev().take(count);
+                ours.len() == count && last.all(|rule| rule.comment == comment)
             }
         };
         (!is_done).then(|| Change {
             chain: chain.clone(),
             deleted: ours,
             added: wanted,
+            has_uplinks,
         })
     };
     chains.into_iter().filter_map(change).collect()
@@ -108,17 +126,23 @@ impl Host {
             return Ok(());
         }
         let (table, uplinks) = (self.config.host_table(), self.config.uplink_prefix());
+        let bridges = self.bridge_names();
         let mut generation = before;
         for change in self.firewall_changes(are_any)? {
             let Change {
                 chain,
                 deleted,
                 added,
+                has_uplinks,
             } = change;
-            let rules = added.map(|accepted| accepted.rules(&chain, &uplinks));
-            let rules = rules.as_ref().map_or(&[][..], |rules| rules);
-            let comment = added.map_or_else(String::new, |accepted| accepted.comment(&table));
-            match nft::change_foreign(&mut self.nft, &deleted, (&chain, rules), &comment) {
+            // A prefix that ends in NUL matches a whole name.
+            let prefixes = bridges.iter().map(|name| format!("{name}\0"));
+            let prefixes = prefixes.chain(has_uplinks.then(|| uplinks.clone()));
+            let pairs = prefixes.filter_map(|prefix| Some(added?.rules(&chain, &prefix)));
+            let rules: Vec<_> = pairs.flatten().collect();
+            let comment =
+                added.map_or_else(String::new, |accepted| accepted.comment(&table, &bridges));
+            match nft::change_foreign(&mut self.nft, &deleted, (&chain, &rules), &comment) {
                 Ok(()) => generation = nft::next_generation(generation),
                 // Some tables may be changed by their owner alone.
                 Err(error) => tracing::debug!(%chain, %error, "failed to update a firewall chain"),
@@ -154,16 +178,20 @@ impl Host {
         let (table, uplinks) = (self.config.host_table(), self.config.uplink_prefix());
         let rules = nft::foreign_rules(&mut self.nft, &uplinks)?;
         let closed = nft::closed_chains(&mut self.nft)?;
-        let changes = decide(&table, &closed, &rules);
+        let bridges = self.bridge_names();
+        let changes = decide(&table, &bridges, &closed, &rules);
+        let interfaces = [vec![format!("{uplinks}*")], bridges.clone()]
+            .concat()
+            .join(", ");
         let mut found = Vec::new();
         for ClosedChain { name, is_of_docker } in closed {
             if changes.iter().any(|change| change.chain == name) {
                 found.push(format!(
-                    "chain {name} drops forwarded packets by default: published ports and outbound connections need rules that accept traffic from and to interfaces {uplinks}*"
+                    "chain {name} drops forwarded packets by default: published ports and outbound connections need rules that accept traffic from and to interfaces {interfaces}"
                 ));
-            } else if !is_of_docker && !is_decided(&table, &name, &rules) {
+            } else if !is_of_docker && (!bridges.is_empty() || !is_decided(&table, &name, &rules)) {
                 found.push(format!(
-                    "chain {name} drops forwarded packets by default: other hosts reach published ports only if it has rules that accept traffic to interfaces {uplinks}*"
+                    "chain {name} drops forwarded packets by default: other hosts reach published ports only if it has rules that accept traffic to interfaces {interfaces}"
                 ));
             }
         }
@@ -178,7 +206,12 @@ impl Host {
         } else {
             Vec::new()
         };
-        Ok(decide(&table, &closed, &rules))
+        Ok(decide(&table, &self.bridge_names(), &closed, &rules))
+    }
+
+    fn bridge_names(&self) -> Vec<String> {
+        let bridges = self.bridges.iter().flatten();
+        bridges.map(|bridge| bridge.name.clone()).collect()
     }
 }
 
@@ -206,10 +239,10 @@ mod tests {
             chain: chain.clone(),
             handle,
             comment: match kind {
-                's' => Accepted::Sent.comment(TABLE),
-                'p' => Accepted::SentAndPublished.comment(TABLE),
+                's' => Accepted::Sent.comment(TABLE, &[]),
+                'p' => Accepted::SentAndPublished.comment(TABLE, &[]),
                 // Another datapath's, whose name begins as ours does.
-                _ => Accepted::Sent.comment("shoal-test1u"),
+                _ => Accepted::Sent.comment("shoal-test1u", &[]),
             },
             holds: matches!(kind, 's' | 'p' | 'u'),
         };
@@ -245,7 +278,7 @@ mod tests {
                 is_of_docker,
             });
             let closed: Vec<_> = closed.into_iter().collect();
-            let changes = decide(TABLE, &closed, &rules(&found));
+            let changes = decide(TABLE, &[], &closed, &rules(&found));
             let changes: Vec<_> = changes.iter().map(|c| (c.deleted.len(), c.added)).collect();
             assert_eq!(changes, Vec::from_iter(wanted), "{found:?}");
         }

@@ -22,7 +22,7 @@ use crate::{
         nft::{self, Transaction},
     },
     sys,
-    tables::{self, Content, Tables, content_of, host::Entry},
+    tables::{self, Content, Tables, bridge::BridgeRules, content_of, host::Entry},
 };
 
 pub(crate) use access::NearEnd;
@@ -52,11 +52,16 @@ pub(crate) struct Host {
     strangers: Content,
     /// The elements of the VXLAN filter's sets. Empty if the filter is disabled.
     vxlan: Content,
+    /// This instance's bridges, or `None` before the first apply.
+    bridges: Option<Vec<BridgeRules>>,
+    /// Whether the rules that `known` was read with must be replaced, for example because another release wrote them.
+    is_outdated: bool,
 }
 
 impl Host {
     pub(crate) fn open(config: &NetworkConfig) -> io::Result<Self> {
         let mut table = tables::host::table(config);
+        tables::bridge::add_rules(&mut table, !sys::is_in_user_namespace());
         if config.vxlan_nodes_only {
             tables::vxlan::add_filter(&mut table);
         }
@@ -72,6 +77,8 @@ impl Host {
             accepted: None,
             strangers: forwarding::strangers(config),
             vxlan: Content::new(),
+            bridges: None,
+            is_outdated: false,
         })
     }
 
@@ -109,10 +116,13 @@ impl Host {
         })
     }
 
-    /// Deletes the conntrack entries of unanswered connections to these addresses.
-    pub(crate) fn forget_unanswered(&mut self, addrs: &[IpAddr]) -> Result<(), KernelError> {
-        self.nft
-            .forget_connections_to(addrs, Connections::Unanswered)
+    /// Deletes the conntrack entries of connections to these addresses.
+    pub(crate) fn forget_connections_to(
+        &mut self,
+        addrs: &[IpAddr],
+        which: Connections,
+    ) -> Result<(), KernelError> {
+        self.nft.forget_connections_to(addrs, which)
     }
 
     /// Deletes the UDP flows to these host ports. Otherwise, a continuous sender would keep reaching the old
@@ -129,8 +139,7 @@ impl Host {
         self.is_doubted = true;
     }
 
-    /// Returns the table's contents, no older than the last [`Host::doubt`]. Returns `None` if the table is missing or its
-    /// rules were changed.
+    /// Returns the table's contents, no older than the last [`Host::doubt`]. Returns `None` if the table is missing.
     pub(crate) fn content(&mut self) -> Result<Option<Arc<Content>>, KernelError> {
         if let Some((_, content)) = self.known.as_ref().filter(|_| !self.is_doubted) {
             return Ok(Some(content.clone()));
@@ -143,9 +152,9 @@ impl Host {
         {
             self.known = None;
             let found = nft::dump(&mut self.nft, &self.table.name)?;
-            self.known = found
-                .filter(|found| found.differences(&self.table).is_empty())
-                .map(|found| (generation, content_of(&self.table, &found).into()));
+            let differs = |found: &nft::Found| !found.differences(&self.table).is_empty();
+            self.is_outdated = found.as_ref().is_some_and(differs);
+            self.known = found.map(|found| (generation, content_of(&self.table, &found).into()));
             self.published = None;
         }
         self.is_doubted = false;
@@ -158,6 +167,25 @@ impl Host {
             self.vxlan = elements;
             self.published = None;
         }
+    }
+
+    /// Sets the bridges whose rules the next [`Host::apply_ports`] and [`Host::accept_forwarded`] write.
+    pub(crate) fn set_bridges(&mut self, bridges: Vec<BridgeRules>) {
+        if self.bridges.as_ref() != Some(&bridges) {
+            self.bridges = Some(bridges);
+            self.published = None;
+            self.accepted = None;
+        }
+    }
+
+    /// Returns the elements of all sets other than the published ports.
+    fn other_elements(&self, current: &Content) -> Content {
+        let mut content = self.strangers.clone();
+        content.extend(self.vxlan.clone());
+        if let Some(bridges) = &self.bridges {
+            content.extend(tables::bridge::elements(bridges, current));
+        }
+        content
     }
 
     /// Publishes `entries`. Elements of `kept` remain unless an entry uses their port.
@@ -175,26 +203,28 @@ impl Host {
         let current = self.content()?;
         let mut wanted = tables::host::ports(entries);
         tables::fill(&mut wanted, kept);
-        wanted.extend(self.strangers.clone());
-        wanted.extend(self.vxlan.clone());
+        let empty = Content::new();
+        let old = current.as_deref().unwrap_or(&empty);
+        wanted.extend(self.other_elements(old));
         self.published = None;
         // If the table is missing, nothing is cached, and the next call reads it again.
         let before = self.known.as_ref().map(|(generation, _)| *generation);
         let mut transaction = Transaction::new(&self.table);
-        if current.is_none() {
+        let is_replaced = current.is_none() || self.is_outdated;
+        if is_replaced {
             if nft::tables(&mut self.nft)?.contains(&self.table.name) {
                 transaction.delete_table();
             }
             transaction.create_table();
         }
-        let empty = Content::new();
-        let old = current.as_deref().unwrap_or(&empty);
-        tables::change(&mut transaction, old, &wanted);
+        let from = if is_replaced { &empty } else { old };
+        tables::change(&mut transaction, from, &wanted);
         let datagrams = tables::host::changed_datagrams(old, &wanted);
         let batch = transaction.finish();
         if !batch.is_empty() {
             self.known = None;
             self.nft.apply(batch)?;
+            self.is_outdated = false;
             let now = nft::generation(&mut self.nft)?;
             // The caches stay valid only if no other program changed the ruleset meanwhile.
             let is_next = |at: u32| nft::next_generation(at) == now;
@@ -219,14 +249,13 @@ impl Host {
         tables: Tables,
     ) -> Result<Vec<String>, KernelError> {
         let mut wanted = tables::host::ports(entries);
-        wanted.extend(self.strangers.clone());
-        wanted.extend(self.vxlan.clone());
         let untouched = match tables {
             Tables::All => None,
-            Tables::Touched => self.content()?,
+            Tables::Touched => self.content()?.filter(|_| !self.is_outdated),
         };
         let mut differences = Vec::new();
         if let Some(content) = untouched {
+            wanted.extend(self.other_elements(&content));
             differences.extend(tables::differences(&content, &wanted));
         } else {
             let Some(found) = nft::dump(&mut self.nft, &self.table.name)? else {
@@ -235,6 +264,7 @@ impl Host {
             };
             differences.extend(found.differences(&self.table));
             let content = content_of(&self.table, &found);
+            wanted.extend(self.other_elements(&content));
             differences.extend(tables::differences(&content, &wanted));
         }
         if !differences.is_empty() {

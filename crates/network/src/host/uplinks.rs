@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    net::{IpAddr, Ipv4Addr},
     os::fd::BorrowedFd,
 };
 
@@ -20,10 +20,6 @@ use crate::{
     sys,
     tables::network::UPLINK,
 };
-
-/// The base metric of the uplinks' routes to ::1, which is above that of the loopback interface. Each uplink has its
-/// own metric, so that the routes do not replace each other.
-const LOOPBACK_RANK: u32 = 1024;
 
 impl Host {
     /// Returns this instance's host interfaces by slot.
@@ -166,10 +162,7 @@ impl Host {
                     batch.add_neighbour(link.index, far, mac_of_far);
                 }
             }
-            // The IPv6 equivalent of `route_localnet`. Only replies use this route, because the kernel drops packets
-            // that arrive with the address ::1 before NAT is reversed.
-            let loopback = Route::local(Ipv6Addr::LOCALHOST.into(), link.index)
-                .metric(LOOPBACK_RANK + link.index);
+            let loopback = Route::loopback6(link.index);
             if ipv6::is_there() && !routes.contains(&(loopback, true)) {
                 found.push(format!("interface {name} does not route ::1"));
                 batch.add_route(loopback);

@@ -9,8 +9,9 @@ use nix::errno::Errno;
 
 use super::{
     Attrs, Batch, KernelError, Received, Socket,
+    bridge::{self, IFLA_GROUP, IFLA_IFALIAS, IFLA_MASTER, PortFlags},
     ip::{AF_INET, AF_INET6, octets, parse},
-    message::{NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL},
+    message::{NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, link_header},
 };
 
 const RTM_NEWLINK: u16 = 16;
@@ -38,12 +39,19 @@ pub(crate) fn mac_of(addr: Ipv4Addr) -> Mac {
 }
 
 /// A network interface.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Link {
     pub(crate) index: u32,
     pub(crate) name: String,
     pub(crate) up: bool,
     pub(crate) is_bridge: bool,
+    pub(crate) group: u32,
+    pub(crate) alias: String,
+    /// The index of the bridge that this interface is a port of.
+    pub(crate) master: Option<u32>,
+    pub(crate) port: PortFlags,
+    /// Whether this bridge uses `br_netfilter` regardless of the sysctls.
+    pub(crate) calls_netfilter: bool,
     pub(crate) mtu: u32,
     pub(crate) mac: Option<Mac>,
     /// The interface's own `rp_filter`.
@@ -52,6 +60,12 @@ pub(crate) struct Link {
     pub(crate) peer: Option<(u32, i32)>,
     /// The VXLAN settings, if this is a VXLAN interface.
     pub(crate) vxlan: Option<Vxlan>,
+}
+
+impl Link {
+    pub(crate) fn is_bridge_in(&self, group: u32) -> bool {
+        self.is_bridge && self.group == group
+    }
 }
 
 /// The VXLAN settings that Shoal uses.
@@ -83,7 +97,7 @@ impl Batch {
     ) {
         let flags = NLM_F_CREATE | NLM_F_EXCL;
         let label = format!("interface {name}");
-        self.message(label, RTM_NEWLINK, flags, &link(0, IFF_UP, IFF_UP))
+        self.message(label, RTM_NEWLINK, flags, &link_header(0, IFF_UP, IFF_UP))
             .attr_str(3, name)
             .attr_u32(4, mtu)
             .attr(1, &mac);
@@ -91,7 +105,7 @@ impl Batch {
             b.attr_str(1, "veth").nest(2, |b| {
                 // Leave the peer down. Bringing it up in this message fails with `ENOTCONN`, because the two ends are not
                 // linked yet.
-                b.nest_with(1, &link(0, 0, 0), |b| {
+                b.nest_with(1, &link_header(0, 0, 0), |b| {
                     b.attr_str(3, peer_name)
                         .attr_u32(4, mtu)
                         .attr(28, &peer.as_raw_fd().to_ne_bytes())
@@ -104,7 +118,7 @@ impl Batch {
     pub(crate) fn link_up(&mut self, index: u32, up: bool) {
         let flags = if up { IFF_UP } else { 0 };
         let label = format!("interface {index}");
-        self.message(label, RTM_NEWLINK, 0, &link(index, flags, IFF_UP));
+        self.message(label, RTM_NEWLINK, 0, &link_header(index, flags, IFF_UP));
     }
 
     pub(crate) fn rename(&mut self, index: u32, name: &str) {
@@ -123,7 +137,7 @@ impl Batch {
     ) {
         let flags = NLM_F_CREATE | NLM_F_EXCL;
         let label = format!("interface {name} with vni {}", vxlan.vni);
-        self.message(label, RTM_NEWLINK, flags, &link(0, 0, 0))
+        self.message(label, RTM_NEWLINK, flags, &link_header(0, 0, 0))
             .attr_str(3, name)
             .attr_u32(4, mtu)
             .attr(28, &namespace.as_raw_fd().to_ne_bytes())
@@ -142,7 +156,7 @@ impl Batch {
     pub(crate) fn add_wireguard(&mut self, name: &str, namespace: BorrowedFd<'_>) {
         let flags = NLM_F_CREATE | NLM_F_EXCL;
         let label = format!("interface {name}");
-        self.message(label, RTM_NEWLINK, flags, &link(0, 0, 0))
+        self.message(label, RTM_NEWLINK, flags, &link_header(0, 0, 0))
             .attr_str(3, name)
             .attr(28, &namespace.as_raw_fd().to_ne_bytes())
             .nest(18, |b| {
@@ -196,7 +210,7 @@ impl Batch {
     }
 
     fn change_link(&mut self, label: String, index: u32) -> &mut Self {
-        self.message(label, RTM_NEWLINK, 0, &link(index, 0, 0))
+        self.message(label, RTM_NEWLINK, 0, &link_header(index, 0, 0))
     }
 
     fn set_devconf(&mut self, index: u32, name: &str, setting: u16, value: u32) {
@@ -212,14 +226,14 @@ impl Batch {
 
     pub(crate) fn delete_link(&mut self, index: u32) {
         let label = format!("delete interface {index}");
-        self.message(label, RTM_DELLINK, 0, &link(index, 0, 0));
+        self.message(label, RTM_DELLINK, 0, &link_header(index, 0, 0));
     }
 }
 
 impl Socket {
     pub(crate) fn links(&mut self) -> Result<Vec<Link>, KernelError> {
         let answers = self.query(|batch| {
-            let header = link(0, 0, 0);
+            let header = link_header(0, 0, 0);
             batch
                 .message("list of interfaces", RTM_GETLINK, NLM_F_DUMP, &header)
                 .attr_u32(IFLA_EXT_MASK, RTEXT_FILTER_SKIP_STATS);
@@ -230,7 +244,12 @@ impl Socket {
     pub(crate) fn link(&mut self, name: &str) -> Result<Option<Link>, KernelError> {
         let answers = self.query(|batch| {
             batch
-                .message(format!("interface {name}"), RTM_GETLINK, 0, &link(0, 0, 0))
+                .message(
+                    format!("interface {name}"),
+                    RTM_GETLINK,
+                    0,
+                    &link_header(0, 0, 0),
+                )
                 .attr_str(3, name);
         });
         match answers {
@@ -238,6 +257,21 @@ impl Socket {
             Err(error) if error.errno() == Errno::ENODEV => Ok(None),
             Err(error) => Err(error),
         }
+    }
+
+    /// Like [`Socket::link`], but a missing interface is an error.
+    pub(crate) fn existing_link(&mut self, name: &str) -> Result<Link, KernelError> {
+        let missing = || KernelError::new(format!("interface {name}"), &Errno::ENODEV.into());
+        self.link(name)?.ok_or_else(missing)
+    }
+
+    pub(crate) fn link_at(&mut self, index: u32) -> Result<Link, KernelError> {
+        let label = || format!("interface {index}");
+        let answers = self.query(|batch| {
+            batch.message(label(), RTM_GETLINK, 0, &link_header(index, 0, 0));
+        })?;
+        let missing = || KernelError::new(label(), &Errno::ENODEV.into());
+        answers.first().and_then(parse_link).ok_or_else(missing)
     }
 
     /// Deletes an interface if it still exists. This takes about 30 ms.
@@ -251,11 +285,7 @@ impl Socket {
     /// asynchronously after the other end comes up, and drops packets until then. On Linux 6.8 and later, querying the
     /// interface forces that setup to finish.
     pub(crate) fn settle(&mut self, index: u32) -> Result<(), KernelError> {
-        self.query(|batch| {
-            let label = format!("interface {index}");
-            batch.message(label, RTM_GETLINK, 0, &link(index, 0, 0));
-        })
-        .map(drop)
+        self.link_at(index).map(drop)
     }
 
     /// Returns the ID of `namespace` in the socket's namespace. `None` means that there is no link between the two.
@@ -273,14 +303,6 @@ impl Socket {
     }
 }
 
-pub(super) fn link(index: u32, flags: u32, change: u32) -> [u8; 16] {
-    let mut fixed = [0; 16];
-    fixed[4..8].copy_from_slice(&index.to_ne_bytes());
-    fixed[8..12].copy_from_slice(&flags.to_ne_bytes());
-    fixed[12..].copy_from_slice(&change.to_ne_bytes());
-    fixed
-}
-
 fn parse_link(answer: &Received) -> Option<Link> {
     if answer.kind != RTM_NEWLINK {
         return None;
@@ -292,6 +314,11 @@ fn parse_link(answer: &Received) -> Option<Link> {
         name: attrs.text(3)?.to_owned(),
         up: flags & IFF_UP != 0,
         is_bridge: attrs.nested(18).text(1) == Some("bridge"),
+        group: attrs.u32(IFLA_GROUP).unwrap_or(0),
+        alias: attrs.text(IFLA_IFALIAS).unwrap_or_default().to_owned(),
+        master: attrs.u32(IFLA_MASTER),
+        port: bridge::parse_port(attrs),
+        calls_netfilter: bridge::parse_calls_netfilter(attrs),
         mtu: attrs.u32(4).unwrap_or(0),
         mac: attrs.array(1),
         rp_filter: devconf(attrs, IPV4_DEVCONF_RP_FILTER),

@@ -126,6 +126,15 @@ impl Batch {
     }
 }
 
+/// Returns the fixed header of a message about an interface (`struct ifinfomsg`).
+pub(super) fn link_header(index: u32, flags: u32, change: u32) -> [u8; 16] {
+    let mut fixed = [0; 16];
+    fixed[4..8].copy_from_slice(&index.to_ne_bytes());
+    fixed[8..12].copy_from_slice(&flags.to_ne_bytes());
+    fixed[12..].copy_from_slice(&change.to_ne_bytes());
+    fixed
+}
+
 /// One message from the kernel.
 #[derive(Debug, Clone)]
 pub(crate) struct Received {

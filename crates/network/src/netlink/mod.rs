@@ -4,6 +4,7 @@
 //! The kernel processes a batch during `sendmsg`. All replies are queued when that call returns, so nothing here waits.
 
 mod address;
+pub(crate) mod bridge;
 mod conntrack;
 mod ip;
 pub(crate) mod link;
@@ -33,7 +34,7 @@ use nix::{
 
 pub(crate) use conntrack::Connections;
 pub use ip::Net;
-pub(crate) use ip::{header_bytes, octets};
+pub(crate) use ip::{header_bytes, octets, parse};
 pub(crate) use listeners::Listener;
 pub(crate) use message::{Attrs, Batch, Received};
 use message::{HEADER, NLM_F_DUMP};

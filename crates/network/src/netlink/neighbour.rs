@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use super::{
     Batch, KernelError, Received, Socket,
     ip::{family, octets, parse},
-    link::{Mac, link},
-    message::{NLM_F_CREATE, NLM_F_REPLACE},
+    link::Mac,
+    message::{NLM_F_CREATE, NLM_F_REPLACE, link_header},
 };
 
 const RTM_NEWNEIGH: u16 = 28;
@@ -65,7 +65,7 @@ impl Batch {
 impl Socket {
     /// The forwarding entries of a VXLAN interface.
     pub(crate) fn forwarding(&mut self, index: u32) -> Result<Vec<Forwarding>, KernelError> {
-        let mut fixed = link(index, 0, 0);
+        let mut fixed = link_header(index, 0, 0);
         fixed[0] = AF_BRIDGE;
         let answers = self.dump("list of forwarding entries", RTM_GETNEIGH, &fixed)?;
         let is_here = |answer: &&Received| answer.payload.get(4..8) == Some(&index.to_ne_bytes());

@@ -1,6 +1,6 @@
 //! Routes (rtnetlink(7), `linux/rtnetlink.h`).
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 
 use super::{
     Batch, KernelError, Net, Received, Socket,
@@ -22,6 +22,9 @@ const RTA_METRICS: u16 = 8;
 const RTAX_MTU: u16 = 2;
 /// The default metric of an IPv6 route. The kernel replaces 0 with this value.
 const IPV6_METRIC: u32 = 1024;
+/// The base rank of routes to ::1, which is above that of the loopback interface. Each interface has its own rank, so that
+/// the routes do not replace each other.
+const LOOPBACK_RANK: u32 = 1024;
 
 pub(crate) const TABLE_MAIN: u32 = 254;
 pub(crate) const TABLE_LOCAL: u32 = 255;
@@ -73,13 +76,15 @@ impl Route {
         }
     }
 
-    /// Returns a route that delivers packets for `addr` on `interface` locally.
-    pub(crate) fn local(addr: IpAddr, interface: u32) -> Self {
+    /// Returns the IPv6 equivalent of `route_localnet`. Only replies use this route, because the kernel drops packets that
+    /// arrive with the address ::1 before NAT is reversed.
+    pub(crate) fn loopback6(interface: u32) -> Self {
         Self {
             kind: RouteKind::Local,
             table: TABLE_LOCAL,
-            ..Self::new(Net::host(addr), interface)
+            ..Self::new(Net::host(Ipv6Addr::LOCALHOST), interface)
         }
+        .metric(LOOPBACK_RANK + interface)
     }
 
     pub(crate) fn via(self, gateway: impl Into<IpAddr>) -> Self {

@@ -133,11 +133,7 @@ fn create_pair(
         mtu,
     );
     socket.apply(batch)?;
-    let missing = || KernelError::new(format!("interface {name}"), &Errno::ENODEV.into());
-    socket
-        .link(&name)?
-        .filter(|link| link.peer.is_some())
-        .ok_or_else(missing)
+    socket.existing_link(&name)
 }
 
 /// Gives the container's end of a pair its hardware address, if it has another.
@@ -152,6 +148,11 @@ fn ensure_mac(inside: &mut Socket, index: u32, mac: Mac) -> Result<(), KernelErr
         inside.apply(batch)?;
     }
     Ok(())
+}
+
+/// Returns whether the interface is the network's end of an attached container's pair.
+pub(crate) fn is_in_use(link: &Link) -> bool {
+    link.up && link.name.starts_with(INTERFACE_PREFIX)
 }
 
 /// Returns the name of the network's end of the veth pair for this container address.

@@ -11,6 +11,7 @@ use nix::errno::Errno;
 
 use super::{Attached, Container, State};
 use crate::{
+    bridge::port,
     check::is_host_address,
     endpoint::{Attachment, NUMBERS, Target, assign_default_routes},
     model::{AttachError, ContainerEndpoints, Endpoint},
@@ -51,6 +52,7 @@ impl State {
             let attached = Attached {
                 owner: owner.to_owned(),
                 mac: attachment.mac,
+                is_default: attachment.is_default,
                 container: container.clone(),
             };
             let key = (network.clone(), *addr);
@@ -59,6 +61,8 @@ impl State {
                 namespace: namespace.as_fd(),
                 socket: &mut inside,
                 endpoints,
+                takes_default_route: attachment.is_default
+                    && previous.as_ref().is_some_and(|before| !before.is_default),
             };
             let connected = self.connect_endpoint(&mut target, attachment);
             // No interface was created in this case.
@@ -81,6 +85,10 @@ impl State {
         let state = attachment.state();
         let mtu = self.mtu.of(state);
         let unknown = || AttachError::UnknownNetwork(state.id.clone());
+        if state.is_linux_bridge() {
+            let segment = self.bridges.get(&state.id).ok_or_else(unknown)?;
+            return port::connect(&mut self.host.route, segment, target, attachment, mtu);
+        }
         let network = self.networks.get_mut(&state.id).ok_or_else(unknown)?;
         veth::connect(&mut network.route, target, attachment, mtu)
     }
@@ -153,6 +161,15 @@ impl State {
             return Ok(());
         }
         self.forget(network, addr);
+        if let Some(segment) = self.bridges.get(network) {
+            if let Some(link) = self.host.route.link(&port::name(addr))? {
+                let mut batch = Batch::default();
+                by(&mut batch, link.index);
+                self.host.route.apply_ignoring(batch, &[Errno::ENODEV])?;
+            }
+            let servers = segment.published_addresses(addr);
+            return self.host.forget_connections_to(&servers, Connections::All);
+        }
         let Some(network) = self.networks.get_mut(network) else {
             return Ok(());
         };
@@ -237,6 +254,13 @@ impl State {
 
     /// Returns whether the interface of any attached container is missing from its network.
     pub(crate) fn is_an_interface_missing(&mut self) -> bool {
+        let is_missing = |(id, addr): &(String, Ipv4Addr)| {
+            self.bridges.get(id).is_some()
+                && matches!(self.host.route.link(&port::name(*addr)), Ok(None))
+        };
+        if self.attached.keys().any(is_missing) {
+            return true;
+        }
         self.networks.iter_mut().any(|(id, network)| {
             let Ok(links) = network.route.links() else {
                 return false;

@@ -34,7 +34,8 @@ impl State {
     ) -> Result<(), KernelError> {
         self.host.doubt();
         let content = self.host.content()?.unwrap_or_default();
-        let mut entries = Vec::new();
+        found.extend(self.bridge_differences()?);
+        let mut entries = self.bridge_ports();
         let mut ends = BTreeMap::new();
         for id in self.networks.keys().cloned().collect::<Vec<_>>() {
             let Some(state) = self.networks[&id].state.clone() else {
@@ -89,7 +90,7 @@ impl State {
         let ports = self.host.port_differences(&entries, tables)?;
         found.extend(ports.into_iter().map(host));
         let mut states = self.states.values();
-        let are_any = states.any(|state| state.has_egress());
+        let are_any = states.any(|state| state.is_forwarded());
         let firewall = self.host.firewall_differences(are_any)?;
         found.extend(firewall.into_iter().map(host));
         let strays = self.stray_uplinks([])?.unwrap_or_default();

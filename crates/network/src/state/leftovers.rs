@@ -10,6 +10,7 @@ use std::{
 
 use super::State;
 use crate::{
+    bridge,
     check::is_id,
     config::{NetworkConfig, Slot},
     encrypted,
@@ -30,6 +31,12 @@ impl State {
         errors: &mut Vec<ApplyError>,
     ) {
         let keep = |id: &String| wanted.contains_key(id) || untouched.contains(id);
+        self.states.retain(|id, _| keep(id));
+        self.attached.retain(|(id, _), _| keep(id));
+        // A network that has become a Linux bridge no longer needs its namespace.
+        let keep = |id: &String| {
+            untouched.contains(id) || wanted.get(id).is_some_and(|state| state.is_routed())
+        };
         let pins = match self.pinned() {
             Ok(pins) => pins,
             Err(error) => {
@@ -39,8 +46,6 @@ impl State {
             }
         };
         for (id, pin) in pins.into_iter().filter(|(id, _)| !keep(id)) {
-            self.states.remove(&id);
-            self.attached.retain(|(network, _), _| *network != id);
             let tunnel = match self.networks.remove(&id) {
                 Some(mut network) => {
                     let removed = network.clear_tunnel(None, self.host.namespace());
@@ -132,7 +137,7 @@ impl State {
     }
 }
 
-/// Removes the instance's table, uplinks, namespaces and files. Continues after errors.
+/// Removes the instance's table, uplinks, bridges, namespaces and files. Continues after errors.
 pub(crate) fn remove_all(config: &NetworkConfig) -> Vec<KernelError> {
     let mut errors = Vec::new();
     match Host::open(config) {
@@ -144,6 +149,7 @@ pub(crate) fn remove_all(config: &NetworkConfig) -> Vec<KernelError> {
                 }
                 Err(error) => errors.push(error),
             }
+            errors.extend(bridge::remove_all(&mut host.route, config.link_group()).err());
             errors.extend(host.restore_forwarding().err());
             // Delete the table last, because it blocks traffic that must not be forwarded.
             errors.extend(host.delete_table().err());

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use super::State;
 use crate::{
+    bridge::plan::gateways,
     model::{ApplyError, NetworkState, Published, PublishedTarget, Refusal},
+    netlink::Net,
     routed::Network,
     tables::{self, Content},
 };
@@ -76,6 +78,29 @@ impl State {
         ports
     }
 
+    /// Returns the entries for the published ports of all Linux bridges, which lead directly to the containers.
+    pub(super) fn bridge_ports(&self) -> Vec<tables::host::Entry> {
+        let entry = |state: &NetworkState, published: &Published| {
+            let PublishedTarget::Container { addr, port } = published.to else {
+                return None;
+            };
+            let addr6 = state.v6().and_then(|addresses| addresses.of(addr));
+            Some(tables::host::Entry {
+                protocol: published.protocol,
+                host_ip: published.one_address(),
+                port: published.port,
+                uplink: addr,
+                uplink6: addr6.filter(|_| published.host_ip.is_none_or(|ip| ip.is_ipv6())),
+                uplink_port: port,
+            })
+        };
+        let mut entries = Vec::new();
+        for state in self.bridges.states() {
+            entries.extend(state.published.iter().filter_map(|port| entry(state, port)));
+        }
+        entries
+    }
+
     /// Returns the published ports to keep for networks that were rejected or failed. They come from each network's current
     /// state, or from the kernel if the network has not been inspected yet.
     pub(super) fn kept_ports(&self, untouched: &BTreeSet<String>, content: &Content) -> Content {
@@ -86,10 +111,14 @@ impl State {
             }
         }
         let mut kept = tables::host::ports(&entries);
-        if self.is_any_unseen(untouched) {
+        if self.is_any_unseen(untouched) || self.bridges.is_any_unseen() {
             let seen = self.networks.values().filter_map(Network::uplink);
             let seen = seen.map(|slot| self.config.uplink_addresses(slot).1);
-            let unseen = tables::host::leading_elsewhere(content, &seen.collect());
+            let prefix = self.config.uplink_prefix6();
+            let seen = seen.flat_map(|addr| [Net::host(addr), Net::host(prefix.addr(addr))]);
+            let bridges = self.bridges.states().flat_map(|state| gateways(state));
+            let seen: Vec<_> = seen.chain(bridges.map(|(_, subnet)| subnet)).collect();
+            let unseen = tables::host::leading_elsewhere(content, &seen);
             tables::fill(&mut kept, unseen);
         }
         kept

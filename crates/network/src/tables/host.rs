@@ -1,8 +1,8 @@
 //! The nftables table in the host's namespace: DNAT for published ports, and masquerading for outgoing traffic.
 //!
-//! The host forwards a published port to the network's uplink address, where the network's own table takes over. The source
-//! address is preserved, so the container sees the client. Other firewalls treat it like any forwarded connection: this
-//! table has no accept verdict, and its forward chain only drops traffic to unpublished ports.
+//! The host forwards a published port to a routed network's uplink address, where the network's own table takes over, or to
+//! a container on a [bridge](super::bridge). The source address is preserved, so the container sees the client. Other
+//! firewalls treat it like any forwarded connection: the forward chains here only drop traffic to unpublished ports.
 
 use std::{
     collections::BTreeSet,
@@ -16,6 +16,7 @@ use crate::{
     netlink::{
         Net,
         nft::{Chain, Data, Elements, Expr, Field, Hook, Set, Table, reg},
+        parse,
     },
 };
 
@@ -29,7 +30,7 @@ pub(crate) const STRANGERS: &str = "strangers";
 pub(crate) const STRANGERS6: &str = "strangers6";
 const PROTOCOL_UDP: u8 = Protocol::Udp as u8;
 
-/// A published port, and the uplink address and port that it is forwarded to.
+/// A published port, and the uplink address and port that it is forwarded to. For a bridge, these are the container's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Entry {
     pub(crate) protocol: Protocol,
@@ -184,13 +185,15 @@ pub(crate) fn ports(entries: &[Entry]) -> Content {
     ])
 }
 
-/// Returns the elements that do not forward to any of these uplinks.
-pub(crate) fn leading_elsewhere(content: &Content, uplinks: &BTreeSet<Ipv4Addr>) -> Content {
-    // The IPv4 address, or the end of the IPv6 address, which is the same.
+/// Returns the elements that do not forward to any of these subnets.
+pub(crate) fn leading_elsewhere(content: &Content, known: &[Net]) -> Content {
+    // The data is an address and a port.
     let is_elsewhere = |data: &[u8]| {
-        let end = data.len().checked_sub(8);
-        let uplink = end.and_then(|at| <[u8; 4]>::try_from(&data[at..at + 4]).ok());
-        uplink.is_some_and(|octets| !uplinks.contains(&octets.into()))
+        let addr = data
+            .len()
+            .checked_sub(4)
+            .and_then(|end| parse(&data[..end]));
+        addr.is_some_and(|addr| !known.iter().any(|net| net.contains(addr)))
     };
     let of = |elements: &Elements| {
         let elsewhere = elements.iter().filter(|(_, data)| is_elsewhere(data));

@@ -25,6 +25,7 @@ const NETWORK_HEADER: u32 = 1;
 const TRANSPORT_HEADER: u32 = 2;
 /// `NFT_META`_* keys.
 const META_MARK: u32 = 3;
+const META_IIF: u32 = 4;
 const META_IIFNAME: u32 = 6;
 const META_OIFNAME: u32 = 7;
 const META_NFPROTO: u32 = 15;
@@ -34,10 +35,15 @@ const CT_STATE: u32 = 0;
 const CT_DIRECTION: u32 = 1;
 const CT_STATUS: u32 = 2;
 const CT_MARK: u32 = 3;
+const CT_PROTO_SRC: u32 = 11;
+const CT_PROTO_DST: u32 = 12;
 const CT_ZONE: u32 = 17;
 /// Bits of a connection's state (`NF_CT_STATE_BIT`).
 const ESTABLISHED_RELATED: u16 = 1 << 1 | 1 << 2;
+const INVALID: u16 = 1;
+const NEW: u16 = 1 << 3;
 const IP_CT_DIR_ORIGINAL: u8 = 0;
+const IP_CT_DIR_REPLY: u8 = 1;
 const NTOH: u32 = 0;
 /// The connection's destination was translated (`IPS_DST_NAT`).
 const IPS_DST_NAT: u32 = 1 << 5;
@@ -134,6 +140,20 @@ pub(crate) enum Expr {
     DestinationIsLocal,
     /// Matches the original direction of a connection without DNAT.
     NotTranslated,
+    /// Matches both directions of a connection with DNAT.
+    IsTranslated,
+    /// Matches the packets of a connection that has not seen a reply.
+    IsNew,
+    /// Matches packets that connection tracking has rejected.
+    IsInvalid,
+    /// Matches packets without an incoming interface. After routing, these are the host's own and the bridged ones.
+    HasNoIncoming,
+    /// The source is not an address of this namespace.
+    SourceIsRemote,
+    /// Overwrites the destination port with the one before DNAT. The checksum is not updated.
+    WriteOriginalPort,
+    /// Undoes `WriteOriginalPort`.
+    WriteTranslatedPort,
     /// Matches established and related connections.
     IsAccepted,
     /// Like `IsAccepted`, in the form that iptables requires in its tables.
@@ -148,7 +168,7 @@ pub(crate) enum Expr {
     Dnat6,
     Snat(IpAddr),
     Masquerade,
-    /// Used only in other programs' chains. Shoal's own tables never accept packets.
+    /// Ends the chain. Other chains can still drop the packet.
     Accept,
     Drop,
     RejectTcp,
@@ -258,11 +278,20 @@ impl Expr {
                 mask(batch, &IPS_DST_NAT.to_ne_bytes());
                 equals(batch, &[0; 4]);
             }
-            Self::IsAccepted => {
-                ct(batch, CT_STATE);
-                mask(batch, &u32::from(ESTABLISHED_RELATED).to_ne_bytes());
-                compare(batch, UNEQUAL, &[0; 4]);
+            Self::IsTranslated => has_bit(batch, CT_STATUS, IPS_DST_NAT),
+            Self::IsNew => has_bit(batch, CT_STATE, NEW.into()),
+            Self::IsInvalid => has_bit(batch, CT_STATE, INVALID.into()),
+            Self::IsAccepted => has_bit(batch, CT_STATE, ESTABLISHED_RELATED.into()),
+            Self::HasNoIncoming => {
+                meta(batch, META_IIF, reg::R0);
+                equals(batch, &[0; 4]);
             }
+            Self::SourceIsRemote => {
+                fib(batch, FIB_RESULT_ADDRTYPE, FIB_F_SADDR);
+                compare(batch, UNEQUAL, &RTN_LOCAL.to_ne_bytes());
+            }
+            Self::WriteOriginalPort => write_port(batch, CT_PROTO_DST, IP_CT_DIR_ORIGINAL),
+            Self::WriteTranslatedPort => write_port(batch, CT_PROTO_SRC, IP_CT_DIR_REPLY),
             Self::IsAcceptedForIptables => expr(batch, "match", |b| {
                 // `struct xt_conntrack_mtinfo3` (linux/netfilter/xt_conntrack.h), as long as the kernel aligns it:
                 // `match_flags` are XT_CONNTRACK_STATE, and `state_mask` is the same as above.
@@ -367,6 +396,28 @@ fn meta(batch: &mut Batch, key: u32, to: u32) {
 fn ct(batch: &mut Batch, key: u32) {
     expr(batch, "ct", |b| {
         b.attr_be32(1, reg::R0).attr_be32(2, key);
+    });
+}
+
+/// Matches if a value of the connection has any of these bits.
+fn has_bit(batch: &mut Batch, key: u32, bits: u32) {
+    ct(batch, key);
+    mask(batch, &bits.to_ne_bytes());
+    compare(batch, UNEQUAL, &[0; 4]);
+}
+
+/// Copies a port of the connection to the packet's destination port.
+fn write_port(batch: &mut Batch, key: u32, direction: u8) {
+    expr(batch, "ct", |b| {
+        b.attr_be32(1, reg::R0)
+            .attr_be32(2, key)
+            .attr(3, &[direction]);
+    });
+    expr(batch, "payload", |b| {
+        b.attr_be32(5, reg::R0)
+            .attr_be32(2, TRANSPORT_HEADER)
+            .attr_be32(3, 2)
+            .attr_be32(4, 2);
     });
 }
 

@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use nix::{ifaddrs::getifaddrs, net::if_::InterfaceFlags, sys::socket::SockaddrStorage};
+use shoal_engine::datapath::bridge_names;
 
 use crate::directories::layout::INSTANCE_LEN;
 
@@ -218,10 +219,12 @@ fn all_interfaces() -> Vec<(String, IpAddr)> {
     let Ok(all) = getifaddrs() else {
         return Vec::new();
     };
+    let bridges = bridge_names();
     let usable = all.filter_map(|entry| {
         let flags = entry.flags;
         let up = flags.contains(InterfaceFlags::IFF_UP)
             && !flags.contains(InterfaceFlags::IFF_LOOPBACK)
+            && !bridges.contains(&entry.interface_name)
             && !entry.interface_name.starts_with("docker");
         let ip = ip_of(entry.address?).filter(|_| up);
         Some((entry.interface_name, ip?))

@@ -187,13 +187,14 @@ fn networks(args: &DaemonArgs, warnings: &mut Vec<String>) -> Result<NetworkDefa
             ));
         }
     }
-    let [mtu, icc, host_binding] = NewNetwork::OPTIONS;
+    let [mtu, icc, host_binding, _, name] = NewNetwork::OPTIONS;
     for (key, value) in [
         (
             mtu,
             args.mtu.filter(|mtu| *mtu > 0).map(|mtu| mtu.to_string()),
         ),
         (icc, args.icc.map(|on| on.to_string())),
+        (name, default_bridge_name()),
         (host_binding, args.ip.map(|ip| ip.to_string())),
     ] {
         defaults
@@ -202,4 +203,11 @@ fn networks(args: &DaemonArgs, warnings: &mut Vec<String>) -> Result<NetworkDefa
     }
     defaults.check()?;
     Ok(defaults)
+}
+
+/// Returns `docker0`, unless dockerd is installed. It would take over a bridge of that name, with its subnet.
+fn default_bridge_name() -> Option<String> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let has_dockerd = std::env::split_paths(&path).any(|dir| dir.join("dockerd").is_file());
+    (!has_dockerd).then(|| "docker0".to_owned())
 }

@@ -18,6 +18,7 @@ impl Networks {
     pub async fn create(&self, mut wanted: NewNetwork) -> Result<Arc<LocalNetwork>, NetworkError> {
         self.defaults.apply(&mut wanted);
         options::check(&wanted.options)?;
+        self.check_bridge_name(&wanted).await?;
         let taken = self.datapath.taken_subnets().await;
         let network = {
             let mut inner = self.inner();
@@ -69,6 +70,21 @@ impl Networks {
             self.inner().own.remove(&network.id);
             return Err(error.into());
         }
+        self.inner().made.insert(network.id.clone());
+        self.apply_or_warn().await;
         Ok(network)
+    }
+
+    /// Fails if the requested bridge name is taken. The default network takes another name instead.
+    async fn check_bridge_name(&self, wanted: &NewNetwork) -> Result<(), NetworkError> {
+        // A duplicate network name is reported first, because clients that create a network on demand expect that error.
+        let exists = self.list().iter().any(|other| other.name == wanted.name);
+        let name = wanted.bridge_name();
+        match name.filter(|_| wanted.name != BRIDGE && !exists) {
+            Some(name) if self.datapath.is_interface_name_taken(name.clone()).await => {
+                Err(options::name_taken(name))
+            }
+            _ => Ok(()),
+        }
     }
 }

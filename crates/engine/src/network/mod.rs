@@ -1,7 +1,5 @@
 //! The node's local networks. This module merges them with the swarm's networks, and is the only one that applies networks to the
 //! datapath.
-//!
-//! A local network works like a swarm network without other nodes. Its namespace is created when its first container starts.
 
 pub(crate) mod addresses;
 mod allocate;
@@ -69,7 +67,7 @@ pub struct Networks {
 struct Inner {
     own: BTreeMap<String, Arc<LocalNetwork>>,
     members: Members,
-    /// The networks whose namespaces were created. They are kept when empty, to speed up the next start.
+    /// The networks that exist in the kernel. A bridge exists even without containers, so that the host has its gateway address.
     made: BTreeSet<String>,
     /// The swarm's networks. Until the agent sets them, those of the previous daemon are left alone.
     swarm: Option<Vec<NetworkState>>,
@@ -132,6 +130,7 @@ impl Networks {
             datapath,
             dir,
             inner: Mutex::new(Inner {
+                made: own.keys().cloned().collect(),
                 own,
                 ..Inner::default()
             }),

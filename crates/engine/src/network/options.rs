@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, net::IpAddr};
 
+use shoal_network::{Bridge, BridgeMode};
 use shoal_types::spec::NetworkSpec;
 
 use super::{
@@ -10,16 +11,26 @@ use super::{
 };
 
 const ICC: &str = "com.docker.network.bridge.enable_icc";
+const MASQUERADE: &str = "com.docker.network.bridge.enable_ip_masquerade";
+const NAME: &str = "com.docker.network.bridge.name";
 const HOST_BINDING: &str = "com.docker.network.bridge.host_binding_ipv4";
 
 impl NewNetwork {
-    pub const OPTIONS: [&str; 3] = [NetworkSpec::MTU, ICC, HOST_BINDING];
+    pub const OPTIONS: [&str; 5] = [NetworkSpec::MTU, ICC, HOST_BINDING, MASQUERADE, NAME];
+
+    /// Returns the requested name of the bridge interface.
+    pub(super) fn bridge_name(&self) -> Option<&String> {
+        self.options.get(NAME).filter(|name| !name.is_empty())
+    }
 }
 
 pub(super) fn check(options: &BTreeMap<String, String>) -> Result<(), NetworkError> {
     for (name, value) in options {
         let wanted = match name.as_str() {
-            ICC if switch(value).is_none() => "true or false",
+            NAME if !value.is_empty() && !Bridge::is_valid_name(value) => {
+                "an interface name of up to 15 letters, digits, '-', '_' and '.'"
+            }
+            ICC | MASQUERADE if switch(value).is_none() => "true or false",
             HOST_BINDING if value.parse::<IpAddr>().is_err() => "an address of the host",
             NetworkSpec::MTU if value.parse::<u16>().is_err() => "a number up to 65535",
             _ => continue,
@@ -29,6 +40,13 @@ pub(super) fn check(options: &BTreeMap<String, String>) -> Result<(), NetworkErr
     Ok(())
 }
 
+pub(super) fn name_taken(name: &str) -> NetworkError {
+    NetworkError::Invalid(format!(
+        "{NAME}: the interface name {name} is in use on this host, and Shoal only uses bridges that it creates; choose \
+         another name, or use the macvlan driver to join an existing interface"
+    ))
+}
+
 impl LocalNetwork {
     /// Returns the containers' MTU, if it is set.
     pub(super) fn mtu(&self) -> Option<u16> {
@@ -36,9 +54,19 @@ impl LocalNetwork {
         (told > 0).then_some(told)
     }
 
-    /// Whether traffic between the network's containers is blocked.
-    pub(super) fn isolates(&self) -> bool {
-        self.options.get(ICC).and_then(|text| switch(text)) == Some(false)
+    /// Returns the settings of the network's bridge.
+    pub(super) fn bridge(&self) -> Bridge {
+        let is_on = |option| self.options.get(option).and_then(|text| switch(text)) != Some(false);
+        Bridge {
+            name: self
+                .options
+                .get(NAME)
+                .filter(|name| !name.is_empty())
+                .cloned(),
+            masquerade: is_on(MASQUERADE),
+            icc: is_on(ICC),
+            mode: BridgeMode::Linux,
+        }
     }
 
     /// Returns the default host address for published ports.

@@ -2,9 +2,7 @@
 
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
-use shoal_network::{
-    Addresses6, Bridge, BridgeMode, Driver, NetworkState, Published, PublishedTarget, Subnet6,
-};
+use shoal_network::{Addresses6, Driver, NetworkState, Published, PublishedTarget, Subnet6};
 
 use super::model::{BRIDGE, LocalNetwork, Member};
 use crate::container::ports;
@@ -51,20 +49,13 @@ pub(super) fn state(network: &LocalNetwork, members: &Members) -> NetworkState {
         subnet: network.subnet,
         gateway: network.gateway,
         internal: network.internal,
-        driver: Driver::Bridge(Bridge {
-            icc: !network.isolates(),
-            mode: if network.internal {
-                BridgeMode::Nat
-            } else {
-                BridgeMode::Routed
-            },
-        }),
+        driver: Driver::Bridge(network.bridge()),
         mtu: network.mtu(),
-        ipv6: !network.internal,
+        ipv6: !network.internal || network.v6.is_some(),
         subnet6: network.v6.as_ref().map(|pool| Subnet6 {
             subnet: pool.subnet,
             gateway: pool.gateway,
-            host_access: !network.internal,
+            host_access: true,
             addrs: Addresses6::Listed(
                 here()
                     .filter_map(|(addr, member)| Some((addr, member.addr6?)))

@@ -152,7 +152,8 @@ impl Bridges {
         }
         self.kept = layout.kept;
         self.segments.retain(|id, _| {
-            self.kept.contains_key(id) || (wanted.contains_key(id) && !layout.create.contains_key(id))
+            self.kept.contains_key(id)
+                || (wanted.contains_key(id) && !layout.create.contains_key(id))
         });
         let mut errors = Vec::new();
         for (id, name) in &layout.create {

@@ -11,6 +11,8 @@ use tokio::{sync::Notify, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    blueprint::NetworkMode,
+    container::make::SharedFile,
     defaults::Defaults,
     events::Events,
     exec::table::Execs,
@@ -88,6 +90,11 @@ impl Engine {
     /// Returns the name of the container that has bound a host port.
     pub fn port_holder(&self, port: shoal_network::HostPort) -> Option<String> {
         self.inner.tools.ports.of(port)
+    }
+
+    /// Returns the `/etc` files that a container with this network mode shares with another container.
+    pub fn shared_files(&self, network: NetworkMode) -> Vec<SharedFile> {
+        self.inner.shared_files(network)
     }
 
     pub fn runtime(&self) -> &Runtime {

@@ -1,6 +1,6 @@
 //! Operations on standalone containers that both workers and commands use: changing records and looking up other containers.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{collections::BTreeSet, path::Path, sync::{Arc, atomic::Ordering}};
 
 use shoal_runtime::{EtcFiles, OperationError, Phase, Signal};
 use shoal_types::{ContainerId, text::error_chain};
@@ -11,7 +11,7 @@ use super::{
     worker::subject,
 };
 use crate::{
-    blueprint::NetworkMode,
+    blueprint::{MountSource, NetworkMode},
     container::{StepError, make},
     engine::Inner,
     error::EngineError,
@@ -74,6 +74,44 @@ impl Inner {
             ..make::NodeContext::default()
         };
         make::etc_of(&desired.blueprint, &context, &node)
+    }
+
+    /// Returns the files that containers with this network mode share with the owner of their network namespace.
+    pub(crate) fn shared_files(&self, network: NetworkMode) -> Vec<make::SharedFile> {
+        let NetworkMode::Of(mut owner) = network else {
+            return Vec::new();
+        };
+        let desired_of = |id: ContainerId| {
+ let entry = self.containers().get(&id).cloned()?;
+ Some(entry.desired())
+ };
+        // The owner may itself share a namespace. Stopped containers can name each other in a cycle.
+        let mut seen = BTreeSet::new();
+        while let Some(desired) = desired_of(owner)
+            && let NetworkMode::Of(next) = desired.blueprint.network
+            && seen.insert(next)
+        {
+            owner = next;
+        }
+        let (desired, directory) = (desired_of(owner), self.tools.runtime.places(owner.as_str()).etc);
+        let file = |name: &'static str| {
+            let mut file = make::SharedFile {
+                name,
+                source: directory.join(name),
+                read_only: false,
+                is_generated: true,
+            };
+            let mut mounts = desired.iter().flat_map(|desired| &desired.blueprint.mounts);
+            if let Some(mount) = mounts.find(|mount| mount.target == Path::new("/etc").join(name))
+                && let MountSource::Bind(bind) = &mount.source
+            {
+                file.source.clone_from(&bind.source);
+                (file.read_only, file.is_generated) = (mount.read_only, false);
+            }
+            // The files are removed when their container stops.
+            file.source.is_file().then_some(file)
+        };
+        ["hostname", "hosts", "resolv.conf"].into_iter().filter_map(file).collect()
     }
 
     pub(crate) fn run_context(&self, run: &Run, joins: make::Joins) -> make::RunContext {

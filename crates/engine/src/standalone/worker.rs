@@ -274,6 +274,7 @@ impl Worker {
             ipc: process(host.ipc, "IPC").await?,
             uts: process(host.uts, "UTS").await?,
             network,
+            files: self.engine.shared_files(blueprint.network),
         })
     }
 

@@ -79,6 +79,18 @@ pub struct Joins {
     pub uts: Option<u32>,
     /// The PID that identifies the network namespace, and the `/etc` files of the container that owns it.
     pub network: Option<(u32, EtcFiles)>,
+    /// The files of that container that are mounted instead of copied.
+    pub files: Vec<SharedFile>,
+}
+
+/// A file in `/etc` that the containers of one network namespace share.
+#[derive(Debug, Clone)]
+pub struct SharedFile {
+    pub name: &'static str,
+    pub source: PathBuf,
+    pub read_only: bool,
+    /// Whether the runtime created the file. Otherwise the user mounted it from the host.
+    pub is_generated: bool,
 }
 
 /// The node's own name resolution files.

@@ -20,7 +20,7 @@ use shoal_types::spec::{ContainerSpec, LogDriver, LogDriverError, LogKeeping, Se
 
 use self::capabilities::{Capabilities, capability_mask};
 pub use self::{
-    context::{ImageDefaults, Joins, NodeContext, NodeFiles, RunContext},
+    context::{ImageDefaults, Joins, NodeContext, NodeFiles, RunContext, SharedFile},
     error::SpecError,
     mounts::propagation,
     names::hostname,
@@ -97,6 +97,9 @@ pub fn request(
         mounts::add_mount(&mut oci, mount, is_recursive, volumes);
     }
     let ids = node.defaults.remap_of(blueprint);
+    for file in &run.joins.files {
+        mounts::add_shared_file(&mut oci, file, blueprint, ids.is_some());
+    }
     if ids.is_some() {
         remap::check(blueprint, node.runtime.is_some())?;
         remap::idmap_volumes(&mut oci, blueprint, volumes);

@@ -5,9 +5,9 @@ use std::path::Path;
 use oci_spec::runtime::Spec;
 use shoal_types::spec::Bind;
 
-use super::error::SpecError;
+use super::{context::SharedFile, error::SpecError};
 use crate::{
-    blueprint::{MountPoint, MountSource},
+    blueprint::{Blueprint, MountPoint, MountSource},
     container::oci::replace_mount,
     volumes::Volumes,
 };
@@ -33,6 +33,20 @@ pub fn propagation<'a>(bind: &'a Bind, volumes: &Volumes) -> &'a str {
     } else {
         "rprivate"
     }
+}
+
+/// Mounts another container's file, unless the container has its own mount there.
+pub(super) fn add_shared_file(oci: &mut Spec, file: &SharedFile, blueprint: &Blueprint, is_remapped: bool) {
+    let target = Path::new("/etc").join(file.name);
+    if blueprint.mounts.iter().any(|mount| mount.target == target) {
+        return;
+    }
+    let access = if blueprint.spec.read_only || file.read_only { "ro" } else { "rw" };
+    let mut options = ["bind", "rprivate", access].map(str::to_owned).to_vec();
+    if is_remapped && file.is_generated {
+        options.push("remap".to_owned());
+    }
+    replace_mount(oci, &target, "bind", &file.source, options);
 }
 
 /// With `is_recursive`, a read-only mount makes its submounts read-only too.

@@ -69,9 +69,14 @@ fn show_files(shown: &mut wire::ContainerInspect, backend: &Backend, container: 
     if places.log.exists() {
         shown.log_path = text(&places.log);
     }
-    shown.hostname_path = text(&places.etc.join("hostname"));
-    shown.hosts_path = text(&places.etc.join("hosts"));
-    shown.resolv_conf_path = text(&places.etc.join("resolv.conf"));
+    let shared = backend.engine.shared_files(container.desired.blueprint.network);
+    let etc = |name: &str| match shared.iter().find(|file| file.name == name) {
+        Some(file) => text(&file.source),
+        None => text(&places.etc.join(name)),
+    };
+    shown.hostname_path = etc("hostname");
+    shown.hosts_path = etc("hosts");
+    shown.resolv_conf_path = etc("resolv.conf");
     let layers = backend.engine.images().layers_dir();
     let lower = container.image.iter().flat_map(|image| &image.lower);
     let lower: Vec<String> = lower.map(|layer| text(&layers.join(layer))).collect();

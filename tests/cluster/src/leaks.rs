@@ -14,7 +14,7 @@ const KEPT: [&str; 6] = [
 ];
 
 /// Everything of one host that must not be left over, each thing as a line of text. Sandboxes that wait for a container are
-/// no more left over than the supervisor is.
+/// no more left over than the supervisor is. Nor is the DNS resolver, which exits by itself, but the containers that it serves are.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Inventory {
     pub processes: BTreeSet<String>,
@@ -77,7 +77,9 @@ impl Inventory {
         cgroups.retain(|path| !waits(path));
         // The daemon keeps these until it is purged; one of an earlier release may not have made them yet.
         let is_kept = |path: &String| KEPT.iter().any(|name| path.ends_with(name));
-        files.retain(|path| !waits(path) && !is_kept(path));
+        files.retain(|path| !waits(path) && !is_kept(path) && !path.contains("/run/dns"));
+        let served = host.dns_clients().into_iter();
+        processes.extend(served.map(|namespace| format!("{namespace} DNS client")));
         Self {
             processes,
             mounts: lines("/proc/self/mountinfo", |line| line.contains(&dir))
@@ -122,6 +124,7 @@ fn own_processes(dir: &str, cgroups: &BTreeSet<String>) -> BTreeSet<String> {
     let named = processes(|cmdline| {
         cmdline.iter().any(|arg| arg.contains(dir))
             && cmdline.first().is_some_and(|p| p.ends_with("shoal"))
+            && cmdline.get(1).is_none_or(|role| role != "dns-resolver")
     });
     let inside = cgroups.iter().flat_map(|cgroup| members(cgroup));
     named

@@ -12,6 +12,7 @@
 
 mod cluster;
 mod command;
+mod dns;
 mod faults;
 mod guarded;
 mod host;

@@ -31,6 +31,8 @@ mod deploying;
 mod dial_stdio;
 mod differential;
 mod directories;
+mod dns;
+mod dns_slow;
 mod docker_cli;
 mod docker_images;
 mod dockerfiles;

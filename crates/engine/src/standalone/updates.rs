@@ -1,6 +1,10 @@
 //! Operations on standalone containers that both workers and commands use: changing records and looking up other containers.
 
-use std::{collections::BTreeSet, path::Path, sync::{Arc, atomic::Ordering}};
+use std::{
+    collections::BTreeSet,
+    path::Path,
+    sync::{Arc, atomic::Ordering},
+};
 
 use shoal_runtime::{EtcFiles, OperationError, Phase, Signal};
 use shoal_types::{ContainerId, text::error_chain};
@@ -82,9 +86,9 @@ impl Inner {
             return Vec::new();
         };
         let desired_of = |id: ContainerId| {
- let entry = self.containers().get(&id).cloned()?;
- Some(entry.desired())
- };
+            let entry = self.containers().get(&id).cloned()?;
+            Some(entry.desired())
+        };
         // The owner may itself share a namespace. Stopped containers can name each other in a cycle.
         let mut seen = BTreeSet::new();
         while let Some(desired) = desired_of(owner)
@@ -93,7 +97,10 @@ impl Inner {
         {
             owner = next;
         }
-        let (desired, directory) = (desired_of(owner), self.tools.runtime.places(owner.as_str()).etc);
+        let (desired, directory) = (
+            desired_of(owner),
+            self.tools.runtime.places(owner.as_str()).etc,
+        );
         let file = |name: &'static str| {
             let mut file = make::SharedFile {
                 name,
@@ -111,7 +118,10 @@ impl Inner {
             // The files are removed when their container stops.
             file.source.is_file().then_some(file)
         };
-        ["hostname", "hosts", "resolv.conf"].into_iter().filter_map(file).collect()
+        ["hostname", "hosts", "resolv.conf"]
+            .into_iter()
+            .filter_map(file)
+            .collect()
     }
 
     pub(crate) fn run_context(&self, run: &Run, joins: make::Joins) -> make::RunContext {

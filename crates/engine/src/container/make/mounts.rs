@@ -36,12 +36,21 @@ pub fn propagation<'a>(bind: &'a Bind, volumes: &Volumes) -> &'a str {
 }
 
 /// Mounts another container's file, unless the container has its own mount there.
-pub(super) fn add_shared_file(oci: &mut Spec, file: &SharedFile, blueprint: &Blueprint, is_remapped: bool) {
+pub(super) fn add_shared_file(
+    oci: &mut Spec,
+    file: &SharedFile,
+    blueprint: &Blueprint,
+    is_remapped: bool,
+) {
     let target = Path::new("/etc").join(file.name);
     if blueprint.mounts.iter().any(|mount| mount.target == target) {
         return;
     }
-    let access = if blueprint.spec.read_only || file.read_only { "ro" } else { "rw" };
+    let access = if blueprint.spec.read_only || file.read_only {
+        "ro"
+    } else {
+        "rw"
+    };
     let mut options = ["bind", "rprivate", access].map(str::to_owned).to_vec();
     if is_remapped && file.is_generated {
         options.push("remap".to_owned());

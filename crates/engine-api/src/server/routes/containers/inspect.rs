@@ -69,7 +69,9 @@ fn show_files(shown: &mut wire::ContainerInspect, backend: &Backend, container: 
     if places.log.exists() {
         shown.log_path = text(&places.log);
     }
-    let shared = backend.engine.shared_files(container.desired.blueprint.network);
+    let shared = backend
+        .engine
+        .shared_files(container.desired.blueprint.network);
     let etc = |name: &str| match shared.iter().find(|file| file.name == name) {
         Some(file) => text(&file.source),
         None => text(&places.etc.join(name)),

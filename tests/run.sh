@@ -80,6 +80,8 @@ unpack() {
 }
 # For the empty servers of tests/cluster/src/servers.rs.
 unpack server openssh-server sudo
+# For the loop devices of tests/cluster/src/file_system.rs.
+unpack file-systems xfsprogs btrfs-progs
 
 # Docker's Python SDK and Compose in an environment of their own. Without a way to PyPI their tests fail.
 python=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/python

@@ -14,6 +14,7 @@ mod cluster;
 mod command;
 mod dns;
 mod faults;
+mod file_system;
 mod guarded;
 mod host;
 mod image;

@@ -50,6 +50,8 @@ pub struct HostOptions {
     /// The size of `/dev/shm`; 0 means 64 MiB.
     pub shm_bytes: u64,
     pub without_shm: bool,
+    /// The maximum size of the writable layer in bytes.
+    pub layer_quota: Option<u64>,
     /// The parent cgroup, as a path from the root of the hierarchy. Empty selects the daemon's default.
     pub cgroup_parent: String,
     /// Mounts the container's cgroups read-write.

@@ -207,6 +207,11 @@ impl Engine {
         make::check(&desired.blueprint).map_err(EngineError::invalid)?;
         self.inner.tools.check_binds(&desired.blueprint)?;
         apparmor::check(&desired.blueprint)?;
+        if desired.blueprint.host.layer_quota.is_some() {
+            let supported = shoal_runtime::check_quota_support(&self.runtime().containers_dir());
+            supported
+                .map_err(|error| EngineError::Invalid(format!("--storage-opt size: {error}")))?;
+        }
         let found = defaults.runtimes.find(&desired.blueprint.host.runtime);
         let other = found.map_err(EngineError::invalid)?;
         if other.is_some() && desired.blueprint.spec.init == Some(true) {

@@ -26,6 +26,7 @@ mod paths;
 mod plan;
 mod process_info;
 mod protocol;
+mod quota;
 mod seccomp;
 mod state;
 mod supervisor;
@@ -47,6 +48,7 @@ pub use plan::{
     ContainerFile, CreateRequest, EtcFiles, Input, InvalidSpec, Layer, LogConfig, Rootfs,
     StorageDriver, default_spec,
 };
+pub use quota::{QuotaError, check_quota_support, set_quota};
 pub use seccomp::{
     ProfileError, SeccompError, SeccompFilter, default_seccomp, docker_profile, section_of_default,
     section_of_profile,

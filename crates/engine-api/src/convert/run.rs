@@ -113,6 +113,7 @@ pub(crate) fn new_container(
             shm_bytes: u64::try_from(host.shm_size).map_err(|_| {
                 SpecError::invalid("HostConfig.ShmSize", "SHM size can not be less than 0")
             })?,
+            layer_quota: layer_quota(&host.storage_opt)?,
             without_shm: host.ipc_mode == "none",
             cgroup_parent: cgroup_parent(&host.cgroup_parent)?,
             writable_cgroups: security.writable_cgroups == Some(true),
@@ -255,15 +256,21 @@ fn refuse(host: &wire::HostConfig) -> Result<()> {
         let message = format!("{} is for Windows containers", host.isolation);
         return Err(SpecError::unsupported(field("Isolation"), message));
     }
-    only_empty(
-        &host.storage_opt,
-        &field("StorageOpt"),
-        "the size of the writable layer cannot be limited",
-    )?;
     let why = "realtime CPU time cannot be limited";
     let (period, runtime) = (host.cpu_realtime_period, host.cpu_realtime_runtime);
     only_empty(&period, &field("CpuRealtimePeriod"), why)?;
     only_empty(&runtime, &field("CpuRealtimeRuntime"), why)
+}
+
+/// Returns the size limit of the writable layer, which is the only storage option.
+fn layer_quota(options: &wire::Map) -> Result<Option<u64>> {
+    const FIELD: &str = "HostConfig.StorageOpt";
+    if let Some(key) = options.keys().find(|key| *key != "size") {
+        let message = format!("Unknown option {key}: the only storage option is size");
+        return Err(SpecError::invalid(FIELD, message));
+    }
+    shoal_types::spec::size_quota(options)
+        .map_err(|error| SpecError::invalid(FIELD, error.to_string()))
 }
 
 /// Returns the parent cgroup as a path below the cgroup root, or an empty string for the default.

@@ -388,6 +388,16 @@ impl Container {
         text
     }
 
+    /// Applies the quota of the writable layer, if there is one. Call this between the creation and the start.
+    pub(crate) async fn limit_layer(&self, blueprint: &Blueprint) -> Result<(), StepError> {
+        let Some(bytes) = blueprint.host.layer_quota else {
+            return Ok(());
+        };
+        let (runtime, id) = (self.tools.runtime.clone(), self.id);
+        let limited = blocking(move || runtime.limit_layer(id.as_str(), bytes)).await;
+        limited.map_err(StepError::permanent)
+    }
+
     pub async fn start(&mut self) -> Result<Started, StartError> {
         let started = self.tools.runtime.start(self.id.as_str()).await?;
         self.tools.forwarding.started(&self.id);

@@ -240,7 +240,11 @@ fn version_of(desired: &Desired) -> u32 {
     let host = &desired.blueprint.host;
     let mut networks = desired.networks.iter();
     let has_pending_lookup = networks.any(|network| network.lookup != Lookup::Done);
-    if has_pending_lookup || host.read_only_cgroups || !host.writable_submounts.is_empty() {
+    if has_pending_lookup
+        || host.layer_quota.is_some()
+        || host.read_only_cgroups
+        || !host.writable_submounts.is_empty()
+    {
         2
     } else {
         1

@@ -316,7 +316,11 @@ impl Worker {
             return self.clear(desired, None).await;
         }
         self.attach(desired).await?;
-        if let Err(error) = self.publish(desired).await {
+        let mut prepared = self.container.limit_layer(&desired.blueprint).await;
+        if prepared.is_ok() {
+            prepared = self.publish(desired).await;
+        }
+        if let Err(error) = prepared {
             self.fail_start(desired, &error.into_text(), 128).await;
             return Ok(());
         }

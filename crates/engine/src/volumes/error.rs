@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use shoal_runtime::QuotaError;
 use shoal_types::spec::VolumeOptionError;
 
 use super::protocol::PluginError;
@@ -65,6 +66,8 @@ pub enum VolumeError {
     #[error(transparent)]
     Plugin(#[from] PluginError),
     #[error(transparent)]
+    Quota(#[from] QuotaError),
+    #[error(transparent)]
     Io(#[from] RecordError),
 }
 
@@ -78,7 +81,11 @@ impl VolumeError {
     pub(crate) fn is_invalid(&self) -> bool {
         matches!(
             self,
-            Self::TooShort | Self::TooLong { .. } | Self::Name { .. } | Self::Options(_)
+            Self::TooShort
+                | Self::TooLong { .. }
+                | Self::Name { .. }
+                | Self::Options(_)
+                | Self::Quota(QuotaError::Unsupported)
         )
     }
 }

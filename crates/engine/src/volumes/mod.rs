@@ -32,7 +32,7 @@ use std::{
 use parking_lot::Mutex;
 use shoal_types::{
     ContainerId, Timestamp,
-    spec::{LOCAL_DRIVER, VolumeMount},
+    spec::{LOCAL_DRIVER, VolumeMount, size_quota},
     text::error_chain,
 };
 use tokio::sync::watch;
@@ -356,6 +356,10 @@ impl Volumes {
         make_dir(&creating, 0o701).map_err(failed("create", &creating))?;
         let data = creating.join("_data");
         make_dir(&data, 0o755).map_err(failed("create", &data))?;
+        if let Some(bytes) = size_quota(&record.options)? {
+            shoal_runtime::set_quota(&[data], bytes)
+                .inspect_err(|_| drop(remove_tree(&creating)))?;
+        }
         let path = creating.join("volume.json");
         write_record(&path, record).map_err(failed("write", &path))?;
         fs::rename(&creating, &directory).map_err(failed("create", &directory))?;

@@ -14,6 +14,7 @@ use super::executor::join;
 use super::runtime::Runtime;
 use crate::errors::ignore;
 use crate::protocol::Request;
+use crate::quota::{QuotaError, set_quota};
 
 /// The data that [`Runtime::delete_keeping`] keeps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -76,6 +77,15 @@ impl Runtime {
             let work = move || remove_state(&own.state, &own.log(), &aside, keep);
             join(spawn_blocking(work)).await
         })
+    }
+
+    /// Limits the size of the writable layer of a container that is created but not started. This call blocks.
+    pub fn limit_layer(&self, id: &str, bytes: u64) -> Result<(), QuotaError> {
+        let paths = self.inner.paths.container(id);
+        // overlayfs renames files from the work directory to the layer, which works only within one project.
+        let mut directories = vec![paths.upper(), paths.work(), paths.copy()];
+        directories.retain(|directory| directory.exists());
+        set_quota(&directories, bytes)
     }
 
     /// Returns the size in bytes of the container's writable layer, counting each file once. The container may

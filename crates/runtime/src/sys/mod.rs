@@ -17,6 +17,7 @@ pub(crate) mod file;
 pub(crate) mod memory;
 pub(crate) mod mount;
 pub(crate) mod process;
+pub(crate) mod quota;
 pub(crate) mod shared;
 pub(crate) mod terminal;
 

@@ -38,5 +38,7 @@ pub use service::{
     Reference, Resources, RestartCondition, RestartPolicy, Role, ServiceMode, ServiceSpec, Swap,
     TaskSpec, UpdateConfig, UpdateOrder,
 };
-pub use volume::{LOCAL_DRIVER, VolumeMount, VolumeOptionError, is_plugin, names_driver};
+pub use volume::{
+    LOCAL_DRIVER, VolumeMount, VolumeOptionError, is_plugin, names_driver, size_quota,
+};
 pub use volume_policy::{ParseVolumePolicyError, VolumePolicy};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::log::human_size;
+use super::log::parse_size;
 
 /// The built-in volume driver.
 pub const LOCAL_DRIVER: &str = "local";
@@ -36,9 +36,10 @@ pub enum VolumeOptionError {
     Missing { option: &'static str },
     #[error("invalid size: '{value}'")]
     Size { value: String },
-    /// Docker enforces a size with XFS project quotas.
-    #[error("quota size requested but no quota support; set the size of a tmpfs with o=size=100m")]
-    Quota,
+    #[error(
+        "the option size cannot be combined with type; set the size of a tmpfs with o=size=100m"
+    )]
+    SizeOfMount,
     #[error("port not allowed in CIFS device URL, include 'port' in 'o='")]
     CifsPort,
 }
@@ -51,16 +52,7 @@ impl VolumeMount {
             let option = option.clone();
             return Err(VolumeOptionError::Unknown { option });
         }
-        if let Some(value) = options.get("size") {
-            match human_size(value) {
-                Some(0) => {}
-                Some(_) => return Err(VolumeOptionError::Quota),
-                None => {
-                    let value = value.clone();
-                    return Err(VolumeOptionError::Size { value });
-                }
-            }
-        }
+        let has_quota = size_quota(options)?.is_some();
         let value = |option: &str| options.get(option).cloned().unwrap_or_default();
         let (kind, device) = (value("type"), value("device"));
         let has_options = options.contains_key("o");
@@ -72,6 +64,9 @@ impl VolumeMount {
         if kind.is_empty() {
             return Ok(None);
         }
+        if has_quota {
+            return Err(VolumeOptionError::SizeOfMount);
+        }
         if kind == "cifs" && has_port(&device) {
             return Err(VolumeOptionError::CifsPort);
         }
@@ -81,6 +76,18 @@ impl VolumeMount {
             options: value("o"),
         }))
     }
+}
+
+/// Returns the option `size` of a volume or a writable layer in bytes, or `None` if it is absent or 0. Units are powers of 1024.
+pub fn size_quota(options: &BTreeMap<String, String>) -> Result<Option<u64>, VolumeOptionError> {
+    let Some(value) = options.get("size") else {
+        return Ok(None);
+    };
+    let bytes = parse_size(value, 1024.0).filter(|bytes| i64::try_from(*bytes).is_ok());
+    let invalid = || VolumeOptionError::Size {
+        value: value.clone(),
+    };
+    Ok(Some(bytes.ok_or_else(invalid)?).filter(|bytes| *bytes > 0))
 }
 
 /// Returns whether the host in `//host/share` has a port.
@@ -117,6 +124,15 @@ mod tests {
     }
 
     #[test]
+    fn a_size_is_a_quota_in_binary_units() {
+        let quota = |size: &str| size_quota(&[("size".to_owned(), size.to_owned())].into());
+        assert_eq!(quota("1.5G"), Ok(Some(3 << 29)));
+        assert_eq!(quota("0"), Ok(None));
+        assert!(quota("-1").is_err() && quota("99999p").is_err());
+        assert_eq!(of(&[("size", "10g")]), Ok(None));
+    }
+
+    #[test]
     fn what_makes_no_mount_is_refused_by_name() {
         let refused = |options: &[(&str, &str)]| of(options).unwrap_err().to_string();
         assert!(refused(&[("colour", "red")]).starts_with("invalid option: \"colour\""));
@@ -130,7 +146,8 @@ mod tests {
             let expected = format!("missing required option: {missing:?}");
             assert!(refused(options).starts_with(&expected), "{options:?}");
         }
-        assert!(refused(&[("size", "10g")]).starts_with("quota size requested"));
+        let tmpfs = [("size", "10g"), ("type", "tmpfs"), ("device", "tmpfs")];
+        assert_eq!(of(&tmpfs), Err(VolumeOptionError::SizeOfMount));
         assert_eq!(refused(&[("size", "big")]), "invalid size: 'big'");
         let cifs = |device| refused(&[("type", "cifs"), ("device", device)]);
         assert!(cifs("//nas:445/share").starts_with("port not allowed"));

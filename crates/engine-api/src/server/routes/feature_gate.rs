@@ -8,7 +8,10 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use shoal_api_types::convert::options;
-use shoal_types::{format::FeatureLevel, spec::is_plugin};
+use shoal_types::{
+    format::FeatureLevel,
+    spec::{is_plugin, size_quota},
+};
 
 use super::route_labels;
 use crate::{
@@ -98,13 +101,15 @@ pub(super) fn check_routes(backend: &Backend, spec: &wire::ServiceSpec) -> ApiRe
     require(backend, FeatureLevel::ROUTES)
 }
 
-/// Requires [`FeatureLevel::NETWORKS`] if the spec mounts a volume of a plugin.
+/// Requires [`FeatureLevel::NETWORKS`] if the spec mounts a volume that has a plugin or a size quota.
 pub(super) fn check_volumes(backend: &Backend, spec: &wire::ServiceSpec) -> ApiResult<()> {
     let containers = spec.task_template.container_spec.iter();
     let mut drivers = containers
         .flat_map(|container| &container.mounts)
         .filter_map(|mount| mount.volume_options.as_ref()?.driver_config.as_ref());
-    if drivers.any(|driver| is_plugin(&driver.name)) {
+    if drivers
+        .any(|driver| is_plugin(&driver.name) || matches!(size_quota(&driver.options), Ok(Some(_))))
+    {
         return require(backend, FeatureLevel::NETWORKS);
     }
     Ok(())

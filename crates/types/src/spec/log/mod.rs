@@ -225,7 +225,12 @@ impl LogDriver {
 
 /// Parses a size with an optional suffix into bytes: `10m`, `1.5 GB`, `512`. Suffixes are powers of
 /// 1000, as in Docker's log options.
-pub(super) fn human_size(text: &str) -> Option<u64> {
+fn human_size(text: &str) -> Option<u64> {
+    parse_size(text, 1000.0)
+}
+
+/// Parses a size whose units are powers of `base`.
+pub(super) fn parse_size(text: &str, base: f64) -> Option<u64> {
     let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.');
     let (number, suffix) = text.split_at(digits.unwrap_or(text.len()));
     let suffix = suffix.strip_prefix(' ').unwrap_or(suffix);
@@ -240,11 +245,11 @@ pub(super) fn human_size(text: &str) -> Option<u64> {
     };
     let factor = match unit {
         "" => 1.0,
-        "k" => 1e3,
-        "m" => 1e6,
-        "g" => 1e9,
-        "t" => 1e12,
-        "p" => 1e15,
+        "k" => base,
+        "m" => base.powi(2),
+        "g" => base.powi(3),
+        "t" => base.powi(4),
+        "p" => base.powi(5),
         _ => return None,
     };
     #[expect(

@@ -164,7 +164,7 @@ impl World {
         if self.fault(30) {
             let host = &mut self.hosts[index];
             (host.down_until, host.renewal) = (until, None);
-        } else if self.fault(30) {
+        } else if self.fault(25) {
             self.hosts[index].partitioned_until = until;
         }
     }

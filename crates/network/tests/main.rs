@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
+mod bridge;
+mod bridge_lifecycle;
 mod common;
 mod connect;
 mod firewall;

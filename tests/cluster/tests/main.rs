@@ -10,6 +10,7 @@ mod any_role;
 mod as_sent;
 mod asked_for;
 mod attachable;
+mod bridges;
 mod build;
 mod build_application;
 mod build_client;

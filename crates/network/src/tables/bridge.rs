@@ -11,7 +11,7 @@ use crate::{
     },
 };
 
-const ALL: &str = "bridges";
+pub(super) const ALL: &str = "bridges";
 const INTERNAL: &str = "internal";
 const MASQUERADED: &str = "masqueraded";
 /// Pairs of an incoming and an outgoing interface: each bridge whose containers can reach each other, twice.

@@ -4,7 +4,7 @@
 
 use std::net::IpAddr;
 
-use super::{Content, join, port, protocol};
+use super::{Content, bridge, join, port, protocol};
 use crate::{
     model::{Overlay, Protocol},
     netlink::nft::{Chain, Data, Elements, Expr, Field, Hook, Set, Table, reg},
@@ -36,6 +36,18 @@ pub(crate) fn add_filter(table: &mut Table) {
         rule(Expr::IsV6, Expr::SourceAddress6(reg::R0), NODES6),
     ];
     let chain = Chain::filter("vxlan", Hook::Input, 0, rules);
+    table.chains.push(chain);
+    // Containers on a bridge can forge a node's address. Older kernels allow the reverse path check only before routing.
+    let forged = vec![
+        Expr::Protocol(reg::R0),
+        Expr::DestinationPort(reg::R1),
+        Expr::In(PORTS),
+        Expr::Incoming(reg::R0),
+        Expr::In(bridge::ALL),
+        Expr::SourceIsElsewhere,
+        Expr::Drop,
+    ];
+    let chain = Chain::filter("vxlan_source", Hook::Prerouting, -300, vec![forged]);
     table.chains.push(chain);
 }
 

@@ -65,9 +65,12 @@ impl State {
                     && previous.as_ref().is_some_and(|before| !before.is_default),
             };
             let connected = self.connect_endpoint(&mut target, attachment);
-            // No interface was created in this case.
-            if matches!(connected, Err(AttachError::InterfaceTaken { .. })) {
+            // A repair would bring up a recorded bridge port, and the next attempt would then take it for configured.
+            if (connected.is_err() && attachment.state().is_linux_bridge())
+                || matches!(connected, Err(AttachError::InterfaceTaken { .. }))
+            {
                 self.attached.remove(&key);
+                let previous = previous.filter(|previous| previous.owner == owner);
                 self.attached
                     .extend(previous.map(|previous| (key, previous)));
             }

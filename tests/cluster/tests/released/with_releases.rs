@@ -75,7 +75,10 @@ impl Standalone {
         assert_eq!(shoal(host, "logs kept"), "started\n");
         assert_eq!(shoal(host, "exec kept cat /www/index.html"), "page\n");
         let address = "inspect --format {{.NetworkSettings.Networks.bridge.IPAddress}} kept";
-        let fetch = format!("run --rm busybox:1 busybox wget -qO- {}", shoal(host, address).trim());
+        let fetch = format!(
+            "run --rm busybox:1 busybox wget -qO- {}",
+            shoal(host, address).trim()
+        );
         assert_eq!(shoal(host, &fetch), "page\n");
         shoal(host, "update --memory 80m --memory-swap 80m kept");
         shoal(host, "pause kept");

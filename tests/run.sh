@@ -108,6 +108,13 @@ grpc_programs() {
     [ -x "$prefix/bin/grpcurl" ] || micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge grpcurl etcd
 }
 
+# The newest docker CLI, buildx and Compose, for tests/cluster/tests/build/clients_slow.rs.
+newest_clients() {
+    local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/clients
+    [ -x "$prefix/bin/docker-buildx" ] ||
+        micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge docker-cli docker-buildx docker-compose
+}
+
 tests/images.sh programs
 tests/images.sh postgres
 case ${1:-} in
@@ -118,6 +125,7 @@ case ${1:-} in
     status=0
     phase "images of the slow tier" tests/images.sh systems
     phase "gRPC programs of the slow tier" grpc_programs || status=1
+    phase "Docker clients of the slow tier" newest_clients || status=1
     phase "tests of both tiers" cargo xtask test "$@" || status=1
     phase "clients for macOS and Windows" tests/clients.sh || status=1
     phase "virtual machine" tests/vm.sh --tests encrypted::with_wireguard,isolation:: || status=1

@@ -7,6 +7,7 @@ mod acme_slow;
 mod advice;
 mod agents_slow;
 mod any_role;
+mod api_versions;
 mod as_sent;
 mod asked_for;
 mod attachable;

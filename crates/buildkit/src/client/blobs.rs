@@ -54,10 +54,11 @@ pub(super) async fn write(directory: &Path, mut messages: Messages) -> Result<Re
         return Err(Status::new(Status::ALREADY_EXISTS, "the blob exists"));
     }
     fs::create_dir_all(directory.join("blobs/sha256")).await?;
-    let partial = Partial(path.with_extension(format!("{}.partial", std::process::id())));
+    // Clients in different containers can share the directory and have the same process ID.
+    let partial = path.with_extension(format!("{}.partial", jiff::Timestamp::now().as_nanosecond()));
     let upload = Upload {
-        file: File::create(&partial.0).await?,
-        partial,
+        file: File::create_new(&partial).await?,
+        partial: Partial(partial),
         path,
         total: first.total,
         request: Some(first),

@@ -145,7 +145,7 @@ fn write_index(directory: &Path, tag: &str, manifest: &str) -> io::Result<()> {
         directory.join("oci-layout"),
         r#"{"imageLayoutVersion":"1.0.0"}"#,
     )?;
-    let partial = directory.join(format!("{INDEX}.{}.partial", std::process::id()));
+    let partial = directory.join(format!("{INDEX}.{}.partial", rand::random::<u64>()));
     fs::write(&partial, index.to_string())?;
     fs::rename(partial, directory.join(INDEX))
 }

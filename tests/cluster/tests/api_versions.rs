@@ -8,7 +8,12 @@ use crate::build::{host, run};
 fn curl(host: &Host, path: &str, flags: &[&str]) -> String {
     run(host
         .in_network("curl")
-        .args(["-sS", "--fail-with-body", "--unix-socket", &host.path("shoal.sock")])
+        .args([
+            "-sS",
+            "--fail-with-body",
+            "--unix-socket",
+            &host.path("shoal.sock"),
+        ])
         .args(flags)
         .arg(format!("http://shoal{path}")))
     .success(path)
@@ -19,7 +24,10 @@ fn newer_clients_get_the_new_fields_and_keep_the_old_ones() {
     let host = host();
     let get = |path: &str| serde_json::from_str::<Value>(&curl(&host, path, &[])).unwrap();
     docker(&host, "network create --subnet 10.77.0.0/24 net");
-    docker(&host, "run -d --name a --network net -v data:/data busybox:1 sleep 600");
+    docker(
+        &host,
+        "run -d --name a --network net -v data:/data busybox:1 sleep 600",
+    );
 
     assert_eq!(get("/v1.51/containers/json")[0].get("Health"), None);
     let health = json!({"Status": "none", "FailingStreak": 0});
@@ -28,7 +36,10 @@ fn newer_clients_get_the_new_fields_and_keep_the_old_ones() {
 
     assert_eq!(get("/v1.51/networks/net").get("Status"), None);
     let subnets = json!({"10.77.0.0/24": {"IPsInUse": 4, "DynamicIPsAvailable": 252}});
-    assert_eq!(get("/v1.52/networks/net")["Status"]["IPAM"]["Subnets"], subnets);
+    assert_eq!(
+        get("/v1.52/networks/net")["Status"]["IPAM"]["Subnets"],
+        subnets
+    );
 
     assert_eq!(get("/v1.51/system/df").get("ImageUsage"), None);
     let (brief, verbose) = (get("/v1.52/system/df"), get("/v1.52/system/df?verbose=1"));
@@ -41,20 +52,35 @@ fn newer_clients_get_the_new_fields_and_keep_the_old_ones() {
     let events = || {
         let until = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
         let path = format!("/v1.52/events?since=1&until={until}");
-        curl(&host, &path, &["-i", "-H", "Accept: text/html, application/json-seq"])
+        curl(
+            &host,
+            &path,
+            &["-i", "-H", "Accept: text/html, application/json-seq"],
+        )
     };
     let events = wait_for("an event", events, |text| text.contains("\x1e{"));
-    assert!(events.contains("content-type: application/json-seq"), "{events}");
+    assert!(
+        events.contains("content-type: application/json-seq"),
+        "{events}"
+    );
 }
 
 #[test]
 fn an_empty_list_removes_the_io_limits_of_devices() {
     let host = host();
     let device = "/dev/loop0";
-    docker(&host, &format!("run -d --name a --device-read-bps {device}:1mb busybox:1 sleep 600"));
+    docker(
+        &host,
+        &format!("run -d --name a --device-read-bps {device}:1mb busybox:1 sleep 600"),
+    );
     let script = "cat /sys/fs/cgroup/io.max /sys/fs/cgroup/blkio/blkio.throttle.read_bps_device 2>/dev/null; true";
     for (version, is_limited) in [("1.54", true), ("1.55", false)] {
-        let body = ["-H", "Content-Type: application/json", "-d", r#"{"BlkioDeviceReadBps":[]}"#];
+        let body = [
+            "-H",
+            "Content-Type: application/json",
+            "-d",
+            r#"{"BlkioDeviceReadBps":[]}"#,
+        ];
         curl(&host, &format!("/v{version}/containers/a/update"), &body);
         let rules = host.docker(&["exec", "a", "sh", "-c", script]);
         assert_eq!(rules.contains("1048576"), is_limited, "{version}: {rules}");

@@ -55,7 +55,10 @@ pub(super) async fn write(directory: &Path, mut messages: Messages) -> Result<Re
     }
     fs::create_dir_all(directory.join("blobs/sha256")).await?;
     // Clients in different containers can share the directory and have the same process ID.
-    let partial = path.with_extension(format!("{}.partial", jiff::Timestamp::now().as_nanosecond()));
+    let partial = path.with_extension(format!(
+        "{}.partial",
+        jiff::Timestamp::now().as_nanosecond()
+    ));
     let upload = Upload {
         file: File::create_new(&partial).await?,
         partial: Partial(partial),

@@ -31,7 +31,10 @@ pub(super) fn published(host: &Host, name: &str) -> (Vec<String>, String) {
     let text = |value: &Value| value.as_str().unwrap().to_owned();
     let platforms = found["Platforms"].as_array().unwrap().iter();
     let architectures = platforms.map(|platform| text(&platform["architecture"]));
-    (architectures.collect(), text(&found["Descriptor"]["digest"]))
+    (
+        architectures.collect(),
+        text(&found["Descriptor"]["digest"]),
+    )
 }
 
 /// Returns a file of one platform of an image.
@@ -39,7 +42,10 @@ fn file_of(host: &Host, image: &str, architecture: &str, file: &str) -> String {
     let dockerfile = format!("FROM {image}\n");
     let reader = directory(host, "reader", &[("Dockerfile", &dockerfile)]);
     let out = host.path("read");
-    shoal(host, &format!("build -q --platform {architecture} -o {out} {reader}"));
+    shoal(
+        host,
+        &format!("build -q --platform {architecture} -o {out} {reader}"),
+    );
     let text = fs::read_to_string(format!("{out}/{file}")).unwrap();
     fs::remove_dir_all(out).unwrap();
     text
@@ -50,37 +56,57 @@ fn several_platforms_are_built_pushed_and_exported_as_one_image() {
     let host = host();
     let _registry = Registry::start(&host, false);
     let (app, name) = (context(&host, "first"), format!("{REGISTRY}/app:1"));
-    shoal(&host, &format!("build -q {PLATFORMS} --push -t {name} {app}"));
+    shoal(
+        &host,
+        &format!("build -q {PLATFORMS} --push -t {name} {app}"),
+    );
     let (architectures, digest) = published(&host, &name);
     assert_eq!(architectures, ["s390x", "amd64", "arm64"]);
-    assert_eq!(docker_json(&host, &format!("image inspect {digest}"))[0]["RepoTags"][0], *name);
+    assert_eq!(
+        docker_json(&host, &format!("image inspect {digest}"))[0]["RepoTags"][0],
+        *name
+    );
 
     // A change to one platform only must reach the registry, too.
     let labelled = "FROM scratch AS amd64\nFROM scratch AS arm64\nFROM scratch AS s390x\nARG N\nLABEL n=$N\nFROM $TARGETARCH\nCOPY note /\n";
     let other = directory(&host, "other", &[("Dockerfile", labelled), ("note", "")]);
     let digests = [1, 2].map(|number| {
         let name = format!("{REGISTRY}/other:1");
-        shoal(&host, &format!("build -q {PLATFORMS} --build-arg N={number} --push -t {name} {other}"));
+        shoal(
+            &host,
+            &format!("build -q {PLATFORMS} --build-arg N={number} --push -t {name} {other}"),
+        );
         published(&host, &name).1
     });
     assert_ne!(digests[0], digests[1]);
 
     // Files are exported by platform, and a step that all platforms share has run once.
     let out = host.path("out");
-    shoal(&host, &format!("build -q --no-cache {PLATFORMS} -o {out} {app}"));
+    shoal(
+        &host,
+        &format!("build -q --no-cache {PLATFORMS} -o {out} {app}"),
+    );
     let read = |path: &str| fs::read_to_string(format!("{out}/{path}")).unwrap();
     assert_eq!(read("linux_s390x/link"), "s390x\n");
     assert_eq!(read("linux_arm64/id"), read("linux_amd64/id"));
 
     // All platforms of a local image serve as a base, also without the build cache.
     let archive = host.path("app.tar");
-    shoal(&host, &format!("build -q {PLATFORMS} -t packed -o type=oci,dest={archive} {app}"));
+    shoal(
+        &host,
+        &format!("build -q {PLATFORMS} -t packed -o type=oci,dest={archive} {app}"),
+    );
     docker(&host, "builder prune --all --force");
     shoal(&host, &format!("load -i {archive}"));
     assert_eq!(file_of(&host, "packed", "s390x", "arch"), "s390x\n");
 
     // Pulling the other platforms of a base image leaves its tag and its digest with this node's platform.
-    let own = || docker(&host, &format!("image inspect -f {{{{.Id}}}} {name} {REGISTRY}/app@{digest}"));
+    let own = || {
+        docker(
+            &host,
+            &format!("image inspect -f {{{{.Id}}}} {name} {REGISTRY}/app@{digest}"),
+        )
+    };
     let before = own();
     docker(&host, &format!("rmi {name}"));
     let dockerfile = format!("FROM {name}\nLABEL a=b\n");
@@ -90,7 +116,13 @@ fn several_platforms_are_built_pushed_and_exported_as_one_image() {
     assert_eq!(file_of(&host, "derived", "arm64", "arch"), "arm64\n");
 
     refused(&try_build(&host, &format!("{PLATFORMS} {app}")), "platform");
-    refused(&try_shoal(&host, &format!("build --platform amd64,windows/amd64 {app}")), "linux only");
+    refused(
+        &try_shoal(
+            &host,
+            &format!("build --platform amd64,windows/amd64 {app}"),
+        ),
+        "linux only",
+    );
 }
 
 #[test]
@@ -101,38 +133,62 @@ fn a_cache_in_a_registry_or_a_directory_has_the_steps_of_all_stages() {
     // Builds with an empty cache, and returns the ID that the first step has written.
     let id_after = |flags: &str, note: &str| {
         docker(&host, "builder prune --all --force");
-        shoal(&host, &format!("build -q {flags} -o {out} {}", context(&host, note)));
+        shoal(
+            &host,
+            &format!("build -q {flags} -o {out} {}", context(&host, note)),
+        );
         assert_eq!(fs::read_to_string(format!("{out}/note")).unwrap(), note);
         fs::read_to_string(format!("{out}/id")).unwrap()
     };
     for (from, to) in [
-        (format!("{REGISTRY}/app:cache"), format!("type=registry,ref={REGISTRY}/app:cache")),
-        (format!("type=local,src={folder}"), format!("type=local,dest={folder}")),
+        (
+            format!("{REGISTRY}/app:cache"),
+            format!("type=registry,ref={REGISTRY}/app:cache"),
+        ),
+        (
+            format!("type=local,src={folder}"),
+            format!("type=local,dest={folder}"),
+        ),
     ] {
         // The first run finds no cache. The second exports steps that it has only imported.
         let both = format!("--cache-from {from} --cache-to {to},mode=max");
         let first = id_after(&both, "1");
         assert_eq!(id_after(&both, "2"), first);
         // By default, the layers of earlier stages stay private.
-        assert_eq!(id_after(&format!("--cache-from {from} --cache-to {to}"), "3"), first);
+        assert_eq!(
+            id_after(&format!("--cache-from {from} --cache-to {to}"), "3"),
+            first
+        );
         assert_ne!(id_after(&format!("--cache-from {from}"), "3"), first);
     }
 
     // A damaged layer is a cache miss.
-    let first = id_after(&format!("--cache-to type=local,dest={folder},mode=max"), "1");
+    let first = id_after(
+        &format!("--cache-to type=local,dest={folder},mode=max"),
+        "1",
+    );
     for blob in fs::read_dir(format!("{folder}/blobs/sha256")).unwrap() {
         let path = blob.unwrap().path();
         if !fs::read(&path).unwrap().starts_with(b"{") {
             fs::write(path, "damaged").unwrap();
         }
     }
-    assert_ne!(id_after(&format!("--cache-from type=local,src={folder}"), "1"), first);
+    assert_ne!(
+        id_after(&format!("--cache-from type=local,src={folder}"), "1"),
+        first
+    );
 
     let app = context(&host, "1");
     let export = |to: &str| try_shoal(&host, &format!("build -q --cache-to {to} {app}"));
-    refused(&export("type=registry,ref=127.0.0.1:1/a"), "failed to export the cache to 127.0.0.1:1/a");
+    refused(
+        &export("type=registry,ref=127.0.0.1:1/a"),
+        "failed to export the cache to 127.0.0.1:1/a",
+    );
     export("type=registry,ref=127.0.0.1:1/a,ignore-error=true").success("ignore-error");
-    refused(&export("type=registry,ref=127.0.0.1:1/a,mode=all"), "mode must be min or max");
+    refused(
+        &export("type=registry,ref=127.0.0.1:1/a,mode=all"),
+        "mode must be min or max",
+    );
 }
 
 /// Compose contains buildx.
@@ -140,7 +196,11 @@ fn a_cache_in_a_registry_or_a_directory_has_the_steps_of_all_stages() {
 fn compose_builds_several_platforms_with_a_cache_directory() {
     let host = host();
     let _registry = Registry::start(&host, false);
-    let (app, folder, name) = (context(&host, "1"), host.path("cache"), format!("{REGISTRY}/app:1"));
+    let (app, folder, name) = (
+        context(&host, "1"),
+        host.path("cache"),
+        format!("{REGISTRY}/app:1"),
+    );
     let project = format!(
         "services:
   app:

@@ -47,14 +47,19 @@ fn buildx_builds_several_platforms_with_external_caches() {
     let caches = format!(
         "--cache-to type=local,dest={folder},mode=max --cache-to type=registry,ref={REGISTRY}/app:cache,mode=max"
     );
-    let id = newest(&host, &format!("buildx build -q {PLATFORMS} {caches} --push -t {name} {app}"));
+    let id = newest(
+        &host,
+        &format!("buildx build -q {PLATFORMS} {caches} --push -t {name} {app}"),
+    );
     let (architectures, digest) = published(&host, &name);
     assert_eq!(architectures, ["s390x", "amd64", "arm64"]);
     assert_eq!(id.trim(), digest);
 
     let id_after = |build: &dyn Fn(&str) -> String, from: &str| {
         docker(&host, "builder prune --all --force");
-        build(&format!("build -q {PLATFORMS} --cache-from {from} -o {out} {app}"));
+        build(&format!(
+            "build -q {PLATFORMS} --cache-from {from} -o {out} {app}"
+        ));
         let read = |name: &str| fs::read_to_string(format!("{out}/linux_s390x/{name}")).unwrap();
         assert_eq!(read("link"), "s390x\n");
         read("id")
@@ -66,10 +71,21 @@ fn buildx_builds_several_platforms_with_external_caches() {
     assert_eq!(id_after(&|line| shoal(&host, line), &local), first);
 
     let archive = host.path("app.tar");
-    buildx(&format!("build {PLATFORMS} -t packed -o type=oci,dest={archive} {app}"));
+    buildx(&format!(
+        "build {PLATFORMS} -t packed -o type=oci,dest={archive} {app}"
+    ));
     newest(&host, &format!("load --platform linux/s390x -i {archive}"));
-    assert_eq!(docker(&host, "image inspect -f {{.Architecture}} packed"), "s390x\n");
-    refused(&try_newest(&host, &format!("buildx build -o type=oci,tar=false,dest={out} {app}")), "tar=false");
+    assert_eq!(
+        docker(&host, "image inspect -f {{.Architecture}} packed"),
+        "s390x\n"
+    );
+    refused(
+        &try_newest(
+            &host,
+            &format!("buildx build -o type=oci,tar=false,dest={out} {app}"),
+        ),
+        "tar=false",
+    );
 }
 
 #[test]
@@ -81,13 +97,22 @@ fn the_docker_container_driver_runs_buildkit_in_a_container() {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/build/buildkit");
     host.shoal(&["build", "-q", "-t", image, source.to_str().unwrap()]);
     let options = format!("--driver-opt image={image} --driver-opt cgroup-parent=buildx");
-    newest(&host, &format!("buildx create --name ci --driver docker-container {options} --bootstrap"));
+    newest(
+        &host,
+        &format!("buildx create --name ci --driver docker-container {options} --bootstrap"),
+    );
 
     let file = "FROM scratch\nCOPY busybox /\nRUN [\"/busybox\", \"cp\", \"/proc/sys/kernel/random/uuid\", \"/id\"]\n";
-    let (app, out) = (directory(&host, "app", &[("Dockerfile", file)]), host.path("out"));
+    let (app, out) = (
+        directory(&host, "app", &[("Dockerfile", file)]),
+        host.path("out"),
+    );
     fs::copy("/bin/busybox", format!("{app}/busybox")).unwrap();
     let build = || {
-        newest(&host, &format!("buildx build --builder ci --network none -o {out} {app}"));
+        newest(
+            &host,
+            &format!("buildx build --builder ci --network none -o {out} {app}"),
+        );
         fs::read_to_string(format!("{out}/id")).unwrap()
     };
     let first = build();
@@ -104,18 +129,33 @@ fn the_newest_clients_use_the_newest_api() {
     let host = host();
     assert_ne!(newest(&host, "version -f {{.Client.APIVersion}}"), "1.51\n");
     let project = "services:\n  web:\n    image: busybox:1\n    command: sleep 600\n    init: true\n    volumes: [data:/data]\nvolumes:\n  data:\n";
-    let compose = format!("compose --project-directory {}", directory(&host, "shop", &[("compose.yaml", project)]));
+    let compose = format!(
+        "compose --project-directory {}",
+        directory(&host, "shop", &[("compose.yaml", project)])
+    );
     newest(&host, &format!("{compose} up --wait"));
     contains_all(&newest(&host, &format!("{compose} ps")), &["shop-web-1"]);
-    contains_all(&newest(&host, "network inspect shop_default"), &["\"IPsInUse\": 4"]);
+    contains_all(
+        &newest(&host, "network inspect shop_default"),
+        &["\"IPsInUse\": 4"],
+    );
     let counts = newest(&host, "system df --format {{.Type}}={{.Active}}");
     contains_all(&counts, &["Images=1", "Containers=1", "Local Volumes=1"]);
-    contains_all(&newest(&host, "system df -v"), &["shop-web-1", "shop_data", "busybox"]);
+    contains_all(
+        &newest(&host, "system df -v"),
+        &["shop-web-1", "shop_data", "busybox"],
+    );
     contains_all(&newest(&host, "events --since 1 --until 0s"), &["busybox"]);
     newest(&host, &format!("{compose} down --volumes"));
 
     shoal(&host, "swarm init --advertise-addr 127.0.0.1");
-    newest(&host, "service create -d --name a --replicas 0 --limit-memory 64m --memory-swap 32m busybox:1");
-    let swap = newest(&host, "service inspect -f {{.Spec.TaskTemplate.Resources.SwapBytes}} a");
+    newest(
+        &host,
+        "service create -d --name a --replicas 0 --limit-memory 64m --memory-swap 32m busybox:1",
+    );
+    let swap = newest(
+        &host,
+        "service inspect -f {{.Spec.TaskTemplate.Resources.SwapBytes}} a",
+    );
     assert_eq!(swap, "33554432\n");
 }

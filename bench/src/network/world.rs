@@ -189,6 +189,7 @@ pub(super) fn states(vips: Vec<Vip>) -> Vec<NetworkState> {
                 .collect(),
             silent: BTreeSet::new(),
             keys: None,
+            has_peers_without_proxy: false,
         }),
     };
     vec![state(0), state(1)]
@@ -203,6 +204,7 @@ impl Node {
             uplink_pool: "100.64.0.0/16".parse()?,
             dns_upstreams: Vec::new(),
             dns_process: false,
+            userland_proxy: false,
             vxlan_nodes_only: false,
         };
         let runtime = namespace.thread(|| {

@@ -37,6 +37,8 @@ pub struct Config {
     pub networks: NetworkDefaults,
     /// The address range for the links between the host and its networks. If it is `None`, a range is selected automatically.
     pub uplink_pool: Option<Ipv4Net>,
+    /// Proxy IPv6 clients to containers, instead of giving every container an IPv6 address.
+    pub userland_proxy: bool,
     /// Drop VXLAN packets whose source is not a node.
     pub vxlan_nodes_only: bool,
     /// Below this share of free disk space, the daemon removes build cache and unused task images. 0 disables that.

@@ -32,6 +32,7 @@ pub(crate) fn network_config(
         uplink_pool,
         dns_upstreams,
         dns_process: true,
+        userland_proxy: false,
         vxlan_nodes_only: false,
     }
 }

@@ -272,6 +272,7 @@ async fn start_agent(
         (configured, || Err(io::ErrorKind::Unsupported.into()))
     };
     let mut network = network_config(dirs, uplink_pool, servers);
+    network.userland_proxy = config.userland_proxy;
     network.vxlan_nodes_only = config.vxlan_nodes_only;
     let datapath = Datapath::open(network)
         .await

@@ -239,7 +239,7 @@ pub struct PortBinding {
     pub protocol: Protocol,
     /// The container's port.
     pub target: u16,
-    /// `None` binds all addresses of the host.
+    /// `None` binds all addresses of the host, 0.0.0.0 all IPv4 addresses, and :: all IPv6 addresses.
     pub host_ip: Option<IpAddr>,
     /// The host port; 0 picks a free one at each start.
     pub published: u16,

@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, Ipv4Addr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
     sync::Arc,
 };
 
@@ -311,7 +311,21 @@ fn check_vips(state: &mut NetworkState, refusals: &mut Vec<Refusal>) {
     }
 }
 
-type PortKey = (crate::model::Protocol, Option<IpAddr>, u16);
+type PortKey = (crate::model::Protocol, IpAddr, u16);
+
+/// Returns one key for each family in which the port is published. A port on one address takes precedence over a port on all
+/// addresses, so those two do not conflict.
+fn port_keys(published: &Published) -> impl Iterator<Item = PortKey> {
+    let addrs = match published.host_ip {
+        None => [
+            Some(Ipv4Addr::UNSPECIFIED.into()),
+            Some(Ipv6Addr::UNSPECIFIED.into()),
+        ],
+        one => [one, None],
+    };
+    let key = |addr: IpAddr| (published.protocol, addr, published.port);
+    addrs.into_iter().flatten().map(key)
+}
 
 fn check_published(
     state: &mut NetworkState,
@@ -321,10 +335,7 @@ fn check_published(
     let mut published = std::mem::take(&mut state.published);
     published.retain(|port| match check_port(state, port, ports) {
         Ok(()) => {
-            ports.insert(
-                (port.protocol, port.one_address(), port.port),
-                state.id.clone(),
-            );
+            ports.extend(port_keys(port).map(|key| (key, state.id.clone())));
             true
         }
         Err(refusal) => {
@@ -351,7 +362,7 @@ fn check_port(
     if !state.has_egress() {
         return Err(Refusal::PublishedInternal(port));
     }
-    if let Some(by) = ports.get(&(published.protocol, published.one_address(), published.port)) {
+    if let Some(by) = port_keys(published).find_map(|key| ports.get(&key)) {
         return Err(Refusal::PortTaken {
             port,
             by: by.clone(),

@@ -27,6 +27,10 @@ pub struct NetworkConfig {
     /// Whether DNS is served by a process that outlives the datapath, instead of a task. The program must then call
     /// [`resolver_main`](crate::resolver_main) if its first argument is [`RESOLVER`](crate::RESOLVER).
     pub dns_process: bool,
+    /// Whether IPv6 clients of published ports are proxied to networks without an IPv6 subnet. The program must then call
+    /// [`proxy_main`](crate::proxy_main) if its first argument is [`PROXY_PROCESS`](crate::PROXY_PROCESS). Otherwise the
+    /// containers of such networks get derived IPv6 addresses.
+    pub userland_proxy: bool,
     /// Whether the host drops VXLAN packets whose source is not a node.
     pub vxlan_nodes_only: bool,
 }
@@ -151,6 +155,7 @@ mod tests {
             uplink_pool: pool.parse().unwrap(),
             dns_upstreams: Vec::new(),
             dns_process: false,
+            userland_proxy: false,
             vxlan_nodes_only: false,
         }
     }

@@ -21,6 +21,7 @@ use crate::{
     dns::{self, Dns},
     model::{ApplyError, AttachError, ContainerEndpoints, Difference, NetworkState},
     netlink::{KernelError, KernelWork},
+    proxy,
     reserved::{HostPort, PortUser},
     state::{State, leftovers},
     tables::Tables,
@@ -298,7 +299,11 @@ impl Datapath {
         }
         let resolver = dns::remove_all(&config.dns_directory()).await.err();
         let resolver = resolver.map(|error| KernelError::new("DNS resolver", &error));
-        let errors = resolver.into_iter().chain(leftovers::remove_all(&config));
+        let proxy = proxy::remove(&config).await.err();
+        let errors = resolver
+            .into_iter()
+            .chain(proxy)
+            .chain(leftovers::remove_all(&config));
         errors.map(RemoveError::Kernel).collect()
     }
 

@@ -75,8 +75,12 @@ pub(crate) struct Attachment<'a> {
     pub(crate) endpoint: &'a Endpoint,
     pub(crate) mac: Mac,
     pub(crate) way: ContainerRoutes,
+    /// The container's IPv6 configuration in this network.
+    v6: Option<Addressing>,
     /// Whether the container's default route uses this network.
     pub(crate) is_default: bool,
+    /// The same for IPv6, which not every network has.
+    pub(crate) is_default6: bool,
     /// Whether this network provides the source address for sockets that have not chosen one.
     is_main: bool,
 }
@@ -84,18 +88,42 @@ pub(crate) struct Attachment<'a> {
 impl<'a> Attachment<'a> {
     /// Creates the configuration for one network. Afterwards, pass all of the container's attachments to
     /// [`assign_default_routes`], which chooses the network for the default route.
-    pub(crate) fn new(endpoint: &'a Endpoint, mac: Mac, state: &Arc<NetworkState>) -> Self {
+    pub(crate) fn new(
+        endpoint: &'a Endpoint,
+        mac: Mac,
+        state: &Arc<NetworkState>,
+        has_ipv6: bool,
+    ) -> Self {
+        let way = ContainerRoutes::of(state);
+        let v6 = way
+            .places(endpoint.addr)
+            .find(|place| has_ipv6 && place.addr.is_ipv6());
         Self {
             endpoint,
             mac,
-            way: ContainerRoutes::of(state),
+            way,
+            v6,
             is_default: false,
+            is_default6: false,
             is_main: false,
         }
     }
 
     pub(crate) fn state(&self) -> &NetworkState {
         &self.way.0
+    }
+
+    /// Returns the container's address, gateway and subnet for each IP version that it has.
+    fn places(&self) -> impl Iterator<Item = Addressing> {
+        self.way.places(self.endpoint.addr).take(1).chain(self.v6)
+    }
+
+    fn is_default_for(&self, place: &Addressing) -> bool {
+        if place.addr.is_ipv4() {
+            self.is_default
+        } else {
+            self.is_default6
+        }
     }
 
     /// Returns a function that wraps the error of a step.
@@ -122,7 +150,7 @@ impl<'a> Attachment<'a> {
         }
         // IPv6 cannot be configured on an interface that is down.
         batch.link_up(interface, true);
-        for place in self.way.places(self.endpoint.addr) {
+        for place in self.places() {
             self.use_gateway(&mut batch, interface, place);
         }
         batch
@@ -132,7 +160,7 @@ impl<'a> Attachment<'a> {
     /// interface goes down and up.
     fn join_link(&self, batch: &mut Batch, interface: u32) {
         batch.link_up(interface, true);
-        for place in self.way.places(self.endpoint.addr) {
+        for place in self.places() {
             batch.add_link_address(interface, place.addr, place.subnet.prefix);
         }
         self.set_default_route(batch, interface);
@@ -140,8 +168,8 @@ impl<'a> Attachment<'a> {
 
     /// Moves the container's default route to an interface on a shared link, if this network provides it.
     pub(crate) fn set_default_route(&self, batch: &mut Batch, interface: u32) {
-        let places = self.way.places(self.endpoint.addr);
-        for Addressing { gateway, .. } in places.filter(|_| self.is_default) {
+        let places = self.places().filter(|place| self.is_default_for(place));
+        for Addressing { gateway, .. } in places {
             batch.add_plain_route(Route::new(Net::everything(gateway), interface).via(gateway));
         }
     }
@@ -159,7 +187,7 @@ impl<'a> Attachment<'a> {
         let by_gateway = |to| Route::new(to, interface).via(gateway).source(addr);
         batch.add_route(to_gateway);
         batch.add_route(by_gateway(subnet).metric(number));
-        if self.is_default {
+        if self.is_default_for(&place) {
             // This replaces any default route through another network.
             batch.add_route(by_gateway(everything));
         }
@@ -196,6 +224,15 @@ pub(crate) fn assign_default_routes(attachments: &mut [Attachment<'_>]) {
         });
     if let Some(attachment) = default.and_then(|at| attachments.get_mut(at)) {
         attachment.is_default = true;
+    }
+    let has_egress6 =
+        |at: &usize| attachments[*at].v6.is_some() && attachments[*at].way.0.has_egress();
+    let default6 = default
+        .into_iter()
+        .chain(0..attachments.len())
+        .find(has_egress6);
+    if let Some(at) = default6 {
+        attachments[at].is_default6 = true;
     }
     if let Some(attachment) = attachments.get_mut(default.unwrap_or(0)) {
         attachment.is_main = true;

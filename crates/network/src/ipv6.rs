@@ -37,7 +37,7 @@ static IS_THERE: LazyLock<bool> = LazyLock::new(|| {
 
 /// Returns whether the host has IPv6 and enables it on new interfaces. The first call must come from a thread in the host's
 /// namespace; its result is cached for the life of the process.
-pub(crate) fn is_there() -> bool {
+pub fn is_there() -> bool {
     *IS_THERE
 }
 

@@ -23,6 +23,7 @@
 //! - Each driver reads the kernel's state, plans the changes with a pure function, and applies them.
 //! - A container on another node is reached by a route to that node. VXLAN learning and flooding are off.
 //! - A connection to a VIP or a published port keeps its client's address, regardless of the nodes that it passes through.
+//!   The exception is an IPv6 client of a network without IPv6, which is relayed by the [`proxy`] process.
 //! - The kernel is compared with the desired set, and existing state is adopted after a restart. Traffic never depends on a
 //!   running daemon.
 //! - Every object in the host's namespace has the instance in its name, or is in the instance's interface group.
@@ -44,6 +45,7 @@ mod mtu;
 mod netlink;
 mod overlay;
 mod path;
+mod proxy;
 mod reach;
 mod reserved;
 mod routed;
@@ -57,11 +59,14 @@ pub use config::{ConfigError, NetworkConfig};
 pub use datapath::{Datapath, OpenError, RemoveError};
 pub use dns::{RESOLVER, resolver_main};
 pub use host::{Blocked, blocked_ranges};
+pub use ipv6::is_there as host_has_ipv6;
 pub use model::{
     ApplyError, AttachError, Bridge, BridgeMode, ContainerEndpoints, Difference, Driver, Endpoint,
     GroupName, NetworkState, Overlay, Protocol, Published, PublishedTarget, Refusal, Vip,
+    host_addresses_overlap,
 };
 pub use netlink::{KernelError, KernelWork, Net};
+pub use proxy::{PROXY_PROCESS, proxy_main};
 pub use reserved::{HostPort, PortUser, hold_port, hold_port_at};
 pub use shoal_types::spec::{Ipv4Net, Ipv6Net};
 pub use subnet6::{Addresses6, Subnet6};

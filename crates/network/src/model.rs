@@ -31,8 +31,9 @@ pub struct NetworkState {
     /// Overrides the containers' MTU. For an overlay it is the MTU between nodes, and containers get this value minus the
     /// VXLAN overhead, even if there are no other nodes.
     pub mtu: Option<u16>,
-    /// Whether containers also get an IPv6 address, so that published ports accept IPv6 clients. Names and VIPs remain
-    /// IPv4. Has no effect without IPv6 on the host, without external access, or with an MTU below 1280.
+    /// Whether the network may carry IPv6. Without `subnet6`, it needs external access, and its containers get an address only
+    /// where no [proxy](crate::NetworkConfig::userland_proxy) serves their IPv6 clients. Has no effect without IPv6 on the host,
+    /// or with an MTU below 1280.
     pub ipv6: bool,
     /// An explicit subnet for the IPv6 addresses, instead of deriving them. Names then resolve to these addresses too, and
     /// containers have them even without external access.
@@ -199,6 +200,11 @@ impl NetworkState {
         self.ipv6.then(addresses)
     }
 
+    /// Returns whether another node may forward IPv6 clients to the derived addresses of this node's containers.
+    pub(crate) fn serves_peers_without_proxy(&self) -> bool {
+        self.is_mesh() && self.tunnel().is_some_and(|to| to.has_peers_without_proxy)
+    }
+
     /// Returns whether IPv6 traffic can leave the network.
     pub(crate) fn has_egress6(&self) -> bool {
         self.ipv6 && self.has_egress()
@@ -262,6 +268,9 @@ pub struct Overlay {
     pub silent: BTreeSet<IpAddr>,
     /// Each peer's public key, or `None` if the network is not encrypted.
     pub keys: Option<BTreeMap<IpAddr, TunnelKey>>,
+    /// Whether a peer may run a release that has no IPv6 proxy. It forwards IPv6 clients of the routing mesh to the derived
+    /// addresses of this node's containers.
+    pub has_peers_without_proxy: bool,
 }
 
 /// A virtual IP that balances connections across its backends. It forwards every protocol and port to the same port on a
@@ -277,7 +286,7 @@ pub struct Vip {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Published {
     pub protocol: Protocol,
-    /// The host address to publish on. `None` and :: mean all addresses, and 0.0.0.0 means all IPv4 addresses.
+    /// The host address to publish on. `None` means all addresses, 0.0.0.0 all IPv4 addresses, and :: all IPv6 addresses.
     pub host_ip: Option<IpAddr>,
     pub port: u16,
     pub to: PublishedTarget,
@@ -309,11 +318,11 @@ pub enum PublishedTarget {
     Container { addr: Ipv4Addr, port: u16 },
 }
 
-impl Published {
-    /// Returns the host address if the port is published on only one.
-    pub(crate) fn one_address(&self) -> Option<IpAddr> {
-        self.host_ip.filter(|ip| !ip.is_unspecified())
-    }
+/// Returns whether two values of [`Published::host_ip`] have an address in common.
+pub fn host_addresses_overlap(a: Option<IpAddr>, b: Option<IpAddr>) -> bool {
+    a.zip(b).is_none_or(|(a, b)| {
+        a.is_ipv4() == b.is_ipv4() && (a == b || a.is_unspecified() || b.is_unspecified())
+    })
 }
 
 impl fmt::Display for Published {

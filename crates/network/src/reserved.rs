@@ -188,9 +188,6 @@ pub fn hold_port_at(
     let any = IpAddr::from(Ipv4Addr::UNSPECIFIED);
     let socket = match addr {
         Some(addr) => bind_to((addr, port).into(), kind, Versions::One)?,
-        // Bind only IPv4. IPv6 datagrams that are not forwarded would queue here unread, and their senders would get no
-        // error.
-        None if kind == SockType::Datagram => bind_to((any, port).into(), kind, Versions::One)?,
         None => {
             let any6 = SocketAddr::from((Ipv6Addr::UNSPECIFIED, port));
             match bind_to(any6, kind, Versions::Both) {

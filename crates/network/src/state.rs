@@ -4,6 +4,7 @@
 mod apply_network;
 mod attach;
 mod bridges;
+mod derived_ipv6;
 mod differences;
 pub(crate) mod leftovers;
 mod ports;
@@ -35,6 +36,7 @@ use crate::{
     netlink::{Connections, KernelError, KernelWork, Net, link::Mac},
     overlay::between_nodes,
     path::Paths,
+    proxy::Proxy,
     reach::Reach,
     reserved::Reserved,
     routed::Network,
@@ -66,6 +68,7 @@ pub(crate) struct State {
     peers: BTreeSet<IpAddr>,
     addresses: BTreeSet<IpAddr>,
     pub(crate) dns: Dns,
+    proxy: Proxy,
     /// Owners of the addresses that were attached through this datapath, by network and address.
     pub(crate) attached: BTreeMap<(String, Ipv4Addr), Attached>,
     /// The uplinks in use when stray ones were last removed from the host. Cached because listing
@@ -84,14 +87,15 @@ pub(crate) struct Attached {
     pub(crate) mac: Mac,
     /// Whether this network has the container's default route.
     is_default: bool,
+    is_default6: bool,
     pub(crate) container: Arc<Container>,
 }
 
 /// A container's most recent attachment.
 #[derive(Debug)]
 pub(crate) struct Container {
-    /// The container's namespace, which is needed to recompute its routes when it leaves one of several networks. It is
-    /// `None` for a container on a single network, so that the namespace is freed as soon as its processes exit.
+    /// The container's namespace, which is needed to recompute its routes when it leaves one of several networks, or to
+    /// add an address in the ingress network. Otherwise it is `None`, so that the namespace is freed as soon as its processes exit.
     pub(crate) namespace: Option<OwnedFd>,
     pub(crate) endpoints: Vec<Endpoint>,
 }
@@ -104,6 +108,7 @@ impl State {
         let mtu = host.mtu().map_err(|error| io::Error::from(error.errno()))?;
         let sealed = EncryptedTunnel::open(&config)?;
         Ok(Self {
+            proxy: Proxy::new(&config, tokio::runtime::Handle::current()),
             bridges: Bridges::new(config.link_group()),
             config,
             host,
@@ -163,6 +168,7 @@ impl State {
             }
         }
         self.choose_modes(&mut networks, &mut errors);
+        self.omit_derived_ipv6(&mut networks);
         let bridges = networks.iter().filter(|(_, state)| state.is_linux_bridge());
         let bridges: States = bridges.map(|(id, s)| (id.clone(), s.clone())).collect();
         let keep = |id: &str| untouched.contains(id) || (others(id) && !networks.contains_key(id));
@@ -217,6 +223,7 @@ impl State {
         self.left = left.map(Entry::to_itself).collect();
         entries.extend(&self.left);
         let kept = self.kept_ports(&untouched, &content);
+        errors.extend(self.apply_proxy(&entries, &kept).err());
         let applied = self.host.apply_ports(&entries, kept);
         errors.extend(applied.err().map(ApplyError::host("publish ports")));
         if sender != self.sender() {
@@ -339,6 +346,7 @@ impl State {
         self.bridges.forget();
         self.swept = None;
         self.sealed.forget();
+        self.proxy.forget();
         self.refresh_mtu();
         self.look_at_addresses();
     }

@@ -52,6 +52,16 @@ pub(crate) fn fork_is_child() -> io::Result<bool> {
     Ok(forked.is_child())
 }
 
+/// Runs `work` in a new network namespace, which exists as long as a descriptor or a socket refers to it.
+pub(crate) fn in_new_namespace<T: Send>(
+    work: impl FnOnce() -> io::Result<T> + Send,
+) -> io::Result<T> {
+    on_own_thread(|| {
+        unshare(CloneFlags::CLONE_NEWNET)?;
+        work()
+    })
+}
+
 /// Creates a network namespace and pins it with a bind mount on `path`, which must exist.
 pub(crate) fn create_pinned(path: &Path) -> io::Result<()> {
     on_own_thread(|| {

@@ -76,7 +76,11 @@ impl Saved {
             }
         };
         match codec::decode::<Assignments>(&bytes) {
-            Ok(set) => Some(Arc::new(set)),
+            Ok(mut set) => {
+                // This field is not saved. Assume that it is set: tasks can gain an IPv6 address later, but never lose one.
+                set.extensions.all_nodes_proxy_ipv6 = true;
+                Some(Arc::new(set))
+            }
             Err(error) => {
                 warn!(path = %self.path.display(), %error, "failed to decode the saved assignments");
                 None
@@ -93,6 +97,7 @@ impl Saved {
         // Release 0.2.0 cannot read a set with images. Only cluster images prevent a downgrade, so only they are saved.
         let images = &mut public.extensions.images;
         images.retain(|_, role| *role != ImageRole::Keep);
+        public.extensions.all_nodes_proxy_ipv6 = false;
         if let Some(router) = &mut public.extensions.router {
             router.redact();
         }
@@ -238,6 +243,19 @@ mod tests {
         saved.forget().unwrap();
         saved.forget().unwrap();
         assert_eq!(saved.load(), None);
+    }
+
+    #[test]
+    fn an_upgraded_cluster_saves_a_set_that_the_previous_release_reads() {
+        let directory = tempfile::tempdir().unwrap();
+        let saved = Saved::new(directory.path(), directory.path());
+        let mut set = Assignments::default();
+        let released = codec::encode(&set).unwrap();
+        set.extensions.all_nodes_proxy_ipv6 = true;
+        saved.store(&set).unwrap();
+        let bytes = fs::read(directory.path().join("assignments")).unwrap();
+        assert_eq!(bytes, released);
+        assert_eq!(saved.load().as_deref(), Some(&set));
     }
 
     #[test]

@@ -370,6 +370,17 @@ impl Host {
             },
             |(containers, answered)| containers.is_empty() && !answered,
         );
+        wait_for(
+            "the IPv6 proxy to exit",
+            || self.proxy_pids(),
+            Vec::is_empty,
+        );
+    }
+
+    /// Returns the PIDs of this host's IPv6 proxies.
+    pub fn proxy_pids(&self) -> Vec<u32> {
+        let expected = ["ipv6-proxy".to_owned(), self.path("run/proxy")];
+        crate::process::processes(|words| words.get(1..3) == Some(&expected[..]))
     }
 
     pub fn inventory(&self) -> Inventory {

@@ -80,6 +80,9 @@ impl Inventory {
         files.retain(|path| !waits(path) && !is_kept(path) && !path.contains("/run/dns"));
         let served = host.dns_clients().into_iter();
         processes.extend(served.map(|namespace| format!("{namespace} DNS client")));
+        // The IPv6 proxy's directory and link stay for the next published port.
+        files.retain(|path| !path.contains("/run/proxy"));
+        let is_proxy_link = |name: &str| name.starts_with('s') && name.ends_with("up");
         Self {
             processes,
             mounts: lines("/proc/self/mountinfo", |line| line.contains(&dir))
@@ -91,6 +94,7 @@ impl Inventory {
                 .filter_map(|line| line.split(": ").nth(1))
                 // After it comes the number of its other end, which is another one after a boot.
                 .filter_map(|name| name.split('@').next().map(str::to_owned))
+                .filter(|name| !is_proxy_link(name))
                 .collect(),
             rules: rules(&command(host, "nft", &["list", "ruleset"])),
             files,

@@ -230,7 +230,10 @@ fn after_a_power_cut_containers_run_as_their_policies_say_and_have_their_files()
         |out| out.starts_with('2'),
     );
     let running = "ps --format {{.Names}}:{{.Ports}}";
-    assert_eq!(docker(&host, running), "web:0.0.0.0:8083->80/tcp\n");
+    assert_eq!(
+        docker(&host, running),
+        "web:0.0.0.0:8083->80/tcp, [::]:8083->80/tcp\n"
+    );
     docker(&host, "start once");
     wait_for(
         "a start by hand",

@@ -4,6 +4,7 @@
 
 mod acme;
 mod acme_slow;
+mod address_families;
 mod advice;
 mod agents_slow;
 mod any_role;

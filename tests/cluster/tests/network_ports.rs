@@ -42,6 +42,13 @@ fn url6(addr: Ipv6Addr, port: u16) -> String {
     format!("http://[{addr}]:{port}/")
 }
 
+/// Returns hosts whose kernels forward IPv6 clients to the containers.
+fn without_proxy(count: usize) -> Cluster {
+    Cluster::with_hosts(count, |_, host| {
+        Ok(host.with_args(&["--userland-proxy=false"]))
+    })
+}
+
 /// Whom the server sees, without the port.
 fn client_seen(answer: &str) -> Option<IpAddr> {
     let client: SocketAddr = field(answer, "client")?.parse().ok()?;
@@ -83,7 +90,8 @@ fn answers_by_every_node(cluster: &Cluster) {
 
 #[test]
 fn clients_of_ipv6_are_served_by_every_node_and_seen_by_their_address() {
-    let cluster = Cluster::formed(1, 1);
+    let cluster = without_proxy(2);
+    cluster.form(1);
     let last = on(1);
     let flags = ["--constraint", &last, "--publish", "8080:80"];
     create(cluster.host(0), "web", &flags, &["shoal/hello"]);
@@ -93,7 +101,7 @@ fn clients_of_ipv6_are_served_by_every_node_and_seen_by_their_address() {
 
 #[test]
 fn a_swarm_may_be_one_of_ipv6_addresses() {
-    let cluster = Cluster::new(3);
+    let cluster = without_proxy(3);
     let join = |i: usize, role: &str| {
         let token = cluster
             .host(0)
@@ -240,14 +248,19 @@ fn names_without_a_virtual_address_aliases_and_internal_networks_are_as_asked_fo
 }
 
 /// A server of UDP in a task's container that says who asked, in as many bytes as it was asked with.
-struct Echo {
+pub(crate) struct Echo {
     stop: Arc<AtomicBool>,
     thread: Option<thread::JoinHandle<()>>,
 }
 
 impl Echo {
     fn start(task: &TaskLine, port: u16) -> Self {
-        let socket = within(Path::new(&format!("/proc/{}/ns/net", task.pid)), || {
+        Self::in_process(task.pid, port)
+    }
+
+    /// Starts the server in the network namespace of a process.
+    pub(crate) fn in_process(pid: u32, port: u16) -> Self {
+        let socket = within(Path::new(&format!("/proc/{pid}/ns/net")), || {
             UdpSocket::bind((Ipv6Addr::UNSPECIFIED, port)).unwrap()
         });
         socket
@@ -279,7 +292,7 @@ impl Drop for Echo {
 }
 
 /// Runs `act` on a thread in a network namespace.
-fn within<T: Send>(netns: &Path, act: impl FnOnce() -> T + Send) -> T {
+pub(crate) fn within<T: Send>(netns: &Path, act: impl FnOnce() -> T + Send) -> T {
     thread::scope(|scope| {
         let inside = scope.spawn(|| {
             setns(File::open(netns).unwrap(), CloneFlags::CLONE_NEWNET).unwrap();
@@ -295,7 +308,12 @@ fn ask(network: &Network, to: IpAddr, port: u16) -> Result<IpAddr, String> {
 }
 
 /// The same, by a datagram of `length` bytes, which is answered by as many.
-fn ask_with(network: &Network, to: IpAddr, port: u16, length: usize) -> Result<IpAddr, String> {
+pub(crate) fn ask_with(
+    network: &Network,
+    to: IpAddr,
+    port: u16,
+    length: usize,
+) -> Result<IpAddr, String> {
     within(&Path::new("/run/netns").join(network.name()), || {
         let any: SocketAddr = if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }
             .parse()
@@ -316,7 +334,8 @@ fn ask_with(network: &Network, to: IpAddr, port: u16, length: usize) -> Result<I
 
 #[test]
 fn ports_of_udp_answer_by_every_node_and_those_of_a_host_by_that_one_alone() {
-    let cluster = Cluster::formed(1, 1);
+    let cluster = without_proxy(2);
+    cluster.form(1);
     cluster.import("busybox", busybox_tar);
     let last = on(1);
     let mesh = ["--constraint", &last, "--publish", "5300:53/udp"];

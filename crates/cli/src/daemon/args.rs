@@ -168,6 +168,9 @@ pub(super) struct DaemonArgs {
     /// Run containers in user namespaces, with the subordinate IDs of "default", USER or USER:GROUP
     #[arg(long, value_name = "string")]
     pub(super) userns_remap: Option<String>,
+    /// Proxy IPv6 clients of published ports to containers that have only IPv4 (default true)
+    #[arg(long, value_name = "bool")]
+    pub(super) userland_proxy: Option<bool>,
     /// Validate the flags and the configuration file, and exit
     #[arg(long)]
     pub(super) validate: bool,

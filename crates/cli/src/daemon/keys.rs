@@ -75,6 +75,7 @@ pub(super) const SUPPORTED: &[(&str, &str, Form)] = &[
     ("tlsverify", "tlsverify", Form::Bool),
     ("uplink-pool", "uplink-pool", Form::Text),
     ("userns-remap", "userns-remap", Form::Text),
+    ("userland-proxy", "userland-proxy", Form::Bool),
     ("vxlan-nodes-only", "vxlan-nodes-only", Form::Bool),
 ];
 
@@ -198,6 +199,5 @@ pub(super) const UNSUPPORTED: &[Unsupported] = &[
     ignored("swarm-default-advertise-addr", ""),
     ignored("swarm-raft-election-tick", ""),
     ignored("swarm-raft-heartbeat-tick", ""),
-    ignored("userland-proxy", "false"),
     ignored("userland-proxy-path", ""),
 ];

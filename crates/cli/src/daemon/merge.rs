@@ -307,10 +307,10 @@ mod tests {
     fn settings_without_effect_are_named() {
         let file = r#"{"live-restore": true, "storage-driver": "overlay2", "tlsverify": false, "userns-remap": "",
             "authorization-plugins": [], "exec-opts": ["native.cgroupdriver=systemd"]}"#;
-        let warnings = config("--userland-proxy --iptables=1", file)
+        let warnings = config("--raw-logs --userland-proxy --iptables=1", file)
             .unwrap()
             .warnings;
-        let expected = ["--userland-proxy", "\"exec-opts\""];
+        let expected = ["--raw-logs", "\"exec-opts\""];
         assert_eq!(
             warnings,
             expected.map(|name| format!("{name} has no effect in Shoal"))

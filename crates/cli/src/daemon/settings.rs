@@ -50,6 +50,7 @@ pub(super) fn resolve(merged: &Merged) -> Result<Config> {
         networks: networks(args, &mut warnings)?,
         min_free_percent: args.min_free_disk,
         uplink_pool: args.uplink_pool,
+        userland_proxy: args.userland_proxy.unwrap_or(true),
         vxlan_nodes_only: args.vxlan_nodes_only,
         logging: LogConfig {
             level: args.log_level.clone(),

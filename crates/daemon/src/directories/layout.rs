@@ -33,7 +33,7 @@ pub(super) const IN_DATA_ROOT: [&str; 10] = [
 ];
 
 /// The entries that a daemon creates in its exec root. `purge` also removes stale sockets there.
-pub(super) const IN_EXEC_ROOT: [&str; 14] = [
+pub(super) const IN_EXEC_ROOT: [&str; 15] = [
     MARK,
     "agent-boot",
     "containers",
@@ -43,6 +43,7 @@ pub(super) const IN_EXEC_ROOT: [&str; 14] = [
     "journal",
     "netns",
     "netns.forwarding",
+    "proxy",
     "router",
     "spool",
     "supervisor.lock",

@@ -411,7 +411,8 @@ mod tests {
                 "NetworkMode": "back", "MemorySwappiness": -1, "PidsLimit": 0,
                 "PortBindings": {"53/udp": [], "80/tcp": [
                     {"HostIp": "0.0.0.0", "HostPort": "8080"}, {"HostIp": "::", "HostPort": "8080"},
-                    {"HostIp": "127.0.0.1", "HostPort": "8081"}, {"HostIp": "::1", "HostPort": "8081"}
+                    {"HostIp": "127.0.0.1", "HostPort": "8081"}, {"HostIp": "::1", "HostPort": "8081"},
+                    {"HostIp": "::", "HostPort": "8082"}, {"HostIp": "", "HostPort": "8082"}
                 ]},
                 "RestartPolicy": {"Name": "on-failure", "MaximumRetryCount": 3},
                 "ExtraHosts": ["db:10.0.0.1", "up:host-gateway"], "Tmpfs": {"/t": "size=1m,mode=700"}
@@ -445,8 +446,15 @@ mod tests {
         };
         let ports: Vec<_> = new.ports.iter().map(port).collect();
         let own = |ip: &str| Some(ip.to_owned());
-        let (all, v4, v6) = ((80, 8080, None), own("127.0.0.1"), own("::1"));
-        assert_eq!(ports, [(53, 0, None), all, (80, 8081, v4), (80, 8081, v6)]);
+        let expected = [
+            (53, 0, None),
+            (80, 8080, own("0.0.0.0")),
+            (80, 8080, own("::")),
+            (80, 8081, own("127.0.0.1")),
+            (80, 8081, own("::1")),
+            (80, 8082, None),
+        ];
+        assert_eq!(ports, expected);
     }
 
     #[test]

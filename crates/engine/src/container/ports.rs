@@ -11,7 +11,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use shoal_network::{self as datapath, HostPort, hold_port_at};
+use shoal_network::{self as datapath, HostPort, hold_port_at, host_addresses_overlap};
 use shoal_types::spec::Protocol;
 
 use crate::blueprint::PortBinding;
@@ -70,9 +70,8 @@ impl Holders {
     /// Returns Docker's error message if another container has reserved the port.
     pub(super) fn conflict(&self, wanted: &PortBinding) -> Option<String> {
         let is_match = |port: &PortBinding| {
-            let apart = port.host_ip.is_some() && wanted.host_ip.is_some();
-            (port.protocol, port.published) == (wanted.protocol, wanted.published)
-                && (!apart || port.host_ip == wanted.host_ip)
+            host_port(port) == host_port(wanted)
+                && host_addresses_overlap(port.host_ip, wanted.host_ip)
         };
         let holder = self.find(is_match)?;
         Some(format!(
@@ -171,6 +170,24 @@ mod tests {
             }
             drop(held);
             listen("127.0.0.1", chosen.published).expect("it was given up");
+        }
+    }
+
+    #[test]
+    fn a_port_without_an_address_conflicts_with_both_families() {
+        for protocol in [Protocol::Tcp, Protocol::Udp] {
+            let holders = Holders::default();
+            let at = |host_ip: &str, published| PortBinding {
+                host_ip: host_ip.parse().ok(),
+                ..port(protocol, published)
+            };
+            let v6 = holders.hold("six", &[at("::", 0)]).expect("a free port");
+            let number = v6.ports[0].published;
+            for (host_ip, conflicts) in [("", true), ("::1", true), ("0.0.0.0", false)] {
+                let wanted = at(host_ip, number);
+                assert_eq!(holders.conflict(&wanted).is_some(), conflicts, "{wanted:?}");
+                assert_eq!(hold(&wanted).is_err(), conflicts, "{wanted:?}");
+            }
         }
     }
 

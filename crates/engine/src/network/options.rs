@@ -69,10 +69,10 @@ impl LocalNetwork {
         }
     }
 
-    /// Returns the default host address for published ports.
+    /// Returns the default host address for published ports. As in Docker, 0.0.0.0 stands for both families here.
     pub(crate) fn host_binding(&self) -> Option<IpAddr> {
         let addr: IpAddr = self.options.get(HOST_BINDING)?.parse().ok()?;
-        Some(addr).filter(|addr| !addr.is_unspecified())
+        Some(addr).filter(|addr| !(addr.is_ipv4() && addr.is_unspecified()))
     }
 }
 

@@ -149,6 +149,7 @@ pub fn assignments_with(shared: &mut SharedParts, state: &State, node: NodeId) -
     }
     let subnet6 = |network: &&Arc<Network>| Some((network.id, network.spec.extensions.subnet6?));
     extensions.subnets6 = networks.values().filter_map(subnet6).collect();
+    extensions.all_nodes_proxy_ipv6 = state.supports(FeatureLevel::NETWORKS);
     let are_any_encrypted = networks.values().any(|network| network.spec.is_encrypted());
     if let Some(own) = own
         && own.description.extensions.feature_level >= FeatureLevel::DATA

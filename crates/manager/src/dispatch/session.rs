@@ -85,12 +85,12 @@ where
 {
     let (mut to_agent, mut from_agent) = session::open(stream);
     match welcome(store, hub, caller, &mut to_agent, &mut from_agent).await {
-        Ok((session, period, supports_images)) => {
+        Ok((session, period, level)) => {
             // The first half to finish ends the session. The other is dropped with its stream, so no partial message is
             // ever processed.
             let end = tokio::select! {
                 end = receive_messages(hub, &session, from_agent) => end,
-                end = send_messages(store, hub, &session, period, supports_images, to_agent) => end,
+                end = send_messages(store, hub, &session, period, level, to_agent) => end,
                 () = session.ended.cancelled() => SessionEnd::Superseded,
             };
             hub.sessions.close(&session);
@@ -113,14 +113,14 @@ where
     }
 }
 
-/// Admits the agent. Returns its session, the heartbeat period, and whether the agent supports cluster images.
+/// Admits the agent. Returns its session, the heartbeat period, and the agent's feature level.
 async fn welcome<S: AsyncRead + AsyncWrite>(
     store: &Store,
     hub: &Hub,
     caller: Caller,
     to_agent: &mut ToAgent<S>,
     from_agent: &mut FromAgent<S>,
-) -> Result<(Arc<Session>, Duration, bool), SessionEnd> {
+) -> Result<(Arc<Session>, Duration, FeatureLevel), SessionEnd> {
     let hello = timeout(HELLO_TIMEOUT, from_agent.receive())
         .await
         .map_err(|_elapsed| SessionEnd::NoHello)??;
@@ -148,7 +148,7 @@ async fn welcome<S: AsyncRead + AsyncWrite>(
     let state = store.state();
     let known = state.node(&node);
     let was_down = known.is_some_and(|known| known.status.state == NodeState::Down);
-    let supports_images = description.extensions.feature_level >= FeatureLevel::DATA;
+    let level = description.extensions.feature_level;
     // Stored only now, because a refused agent's description may be another machine's.
     if known.is_some_and(|known| known.description != description) {
         hub.reports.add_description(node, description);
@@ -160,10 +160,10 @@ async fn welcome<S: AsyncRead + AsyncWrite>(
         .ok_or(SessionEnd::Superseded)?;
     let period = hub.sessions.heartbeat_period(&store.state());
     to_agent.send(&welcome_for(period)).await?;
-    if supports_images {
+    if level >= FeatureLevel::DATA {
         to_agent.send(&ManagerMessage::ServesImages).await?;
     }
-    Ok((session, period, supports_images))
+    Ok((session, period, level))
 }
 
 /// Returns a request for heartbeats. The period has jitter, so that agents do not all send at once.
@@ -295,7 +295,7 @@ async fn send_messages<S: AsyncWrite>(
     hub: &Hub,
     session: &Arc<Session>,
     mut period: Duration,
-    supports_images: bool,
+    level: FeatureLevel,
     mut to_agent: ToAgent<S>,
 ) -> SessionEnd {
     let mut states = store.watch();
@@ -329,10 +329,11 @@ async fn send_messages<S: AsyncWrite>(
                 messages.push(welcome_for(period));
             }
             let mut next = hub.assignments(&state, session.node);
-            if !supports_images {
-                // Right after a downgrade, the state still has the node's earlier description.
+            // Right after a downgrade, the state still has the node's earlier description.
+            if level < FeatureLevel::DATA {
                 next.extensions.images.clear();
             }
+            next.extensions.all_nodes_proxy_ipv6 &= level >= FeatureLevel::NETWORKS;
             let generation = next.generation;
             caught_up.mark_unchanged();
             if sent.is_some() || !session.was_down {

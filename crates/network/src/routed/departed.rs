@@ -78,6 +78,7 @@ mod tests {
                 remote: remote.iter().map(|(a, n)| (addr(*a), node(*n))).collect(),
                 silent: nodes(silent),
                 keys: None,
+                has_peers_without_proxy: false,
             }),
         }
     }

@@ -71,7 +71,7 @@ impl State {
         network
             .apply_table(&self.config, state, &ports.network)
             .map_err(failed("update the nftables rules"))?;
-        self.states.insert(id.to_owned(), state.clone());
+        let previous = self.states.insert(id.to_owned(), state.clone());
         // The network is now set up. Failures after this point are reported, but the network's ports stay published.
         for (addrs, which) in [
             (departed.ended, Connections::All),
@@ -99,6 +99,9 @@ impl State {
                     .expect("inserted above")
                     .forget_base();
             }
+        }
+        if self.assigns_ipv6(state) && previous.is_some_and(|before| !self.assigns_ipv6(&before)) {
+            self.add_derived_ipv6(id);
         }
         Ok(ports)
     }

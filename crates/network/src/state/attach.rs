@@ -32,7 +32,7 @@ impl State {
     }
 
     /// Connects the container to these networks and sets up its routes. Its other networks are unchanged.
-    fn connect(
+    pub(super) fn connect(
         &mut self,
         namespace: &OwnedFd,
         owner: &str,
@@ -41,9 +41,10 @@ impl State {
         let attachments = self.attachments(endpoints)?;
         let failed = |error| AttachError::Namespace(KernelError::new("netlink socket", &error));
         let mut inside = Socket::route_in(namespace.as_fd()).map_err(failed)?;
+        let is_needed = endpoints.len() > 1 || attachments.iter().any(|a| a.state().is_ingress());
         let container = Arc::new(Container {
             // If no file descriptor is available, the routes are recomputed only at the next attach.
-            namespace: namespace.try_clone().ok().filter(|_| endpoints.len() > 1),
+            namespace: namespace.try_clone().ok().filter(|_| is_needed),
             endpoints: endpoints.to_vec(),
         });
         for attachment in &attachments {
@@ -53,6 +54,7 @@ impl State {
                 owner: owner.to_owned(),
                 mac: attachment.mac,
                 is_default: attachment.is_default,
+                is_default6: attachment.is_default6,
                 container: container.clone(),
             };
             let key = (network.clone(), *addr);
@@ -61,8 +63,10 @@ impl State {
                 namespace: namespace.as_fd(),
                 socket: &mut inside,
                 endpoints,
-                takes_default_route: attachment.is_default
-                    && previous.as_ref().is_some_and(|before| !before.is_default),
+                takes_default_route: previous.as_ref().is_some_and(|before| {
+                    (attachment.is_default && !before.is_default)
+                        || (attachment.is_default6 && !before.is_default6)
+                }),
             };
             let connected = self.connect_endpoint(&mut target, attachment);
             // A repair would bring up a recorded bridge port, and the next attempt would then take it for configured.
@@ -222,7 +226,12 @@ impl State {
                 });
             }
             let mac = endpoint.mac.unwrap_or_else(|| mac_of(addr));
-            attachments.push(Attachment::new(endpoint, mac, state));
+            attachments.push(Attachment::new(
+                endpoint,
+                mac,
+                state,
+                self.assigns_ipv6(state),
+            ));
         }
         assign_default_routes(&mut attachments);
         Ok(attachments)

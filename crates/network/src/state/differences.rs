@@ -86,6 +86,7 @@ impl State {
         }
         found.extend(uplinks.into_iter().map(host));
         found.extend(self.sealed.differences()?.into_iter().map(host));
+        found.extend(self.proxy.difference(&mut self.host.route)?.map(host));
         entries.extend(&self.left);
         let ports = self.host.port_differences(&entries, tables)?;
         found.extend(ports.into_iter().map(host));

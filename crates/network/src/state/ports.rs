@@ -1,20 +1,28 @@
 //! Maps each published port to a port on the network's uplink.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::BTreeSet,
+    net::{Ipv6Addr, SocketAddrV4},
+};
 
 use super::State;
 use crate::{
     bridge::plan::gateways,
-    model::{ApplyError, NetworkState, Published, PublishedTarget, Refusal},
+    ipv6,
+    model::{
+        ApplyError, NetworkState, Protocol, Published, PublishedTarget, Refusal,
+        host_addresses_overlap,
+    },
     netlink::Net,
     routed::Network,
-    tables::{self, Content},
+    sys,
+    tables::{self, Content, host::Entry},
 };
 
 /// The entries in the host's and the network's tables that implement one network's published ports.
 #[derive(Debug, Default)]
 pub(super) struct Ports {
-    pub(super) host: Vec<tables::host::Entry>,
+    pub(super) host: Vec<Entry>,
     pub(super) network: Vec<tables::network::Entry>,
 }
 
@@ -39,13 +47,14 @@ impl State {
         let (any, by_address): (Vec<&Published>, Vec<&Published>) = state
             .published
             .iter()
-            .partition(|published| published.one_address().is_none());
+            .partition(|published| published.host_ip.is_none());
         for published in any.into_iter().chain(by_address) {
             let protocol = published.protocol;
             let free = |port: &u16| *port != 0 && !taken.contains(&(protocol, *port));
-            let host_ip = published.one_address();
-            let kept = host_ip
-                .and_then(|ip| tables::host::uplink_port(content, (protocol, ip, published.port)));
+            let kept = published.host_ip.and_then(|ip| {
+                let entry = (protocol, ip, published.port);
+                tables::host::uplink_port(content, entry, self.proxy.addresses)
+            });
             let port = kept
                 .into_iter()
                 .chain(published.port..=u16::MAX)
@@ -60,14 +69,10 @@ impl State {
                 continue;
             };
             taken.insert((protocol, uplink_port));
-            ports.host.push(tables::host::Entry {
-                protocol,
-                host_ip,
-                port: published.port,
-                uplink,
-                uplink6: uplink6.filter(|_| published.host_ip.is_none_or(|ip| ip.is_ipv6())),
-                uplink_port,
-            });
+            let target = SocketAddrV4::new(uplink, uplink_port);
+            ports
+                .host
+                .push(self.entry(state, published, target, uplink6));
             let to: PublishedTarget = published.to;
             ports.network.push(tables::network::Entry {
                 protocol,
@@ -79,26 +84,82 @@ impl State {
     }
 
     /// Returns the entries for the published ports of all Linux bridges, which lead directly to the containers.
-    pub(super) fn bridge_ports(&self) -> Vec<tables::host::Entry> {
-        let entry = |state: &NetworkState, published: &Published| {
-            let PublishedTarget::Container { addr, port } = published.to else {
-                return None;
-            };
-            let addr6 = state.v6().and_then(|addresses| addresses.of(addr));
-            Some(tables::host::Entry {
-                protocol: published.protocol,
-                host_ip: published.one_address(),
-                port: published.port,
-                uplink: addr,
-                uplink6: addr6.filter(|_| published.host_ip.is_none_or(|ip| ip.is_ipv6())),
-                uplink_port: port,
-            })
-        };
+    pub(super) fn bridge_ports(&self) -> Vec<Entry> {
         let mut entries = Vec::new();
         for state in self.bridges.states() {
-            entries.extend(state.published.iter().filter_map(|port| entry(state, port)));
+            // `br_netfilter` reverses NAT before the kernel checks a reply, which is then dropped for its destination ::1.
+            let is_loopback_blocked = state.ipv6
+                && !state.published.is_empty()
+                && sys::sysctl("bridge/bridge-nf-call-ip6tables").is_ok_and(|is| is == "1");
+            for published in &state.published {
+                let PublishedTarget::Container { addr, port } = published.to else {
+                    continue;
+                };
+                let target = SocketAddrV4::new(addr, port);
+                let addr6 = state.v6().and_then(|addresses| addresses.of(addr));
+                let entry = self.entry(state, published, target, addr6);
+                entries.push(entry);
+                let loopback = Some(Ipv6Addr::LOCALHOST.into());
+                if is_loopback_blocked
+                    && host_addresses_overlap(published.host_ip, loopback)
+                    && let Some(proxy) = self.proxied(published, target)
+                {
+                    // For a port on ::1 only, this replaces the element of the previous entry.
+                    entries.push(Entry {
+                        host_ip: loopback,
+                        target6: Some(proxy),
+                        ..entry
+                    });
+                }
+            }
         }
         entries
+    }
+
+    /// Returns the host's entry for a port that leads to `target`. `addr6` is the IPv6 address of that target, if it has one.
+    fn entry(
+        &self,
+        state: &NetworkState,
+        published: &Published,
+        target: SocketAddrV4,
+        addr6: Option<Ipv6Addr>,
+    ) -> Entry {
+        let target6 = if state.subnet6.is_some() || !self.config.userland_proxy {
+            addr6.map(|addr| (addr, target.port()))
+        } else {
+            self.proxied(published, target)
+        };
+        Entry {
+            protocol: published.protocol,
+            host_ip: published.host_ip,
+            port: published.port,
+            uplink: *target.ip(),
+            uplink_port: target.port(),
+            target6: target6.filter(|_| published.host_ip.is_none_or(|ip| ip.is_ipv6())),
+        }
+    }
+
+    /// Returns the address and port at which the proxy relays to `target`, if it can serve this port.
+    fn proxied(&self, published: &Published, target: SocketAddrV4) -> Option<(Ipv6Addr, u16)> {
+        let is_possible =
+            self.config.userland_proxy && ipv6::is_there() && published.protocol != Protocol::Sctp;
+        is_possible.then(|| self.proxy.addresses.encode(target))
+    }
+
+    /// Starts the IPv6 proxy if any of these ports leads to it, and retires it otherwise.
+    pub(super) fn apply_proxy(
+        &mut self,
+        entries: &[Entry],
+        kept: &Content,
+    ) -> Result<(), ApplyError> {
+        let addresses = self.proxy.addresses;
+        let mut targets = entries.iter().filter_map(|entry| entry.target6);
+        let is_needed = targets.any(|(addr, _)| addresses.net().contains(addr.into()))
+            || tables::host::uses_proxy(kept, addresses);
+        let applied = self
+            .proxy
+            .apply(&mut self.host.route, is_needed, self.mtu.out);
+        applied.map_err(ApplyError::host("create the link to the IPv6 proxy"))
     }
 
     /// Returns the published ports to keep for networks that were rejected or failed. They come from each network's current
@@ -118,7 +179,7 @@ impl State {
             let seen = seen.flat_map(|addr| [Net::host(addr), Net::host(prefix.addr(addr))]);
             let bridges = self.bridges.states().flat_map(|state| gateways(state));
             let seen: Vec<_> = seen.chain(bridges.map(|(_, subnet)| subnet)).collect();
-            let unseen = tables::host::leading_elsewhere(content, &seen);
+            let unseen = tables::host::leading_elsewhere(content, &seen, self.proxy.addresses);
             tables::fill(&mut kept, unseen);
         }
         kept

@@ -6,7 +6,7 @@
 
 use std::{
     collections::BTreeSet,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
 };
 
 use super::{Content, address, address6, differing, join, port, protocol};
@@ -18,6 +18,7 @@ use crate::{
         nft::{Chain, Data, Elements, Expr, Field, Hook, Set, Table, reg},
         parse,
     },
+    proxy::address::ProxyAddresses,
 };
 
 /// The priority before connection tracking, so that dropped packets create no entries.
@@ -28,26 +29,28 @@ const SRCNAT: i32 = 100;
 /// The sets of interfaces between which IPv4 and IPv6 forwarding is blocked.
 pub(crate) const STRANGERS: &str = "strangers";
 pub(crate) const STRANGERS6: &str = "strangers6";
+const PORT_MAPS: [&str; 4] = ["pub", "pubip", "pub6", "pubip6"];
 const PROTOCOL_UDP: u8 = Protocol::Udp as u8;
 
 /// A published port, and the uplink address and port that it is forwarded to. For a bridge, these are the container's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Entry {
     pub(crate) protocol: Protocol,
+    /// As in [`Published::host_ip`](crate::Published::host_ip).
     pub(crate) host_ip: Option<IpAddr>,
     pub(crate) port: u16,
     pub(crate) uplink: Ipv4Addr,
-    /// The uplink's IPv6 address, if the port accepts IPv6 clients.
-    pub(crate) uplink6: Option<Ipv6Addr>,
     pub(crate) uplink_port: u16,
+    /// The address and port that IPv6 clients are forwarded to, if the port accepts them.
+    pub(crate) target6: Option<(Ipv6Addr, u16)>,
 }
 
 impl Entry {
     /// Returns the protocol, address and port if the entry is published on a single IPv4 address.
     pub(crate) fn one_address(&self) -> Option<(Protocol, Ipv4Addr, u16)> {
         match self.host_ip? {
-            IpAddr::V4(ip) => Some((self.protocol, ip, self.port)),
-            IpAddr::V6(_) => None,
+            IpAddr::V4(ip) if !ip.is_unspecified() => Some((self.protocol, ip, self.port)),
+            _ => None,
         }
     }
 
@@ -59,8 +62,8 @@ impl Entry {
             host_ip: Some(ip.into()),
             port,
             uplink: ip,
-            uplink6: None,
             uplink_port: port,
+            target6: None,
         }
     }
 }
@@ -119,6 +122,18 @@ pub(crate) fn table(config: &NetworkConfig) -> Table {
                 published(&[Expr::DestinationOutside(loopback)]),
             ),
             Chain::nat("out", Hook::Output, DSTNAT, published(&[])),
+            // The proxy connects to any address that it is given, so local programs must not address it directly.
+            Chain::filter(
+                "proxy",
+                Hook::Output,
+                FILTER,
+                vec![vec![
+                    Expr::IsV6,
+                    Expr::DestinationIn(ProxyAddresses::of(config).net()),
+                    Expr::NotTranslated,
+                    Expr::Drop,
+                ]],
+            ),
             // Only published ports and replies may reach an uplink. Traffic that the host did not forward before stays
             // blocked.
             Chain::filter(
@@ -155,45 +170,65 @@ pub(crate) fn table(config: &NetworkConfig) -> Table {
 }
 
 pub(crate) fn ports(entries: &[Entry]) -> Content {
-    let (mut any, mut by_address) = (Elements::new(), Elements::new());
-    let (mut any6, mut by_address6) = (Elements::new(), Elements::new());
+    let mut content = Content::from(PORT_MAPS.map(|set| (set, Elements::new())));
     for entry in entries {
-        let data = join([address(entry.uplink), port(entry.uplink_port)]);
-        let data6 = entry
-            .uplink6
-            .map(|uplink| address6(uplink, entry.uplink_port));
-        let to_port = join([protocol(entry.protocol), port(entry.port)]);
-        match entry.host_ip {
-            None => {
-                any6.extend(data6.map(|data| (to_port.clone(), data)));
-                any.insert(to_port, data);
-            }
-            Some(IpAddr::V4(ip)) => {
-                by_address.insert([&address(ip)[..], &to_port].concat(), data);
-            }
-            Some(IpAddr::V6(ip)) => {
-                let key = [&ip.octets()[..], &to_port].concat();
-                by_address6.extend(data6.map(|data| (key, data)));
-            }
+        let mut insert = |host_ip, data| {
+            let (set, key) = port_key((entry.protocol, host_ip, entry.port));
+            content.entry(set).or_default().insert(key, data);
+        };
+        let v4 = entry.host_ip.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
+        if v4.is_ipv4() {
+            insert(v4, join([address(entry.uplink), port(entry.uplink_port)]));
+        }
+        let v6 = entry.host_ip.unwrap_or(IpAddr::V6(Ipv6Addr::UNSPECIFIED));
+        if let Some((addr, port)) = entry.target6.filter(|_| v6.is_ipv6()) {
+            insert(v6, address6(addr, port));
         }
     }
-    Content::from([
-        ("pub", any),
-        ("pubip", by_address),
-        ("pub6", any6),
-        ("pubip6", by_address6),
-    ])
+    content
 }
 
-/// Returns the elements that do not forward to any of these subnets.
-pub(crate) fn leading_elsewhere(content: &Content, known: &[Net]) -> Content {
-    // The data is an address and a port.
+/// Returns the map and the key for a published port. 0.0.0.0 and :: stand for all addresses of their family.
+fn port_key((kind, host_ip, number): (Protocol, IpAddr, u16)) -> (&'static str, Vec<u8>) {
+    let (set, addr) = match host_ip {
+        IpAddr::V4(ip) if ip.is_unspecified() => ("pub", Vec::new()),
+        IpAddr::V6(ip) if ip.is_unspecified() => ("pub6", Vec::new()),
+        IpAddr::V4(ip) => ("pubip", ip.octets().to_vec()),
+        IpAddr::V6(ip) => ("pubip6", ip.octets().to_vec()),
+    };
+    (set, [&addr[..], &protocol(kind), &port(number)].concat())
+}
+
+/// Parses the data of a published port's element, which is an address and a port.
+fn forwarded_to(data: &[u8]) -> Option<SocketAddr> {
+    let (addr, [high, low, _, _]) = data.split_last_chunk::<4>()?;
+    Some(SocketAddr::new(
+        parse(addr)?,
+        u16::from_be_bytes([*high, *low]),
+    ))
+}
+
+/// Like [`forwarded_to`], but returns the proxy's IPv4 target instead of the proxy.
+fn target(data: &[u8], proxy: ProxyAddresses) -> Option<SocketAddr> {
+    let to = forwarded_to(data)?;
+    Some(proxy.target(to.ip()).map_or(to, SocketAddr::V4))
+}
+
+/// Returns whether any element forwards to the proxy.
+pub(crate) fn uses_proxy(content: &Content, proxy: ProxyAddresses) -> bool {
+    let data = content.values().flat_map(Elements::values);
+    data.filter_map(|data| forwarded_to(data))
+        .any(|to| proxy.net().contains(to.ip()))
+}
+
+/// Returns the elements that do not lead to any of these subnets.
+pub(crate) fn leading_elsewhere(
+    content: &Content,
+    known: &[Net],
+    proxy: ProxyAddresses,
+) -> Content {
     let is_elsewhere = |data: &[u8]| {
-        let addr = data
-            .len()
-            .checked_sub(4)
-            .and_then(|end| parse(&data[..end]));
-        addr.is_some_and(|addr| !known.iter().any(|net| net.contains(addr)))
+        target(data, proxy).is_some_and(|to| !known.iter().any(|net| net.contains(to.ip())))
     };
     let of = |elements: &Elements| {
         let elsewhere = elements.iter().filter(|(_, data)| is_elsewhere(data));
@@ -205,16 +240,14 @@ pub(crate) fn leading_elsewhere(content: &Content, known: &[Net]) -> Content {
         .collect()
 }
 
-/// Returns the uplink port for a port that is published on one address.
-pub(crate) fn uplink_port(content: &Content, entry: (Protocol, IpAddr, u16)) -> Option<u16> {
-    let (set, address) = match entry.1 {
-        IpAddr::V4(ip) => ("pubip", ip.octets().to_vec()),
-        IpAddr::V6(ip) => ("pubip6", ip.octets().to_vec()),
-    };
-    let key = [&address[..], &protocol(entry.0), &port(entry.2)].concat();
-    // The port follows an address of the same IP version.
-    let found = content.get(set)?.get(&key)?.get(address.len()..)?;
-    Some(u16::from_be_bytes(found.get(..2)?.try_into().ok()?))
+/// Returns the uplink port for a port that is published on one address or in one family.
+pub(crate) fn uplink_port(
+    content: &Content,
+    entry: (Protocol, IpAddr, u16),
+    proxy: ProxyAddresses,
+) -> Option<u16> {
+    let (set, key) = port_key(entry);
+    Some(target(content.get(set)?.get(&key)?, proxy)?.port())
 }
 
 /// Returns a rule that drops packets whose incoming and outgoing interfaces are both in the set.

@@ -99,6 +99,7 @@ impl Cluster {
                 .collect(),
             silent: BTreeSet::new(),
             keys: None,
+            has_peers_without_proxy: false,
         }
     }
 
@@ -134,6 +135,7 @@ impl Host {
             uplink_pool: "169.254.0.0/18".parse().unwrap(),
             dns_upstreams: Vec::new(),
             dns_process: false,
+            userland_proxy: false,
             vxlan_nodes_only: false,
         };
         Self::with(inside, addr, config)

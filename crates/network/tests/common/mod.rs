@@ -132,6 +132,7 @@ impl World {
             uplink_pool: "169.254.0.0/18".parse().unwrap(),
             dns_upstreams: Vec::new(),
             dns_process: false,
+            userland_proxy: false,
             vxlan_nodes_only: false,
         };
         Self { config, client }

@@ -25,6 +25,8 @@ pub struct Nodes {
     silent: BTreeSet<IpAddr>,
     /// The WireGuard keys of the peers. Empty if this node has no WireGuard.
     keys: BTreeMap<NodeId, TunnelKey>,
+    /// Whether every node can proxy IPv6 clients.
+    all_proxy_ipv6: bool,
     /// Messages that explain why certain peers are unreachable.
     pub problems: Vec<String>,
 }
@@ -48,6 +50,7 @@ impl Nodes {
             }
         };
         nodes.here = Some((local, port));
+        nodes.all_proxy_ipv6 = assignments.extensions.all_nodes_proxy_ipv6;
         for peer in &assignments.peers {
             let addr = peer.addr;
             if peer.is_down {
@@ -143,6 +146,7 @@ impl Nodes {
                 .collect(),
             silent: self.silent.clone(),
             keys: network.encrypted.then(|| keys.collect()),
+            has_peers_without_proxy: !self.all_proxy_ipv6,
         })
     }
 

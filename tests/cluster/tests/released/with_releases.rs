@@ -8,10 +8,12 @@ use std::{
 };
 
 use cluster_tests::{
-    Cluster, GuardedRegistry, Host, Load, NodeLine, REGISTRY, Registry, binary, busybox_tar,
-    line::{contains_all, docker, load_busybox, shoal, try_shoal},
+    Cluster, GuardedRegistry, Host, Load, NodeLine, REGISTRY, Registry, Role, binary, busybox_tar,
+    line::{contains_all, docker, load_busybox, refused, shoal, try_shoal},
     start_time, wait_for,
 };
+
+use crate::address_families::addresses6;
 
 /// Returns the directories of the releases, oldest first.
 fn releases() -> Vec<PathBuf> {
@@ -363,4 +365,46 @@ fn routes_are_refused_beside_an_older_release_whose_route_labels_never_block_an_
     );
     scaled.success("scale");
     assert_eq!(shoal(host, "route ls -q"), "http://valid.test\n");
+}
+
+#[test]
+#[ignore = "needs SHOAL_RELEASES"]
+fn ipv6_clients_reach_a_running_task_through_an_older_node_that_joins_later() {
+    let programs = tempfile::tempdir().unwrap();
+    let released = last_release(programs.path());
+    let mut cluster = Cluster::with_hosts(2, |i, mut host| {
+        if i == 1 {
+            host.set_binary(&released);
+        }
+        Ok(host)
+    });
+    cluster.init(0, &[]);
+    let create = "service create --detach --name web --publish 8080:80 shoal/hello";
+    shoal(cluster.host(0), create);
+    let web = cluster.wait_running(0, "web", 1);
+    assert!(addresses6(&web[0]).is_empty());
+    let is_served = |cluster: &Cluster| {
+        for i in 0..2 {
+            let url = format!("http://[{}]:8080/", cluster.addr6(i));
+            wait_for(&url, || cluster.client().get(&url), Result::is_ok).unwrap();
+        }
+    };
+    cluster.join(1, Role::Worker, 0);
+    is_served(&cluster);
+    let dual = try_shoal(
+        cluster.host(0),
+        "network create --driver overlay --ipv6 dual",
+    );
+    refused(&dual, "node2");
+
+    // An upgrade and a downgrade leave the task running.
+    for program in [binary(), released.clone(), binary()] {
+        cluster.host_mut(1).stop_daemon();
+        cluster.host_mut(1).set_binary(&program);
+        cluster.host_mut(1).start();
+        cluster.wait_ready(0, 2);
+        is_served(&cluster);
+    }
+    assert_eq!(cluster.wait_running(0, "web", 1)[0].pid, web[0].pid);
+    cluster.is_upgraded();
 }

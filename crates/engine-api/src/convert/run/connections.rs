@@ -205,7 +205,7 @@ pub(super) fn ports(host: &wire::HostConfig) -> Result<Vec<PortBinding>> {
         };
         for binding in bindings {
             let host_ip = match binding.host_ip.as_str() {
-                "" | "0.0.0.0" | "::" => None,
+                "" => None,
                 text => {
                     let text = text.trim_start_matches('[').trim_end_matches(']');
                     let addr: IpAddr = text.parse().map_err(|_| {
@@ -223,12 +223,19 @@ pub(super) fn ports(host: &wire::HostConfig) -> Result<Vec<PortBinding>> {
                 published,
                 last,
             };
-            // Clients send both 0.0.0.0 and ::, and either means all addresses.
             if published == 0 || known.insert(port.clone()) {
                 ports.push(port);
             }
         }
     }
+    // A binding without an address already includes the same binding on 0.0.0.0 or ::.
+    ports.retain(|port| {
+        let both_families = PortBinding {
+            host_ip: None,
+            ..port.clone()
+        };
+        !port.host_ip.is_some_and(|ip| ip.is_unspecified()) || !known.contains(&both_families)
+    });
     Ok(ports)
 }
 

@@ -1,10 +1,11 @@
 //! The published and exposed ports of a container.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use shoal_engine::{
     Snapshot,
     blueprint::{NetworkMode, PortBinding},
+    datapath,
     standalone::Status,
 };
 use shoal_types::spec::Protocol;
@@ -28,7 +29,7 @@ pub(super) fn ports(container: &Snapshot) -> Vec<PortSummary> {
         );
     }
     if observed.pid != 0 {
-        ports.extend(observed.run.ports.iter().map(bound));
+        ports.extend(observed.run.ports.iter().flat_map(bound));
     }
     let requested = desired.request["ExposedPorts"].as_object();
     let requested = requested.into_iter().flat_map(|ports| ports.keys());
@@ -46,15 +47,16 @@ pub(super) fn ports(container: &Snapshot) -> Vec<PortSummary> {
     ports
 }
 
-fn bound(port: &PortBinding) -> PortSummary {
-    PortSummary {
-        ip: port
-            .host_ip
-            .unwrap_or(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED))
-            .to_string(),
+/// Lists a binding once for each address family in which it is open.
+fn bound(port: &PortBinding) -> impl Iterator<Item = PortSummary> {
+    let first = port.host_ip.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
+    let has_both = port.host_ip.is_none() && datapath::host_has_ipv6();
+    let second = has_both.then_some(IpAddr::V6(Ipv6Addr::UNSPECIFIED));
+    std::iter::once(first).chain(second).map(|ip| PortSummary {
+        ip: ip.to_string(),
         public_port: port.published,
         ..unbound(port.target, port.protocol)
-    }
+    })
 }
 
 fn unbound(number: u16, protocol: Protocol) -> PortSummary {

@@ -1,0 +1,100 @@
+//! The proxy process: gives up its privileges, relays both sockets, and answers the daemon.
+
+use std::{io, path::Path, process::ExitCode, sync::Arc, time::Duration};
+
+use shoal_process::{Hooks, Resources, confine, detach, empty_root, inherit, runtime, unexpected};
+use tokio::{
+    net::{TcpListener, UdpSocket, UnixListener},
+    sync::Semaphore,
+    time::{sleep, timeout},
+};
+
+use super::{
+    protocol::{Channel, Message, Sockets},
+    tcp, udp,
+};
+
+/// The process's user and group ID.
+const ID: u32 = 65_530;
+/// The longest time that a retired process keeps its connections.
+const RETIREMENT: Duration = Duration::from_hours(24);
+
+/// Runs a proxy process until it is killed, or is retired and has no connections. `directory` holds the control sockets.
+pub fn proxy_main(directory: &Path, hooks: Hooks) -> ExitCode {
+    let runtime = detach(c"shoal-proxy").and_then(|()| runtime());
+    // The daemon reports a process that exits.
+    match runtime.and_then(|runtime| runtime.block_on(run(directory, hooks))) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(_) => ExitCode::FAILURE,
+    }
+}
+
+async fn run(directory: &Path, hooks: Hooks) -> io::Result<()> {
+    let inherited = inherit::<Message>().await?;
+    let sockets = Sockets::from_fds(inherited.first.fds).ok_or_else(unexpected)?;
+    let (connections, flows) = limits(confine(&empty_root(directory), ID, hooks)?);
+    let listener = TcpListener::from_std(sockets.tcp.try_clone()?.into())?;
+    let datagrams = UdpSocket::from_std(sockets.udp.try_clone()?.into())?;
+    let permits = Arc::new(Semaphore::new(connections as usize));
+    tokio::spawn((hooks.release_idle_memory)());
+    tokio::select! {
+        () = tcp::serve(listener, permits.clone()) => {}
+        () = udp::serve(datagrams, flows as usize) => {}
+        () = answer_until_retired(&inherited.control, Some(&sockets)) => {}
+    }
+    drop(sockets);
+    // The control socket stays open, so that `purge` can still find this process.
+    tokio::select! {
+        _ = timeout(RETIREMENT, permits.acquire_many(connections)) => {}
+        () = answer_until_retired(&inherited.control, None) => {}
+    }
+    Ok(())
+}
+
+/// Returns the maximum numbers of TCP connections and of UDP flows. A connection needs two descriptors and a flow one. A
+/// quarter of the descriptors and half of the memory stay in reserve.
+fn limits(resources: Resources) -> (u32, u32) {
+    let by_memory = resources.memory / 2 / (2 * tcp::BUFFER as u64);
+    let by_files = u32::try_from(resources.files / 4).unwrap_or(u32::MAX);
+    let connections = by_files.min(u32::try_from(by_memory).unwrap_or(u32::MAX));
+    (connections, by_files.min(udp::MAX_FLOWS))
+}
+
+/// Sends the sockets to each daemon that connects. Without sockets, this never returns.
+async fn answer_until_retired(control: &UnixListener, sockets: Option<&Sockets>) {
+    let mut daemon = None;
+    loop {
+        // Both branches are cancel-safe.
+        tokio::select! {
+            accepted = control.accept() => {
+                let Ok((stream, _)) = accepted else {
+                    sleep(tcp::ACCEPT_RETRY).await;
+                    continue;
+                };
+                let mut channel = Channel::to_parent(stream);
+                let fds = sockets.map(Sockets::fds).unwrap_or_default();
+                let sent = channel.send(&Message::Sockets, &[], &fds).await;
+                daemon = sent.is_ok().then_some(channel);
+            }
+            frame = Channel::receive_from(daemon.as_mut()) => match frame {
+                Ok(frame) if frame.message == Message::Retire && sockets.is_some() => return,
+                _ => daemon = None,
+            },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_scarcer_resource_sets_the_limits() {
+        let with_files = |files| {
+            let memory = 1 << 30;
+            limits(Resources { memory, files })
+        };
+        assert_eq!(with_files(1024), (256, 256));
+        assert_eq!(with_files(u64::MAX), (16_384, udp::MAX_FLOWS));
+    }
+}

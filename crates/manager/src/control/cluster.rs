@@ -74,7 +74,10 @@ impl Control {
             ..(**cluster).clone()
         };
         cluster.extensions.volume_policy = settings.volume_policy;
-        root::apply(&state, &mut cluster, &settings.root, clock::now())?;
+        // An outdated spec has an outdated `ForceRotate`, and must fail as out of sequence.
+        if version >= cluster.meta.version {
+            root::apply(&state, &mut cluster, &settings.root, clock::now())?;
+        }
         let cluster = Box::new(cluster);
         self.propose(Change::UpdateCluster { version, cluster })
             .await

@@ -80,6 +80,8 @@ unpack() {
 }
 # For the empty servers of tests/cluster/src/servers.rs.
 unpack server openssh-server sudo
+# For tests/cluster/tests/plugins.rs.
+unpack rclone rclone fuse3
 # For the loop devices of tests/cluster/src/file_system.rs.
 unpack file-systems xfsprogs btrfs-progs
 

@@ -184,6 +184,23 @@ impl Registry {
         self.put_manifest(repository, tag)
     }
 
+    /// Pushes a Docker plugin with one layer as `repository:latest`.
+    #[track_caller]
+    pub fn push_plugin(&self, repository: &str, config: &Value, layer: &str) {
+        const WHY: &str = "the plugin's files";
+        fs::create_dir_all(self.path("save")).expect(WHY);
+        let config_file = self.path("save/config.json");
+        fs::write(&config_file, config.to_string()).expect(WHY);
+        let manifest = json!({
+            "schemaVersion": 2,
+            "mediaType": "application/vnd.oci.image.manifest.v1+json",
+            "config": self.push_blob(repository, "application/vnd.docker.plugin.v1+json", &config_file),
+            "layers": [self.push_blob(repository, "application/vnd.oci.image.layer.v1.tar", layer)],
+        });
+        fs::write(self.path("save/pushed.json"), manifest.to_string()).expect(WHY);
+        self.put_manifest(repository, "latest");
+    }
+
     /// The image that was pushed last, of manifest `digest`, as an archive with an OCI layout; its path.
     #[track_caller]
     pub fn oci_archive(&self, digest: &str, name: &str) -> String {

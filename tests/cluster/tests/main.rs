@@ -69,6 +69,7 @@ mod oci;
 mod older_docker;
 mod other_runtimes;
 mod packages;
+mod plugins;
 mod programs;
 mod python_sdk;
 mod refusals;

@@ -271,6 +271,7 @@ fn mount_kind() -> impl Strategy<Value = MountKind> {
                     String::new()
                 },
             }
+            .with_driver(if no_copy { "example/rclone:v1" } else { "" })
         }),
         (text(), any::<bool>()).prop_map(|(image, whole)| MountKind::Image {
             image,

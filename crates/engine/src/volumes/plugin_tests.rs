@@ -158,3 +158,15 @@ fn a_volume_that_only_the_plugin_knows_is_listed_used_and_removed() {
     volumes.remove("other", Vec::new).unwrap();
     assert!(plugin.lock().volumes.iter().eq(["../escape", "shared"]));
 }
+
+#[test]
+fn a_volume_is_created_again_in_a_plugin_that_lost_its_state() {
+    let directory = tempfile::tempdir().unwrap();
+    let plugin = start(directory.path());
+    let volumes = open(directory.path());
+    volumes.provide(&wanted("data", "strict"), None).unwrap();
+    volumes.mount_in_plugin("data").unwrap();
+    *plugin.lock() = Plugin::default();
+    volumes.mount_in_plugin("data").unwrap();
+    assert_eq!(plugin.lock().mounts.len(), 1);
+}

@@ -567,6 +567,8 @@ cloud_init() {
     is "processes" "$(pgrep -a shoal)" ""
 }
 
+. ./volumes.sh
+
 say "$(uname -r), $(systemctl --version | head -n 1)"
 if [ ! -e rebooted ]; then
     bad_input
@@ -598,6 +600,8 @@ if [ ! -e rebooted ]; then
     upgrade
     delegated
     other_runtimes
+    nfs_volumes
+    quotas
     firewalls
     if [ "$failed" = 0 ]; then
         touch reboot

@@ -11,14 +11,21 @@ use cluster_tests::{
     line::{contains_all, docker, load_busybox, refused, same, shoal, try_docker, try_shoal},
     send, wait_for,
 };
-use nix::{sched::{CloneFlags, unshare}, sys::signal::Signal};
+use nix::{
+    sched::{CloneFlags, unshare},
+    sys::signal::Signal,
+};
 use serde_json::{Value, json};
 
 /// Returns a program of the packages that `tests/run.sh` unpacks.
 fn program(name: &str) -> PathBuf {
     let unpacked = cache().unwrap().join("rclone");
-    let mut paths = ["usr/bin", "bin"].into_iter().map(|directory| unpacked.join(directory).join(name));
-    paths.find(|path| path.exists()).expect("run tests/run.sh --prepare")
+    let mut paths = ["usr/bin", "bin"]
+        .into_iter()
+        .map(|directory| unpacked.join(directory).join(name));
+    paths
+        .find(|path| path.exists())
+        .expect("run tests/run.sh --prepare")
 }
 
 fn run(command: &mut Command) -> String {
@@ -52,14 +59,19 @@ impl Rclone {
         fs::create_dir_all("/run/docker/plugins").unwrap();
         let child = host
             .in_network("env")
-            .arg(format!("PATH={}", program("fusermount").parent().unwrap().display()))
+            .arg(format!(
+                "PATH={}",
+                program("fusermount").parent().unwrap().display()
+            ))
             .arg(program("rclone"))
             .args(["serve", "docker", "--base-dir", "/run/rclone/volumes"])
             .args(["--cache-dir", "/run/rclone/cache", "--config", "/dev/null"])
             .spawn();
         let rclone = Self(child.unwrap());
         let drivers = || shoal(host, "info --format {{.Plugins.Volume}}");
-        wait_for("the plugin to be listed", drivers, |text| text == "[local rclone]\n");
+        wait_for("the plugin to be listed", drivers, |text| {
+            text == "[local rclone]\n"
+        });
         rclone
     }
 }
@@ -85,14 +97,32 @@ fn an_external_plugin_serves_containers_across_a_daemon_kill() {
     let create = format!("volume create -d rclone -o remote={store} data");
     docker(&host, &create);
     shoal(&host, &create);
-    refused(&try_docker(&host, "volume create data"), "driver rclone already has a volume named data");
-    assert_eq!(docker(&host, "volume ls --format {{.Driver}}:{{.Name}}"), "rclone:data\n");
+    refused(
+        &try_docker(&host, "volume create data"),
+        "driver rclone already has a volume named data",
+    );
+    assert_eq!(
+        docker(&host, "volume ls --format {{.Driver}}:{{.Name}}"),
+        "rclone:data\n"
+    );
 
     // The volume is populated from the image, and two containers share one mount.
-    docker(&host, "run -d --name first -v data:/etc busybox:1 sleep 1000");
-    docker(&host, "run --rm -v data:/data busybox:1 cp /data/passwd /data/copy");
-    contains_all(&fs::read_to_string(format!("{store}/copy")).unwrap(), &["www:x:33"]);
-    assert_eq!(docker(&host, "inspect first --format {{(index .Mounts 0).Driver}}"), "rclone\n");
+    docker(
+        &host,
+        "run -d --name first -v data:/etc busybox:1 sleep 1000",
+    );
+    docker(
+        &host,
+        "run --rm -v data:/data busybox:1 cp /data/passwd /data/copy",
+    );
+    contains_all(
+        &fs::read_to_string(format!("{store}/copy")).unwrap(),
+        &["www:x:33"],
+    );
+    assert_eq!(
+        docker(&host, "inspect first --format {{(index .Mounts 0).Driver}}"),
+        "rclone\n"
+    );
     refused(&try_docker(&host, "volume rm data"), "volume is in use");
 
     host.kill_daemon();
@@ -100,13 +130,26 @@ fn an_external_plugin_serves_containers_across_a_daemon_kill() {
     contains_all(&docker(&host, "exec first cat /etc/copy"), &["www:x:33"]);
     docker(&host, "kill first");
     wait_unmounted();
-    docker(&host, &format!("cp first:/etc/copy {}", host.path("copied")));
+    docker(
+        &host,
+        &format!("cp first:/etc/copy {}", host.path("copied")),
+    );
     docker(&host, "rm first");
 
     let anonymous = format!("type=volume,dst=/data,volume-driver=rclone,volume-opt=remote={store}");
-    contains_all(&docker(&host, &format!("run --rm --mount {anonymous} busybox:1 ls /data")), &["copy"]);
+    contains_all(
+        &docker(
+            &host,
+            &format!("run --rm --mount {anonymous} busybox:1 ls /data"),
+        ),
+        &["copy"],
+    );
     docker(&host, "volume prune --all --force");
-    wait_for("one volume", || docker(&host, "volume ls -q"), |names| names == "data\n");
+    wait_for(
+        "one volume",
+        || docker(&host, "volume ls -q"),
+        |names| names == "data\n",
+    );
     docker(&host, "volume rm data");
     wait_unmounted();
     assert_eq!(docker(&host, "volume ls -q"), "");
@@ -115,7 +158,10 @@ fn an_external_plugin_serves_containers_across_a_daemon_kill() {
     docker(&host, &create);
     drop(rclone);
     docker(&host, "run --rm -v other:/data busybox:1 true");
-    refused(&try_docker(&host, "volume rm data"), "volume plugin rclone did not answer");
+    refused(
+        &try_docker(&host, "volume rm data"),
+        "volume plugin rclone did not answer",
+    );
     docker(&host, "volume rm --force data");
     assert_eq!(docker(&host, "volume ls -q"), "other\n");
 }
@@ -131,10 +177,16 @@ fn plugin_layer(host: &Host) -> String {
     add(&program("rclone"), "usr/bin/rclone");
     add(&program("fusermount"), "usr/bin/fusermount");
     let libraries = run(Command::new("ldd").arg(program("rclone")));
-    for path in libraries.split_whitespace().filter(|word| word.starts_with('/')) {
+    for path in libraries
+        .split_whitespace()
+        .filter(|word| word.starts_with('/'))
+    {
         add(Path::new(path), path);
     }
-    run(Command::new("tar").args(["--dereference", "-cf", &archive, "-C"]).arg(root).arg("."));
+    run(Command::new("tar")
+        .args(["--dereference", "-cf", &archive, "-C"])
+        .arg(root)
+        .arg("."));
     archive
 }
 
@@ -173,11 +225,16 @@ fn an_installed_plugin_attracts_tasks_and_outlives_the_daemon() {
 
     let mount = "type=volume,src=data,dst=/data,volume-driver=rclone,volume-opt=remote=/store";
     let options = "--detach --no-resolve-image --name web --replicas 2 --stop-grace-period 0s";
-    docker(manager, &format!("service create {options} --mount {mount} busybox sleep 1000"));
+    docker(
+        manager,
+        &format!("service create {options} --mount {mount} busybox sleep 1000"),
+    );
     wait_for(
         "the tasks to wait for the plugin",
         || shoal(manager, "service ps --no-trunc --format {{.Error}} web"),
-        |errors| errors.contains("(missing plugin on 2 nodes): no node has the volume plugin rclone"),
+        |errors| {
+            errors.contains("(missing plugin on 2 nodes): no node has the volume plugin rclone")
+        },
     );
 
     let registry = Registry::start(host, false);
@@ -185,23 +242,48 @@ fn an_installed_plugin_attracts_tasks_and_outlives_the_daemon() {
     let install = format!("plugin install --alias rclone {REGISTRY}/storage/rclone");
     let asked = try_shoal(host, &install);
     refused(&asked, "--grant-all-permissions");
-    contains_all(&asked.stdout, &["network: [host]", "device: [/dev/fuse]", "capabilities: [CAP_SYS_ADMIN]"]);
+    contains_all(
+        &asked.stdout,
+        &[
+            "network: [host]",
+            "device: [/dev/fuse]",
+            "capabilities: [CAP_SYS_ADMIN]",
+        ],
+    );
     let install = format!("{install} --grant-all-permissions --disable args=--no-such-flag");
     contains_all(&docker(host, &install), &["Installed plugin"]);
-    refused(&try_shoal(host, &install), "plugin rclone:latest already exists");
-    refused(&try_shoal(host, "plugin enable rclone"), "unknown flag: --no-such-flag");
-    refused(&try_docker(host, "plugin set rclone other=1"), "not found in the plugin configuration");
-    shoal(host, &format!("plugin set rclone args= store.source={store}"));
+    refused(
+        &try_shoal(host, &install),
+        "plugin rclone:latest already exists",
+    );
+    refused(
+        &try_shoal(host, "plugin enable rclone"),
+        "unknown flag: --no-such-flag",
+    );
+    refused(
+        &try_docker(host, "plugin set rclone other=1"),
+        "not found in the plugin configuration",
+    );
+    shoal(
+        host,
+        &format!("plugin set rclone args= store.source={store}"),
+    );
     docker(host, "plugin enable rclone");
     same(host, "plugin ls");
-    same(host, "plugin inspect rclone --format {{.Name}}:{{.Enabled}}:{{.Config.Interface.Socket}}");
+    same(
+        host,
+        "plugin inspect rclone --format {{.Name}}:{{.Enabled}}:{{.Config.Interface.Socket}}",
+    );
 
     let tasks = cluster.wait_running(0, "web", 2);
     let node = Cluster::hostname(1);
     assert!(tasks.iter().all(|task| task.node == node), "{tasks:?}");
     let greeting = format!("/proc/{}/root/data/greeting", tasks[0].pid);
     assert_eq!(fs::read_to_string(&greeting).unwrap(), "hello\n");
-    refused(&try_docker(host, "plugin disable rclone"), "in use by volume data");
+    refused(
+        &try_docker(host, "plugin disable rclone"),
+        "in use by volume data",
+    );
     refused(&try_shoal(host, "plugin rm rclone"), "is enabled");
 
     let id = shoal(host, "plugin inspect rclone --format {{.Id}}");
@@ -215,11 +297,19 @@ fn an_installed_plugin_attracts_tasks_and_outlives_the_daemon() {
 
     // After a crash of the plugin, new containers get a working mount although the tasks still hold the broken one.
     send(pid, Signal::SIGKILL);
-    wait_for("the plugin to restart", || plugin_pid(id.trim()), |now| now.is_some_and(|now| now != pid));
+    wait_for(
+        "the plugin to restart",
+        || plugin_pid(id.trim()),
+        |now| now.is_some_and(|now| now != pid),
+    );
     assert_eq!(docker(host, read), "hello\n");
 
     docker(manager, "service rm web");
-    wait_for("the volume to be removed", || try_docker(host, "volume rm data"), |output| output.status.success());
+    wait_for(
+        "the volume to be removed",
+        || try_docker(host, "volume rm data"),
+        |output| output.status.success(),
+    );
     wait_unmounted();
     shoal(host, "plugin disable rclone");
     assert_eq!(plugin_pid(id.trim()), None);
@@ -231,16 +321,32 @@ fn an_installed_plugin_attracts_tasks_and_outlives_the_daemon() {
 
 #[test]
 fn images_quotas_and_unknown_drivers_are_refused_by_name() {
-    let host = Host::new().unwrap().with_file_system("ext4", "").unwrap().into_local();
+    let host = Host::new()
+        .unwrap()
+        .with_file_system("ext4", "")
+        .unwrap()
+        .into_local();
     let registry = Registry::start(&host, false);
     registry.push("image", "latest");
     for (line, message) in [
         (format!("plugin install {REGISTRY}/image"), "not a plugin"),
         ("plugin enable missing".to_owned(), "not found"),
-        ("create --volume-driver missing -v data:/data shoal/hello".to_owned(), "plugin \"missing\" not found"),
-        ("volume create -o size=10m data".to_owned(), "no quota support"),
-        ("create --storage-opt size=10m shoal/hello".to_owned(), "no quota support"),
-        ("create --storage-opt size=big shoal/hello".to_owned(), "invalid size"),
+        (
+            "create --volume-driver missing -v data:/data shoal/hello".to_owned(),
+            "plugin \"missing\" not found",
+        ),
+        (
+            "volume create -o size=10m data".to_owned(),
+            "no quota support",
+        ),
+        (
+            "create --storage-opt size=10m shoal/hello".to_owned(),
+            "no quota support",
+        ),
+        (
+            "create --storage-opt size=big shoal/hello".to_owned(),
+            "invalid size",
+        ),
     ] {
         refused(&try_shoal(&host, &line), message);
     }

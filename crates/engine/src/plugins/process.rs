@@ -86,7 +86,7 @@ async fn create(tools: &Tools, plugin: &Installed) -> Result<(), EngineError> {
     let blueprint = blueprint(plugin);
     let blueprint = tools.stand_ins.fill(&blueprint).unwrap_or(blueprint);
     for mount in &blueprint.mounts {
-        sources::provide(&tools.volumes, mount, plugin.id)?;
+        sources::provide(&tools.volumes, mount, plugin.id, None)?;
     }
     let node = tools.node_context(&blueprint).await?;
     let image = ImageDefaults {

@@ -168,15 +168,15 @@ impl Volumes {
         }
     }
 
-    /// Whether a mount shows a directory of the host: it is a bind mount, or a volume with the mount option `bind`.
+    /// Whether a mount may show a directory of the host: it is a bind mount, a volume with the mount option `bind`, or a plugin's
+    /// volume.
     pub(crate) fn is_host_directory(&self, mount: &MountPoint) -> bool {
         match &mount.source {
             MountSource::Bind(_) => true,
             MountSource::Volume(used) => self.get(&used.name).map_or(true, |volume| {
                 let options = volume.options.get("o").map_or("", String::as_str);
-                options
-                    .split(',')
-                    .any(|option| matches!(option, "bind" | "rbind"))
+                let is_bind = |option| matches!(option, "bind" | "rbind");
+                volume.plugin.is_some() || options.split(',').any(is_bind)
             }),
             MountSource::Image(_) | MountSource::Tmpfs(_) => false,
         }

@@ -82,7 +82,7 @@ impl Files {
                 };
                 let target = mount.target.as_os_str().as_bytes();
                 root.mount(target, source, !mount.is_writable())?;
-                if let Some(ids) = ids.as_ref().filter(|_| volumes.is_host_directory(&mount)) {
+                if let Some(ids) = ids.as_ref().filter(|_| volumes.has_host_ids(&mount)) {
                     root.remap_last_mount(ids);
                 }
             }

@@ -18,10 +18,16 @@ impl Engine {
         with_options: bool,
     ) -> Result<(), EngineError> {
         let (entry, tools) = (self.entry(id.as_str())?, &self.inner.tools);
+        let is_remapped = tools
+            .defaults()
+            .remap_of(&entry.desired().blueprint)
+            .is_some();
         let mut empty = Vec::new();
         for mount in &entry.desired().blueprint.mounts {
             if let MountSource::Volume(used) = &mount.source
                 && !used.no_copy
+                // Only the container's start copies files with the host's IDs.
+                && !(is_remapped && tools.volumes.has_host_ids(mount))
                 && let Ok(volume) = tools.volumes.get(&used.name)
                 && self.has_more(image, &mount.target).unwrap_or(false)
             {

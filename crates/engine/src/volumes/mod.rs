@@ -168,15 +168,21 @@ impl Volumes {
         }
     }
 
-    /// Whether a mount may show a directory of the host: it is a bind mount, a volume with the mount option `bind`, or a plugin's
-    /// volume.
-    pub(crate) fn is_host_directory(&self, mount: &MountPoint) -> bool {
+    /// Whether a mount may have files that Shoal did not create: a host directory, a device, a server's export or a plugin's volume.
+    /// Such a mount is never idmapped, because the root of a remapped container would own the files of the host's root.
+    pub(crate) fn has_host_ids(&self, mount: &MountPoint) -> bool {
         match &mount.source {
             MountSource::Bind(_) => true,
             MountSource::Volume(used) => self.get(&used.name).map_or(true, |volume| {
                 let options = volume.options.get("o").map_or("", String::as_str);
                 let is_bind = |option| matches!(option, "bind" | "rbind");
-                volume.plugin.is_some() || options.split(',').any(is_bind)
+                let is_tmpfs = volume
+                    .options
+                    .get("type")
+                    .is_some_and(|kind| kind == "tmpfs");
+                volume.plugin.is_some()
+                    || volume.has_file_system() && !is_tmpfs
+                    || options.split(',').any(is_bind)
             }),
             MountSource::Image(_) | MountSource::Tmpfs(_) => false,
         }

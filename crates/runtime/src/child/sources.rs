@@ -68,7 +68,7 @@ pub(super) fn idmap_sources(
         };
         let what = format_args!("create an idmapped mount on {}", mount.target);
         match users.idmap(source.tree.as_fd()) {
-            // NFS and most FUSE file systems have no idmapped mounts. Their files have the host's IDs, as in a bind mount.
+            // tmpfs has no idmapped mounts before Linux 6.3. Its files then have the host's IDs, as in a bind mount.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => continue,
             mapped => mapped.context(what)?,
         }

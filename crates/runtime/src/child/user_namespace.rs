@@ -70,5 +70,7 @@ fn is_terminal(stream: BorrowedFd<'_>) -> io::Result<bool> {
 /// Becomes root of the user namespace that a namespace file or a pidfd identifies. This drops all privileges on the host.
 pub(super) fn enter(namespace: BorrowedFd<'_>) -> Result<(), ChildFailure> {
     setns(namespace, CloneFlags::CLONE_NEWUSER).context("enter the user namespace")?;
-    process::set_ids(0, 0, &[]).context("become root of the user namespace")
+    process::set_ids(0, 0, &[]).context("become root of the user namespace")?;
+    // Changing IDs resets this flag to the host's `fs.suid_dumpable`, and the process is still a copy of the supervisor.
+    process::set_not_dumpable().context("hide the process from the container")
 }

@@ -21,11 +21,9 @@ pub(crate) fn check(blueprint: &Blueprint, is_external: bool) -> Result<(), Spec
 }
 
 /// Idmaps the container's volumes, so that their files have the container's IDs on disk.
-///
-/// Host directories are never idmapped, even through a volume: the container's root would own the files of the host's root.
 pub(super) fn idmap_volumes(oci: &mut Spec, blueprint: &Blueprint, volumes: &Volumes) {
     for mount in &blueprint.mounts {
-        if mount.volume_name().is_some() && !volumes.is_host_directory(mount) {
+        if mount.volume_name().is_some() && !volumes.has_host_ids(mount) {
             idmap(oci, &mount.target);
         }
     }

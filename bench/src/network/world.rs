@@ -237,6 +237,7 @@ impl Node {
             number: 0,
             mac: None,
             interface: None,
+            options: Default::default(),
             network: NETWORK.to_owned(),
             addr,
         };

@@ -105,10 +105,10 @@ pub(crate) struct CreateArgs {
     /// Auxiliary IPv4 or IPv6 addresses for the network driver (format: "name=address")
     #[arg(long, value_name = "map")]
     aux_address: Vec<String>,
-    /// Not supported: the network from which to copy the configuration
+    /// The network from which to copy the configuration
     #[arg(long, value_name = "string", default_value = "")]
     config_from: String,
-    /// Not supported: create a configuration-only network
+    /// Create a configuration-only network
     #[arg(long)]
     config_only: bool,
     /// Network driver

@@ -221,6 +221,7 @@ impl Engine {
             number: 0,
             mac: None,
             interface: None,
+            options: Default::default(),
         });
         networks.apply_or_warn().await;
         let context = RunContext {

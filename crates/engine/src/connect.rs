@@ -37,7 +37,9 @@ impl Engine {
         let own = if request.scope == Scope::Swarm {
             None
         } else {
-            Some(self.network(&request.network).await?)
+            let network = self.network(&request.network).await?;
+            network.check_joinable()?;
+            Some(network)
         };
         let network = own
             .as_ref()

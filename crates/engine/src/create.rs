@@ -257,8 +257,10 @@ impl Engine {
                 continue;
             }
             let network = self.network(&request.network).await?;
+            network.check_joinable()?;
             // An address that is in use now may be free by the start.
-            if let Some(addr) = request.addr.filter(|addr| !network.subnet.contains(*addr)) {
+            let is_outside = |addr: &_| network.pools().all(|pool| !pool.subnet.contains(*addr));
+            if let Some(addr) = request.addr.filter(is_outside) {
                 let (network, addr) = (network.name.clone(), addr.into());
                 return Err(NetworkError::AddressOutside { network, addr }.into());
             }
@@ -283,6 +285,7 @@ pub(crate) fn membership(network: &str, number: u32, request: &NetworkRequest) -
         mac: request.mac,
         priority: request.priority,
         interface: request.interface.clone(),
+        options: request.options.clone(),
         aliases: request.aliases.clone(),
     }
 }

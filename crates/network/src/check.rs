@@ -135,7 +135,7 @@ fn check_network(state: &NetworkState, pool: Ipv4Net) -> Result<(), Refusal> {
     if !(8..=30).contains(&subnet.prefix()) {
         return Err(Refusal::Subnet(subnet));
     }
-    if subnet.overlaps(pool) {
+    if subnet.overlaps(pool) && state.lan().is_none() {
         return Err(Refusal::SubnetInPool(subnet, pool));
     }
     if !is_host_address(subnet, gateway) {

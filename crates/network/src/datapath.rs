@@ -19,7 +19,8 @@ use tokio::sync::oneshot;
 use crate::{
     config::{ConfigError, NetworkConfig},
     dns::{self, Dns},
-    model::{ApplyError, AttachError, ContainerEndpoints, Difference, NetworkState},
+    lan,
+    model::{ApplyError, AttachError, ContainerEndpoints, Difference, NetworkState, ParentError},
     netlink::{KernelError, KernelWork},
     proxy,
     reserved::{HostPort, PortUser},
@@ -258,6 +259,12 @@ impl Datapath {
                     .is_ok_and(|link| link.is_some())
         };
         self.run(is_taken).await.unwrap_or(false)
+    }
+
+    /// Checks that a host interface can be the parent of a `macvlan` or `ipvlan` network.
+    pub async fn check_parent(&self, name: String) -> Result<(), ParentError> {
+        let check = move |state: &mut State| lan::parent::check(&mut state.host.route, &name);
+        self.run(check).await.unwrap_or(Ok(()))
     }
 
     /// Returns this node's WireGuard public key, or `None` if the kernel has no WireGuard.

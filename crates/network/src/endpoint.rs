@@ -95,6 +95,7 @@ impl<'a> Attachment<'a> {
         has_ipv6: bool,
     ) -> Self {
         let way = ContainerRoutes::of(state);
+        let has_ipv6 = has_ipv6 && !endpoint.options.disables_ipv6();
         let v6 = way
             .places(endpoint.addr)
             .find(|place| has_ipv6 && place.addr.is_ipv6());
@@ -159,9 +160,12 @@ impl<'a> Attachment<'a> {
     /// Configures an interface on a shared link. The kernel adds the routes to its subnets, and restores them when the
     /// interface goes down and up.
     fn join_link(&self, batch: &mut Batch, interface: u32) {
-        batch.link_up(interface, true);
         for place in self.places() {
             batch.add_link_address(interface, place.addr, place.subnet.prefix);
+            // The kernel announces an IPv4 address when the interface comes up, and IPv6 needs it up.
+            if place.addr.is_ipv4() {
+                batch.link_up(interface, true);
+            }
         }
         self.set_default_route(batch, interface);
     }
@@ -169,8 +173,14 @@ impl<'a> Attachment<'a> {
     /// Moves the container's default route to an interface on a shared link, if this network provides it.
     pub(crate) fn set_default_route(&self, batch: &mut Batch, interface: u32) {
         let places = self.places().filter(|place| self.is_default_for(place));
+        let needs_gateway = self.state().lan().is_none_or(|lan| !lan.mode.is_routed());
         for Addressing { gateway, .. } in places {
-            batch.add_plain_route(Route::new(Net::everything(gateway), interface).via(gateway));
+            let route = Route::new(Net::everything(gateway), interface);
+            batch.add_plain_route(if needs_gateway {
+                route.via(gateway)
+            } else {
+                route
+            });
         }
     }
 
@@ -280,7 +290,18 @@ impl ContainerRoutes {
                 subnet: addresses.net(subnet),
             })
         });
-        std::iter::once(v4).chain(v6)
+        let in_own_subnet = |place: Addressing| {
+            let secondary = || {
+                let gateway = self.0.lan()?.secondary_gateway(place.addr)?;
+                Some(Addressing {
+                    gateway: gateway.addr,
+                    subnet: Net::containing(gateway.addr, gateway.prefix)?,
+                    ..place
+                })
+            };
+            secondary().unwrap_or(place)
+        };
+        std::iter::once(in_own_subnet(v4)).chain(v6.map(in_own_subnet))
     }
 
     pub(crate) fn routes(&self, addr: Ipv4Addr, interface: u32) -> impl Iterator<Item = Route> {

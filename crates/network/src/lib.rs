@@ -39,10 +39,12 @@ mod endpoint;
 mod hash;
 mod host;
 mod ipv6;
+mod lan;
 mod loopback;
 mod model;
 mod mtu;
 mod netlink;
+mod options;
 mod overlay;
 mod path;
 mod proxy;
@@ -62,8 +64,8 @@ pub use host::{Blocked, blocked_ranges};
 pub use ipv6::is_there as host_has_ipv6;
 pub use model::{
     ApplyError, AttachError, Bridge, BridgeMode, ContainerEndpoints, Difference, Driver, Endpoint,
-    GroupName, NetworkState, Overlay, Protocol, Published, PublishedTarget, Refusal, Vip,
-    host_addresses_overlap,
+    EndpointOptions, GroupName, NetworkState, Overlay, ParentError, Protocol, Published,
+    PublishedTarget, Refusal, Vip, host_addresses_overlap,
 };
 pub use netlink::{KernelError, KernelWork, Net};
 pub use proxy::{PROXY_PROCESS, proxy_main};

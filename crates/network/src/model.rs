@@ -8,7 +8,11 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use shoal_types::{TunnelKey, spec::Ipv4Net};
+use serde::{Deserialize, Serialize};
+use shoal_types::{
+    TunnelKey,
+    spec::{InterfaceSysctl, Ipv4Net, Lan},
+};
 
 use crate::{
     ipv6::{Addresses, Prefix},
@@ -58,6 +62,8 @@ pub enum Driver {
     Ingress,
     /// A network of this node only.
     Bridge(Bridge),
+    /// The containers are directly on the LAN of a host interface (`macvlan` and `ipvlan`).
+    Lan(Lan),
 }
 
 /// The settings of a bridge network.
@@ -133,6 +139,14 @@ impl NetworkState {
         }
     }
 
+    /// Returns the settings of a `macvlan` or `ipvlan` network.
+    pub fn lan(&self) -> Option<&Lan> {
+        match &self.driver {
+            Driver::Lan(lan) => Some(lan),
+            _ => None,
+        }
+    }
+
     /// Changes the mode of a bridge network.
     pub(crate) fn fall_back(&mut self, mode: BridgeMode) {
         if let Driver::Bridge(bridge) = &mut self.driver {
@@ -159,6 +173,7 @@ impl NetworkState {
         match &self.driver {
             Driver::Overlay | Driver::Ingress => true,
             Driver::Bridge(bridge) => matches!(bridge.mode, BridgeMode::Routed | BridgeMode::Nat),
+            Driver::Lan(_) => false,
         }
     }
 
@@ -367,6 +382,21 @@ pub struct Endpoint {
     pub mac: Option<[u8; 6]>,
     /// Overrides the interface name `eth<number>`.
     pub interface: Option<String>,
+    pub options: EndpointOptions,
+}
+
+/// Optional settings of a container's interface.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EndpointOptions {
+    /// Additional addresses in 169.254.0.0/16 or `fe80::/64`.
+    pub link_local: Vec<IpAddr>,
+    pub sysctls: Vec<InterfaceSysctl>,
+}
+
+impl EndpointOptions {
+    pub(crate) fn disables_ipv6(&self) -> bool {
+        self.sysctls.iter().any(InterfaceSysctl::disables_ipv6)
+    }
 }
 
 /// A part of a desired set that could not be applied. The other parts were applied.
@@ -525,12 +555,62 @@ pub enum AttachError {
         #[source]
         source: KernelError,
     },
+    #[error("cannot attach to network {network}: {reason}")]
+    Unsupported {
+        network: String,
+        reason: &'static str,
+    },
+    #[error("cannot attach to network {network}")]
+    Parent {
+        network: String,
+        #[source]
+        source: ParentError,
+    },
+    #[error(
+        "cannot attach to network {network}: failed to create an interface on its parent; the parent must be an Ethernet interface that is not used by a bridge, a bond, another driver or a passthru container, and the kernel needs the driver's module"
+    )]
+    Stacking {
+        network: String,
+        #[source]
+        source: KernelError,
+    },
+    #[error("failed to set the endpoint sysctl {setting}")]
+    Sysctl {
+        setting: String,
+        #[source]
+        source: std::io::Error,
+    },
     #[error("failed to open the container's network namespace")]
     Namespace(#[source] KernelError),
     #[error("failed to set up DNS in the container")]
     Dns(#[source] KernelError),
     #[error("the datapath has been closed")]
     Closed,
+}
+
+impl AttachError {
+    /// Returns whether the request or the host must change before another attempt can succeed.
+    pub fn is_permanent(&self) -> bool {
+        matches!(
+            self,
+            Self::InterfaceTaken { .. }
+                | Self::Unsupported { .. }
+                | Self::Parent { .. }
+                | Self::Stacking { .. }
+                | Self::Sysctl { .. }
+        )
+    }
+}
+
+/// The parent interface of a `macvlan` or `ipvlan` network is unusable.
+#[derive(Debug, thiserror::Error)]
+pub enum ParentError {
+    #[error(
+        "the parent interface {0} was not found on the host: use an interface that `ip link` lists, or a VLAN of one, such as eth0.10"
+    )]
+    Missing(String),
+    #[error("failed to set up the parent interface")]
+    Kernel(#[from] KernelError),
 }
 
 /// A difference between the kernel and the desired state.

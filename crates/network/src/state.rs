@@ -30,6 +30,7 @@ use crate::{
     dns::Dns,
     encrypted::{self, EncryptedTunnel},
     host::Host,
+    lan::{Lans, Parents},
     loopback,
     model::{ApplyError, Endpoint, NetworkState},
     mtu::Mtu,
@@ -58,6 +59,7 @@ pub(crate) struct State {
     /// The state of each network that containers can attach to, regardless of its driver.
     states: BTreeMap<String, Arc<NetworkState>>,
     bridges: Bridges,
+    lans: Lans,
     /// The routed networks.
     pub(crate) networks: BTreeMap<String, Network>,
     /// The namespace that carries traffic between nodes; `None` means the host's.
@@ -94,8 +96,9 @@ pub(crate) struct Attached {
 /// A container's most recent attachment.
 #[derive(Debug)]
 pub(crate) struct Container {
-    /// The container's namespace, which is needed to recompute its routes when it leaves one of several networks, or to
-    /// add an address in the ingress network. Otherwise it is `None`, so that the namespace is freed as soon as its processes exit.
+    /// The container's namespace, which is needed to recompute its routes when it leaves one of several networks, to add an
+    /// address in the ingress network, or to delete a macvlan or ipvlan interface. Otherwise it is `None`, so that the
+    /// namespace is freed as soon as its processes exit.
     pub(crate) namespace: Option<OwnedFd>,
     pub(crate) endpoints: Vec<Endpoint>,
 }
@@ -110,6 +113,7 @@ impl State {
         Ok(Self {
             proxy: Proxy::new(&config, tokio::runtime::Handle::current()),
             bridges: Bridges::new(config.link_group()),
+            lans: Lans::new(&config),
             config,
             host,
             mtu,
@@ -157,7 +161,8 @@ impl State {
         let known = self.pinned().into_iter().flatten().map(|(id, _)| id);
         untouched.extend(known.filter(|id| others(id) && !networks.contains_key(id)));
         self.applied = true;
-        if networks.values().any(|state| state.has_egress()) {
+        let mut through_host = networks.values().filter(|state| state.lan().is_none());
+        if through_host.any(|state| state.has_egress()) {
             match self.host.enable_forwarding() {
                 Ok(false) => {}
                 Ok(true) => {
@@ -173,6 +178,7 @@ impl State {
         let bridges: States = bridges.map(|(id, s)| (id.clone(), s.clone())).collect();
         let keep = |id: &str| untouched.contains(id) || (others(id) && !networks.contains_key(id));
         self.apply_bridges(&bridges, &keep, &mut errors);
+        errors.extend(self.apply_lans(&networks, &keep).err());
         self.free_vnis(&networks, &untouched, &mut errors);
         let content = self.host.content().ok().flatten().unwrap_or_default();
         if self.config.vxlan_nodes_only {
@@ -237,6 +243,23 @@ impl State {
         self.dns
             .retain_zones(|id| networks.contains_key(id) || untouched.contains(id) || others(id));
         errors
+    }
+
+    /// Applies the `macvlan` and `ipvlan` networks. `keep` selects the networks to leave unchanged.
+    fn apply_lans(
+        &mut self,
+        networks: &States,
+        keep: &dyn Fn(&str) -> bool,
+    ) -> Result<(), ApplyError> {
+        let mut parents = Parents::new();
+        for (id, state) in networks {
+            if let Some(lan) = state.lan() {
+                parents.insert(id.clone(), lan.parent.clone().unwrap_or_default());
+                self.states.insert(id.clone(), state.clone());
+            }
+        }
+        let applied = self.lans.apply(&mut self.host.route, &parents, keep);
+        applied.map_err(ApplyError::host("update the parents of LAN networks"))
     }
 
     /// Returns the subnets that a network with host access cannot use.

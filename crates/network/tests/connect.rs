@@ -14,6 +14,7 @@ fn endpoint(network: &str, addr: &str, number: u32) -> Endpoint {
         number,
         mac: None,
         interface: None,
+        options: Default::default(),
     }
 }
 

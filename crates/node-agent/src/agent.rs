@@ -236,12 +236,15 @@ impl Agent {
             );
             tokio::spawn(reply.in_current_span());
         };
+        let engine = self.inner.engine.clone();
         let session = Session {
             node,
             dialer,
             description: self.inner.description.subscribe(),
             outbox: self.inner.context.outbox.clone(),
             assignments: self.inner.assignments.clone(),
+            received: Mutex::default(),
+            find_config: Box::new(move |name| engine.networks().config_for_swarm(name)),
             applied: self.inner.applied.subscribe(),
             wanted: self.inner.wanted.subscribe(),
             serve: Box::new(on_request),

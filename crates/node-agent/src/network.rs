@@ -2,6 +2,7 @@
 
 mod names;
 mod nodes;
+pub(crate) mod per_node;
 mod ports;
 #[cfg(test)]
 mod tests;
@@ -45,21 +46,24 @@ pub fn desired(
     nodes: &Nodes,
 ) -> Vec<NetworkState> {
     let state = |network: &Arc<NetworkAssignment>| {
+        let driver = match assignments.extensions.lans.get(&network.id) {
+            // Without its configuration, the network does not exist on this node.
+            Some(lan) => Driver::Lan(lan.settings()?.clone()),
+            None if network.ingress => Driver::Ingress,
+            None => Driver::Overlay,
+        };
+        let is_lan = matches!(driver, Driver::Lan(_));
         let serving = Serving::of(network, gone, nodes);
         let names = names::names(network, &serving);
-        NetworkState {
+        Some(NetworkState {
             id: network.id.to_string(),
             name: network.name.clone(),
             subnet: network.subnet,
             gateway: network.gateway,
             internal: network.internal,
-            driver: if network.ingress {
-                Driver::Ingress
-            } else {
-                Driver::Overlay
-            },
+            driver,
             mtu: network.mtu,
-            ipv6: true,
+            ipv6: !is_lan || assignments.extensions.subnets6.contains_key(&network.id),
             subnet6: subnet6(assignments, network),
             vips: vips(network, &serving),
             published: ingress_ports(network)
@@ -67,10 +71,10 @@ pub fn desired(
                 .collect(),
             names: names.plain,
             group_names: names.by_stack,
-            overlay: nodes.overlay(network),
-        }
+            overlay: nodes.overlay(network).filter(|_| !is_lan),
+        })
     };
-    assignments.networks.iter().map(state).collect()
+    assignments.networks.iter().filter_map(state).collect()
 }
 
 /// Returns the addresses of local tasks that must not get new connections. `local` are the local tasks with their states. An

@@ -21,7 +21,10 @@ use shoal_types::{
 use tokio::{sync::watch, time};
 use tracing::{debug, info, warn};
 
-use crate::outbox::Outbox;
+use crate::{
+    network::per_node::{self, FindConfig},
+    outbox::Outbox,
+};
 
 /// The shortest and the longest pause between connection attempts. A node counts as down after a few seconds, so the longest
 /// is well below that.
@@ -87,6 +90,9 @@ pub(crate) struct Session {
     pub(crate) description: watch::Receiver<NodeDescription>,
     pub(crate) outbox: Arc<Outbox>,
     pub(crate) assignments: watch::Sender<Option<Arc<Assignments>>>,
+    /// The newest set as the manager sent it, which changes apply to. `assignments` has its localized form.
+    pub(crate) received: Mutex<Arc<Assignments>>,
+    pub(crate) find_config: Box<FindConfig>,
     pub(crate) applied: watch::Receiver<Applied>,
     /// Every change is sent as [`AgentMessage::Wanted`].
     pub(crate) wanted: watch::Receiver<Vec<ServiceId>>,
@@ -230,7 +236,10 @@ impl Session {
             let next = succeed(current.as_deref(), set);
             let taken = next.is_some();
             if let Some(next) = next {
-                *current = Some(Arc::new(next));
+                let (next, previous) = (Arc::new(next), current.as_deref());
+                let local = per_node::localize(&next, previous, self.node, &*self.find_config);
+                *current = Some(local);
+                *self.received.lock() = next;
             }
             taken
         });
@@ -257,7 +266,7 @@ impl Session {
                 debug!(%generation, taken, "received the complete assignments");
             }
             ManagerMessage::Changes(changes) => {
-                let current = self.assignments.borrow().clone().unwrap_or_default();
+                let current = self.received.lock().clone();
                 let set = changes.apply(&current)?;
                 debug!(generation = %set.generation, "received assignment changes");
                 self.take(set);
@@ -367,6 +376,8 @@ mod tests {
             description,
             outbox: outbox.clone(),
             assignments,
+            received: Mutex::default(),
+            find_config: Box::new(|_| None),
             applied: watch::channel(Applied::default()).1,
             wanted: watch::channel(Vec::new()).1,
             serve: Box::new(|ticket, open| panic!("{ticket}: {open:?}")),

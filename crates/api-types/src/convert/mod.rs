@@ -20,7 +20,7 @@ pub mod traefik;
 mod validate;
 
 pub use self::{
-    attachment::{Resolve, service_warnings},
+    attachment::{Resolve, interface_sysctls, service_warnings},
     error::{Result, SpecError, with_field},
     fields::{created, dns_name, duration, is_job, nanos, only_empty, signed, updated, version},
     mount::{mount, tmpfs_option},

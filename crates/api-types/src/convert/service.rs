@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use shoal_types::{
     NetworkId,
+    extension::TaskSpecExtensions,
     spec::{
         EndpointMode, EndpointSpec, FailureAction, GenericResource, LogDriver, LogDriverError,
         Placement, Platform, PortConfig, Protocol, PublishMode, Resources, RestartCondition,
@@ -141,7 +142,9 @@ fn task_spec(
     let resources = template.resources.unwrap_or_default();
     let limits = limits(&resources.limits.unwrap_or_default())?;
     let swap = swap(resources.swap_bytes, resources.memory_swappiness, &limits)?;
-    let mut networks = networks(template.networks, resolve)?;
+    let (mut networks, sysctls) = networks(template.networks, resolve)?;
+    let mut extensions = TaskSpecExtensions::default();
+    extensions.interface_sysctls = sysctls;
     let host_network = networks.iter().any(|n| n.network == NetworkId::HOST);
     networks.retain(|n| n.network != NetworkId::HOST);
     Ok(TaskSpec {
@@ -155,7 +158,7 @@ fn task_spec(
         log_driver: template.log_driver.map(log_driver).transpose()?,
         host_network,
         swap,
-        extensions: Default::default(),
+        extensions,
     })
 }
 

@@ -5,8 +5,8 @@ use shoal_types::{
     object::{Endpoint, Service, UpdateStatus},
     spec::{
         ContainerSpec, EndpointMode, FailureAction, FileReference, GenericResource, HealthCheck,
-        PortConfig, Privileges, PublishMode, RestartCondition, RestartPolicy, SeccompMode,
-        ServiceMode, ServiceSpec, Swap, TaskSpec, Ulimit, UpdateConfig, UpdateOrder,
+        InterfaceSysctl, PortConfig, Privileges, PublishMode, RestartCondition, RestartPolicy,
+        SeccompMode, ServiceMode, ServiceSpec, Swap, TaskSpec, Ulimit, UpdateConfig, UpdateOrder,
     },
 };
 
@@ -181,6 +181,14 @@ fn update_status(status: &UpdateStatus) -> wire::UpdateStatus {
     }
 }
 
+fn endpoint_options(spec: &TaskSpec, network: NetworkId) -> wire::Map {
+    let option = spec.extensions.interface_sysctls.get(&network).map(|all| {
+        let settings: Vec<String> = all.iter().map(ToString::to_string).collect();
+        (InterfaceSysctl::OPTION.to_owned(), settings.join(","))
+    });
+    option.into_iter().collect()
+}
+
 pub fn task_spec_out(spec: &TaskSpec, defaults: bool) -> wire::TaskSpec {
     let host = spec.host_network.then(|| wire::NetworkAttachmentConfig {
         target: NetworkId::HOST.to_string(),
@@ -197,7 +205,7 @@ pub fn task_spec_out(spec: &TaskSpec, defaults: bool) -> wire::TaskSpec {
             .map(|n| wire::NetworkAttachmentConfig {
                 target: n.network.to_string(),
                 aliases: n.aliases.clone(),
-                driver_opts: wire::Map::new(),
+                driver_opts: endpoint_options(spec, n.network),
             })
             .chain(host)
             .collect(),

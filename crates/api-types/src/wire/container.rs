@@ -74,6 +74,13 @@ object! {
         dns_names: Option<Vec<String>> = "DNSNames";
     }
 
+    /// The content of `EndpointSettings.IPAMConfig`.
+    EndpointIpamConfig {
+        ipv4_address: String = "IPv4Address" omitempty;
+        ipv6_address: String = "IPv6Address" omitempty;
+        link_local_ips: Vec<String> = "LinkLocalIPs" omitempty;
+    }
+
     MountPoint {
         kind: String = "Type" omitempty;
         name: String = "Name" omitempty;

@@ -13,11 +13,17 @@ use shoal_types::spec::{Ipam, Ipv4Net};
 
 use crate::wire;
 
+/// The maximum number of entries in `IPAM.Config`.
+const MAX_SUBNETS: usize = 64;
+
 /// The IPv4 and IPv6 settings. Missing values are allocated later.
 #[derive(Debug, Default)]
 pub(super) struct Addresses {
     pub(super) v4: Ipam,
     pub(super) v6: NewPool6,
+    /// The subnets after the first of each IP version.
+    pub(super) secondary: Vec<Ipam>,
+    pub(super) secondary6: Vec<NewPool6>,
     /// The default driver has no options. They are only stored for `inspect`.
     pub(super) options: Option<wire::Map>,
     /// Reserved addresses by name. Containers do not get them.
@@ -33,31 +39,32 @@ pub(super) fn addresses(ipam: wire::Ipam) -> Result<Addresses> {
         options: ipam.options,
         ..Addresses::default()
     };
-    let (mut has_v4, mut has_v6) = (false, false);
-    for (n, config) in ipam.config.unwrap_or_default().into_iter().enumerate() {
+    let configs = ipam.config.unwrap_or_default();
+    if configs.len() > MAX_SUBNETS {
+        let message = format!("a network can have at most {MAX_SUBNETS} subnets");
+        return Err(SpecError::invalid("IPAM.Config", message));
+    }
+    for (n, config) in configs.into_iter().enumerate() {
         let at = format!("IPAM.Config[{n}]");
         let said = [&config.subnet, &config.gateway, &config.ip_range];
         let first = said.into_iter().find(|text| !text.is_empty());
-        let is_v6 = first.is_some_and(|text| text.contains(':'));
-        let is_known = if is_v6 { &mut has_v6 } else { &mut has_v4 };
-        if std::mem::replace(is_known, true) {
-            let message = "a network can have only one IPv4 and one IPv6 subnet";
-            return Err(SpecError::unsupported(at, message));
-        }
-        if is_v6 {
+        let (mut subnet, mut subnet6) = (None, None);
+        if first.is_some_and(|text| text.contains(':')) {
             let pool: Pool<Ipv6Net> = Pool::of(&config, &at)?;
-            addresses.v6 = NewPool6 {
+            subnet6 = pool.subnet;
+            addresses.secondary6.push(NewPool6 {
                 subnet: pool.subnet,
                 gateway: pool.gateway,
                 range: pool.range,
-            };
+            });
         } else {
             let pool: Pool<Ipv4Net> = Pool::of(&config, &at)?;
-            addresses.v4 = Ipam {
+            subnet = pool.subnet;
+            addresses.secondary.push(Ipam {
                 subnet: pool.subnet,
                 gateway: pool.gateway,
                 range: pool.range,
-            };
+            });
         }
         for (name, text) in config.aux_address {
             let field = format!("{at}.AuxiliaryAddresses.{name}");
@@ -65,8 +72,8 @@ pub(super) fn addresses(ipam: wire::Ipam) -> Result<Addresses> {
             let addr = text.parse::<IpAddr>();
             let addr = addr.map_err(|_| invalid(format!("invalid auxiliary address {text:?}")))?;
             let is_inside = match addr {
-                IpAddr::V4(addr) => !is_v6 && addresses.v4.subnet.is_some_and(|net| net.has(addr)),
-                IpAddr::V6(addr) => is_v6 && addresses.v6.subnet.is_some_and(|net| net.has(addr)),
+                IpAddr::V4(addr) => subnet.is_some_and(|net| net.has(addr)),
+                IpAddr::V6(addr) => subnet6.is_some_and(|net| net.has(addr)),
             };
             if !is_inside {
                 return Err(invalid(format!(
@@ -75,6 +82,12 @@ pub(super) fn addresses(ipam: wire::Ipam) -> Result<Addresses> {
             }
             addresses.set_aside.insert(name, addr);
         }
+    }
+    if !addresses.secondary.is_empty() {
+        addresses.v4 = addresses.secondary.remove(0);
+    }
+    if !addresses.secondary6.is_empty() {
+        addresses.v6 = addresses.secondary6.remove(0);
     }
     Ok(addresses)
 }
@@ -222,7 +235,11 @@ mod tests {
             // Both addresses are named x, and the last one wins.
             assert_eq!(found.set_aside.len(), 1);
         }
-        assert!(of(&[v4.clone(), v4]).is_err());
+        let other = config("10.2.0.0/16", "", "", "10.2.0.8");
+        let found = of(&[v4.clone(), other]).unwrap();
+        assert_eq!(found.v4.subnet, Some("10.1.0.0/16".parse().unwrap()));
+        assert_eq!(found.secondary[0].subnet, "10.2.0.0/16".parse().ok());
+        assert!(of(&vec![v4; MAX_SUBNETS + 1]).is_err());
     }
 
     #[test]

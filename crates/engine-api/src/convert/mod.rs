@@ -6,6 +6,7 @@ mod defaults;
 mod image;
 mod ipam;
 mod network;
+mod network_driver;
 mod node;
 mod overlay_ipv6;
 mod run;
@@ -21,9 +22,10 @@ pub(crate) use self::{
         image_summary, set,
     },
     network::{
-        assigned_network, bridge_network, builtin_networks, is_predefined, network_inspect,
+        assigned_network, builtin_networks, is_predefined, local_network, network_inspect,
         network_spec, network_warnings, new_network, pool6,
     },
+    network_driver::local_driver,
     node::{availability, node, node_spec},
     run::{
         check_reservation, document, limits, network_request, new_container, restart_policy,

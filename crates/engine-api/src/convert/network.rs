@@ -2,16 +2,17 @@
 
 use std::{fmt::Display, net::IpAddr};
 
-use shoal_api_types::convert::{
-    Result, SpecError, created, dns_name, only_empty, updated, version,
-};
-use shoal_engine::network::{LocalNetwork, NewNetwork, NewPool6, Pool6};
+use shoal_api_types::convert::{Result, SpecError, created, dns_name, updated, version};
+use shoal_engine::network::{KnownNetwork, LocalDriver, LocalNetwork, NewNetwork, NewPool6, Pool6};
 use shoal_types::{
-    NetworkId, extension::NetworkSpecExtensions, object::Network, spec::NetworkSpec,
+    NetworkId,
+    extension::NetworkSpecExtensions,
+    object::Network,
+    spec::{LanDriver, NetworkSpec, SwarmLan},
     wire::NetworkAssignment,
 };
 
-use super::{ipam::addresses, overlay_ipv6};
+use super::{ipam::addresses, network_driver, overlay_ipv6};
 use crate::wire;
 
 const OVERLAY: &str = "overlay";
@@ -19,7 +20,7 @@ const OVERLAY: &str = "overlay";
 const MIN_MTU: u16 = 68 + 70;
 
 /// The maximum length of a local network's name, which is that of a file name.
-const MAX_NAME: usize = 255;
+pub(super) const MAX_NAME: usize = 255;
 
 /// The ID of the network `none`.
 const NO_NETWORK: &str = "nonetworkatall00000000000";
@@ -34,9 +35,10 @@ pub(crate) fn network_spec(request: wire::NetworkCreate) -> Result<NetworkSpec> 
         return Err(SpecError::invalid("Name", message));
     }
     // `bridge` arrives here with the scope `swarm`, or from a daemon that has no local networks.
-    if !matches!(request.driver.as_str(), "" | "bridge" | "overlay") {
+    let lan = network_driver::swarm_lan(&request)?;
+    if lan.is_none() && !matches!(request.driver.as_str(), "" | "bridge" | "overlay") {
         let message = format!(
-            "the network driver {} is not supported, and Shoal has no network plugins: use bridge or overlay",
+            "the network driver {} is not supported, and Shoal has no network plugins: use bridge, overlay, macvlan or ipvlan",
             request.driver
         );
         return Err(SpecError::invalid("Driver", message));
@@ -47,12 +49,22 @@ pub(crate) fn network_spec(request: wire::NetworkCreate) -> Result<NetworkSpec> 
     }
     check_supported(&request)?;
     let addresses = addresses(request.ipam.unwrap_or_default())?;
+    if !addresses.secondary.is_empty() || !addresses.secondary6.is_empty() {
+        let message = "a swarm network can have only one IPv4 and one IPv6 subnet, unless it uses --config-from";
+        return Err(SpecError::unsupported("IPAM.Config", message));
+    }
+    let driver = if lan.is_some() {
+        request.driver
+    } else {
+        OVERLAY.to_owned()
+    };
     let mut extensions = NetworkSpecExtensions::default();
+    extensions.lan = lan;
     extensions.subnet6 = overlay_ipv6::subnet(request.enable_ipv6 == Some(true), &addresses)?;
     Ok(NetworkSpec {
         name: request.name,
         labels: request.labels,
-        driver: OVERLAY.to_owned(),
+        driver,
         driver_options: request.options,
         internal: request.internal,
         attachable: request.attachable,
@@ -72,10 +84,6 @@ fn check_supported(request: &wire::NetworkCreate) -> Result<()> {
             "networks always have IPv4 addresses",
         ));
     }
-    let config_only = "Shoal has no configuration-only networks";
-    only_empty(&request.config_only, "ConfigOnly", config_only)?;
-    let config_from = request.config_from.clone().unwrap_or_default();
-    only_empty(&config_from, "ConfigFrom", config_only)?;
     if let Some(mtu) = request.options.get(NetworkSpec::MTU) {
         // As in Docker, 0 selects the default.
         let is_good = |mtu: u16| mtu == 0 || mtu >= MIN_MTU;
@@ -90,7 +98,10 @@ fn check_supported(request: &wire::NetworkCreate) -> Result<()> {
 }
 
 /// Returns the local network to create, and a warning about settings that have no effect.
-pub(crate) fn new_network(request: wire::NetworkCreate) -> Result<(NewNetwork, String)> {
+pub(crate) fn new_network(
+    request: wire::NetworkCreate,
+    driver: LocalDriver,
+) -> Result<(NewNetwork, String)> {
     let taken = ["host", "none", "default", "bridge"];
     if taken.contains(&request.name.as_str()) {
         let message = format!(
@@ -112,16 +123,22 @@ pub(crate) fn new_network(request: wire::NetworkCreate) -> Result<(NewNetwork, S
         return Err(SpecError::invalid("Name", message));
     }
     check_supported(&request)?;
-    let known = |option: &&String| NewNetwork::OPTIONS.contains(&option.as_str());
+    let config_from = network_driver::config_from(&request)?;
+    let known = |option: &&String| match driver {
+        LocalDriver::Bridge => NewNetwork::OPTIONS.contains(&option.as_str()),
+        LocalDriver::Lan(driver) => is_lan_option(driver, option),
+        LocalDriver::ConfigOnly => true,
+    };
     let mut warnings: Vec<String> = request
         .options
         .keys()
         .filter(|option| !known(option))
         .map(|option| format!("the option {option} has no effect"))
         .collect();
-    let addresses = addresses(request.ipam.unwrap_or_default())?;
+    let mut addresses = addresses(request.ipam.unwrap_or_default())?;
     let has_v6 = request.enable_ipv6 == Some(true);
     if !has_v6 && addresses.v6 != NewPool6::default() {
+        addresses.secondary6.clear();
         warnings.push("the IPv6 subnet has no effect without EnableIPv6 (--ipv6)".to_owned());
     }
     let new = NewNetwork {
@@ -136,8 +153,16 @@ pub(crate) fn new_network(request: wire::NetworkCreate) -> Result<(NewNetwork, S
         attachable: request.attachable,
         labels: request.labels,
         options: request.options,
+        driver,
+        secondary: addresses.secondary,
+        secondary6: addresses.secondary6,
+        config_from,
     };
     Ok((new, warnings.join("; ")))
+}
+
+fn is_lan_option(driver: LanDriver, option: &str) -> bool {
+    option == NetworkSpec::MTU || driver.options().contains(&option)
 }
 
 /// Returns a warning about settings that are accepted but changed or ignored.
@@ -152,9 +177,14 @@ pub(crate) fn network_warnings(request: &wire::NetworkCreate) -> String {
         NetworkSpec::VXLAN_IDS,
         NetworkSpec::ENCRYPTED,
     ];
-    let known = |option: &&String| known.contains(&option.as_str());
+    let lan = LanDriver::named(&request.driver);
+    let known = |option: &&String| match lan {
+        Some(driver) => is_lan_option(driver, option),
+        None => known.contains(&option.as_str()),
+    };
+    let driver = lan.map_or(OVERLAY, LanDriver::name);
     for option in request.options.keys().filter(|option| !known(option)) {
-        warnings.push(format!("the overlay driver has no option {option}"));
+        warnings.push(format!("the {driver} driver has no option {option}"));
     }
     warnings.join("; ")
 }
@@ -206,9 +236,18 @@ fn both_pools(v4: wire::IpamConfig, v6: Option<&Pool6>) -> Vec<wire::IpamConfig>
     std::iter::once(v4).chain(v6).collect()
 }
 
+/// Lists the pools of a swarm network. With `ConfigFrom`, only the nodes know them.
+fn swarm_pools(network: &Network, v4: wire::IpamConfig) -> Vec<wire::IpamConfig> {
+    if network.spec.is_configured_per_node() {
+        return Vec::new();
+    }
+    both_pools(v4, pool6(network).as_ref())
+}
+
 /// Converts a swarm network, without its containers.
 pub(crate) fn network_inspect(network: &Network) -> wire::NetworkInspect {
     let spec = &network.spec;
+    let config_from = spec.extensions.lan.as_ref().and_then(SwarmLan::config_from);
     let mut pool = pool(network.subnet, spec.ipam.range, network.gateway);
     for (name, addr) in &spec.set_aside {
         pool.aux_address.insert(name.clone(), addr.to_string());
@@ -216,10 +255,10 @@ pub(crate) fn network_inspect(network: &Network) -> wire::NetworkInspect {
     wire::NetworkInspect {
         created: created(&network.meta),
         enable_ipv6: spec.extensions.subnet6.is_some(),
-        ipam: ipam(
-            both_pools(pool, pool6(network).as_ref()),
-            spec.ipam_options.clone(),
-        ),
+        ipam: ipam(swarm_pools(network, pool), spec.ipam_options.clone()),
+        config_from: wire::ConfigReference {
+            network: config_from.unwrap_or_default().to_owned(),
+        },
         internal: spec.internal,
         attachable: spec.attachable,
         ingress: spec.ingress,
@@ -230,22 +269,22 @@ pub(crate) fn network_inspect(network: &Network) -> wire::NetworkInspect {
 }
 
 /// Converts a local network, without its containers.
-pub(crate) fn bridge_network(network: &LocalNetwork) -> wire::NetworkInspect {
-    let set_aside = |is_v6: bool| {
+pub(crate) fn local_network(network: &LocalNetwork) -> wire::NetworkInspect {
+    let set_aside = |is_inside: &dyn Fn(IpAddr) -> bool| -> wire::Map {
         let here = network.set_aside.iter();
-        let here = here.filter(|(_, addr)| IpAddr::is_ipv6(addr) == is_v6);
+        let here = here.filter(|(_, addr)| is_inside(**addr));
         here.map(|(name, addr)| (name.clone(), addr.to_string()))
             .collect()
     };
-    let v4 = wire::IpamConfig {
-        aux_address: set_aside(false),
-        ..pool(network.subnet, network.range, network.gateway)
-    };
-    let v6 = network.v6.as_ref().map(|v6| wire::IpamConfig {
-        aux_address: set_aside(true),
+    let v4 = network.pools().map(|v4| wire::IpamConfig {
+        aux_address: set_aside(&|addr| matches!(addr, IpAddr::V4(a) if v4.subnet.contains(a))),
+        ..pool(v4.subnet, v4.range, v4.gateway)
+    });
+    let v6 = network.pools6().map(|v6| wire::IpamConfig {
+        aux_address: set_aside(&|addr| matches!(addr, IpAddr::V6(a) if v6.subnet.contains(a))),
         ..pool(v6.subnet, v6.range, v6.gateway)
     });
-    let pools = std::iter::once(v4).chain(v6).collect();
+    let pools = v4.chain(v6).collect();
     wire::NetworkInspect {
         created: network.created.into(),
         enable_ipv6: network.v6.is_some(),
@@ -254,18 +293,25 @@ pub(crate) fn bridge_network(network: &LocalNetwork) -> wire::NetworkInspect {
         attachable: network.attachable,
         options: Some(network.options.clone()),
         labels: Some(network.labels.clone()),
-        ..inspect(&network.name, &network.id, "local", "bridge")
+        config_only: network.driver == LocalDriver::ConfigOnly,
+        config_from: wire::ConfigReference {
+            network: network.config_from.clone(),
+        },
+        ..inspect(&network.name, &network.id, "local", network.driver.name())
     }
 }
 
 /// Converts a swarm network from the assignment that a worker has for it.
 pub(crate) fn assigned_network(
     network: &NetworkAssignment,
-    v6: Option<&Pool6>,
+    known: Option<&KnownNetwork>,
 ) -> wire::NetworkInspect {
-    let driver = match network.name.as_str() {
-        "bridge" => "bridge",
-        _ => OVERLAY,
+    let v6 = known.and_then(|known| known.v6.as_ref());
+    let lan = known.and_then(|known| known.lan.as_ref());
+    let driver = match lan {
+        Some(lan) => lan.mode.driver().name(),
+        None if network.name == "bridge" => "bridge",
+        None => OVERLAY,
     };
     let vxlan_id = (NetworkSpec::VXLAN_IDS.to_owned(), network.vni.to_string());
     wire::NetworkInspect {
@@ -276,7 +322,7 @@ pub(crate) fn assigned_network(
         ),
         internal: network.internal,
         ingress: network.ingress,
-        options: Some([vxlan_id].into()),
+        options: Some(lan.is_none().then_some(vxlan_id).into_iter().collect()),
         ..inspect(&network.name, network.id.as_str(), "swarm", driver)
     }
 }
@@ -302,7 +348,7 @@ pub(crate) fn swarm_network(network: &Network) -> wire::SwarmNetwork {
             name: "default".to_owned(),
             options: wire::Map::new(),
         },
-        configs: both_pools(pool, pool6(network).as_ref())
+        configs: swarm_pools(network, pool)
             .into_iter()
             .map(|pool| wire::SwarmIpamConfig {
                 subnet: pool.subnet,
@@ -341,6 +387,8 @@ pub(crate) fn swarm_network(network: &Network) -> wire::SwarmNetwork {
 /// Returns the user's options, plus the VXLAN ID under Docker's key.
 fn options(network: &Network) -> wire::Map {
     let mut options = network.spec.driver_options.clone();
-    options.insert(NetworkSpec::VXLAN_IDS.to_owned(), network.vni.to_string());
+    if network.spec.extensions.lan.is_none() {
+        options.insert(NetworkSpec::VXLAN_IDS.to_owned(), network.vni.to_string());
+    }
     options
 }

@@ -72,7 +72,12 @@ pub(crate) fn task<'a>(
                         },
                         swarm_network,
                     ),
-                    addresses: std::iter::once(v4).chain(v6).collect(),
+                    // With `ConfigFrom`, only the task's node knows the addresses.
+                    addresses: if found.is_some_and(|n| n.spec.is_configured_per_node()) {
+                        Vec::new()
+                    } else {
+                        std::iter::once(v4).chain(v6).collect()
+                    },
                 }
             })
             .collect(),

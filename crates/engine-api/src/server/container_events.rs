@@ -30,7 +30,7 @@ pub(super) fn stream(
     });
     let events = stream::iter(engine.events().listen()).flat_map(ReceiverStream::new);
     let own = engine.clone();
-    let events = events.map(move |event| convert(event, |id| own.networks().get(id).is_some()));
+    let events = events.map(move |event| convert(event, |id| driver_of(&own, id)));
     stream::select(events, reloads).boxed()
 }
 
@@ -59,8 +59,17 @@ fn reloaded(info: &NodeInfo) -> wire::Event {
     )
 }
 
-/// `is_local` reports whether a network ID belongs to a local network.
-fn convert(event: Event, is_local: impl Fn(&str) -> bool) -> wire::Event {
+fn driver_of(engine: &shoal_engine::Engine, network: &str) -> &'static str {
+    let networks = engine.networks();
+    match networks.known(network).and_then(|known| known.lan) {
+        Some(lan) => lan.mode.driver().name(),
+        None if networks.get(network).is_some() => "bridge",
+        None => "overlay",
+    }
+}
+
+/// `driver` returns the driver of the network with an ID.
+fn convert(event: Event, driver: impl Fn(&str) -> &'static str) -> wire::Event {
     let Event { at, subject, kind } = event;
     let container = |action: &str, more: Map| {
         let mut attributes = subject.labels.clone();
@@ -70,7 +79,7 @@ fn convert(event: Event, is_local: impl Fn(&str) -> bool) -> wire::Event {
         local_event(at, "container", action, subject.id.to_string(), attributes)
     };
     let network = |action, id: String, name: String| {
-        let kind = if is_local(&id) { "bridge" } else { "overlay" };
+        let kind = driver(&id);
         let more = [("name", name), ("type", kind.to_owned()), user(&subject)];
         local_event(at, "network", action, id, map(more))
     };

@@ -32,6 +32,7 @@ impl From<EngineError> for ApiError {
             | EngineError::Network(
                 NetworkError::Predefined(_)
                 | NetworkError::Overlaps(_)
+                | NetworkError::Forbidden(_)
                 | NetworkError::InUse { .. }
                 | NetworkError::AddressTaken { .. },
             ) => StatusCode::FORBIDDEN,
@@ -41,7 +42,9 @@ impl From<EngineError> for ApiError {
             | EngineError::InvalidSignal(_)
             | EngineError::Start { .. }
             | EngineError::Network(
-                NetworkError::Invalid(_) | NetworkError::AddressOutside { .. },
+                NetworkError::Invalid(_)
+                | NetworkError::Parent(_)
+                | NetworkError::AddressOutside { .. },
             ) => StatusCode::BAD_REQUEST,
             EngineError::Network(_) | EngineError::Failed(_) => StatusCode::INTERNAL_SERVER_ERROR,
         };

@@ -64,6 +64,7 @@ impl Owner for Running {
             mac: None,
             priority: 0,
             interface: None,
+            options: Default::default(),
             aliases: Vec::new(),
         };
         Some(Desired {

@@ -21,7 +21,7 @@ use std::{
 
 use crate::error::EngineError;
 use shoal_image::{Image, Lease, ProgressSink, RegistryAuth};
-use shoal_network::{AttachError, ContainerEndpoints, Endpoint};
+use shoal_network::{ContainerEndpoints, Endpoint};
 use shoal_runtime::{
     ContainerFile, CreateError, CreateRequest, ExitStatus, Keep, OperationError, Phase, Runtime,
     Signal, StartError, Started,
@@ -325,9 +325,12 @@ impl Container {
         let netns = self.tools.runtime.netns(self.id.as_str()).await;
         let netns = netns.map_err(StepError::transient)?;
         let attached = self.tools.datapath.attach(netns, endpoints.clone()).await;
-        attached.map_err(|error| match error {
-            AttachError::InterfaceTaken { .. } => StepError::permanent(error),
-            error => StepError::transient(error),
+        attached.map_err(|error| {
+            if error.is_permanent() {
+                StepError::permanent(error)
+            } else {
+                StepError::transient(error)
+            }
         })
     }
 

@@ -5,6 +5,7 @@ use std::{
     path::PathBuf,
 };
 
+use shoal_network::EndpointOptions;
 use shoal_types::spec::{ContainerSpec, LogDriver, MountKind, Protocol, Resources};
 
 use crate::{
@@ -84,6 +85,7 @@ pub struct NetworkRequest {
     /// The network with the highest priority provides the default route.
     pub priority: i64,
     pub interface: Option<String>,
+    pub options: EndpointOptions,
     pub aliases: Vec<String>,
     /// Linked containers, each with its alias.
     pub links: Vec<(String, String)>,

@@ -8,18 +8,29 @@ use std::{
 use shoal_types::ContainerId;
 
 use super::{
-    Inner, Networks, addresses,
+    Inner, Networks,
     error::NetworkError,
-    model::{LocalNetwork, Member},
+    model::{LocalDriver, LocalNetwork, Member},
     state::members_of,
 };
+
+impl LocalNetwork {
+    /// Fails for a network that cannot have containers.
+    pub(crate) fn check_joinable(&self) -> Result<(), NetworkError> {
+        if self.driver == LocalDriver::ConfigOnly {
+            return Err(NetworkError::Forbidden(format!(
+                "cannot create endpoint on configuration-only network {0}: create a network with --config-from {0}",
+                self.name
+            )));
+        }
+        Ok(())
+    }
+}
 
 impl Inner {
     fn is_taken(&self, network: &LocalNetwork, addr: Ipv4Addr, container: ContainerId) -> bool {
         let user = self.members.get(&(network.id.clone(), addr));
-        addr == network.gateway
-            || user.is_some_and(|user| user.container != container)
-            || network.set_aside.values().any(|other| *other == addr)
+        network.reserves(addr) || user.is_some_and(|user| user.container != container)
     }
 
     /// Returns the IPv6 addresses that are not available to the container.
@@ -30,9 +41,9 @@ impl Inner {
             IpAddr::V4(_) => None,
             IpAddr::V6(addr) => Some(*addr),
         });
-        let gateway = network.v6.as_ref().map(|pool| pool.gateway);
+        let gateways = network.pools6().map(|pool| pool.gateway);
         let others = others.filter_map(|(_, member)| member.addr6);
-        others.chain(set_aside).chain(gateway).collect()
+        others.chain(set_aside).chain(gateways).collect()
     }
 
     fn check(
@@ -43,11 +54,11 @@ impl Inner {
     ) -> Result<(), NetworkError> {
         let (is_inside, is_taken) = match addr {
             IpAddr::V4(addr) => (
-                addresses::is_host(network.subnet, addr),
+                network.contains(addr),
                 self.is_taken(network, addr, container),
             ),
             IpAddr::V6(addr) => (
-                network.v6.as_ref().is_some_and(|pool| pool.has(addr)),
+                network.pools6().any(|pool| pool.has(addr)),
                 self.taken6(network, container).contains(&addr),
             ),
         };
@@ -73,19 +84,21 @@ impl Networks {
         let mut inner = self.inner();
         let network = inner.own.get(id).cloned();
         let network = network.ok_or_else(|| NetworkError::NotFound(id.to_owned()))?;
-        let (subnet, name) = (network.subnet, || network.name.clone());
+        network.check_joinable()?;
+        let name = || network.name.clone();
         let is_taken = |addr| inner.is_taken(&network, addr, member.container);
         let requested = requested_addr.map(IpAddr::V4).into_iter();
         for addr in requested.chain(member.addr6.map(IpAddr::V6)) {
             inner.check(&network, addr, member.container)?;
         }
-        let free = || addresses::free(subnet, network.range, is_taken);
+        let free = || network.free_address(is_taken);
         let addr = requested_addr
             .or_else(free)
             .ok_or_else(|| NetworkError::Full(name()))?;
-        if let Some(pool) = network.v6.as_ref().filter(|_| member.addr6.is_none()) {
+        if network.v6.is_some() && member.addr6.is_none() {
             let taken = inner.taken6(&network, member.container);
-            let free = pool.free(|addr| taken.contains(&addr));
+            let mut pools = network.pools6();
+            let free = pools.find_map(|pool| pool.free(|addr| taken.contains(&addr)));
             member.addr6 = Some(free.ok_or_else(|| NetworkError::Full6(name()))?);
         }
         let addr6 = member.addr6;

@@ -8,7 +8,7 @@ use tracing::{info, warn};
 use super::{
     Networks, addresses,
     error::NetworkError,
-    model::{BRIDGE, LocalNetwork},
+    model::{BRIDGE, LocalDriver, LocalNetwork},
 };
 use crate::{json_file, standalone::Run};
 
@@ -24,7 +24,11 @@ impl Networks {
             .list()
             .into_iter()
             .partition(|network| network.name == BRIDGE);
-        let others: Vec<Ipv4Net> = others.iter().map(|network| network.subnet).collect();
+        let others = others
+            .iter()
+            .filter(|network| network.driver != LocalDriver::ConfigOnly);
+        let pools = others.flat_map(|network| network.pools());
+        let others: Vec<Ipv4Net> = pools.map(|pool| pool.subnet).collect();
         let is_new = |subnet: &Ipv4Net| found.iter().all(|old| old.subnet != *subnet);
         if let Some(subnet) = self.defaults.reserved().filter(is_new) {
             addresses::check_free(subnet, &others, of_host)?;

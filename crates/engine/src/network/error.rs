@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use shoal_network::Net;
+use shoal_network::{Net, ParentError};
 
 use crate::json_file::RecordError;
 
@@ -35,6 +35,10 @@ pub enum NetworkError {
     AddressOutside { network: String, addr: IpAddr },
     #[error("{0} is a pre-defined network and cannot be removed")]
     Predefined(String),
+    #[error("{0}")]
+    Forbidden(String),
+    #[error(transparent)]
+    Parent(#[from] ParentError),
     /// The managers refused the attachment.
     #[error("could not attach to network: {0}")]
     Refused(String),

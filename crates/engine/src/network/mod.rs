@@ -4,6 +4,7 @@
 pub(crate) mod addresses;
 mod allocate;
 mod bridge;
+mod config_only;
 mod create;
 mod defaults;
 pub(crate) mod error;
@@ -39,7 +40,7 @@ pub use self::{
     addresses::AddressPool,
     defaults::NetworkDefaults,
     error::NetworkError,
-    model::{BRIDGE, KnownNetwork, LocalNetwork, Member, NewNetwork},
+    model::{BRIDGE, KnownNetwork, LocalDriver, LocalNetwork, Member, NewNetwork, Pool},
     pool6::{NewPool6, Pool6},
     scope::Scope,
 };
@@ -71,6 +72,8 @@ struct Inner {
     made: BTreeSet<String>,
     /// The swarm's networks. Until the agent sets them, those of the previous daemon are left alone.
     swarm: Option<Vec<NetworkState>>,
+    /// The names of the configuration-only networks that the swarm's networks on this node use.
+    swarm_configs: BTreeSet<String>,
     /// Counts the mutable accesses to this struct.
     changes: u64,
 }
@@ -126,12 +129,15 @@ impl Networks {
                 }
             }
         }
+        let real = own.values();
+        let real = real.filter(|network| network.driver != LocalDriver::ConfigOnly);
+        let made = real.map(|network| network.id.clone()).collect();
         Ok(Self {
             datapath,
             dir,
             inner: Mutex::new(Inner {
-                made: own.keys().cloned().collect(),
                 own,
+                made,
                 ..Inner::default()
             }),
             applying: tokio::sync::Mutex::default(),
@@ -160,7 +166,8 @@ impl Networks {
                 subnet: network.subnet,
                 gateway: network.gateway,
                 v6: network.v6.clone(),
-                internal: network.internal,
+                internal: network.is_internal(),
+                lan: network.lan(),
             });
         }
         let mut swarm = inner.swarm.iter().flatten();
@@ -175,6 +182,7 @@ impl Networks {
                 range: None,
             }),
             internal: network.internal,
+            lan: network.lan().cloned(),
         })
     }
 
@@ -231,6 +239,12 @@ impl Networks {
             if !users.is_empty() {
                 let (name, users) = (network.name.clone(), users.join(", "));
                 return Err(NetworkError::InUse { name, users });
+            }
+            if inner.is_config_in_use(&network) {
+                return Err(NetworkError::Forbidden(format!(
+                    "configuration network {:?} is in use",
+                    network.name
+                )));
             }
             inner.own.remove(id);
             inner.made.remove(id);

@@ -4,6 +4,7 @@ use std::net::Ipv6Addr;
 
 use serde::{Deserialize, Serialize};
 use shoal_network::Ipv6Net;
+use shoal_types::spec::Cidr;
 
 use super::error::NetworkError;
 
@@ -55,6 +56,13 @@ impl NewPool6 {
 }
 
 impl Pool6 {
+    pub fn gateway_with_prefix(&self) -> Cidr {
+        Cidr {
+            addr: self.gateway.into(),
+            prefix: self.subnet.prefix(),
+        }
+    }
+
     /// Returns the lowest free address.
     pub(super) fn free(&self, is_taken: impl Fn(Ipv6Addr) -> bool) -> Option<Ipv6Addr> {
         let from = self.range.unwrap_or(self.subnet);

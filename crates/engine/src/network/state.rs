@@ -43,19 +43,21 @@ pub(super) fn state(network: &LocalNetwork, members: &Members) -> NetworkState {
             names.entry(name.clone()).or_default().push(addr);
         }
     }
+    let lan = network.lan();
+    let is_bridge = lan.is_none();
     NetworkState {
         id: network.id.clone(),
         name: network.name.clone(),
         subnet: network.subnet,
         gateway: network.gateway,
-        internal: network.internal,
-        driver: Driver::Bridge(network.bridge()),
+        internal: network.is_internal(),
+        driver: lan.map_or_else(|| Driver::Bridge(network.bridge()), Driver::Lan),
         mtu: network.mtu(),
-        ipv6: !network.internal || network.v6.is_some(),
+        ipv6: is_bridge && !network.internal || network.v6.is_some(),
         subnet6: network.v6.as_ref().map(|pool| Subnet6 {
             subnet: pool.subnet,
             gateway: pool.gateway,
-            host_access: true,
+            host_access: is_bridge,
             addrs: Addresses6::Listed(
                 here()
                     .filter_map(|(addr, member)| Some((addr, member.addr6?)))

@@ -65,16 +65,19 @@ fn ranked<'a>(desired: &Desired, run: &'a Run) -> Vec<&'a Attachment> {
         (
             attachment.internal,
             Reverse(membership.map_or(0, |own| own.priority)),
+            // Replies from published ports need the default route.
+            attachment.is_lan && !desired.ports.is_empty(),
         )
     });
     attachments
 }
 
-/// Returns the attachment that carries the default route and the published ports.
+/// Returns the attachment that carries the default route, if it can also carry the published ports.
 pub(crate) fn default_route<'a>(desired: &Desired, run: &'a Run) -> Option<&'a Attachment> {
     ranked(desired, run)
         .into_iter()
         .find(|attachment| !attachment.internal)
+        .filter(|attachment| !attachment.is_lan)
 }
 
 /// Returns the container's addresses, names and ports in one network.
@@ -142,6 +145,7 @@ pub(crate) fn endpoints(desired: &Desired, run: &Run) -> Vec<Endpoint> {
             number: attachment.number,
             mac: asked.and_then(|asked| asked.mac),
             interface: asked.and_then(|asked| asked.interface.clone()),
+            options: asked.map(|asked| asked.options.clone()).unwrap_or_default(),
         }
     };
     ranked(desired, run).into_iter().map(endpoint).collect()
@@ -162,6 +166,7 @@ mod tests {
             addr6: None,
             mac: None,
             interface: None,
+            options: shoal_network::EndpointOptions::default(),
             priority: 0,
             aliases: aliases.iter().map(|alias| (*alias).to_owned()).collect(),
         }
@@ -175,6 +180,7 @@ mod tests {
             addr: [10, 0, 0, 2].into(),
             addr6: None,
             internal: false,
+            is_lan: false,
         }
     }
 
@@ -238,6 +244,33 @@ mod tests {
         assert_eq!(member(&desired, &run, "a").ports, [port]);
         let other = member(&desired, &run, "b");
         assert!(other.ports.is_empty() && other.names.contains(&"web".to_owned()));
+    }
+
+    #[test]
+    fn published_ports_take_the_default_route_from_a_lan_unless_it_has_priority() {
+        let mut desired = desired(1);
+        desired.networks = vec![membership("lan", 0, &[]), membership("b", 1, &[])];
+        let lan = Attachment {
+            is_lan: true,
+            ..placed("lan", 0)
+        };
+        let run = Run {
+            attachments: vec![lan, placed("b", 1)],
+            ..Run::default()
+        };
+        let first = |desired: &Desired| endpoints(desired, &run).remove(0).network;
+        assert_eq!(first(&desired), "lan");
+        desired.ports.push(crate::blueprint::PortBinding {
+            protocol: shoal_types::spec::Protocol::Tcp,
+            target: 80,
+            host_ip: None,
+            published: 8080,
+            last: 8080,
+        });
+        assert_eq!(first(&desired), "b");
+        desired.networks[0].priority = 1;
+        assert_eq!(first(&desired), "lan");
+        assert_eq!(default_route(&desired, &run), None);
     }
 
     #[test]

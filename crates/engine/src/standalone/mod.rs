@@ -13,6 +13,7 @@ pub(crate) mod worker;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use serde::{Deserialize, Serialize};
+use shoal_network::EndpointOptions;
 use shoal_types::Timestamp;
 
 use crate::{
@@ -67,6 +68,8 @@ pub struct Membership {
     /// The name of the container's interface, if it was given.
     #[serde(default)]
     pub interface: Option<String>,
+    #[serde(default)]
+    pub options: EndpointOptions,
     #[serde(default)]
     pub aliases: Vec<String>,
 }
@@ -234,6 +237,9 @@ pub struct Attachment {
     /// The network has no external connectivity.
     #[serde(default)]
     pub internal: bool,
+    /// The network's driver is `macvlan` or `ipvlan`, so it cannot publish ports.
+    #[serde(default)]
+    pub is_lan: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -240,7 +240,10 @@ fn version_of(desired: &Desired) -> u32 {
     let host = &desired.blueprint.host;
     let mut networks = desired.networks.iter();
     let has_pending_lookup = networks.any(|network| network.lookup != Lookup::Done);
-    if has_pending_lookup
+    let no_options = shoal_network::EndpointOptions::default();
+    if desired.networks.iter().any(|m| m.options != no_options) {
+        3
+    } else if has_pending_lookup
         || host.layer_quota.is_some()
         || host.read_only_cgroups
         || !host.writable_submounts.is_empty()

@@ -129,7 +129,14 @@ impl Inner {
             .attachments
             .iter()
             .min_by_key(|attachment| attachment.internal);
-        let first = first.and_then(|first| self.networks.get(&first.network));
+        // The gateway of a LAN is not the host.
+        let first = first.and_then(|first| {
+            if first.is_lan {
+                self.networks.find(crate::network::BRIDGE)
+            } else {
+                self.networks.get(&first.network)
+            }
+        });
         make::RunContext {
             addresses: attachments::addresses(&run.attachments),
             gateway: first.map(|network| network.gateway),

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeSet, HashSet},
-    net::Ipv4Addr,
+    net::{IpAddr, Ipv4Addr},
 };
 
 use shoal_raft_store::State;
@@ -91,7 +91,9 @@ impl Allocator {
         }
         for id in networks {
             let network = existing_network(state, id)?;
-            if network.predefined && !network.spec.ingress {
+            // A LAN has no load balancer, so a service's name resolves to its tasks.
+            if network.predefined && !network.spec.ingress || network.spec.extensions.lan.is_some()
+            {
                 continue;
             }
             let kept = old.virtual_ips.iter().find(|vip| vip.network == id);
@@ -167,7 +169,9 @@ impl Allocator {
         });
         let before = before.and_then(|attachment| attachment.given.clone().ok());
         let before = before.filter(|(id, _)| *id == network.id);
-        match (wish.addr, before) {
+        // A node that allocates the addresses itself also handles the request for one.
+        let requested = wish.addr.filter(|_| !network.spec.is_configured_per_node());
+        match (requested, before) {
             (None, Some(before)) => Ok(before),
             (Some(addr), Some(before)) if before.1 == addr => Ok(before),
             (None, None) => Ok((network.id, self.address(state, network)?)),
@@ -211,6 +215,7 @@ impl Allocator {
         };
         let first = network.subnet.addr();
         let last = network.subnet.nth(network.subnet.len() - 1);
+        let nodes = node_addresses(state, network);
         let mut free = (1..=size)
             .filter_map(|step| range.nth((start + step) % size))
             .filter(|addr| {
@@ -218,6 +223,7 @@ impl Allocator {
                     && Some(*addr) != last
                     && *addr != network.gateway
                     && !network.spec.sets_aside(*addr)
+                    && !nodes.contains(&IpAddr::V4(*addr))
                     && !self.reserved.contains(&(network.id, *addr))
                     && state.address_owner(network.id, *addr).is_none()
             });
@@ -237,6 +243,17 @@ impl Allocator {
         self.cursors.insert(network.id, (at, addr));
         Ok(addr)
     }
+}
+
+/// Returns the nodes' own addresses if the network is a LAN, whose subnet they may share.
+fn node_addresses(state: &State, network: &Network) -> Vec<IpAddr> {
+    if network.spec.extensions.lan.is_none() {
+        return Vec::new();
+    }
+    let all = state
+        .nodes()
+        .flat_map(|node| [node.status.addr.parse().ok(), node.description.data_addr]);
+    all.flatten().collect()
 }
 
 fn ingress(state: &State) -> Result<&Network, AllocateError> {

@@ -135,6 +135,17 @@ fn networks(state: &State, spec: &ServiceSpec) -> Checked {
             );
             return Err(ControlError::invalid(FIELD, message));
         }
+        let mut ports = spec.endpoint.ports.iter();
+        if seen.is_empty()
+            && network.spec.extensions.lan.is_some()
+            && (!spec.extensions.routes.is_empty() || ports.any(|p| p.mode == PublishMode::Host))
+        {
+            let message = format!(
+                "routes and ports in host mode use the service's first network, and the host cannot reach the {} network {:?}: list an overlay network first",
+                network.spec.driver, network.spec.name
+            );
+            return Err(ControlError::invalid(FIELD, message));
+        }
         if !seen.insert(network.id) {
             let message = format!("network {:?} is listed more than once", network.spec.name);
             return Err(ControlError::invalid(FIELD, message));
@@ -191,7 +202,8 @@ fn object_name(name: &str) -> Checked {
 
 pub(super) fn network(state: &State, spec: &NetworkSpec) -> Checked {
     object_name(&spec.name)?;
-    if !matches!(spec.driver.as_str(), "" | "overlay" | "bridge") {
+    let is_lan = spec.extensions.lan.is_some();
+    if !is_lan && !matches!(spec.driver.as_str(), "" | "overlay" | "bridge") {
         return Err(ControlError::invalid(
             "Driver",
             format!("unknown network driver {:?}: use overlay", spec.driver),
@@ -213,7 +225,8 @@ pub(super) fn network(state: &State, spec: &NetworkSpec) -> Checked {
             _ => false,
         };
         let addresses = |node: &Node| [node.status.addr.parse().ok(), node.description.data_addr];
-        let mut nodes = state.nodes();
+        // The subnet of a LAN normally contains the nodes.
+        let mut nodes = state.nodes().filter(|_| !is_lan);
         if let Some(node) = nodes.find(|node| addresses(node).into_iter().any(is_inside)) {
             let message = format!(
                 "subnet {subnet} contains the address of node {} ({}), so containers could not reach that node: choose another subnet",

@@ -150,6 +150,8 @@ pub fn assignments_with(shared: &mut SharedParts, state: &State, node: NodeId) -
     let subnet6 = |network: &&Arc<Network>| Some((network.id, network.spec.extensions.subnet6?));
     extensions.subnets6 = networks.values().filter_map(subnet6).collect();
     extensions.all_nodes_proxy_ipv6 = state.supports(FeatureLevel::NETWORKS);
+    let lan = |network: &&Arc<Network>| Some((network.id, network.spec.extensions.lan.clone()?));
+    extensions.lans = networks.values().filter_map(lan).collect();
     let are_any_encrypted = networks.values().any(|network| network.spec.is_encrypted());
     if let Some(own) = own
         && own.description.extensions.feature_level >= FeatureLevel::DATA
@@ -355,7 +357,9 @@ fn is_member(network: &Network, service: &Service) -> bool {
             .iter()
             .any(|vip| vip.network == network.id)
     });
-    named && service.spec.endpoint.mode == EndpointMode::DnsRoundRobin || has_vip
+    let is_round_robin = service.spec.endpoint.mode == EndpointMode::DnsRoundRobin
+        || network.spec.extensions.lan.is_some();
+    named && is_round_robin || has_vip
 }
 
 /// A removed service whose task is still stopping. It has no virtual IP, so its names resolve to the tasks that still run: other

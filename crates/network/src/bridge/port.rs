@@ -84,6 +84,16 @@ fn configure(
     // The host's end only passes frames on, and must not accept router advertisements.
     set_sysctls(&[(format!("ipv6/conf/{}/disable_ipv6", port.name), "1")])?;
     let inside = target.socket.link_at(peer)?.name;
+    join_link(target, attachment, peer, &inside)
+}
+
+/// Configures the container's interface on a shared link, so that it announces its addresses to its neighbours.
+pub(crate) fn join_link(
+    target: &mut Target<'_>,
+    attachment: &Attachment<'_>,
+    index: u32,
+    inside: &str,
+) -> Result<(), KernelError> {
     let setting = if attachment.state().ipv6 {
         "ndisc_notify"
     } else {
@@ -99,7 +109,7 @@ fn configure(
     let harmless = [Errno::EEXIST, Errno::EACCES];
     target
         .socket
-        .apply_ignoring(attachment.inside(peer), &harmless)
+        .apply_ignoring(attachment.inside(index), &harmless)
 }
 
 /// Returns the container's existing pair. If there is none, frees the name for a new pair.

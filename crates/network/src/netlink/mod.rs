@@ -14,6 +14,7 @@ pub(crate) mod neighbour;
 pub(crate) mod nft;
 pub(crate) mod route;
 pub(crate) mod rule;
+pub(crate) mod stacked;
 pub(crate) mod wireguard;
 
 use std::{

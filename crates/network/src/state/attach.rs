@@ -14,8 +14,10 @@ use crate::{
     bridge::port,
     check::is_host_address,
     endpoint::{Attachment, NUMBERS, Target, assign_default_routes},
+    lan,
     model::{AttachError, ContainerEndpoints, Endpoint},
     netlink::{Batch, Connections, KernelError, Plan, Routing, Socket, link::mac_of},
+    options,
     routed::veth,
 };
 
@@ -41,7 +43,8 @@ impl State {
         let attachments = self.attachments(endpoints)?;
         let failed = |error| AttachError::Namespace(KernelError::new("netlink socket", &error));
         let mut inside = Socket::route_in(namespace.as_fd()).map_err(failed)?;
-        let is_needed = endpoints.len() > 1 || attachments.iter().any(|a| a.state().is_ingress());
+        let needs_it = |a: &Attachment<'_>| a.state().is_ingress() || a.state().lan().is_some();
+        let is_needed = endpoints.len() > 1 || attachments.iter().any(needs_it);
         let container = Arc::new(Container {
             // If no file descriptor is available, the routes are recomputed only at the next attach.
             namespace: namespace.try_clone().ok().filter(|_| is_needed),
@@ -59,6 +62,11 @@ impl State {
             };
             let key = (network.clone(), *addr);
             let previous = self.attached.insert(key.clone(), attached);
+            let is_new = previous.as_ref().is_none_or(|before| before.owner != owner);
+            if is_new {
+                let freed = self.delete_lan_interface(previous.as_ref(), network, *addr);
+                freed.map_err(attachment.failed("take over the address"))?;
+            }
             let mut target = Target {
                 namespace: namespace.as_fd(),
                 socket: &mut inside,
@@ -68,10 +76,13 @@ impl State {
                         || (attachment.is_default6 && !before.is_default6)
                 }),
             };
-            let connected = self.connect_endpoint(&mut target, attachment);
+            let connected = options::check(&target, attachment)
+                .and_then(|()| self.connect_endpoint(&mut target, attachment));
             // A repair would bring up a recorded bridge port, and the next attempt would then take it for configured.
-            if (connected.is_err() && attachment.state().is_linux_bridge())
-                || matches!(connected, Err(AttachError::InterfaceTaken { .. }))
+            let is_bridge = attachment.state().is_linux_bridge();
+            if connected
+                .as_ref()
+                .is_err_and(|error| is_bridge || error.is_permanent())
             {
                 self.attached.remove(&key);
                 let previous = previous.filter(|previous| previous.owner == owner);
@@ -79,6 +90,12 @@ impl State {
                     .extend(previous.map(|previous| (key, previous)));
             }
             connected?;
+            let applied = options::apply(&mut target, attachment);
+            if is_new && applied.as_ref().is_err_and(AttachError::is_permanent) {
+                let undone = self.cut(network, *addr, owner, Batch::delete_link);
+                undone.map_err(attachment.failed("delete the container's interface"))?;
+            }
+            applied?;
         }
         Ok(())
     }
@@ -92,6 +109,11 @@ impl State {
         let state = attachment.state();
         let mtu = self.mtu.of(state);
         let unknown = || AttachError::UnknownNetwork(state.id.clone());
+        if let Some(lan) = state.lan() {
+            return self
+                .lans
+                .connect(&mut self.host.route, lan, target, attachment);
+        }
         if state.is_linux_bridge() {
             let segment = self.bridges.get(&state.id).ok_or_else(unknown)?;
             return port::connect(&mut self.host.route, segment, target, attachment, mtu);
@@ -167,7 +189,9 @@ impl State {
         if now.is_some_and(|now| now.owner != owner) {
             return Ok(());
         }
+        let deleted = self.delete_lan_interface(now, network, addr);
         self.forget(network, addr);
+        deleted?;
         if let Some(segment) = self.bridges.get(network) {
             if let Some(link) = self.host.route.link(&port::name(addr))? {
                 let mut batch = Batch::default();
@@ -186,6 +210,21 @@ impl State {
             network.route.apply_ignoring(batch, &[Errno::ENODEV])?;
         }
         network.forget_connections_to(&[addr], Connections::All)
+    }
+
+    /// Deletes the interface of an attached container, if the network is a LAN.
+    fn delete_lan_interface(
+        &self,
+        attached: Option<&Attached>,
+        network: &str,
+        addr: Ipv4Addr,
+    ) -> Result<(), KernelError> {
+        let state = self.states.get(network);
+        let namespace = attached.and_then(|attached| attached.container.namespace.as_ref());
+        match namespace.filter(|_| state.is_some_and(|state| state.lan().is_some())) {
+            Some(namespace) => lan::interface::delete(namespace.as_fd(), network, addr),
+            None => Ok(()),
+        }
     }
 
     fn forget(&mut self, network: &str, addr: Ipv4Addr) {
@@ -211,7 +250,11 @@ impl State {
                 return Err(AttachError::Number { network, number });
             }
             let is_vip = state.vips.iter().any(|vip| vip.addr == addr);
-            if !is_host_address(state.subnet, addr) || addr == state.gateway || is_vip {
+            let secondary = state
+                .lan()
+                .and_then(|lan| lan.secondary_gateway(addr.into()));
+            let is_inside = is_host_address(state.subnet, addr) || secondary.is_some();
+            if !is_inside || addr == state.gateway || is_vip {
                 return Err(AttachError::Address {
                     network: network.clone(),
                     addr,

@@ -15,6 +15,7 @@ use crate::{
     config::{NetworkConfig, Slot},
     encrypted,
     host::Host,
+    lan::Lans,
     model::{ApplyError, NetworkState},
     netlink::KernelError,
     overlay,
@@ -150,6 +151,7 @@ pub(crate) fn remove_all(config: &NetworkConfig) -> Vec<KernelError> {
                 Err(error) => errors.push(error),
             }
             errors.extend(bridge::remove_all(&mut host.route, config.link_group()).err());
+            errors.extend(Lans::new(config).remove_all(&mut host.route).err());
             errors.extend(host.restore_forwarding().err());
             // Delete the table last, because it blocks traffic that must not be forwarded.
             errors.extend(host.delete_table().err());

@@ -493,6 +493,7 @@ pub(crate) fn group(endpoints: &[(&str, &str)]) -> ContainerEndpoints {
         number,
         mac: None,
         interface: None,
+        options: Default::default(),
     };
     ContainerEndpoints {
         endpoints: endpoints.iter().zip(0..).map(endpoint).collect(),

@@ -57,6 +57,7 @@ pub(super) fn record(
         mac: None,
         priority: 0,
         interface: None,
+        options: Default::default(),
         aliases: attachment.aliases.clone(),
     };
     // Omit the ports that the container does not bind: routing mesh ports, and host-mode ports that are not bound yet.
@@ -86,6 +87,7 @@ pub(super) fn observed(local: &LocalStatus, state: &ContainerState) -> Observed 
         addr: attachment.addr,
         addr6: None,
         internal: false,
+        is_lan: false,
     };
     let mut run = Run {
         attachments: (0..).zip(&local.task.attachments).map(attach).collect(),

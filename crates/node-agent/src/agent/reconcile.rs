@@ -51,6 +51,8 @@ impl Inner {
             changed.mark_unchanged();
             described.mark_unchanged();
             silent.mark_unchanged();
+            let configs = network::per_node::configs(&set);
+            self.engine.networks().set_swarm_configs(configs);
             let (effects, target) = self.plan(&set, &progress);
             let is_partial = matches!(effects.last(), Some(Effect::ReservePorts(_)));
             for effect in effects {

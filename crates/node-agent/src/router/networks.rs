@@ -76,6 +76,7 @@ impl Networks {
             number: *number,
             mac: None,
             interface: None,
+            options: Default::default(),
         };
         let group = ContainerEndpoints {
             owner: OWNER.to_owned(),

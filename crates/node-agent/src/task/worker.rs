@@ -15,7 +15,7 @@ use shoal_engine::{
         ports::PortError,
         stop_signal,
     },
-    datapath::{ContainerEndpoints, Endpoint, HostPort, PortUser},
+    datapath::{ContainerEndpoints, Endpoint, EndpointOptions, HostPort, PortUser},
     driver::{Flow, Observation, Plan, Recovery, Step, Stop, Workload},
     image::Image,
     runtime::{ExitStatus, StartError},
@@ -466,6 +466,7 @@ fn endpoints(task: &Task) -> Vec<Endpoint> {
     if task.spec.host_network {
         return Vec::new();
     }
+    let sysctls = &task.spec.extensions.interface_sysctls;
     let attachments = (0..).zip(&task.attachments);
     attachments
         .map(|(number, attachment)| Endpoint {
@@ -474,6 +475,13 @@ fn endpoints(task: &Task) -> Vec<Endpoint> {
             number,
             mac: None,
             interface: None,
+            options: EndpointOptions {
+                link_local: Vec::new(),
+                sysctls: sysctls
+                    .get(&attachment.network)
+                    .cloned()
+                    .unwrap_or_default(),
+            },
         })
         .collect()
 }

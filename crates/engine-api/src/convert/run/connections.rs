@@ -2,8 +2,10 @@
 
 use std::{collections::BTreeSet, net::IpAddr};
 
-use shoal_api_types::convert::{Result, SpecError, only_empty};
-use shoal_engine::{NetworkChoice, NetworkRequest, blueprint::PortBinding};
+use shoal_api_types::convert::{Result, SpecError, interface_sysctls};
+use shoal_engine::{
+    NetworkChoice, NetworkRequest, blueprint::PortBinding, datapath::EndpointOptions,
+};
 use shoal_types::spec::Protocol;
 
 use crate::wire;
@@ -38,25 +40,23 @@ pub(crate) fn network_request(
 ) -> Result<NetworkRequest> {
     let field = |name: &str| format!("NetworkingConfig.EndpointsConfig.{network}.{name}");
     let request = super::document(&endpoint).into();
-    let ipam = endpoint.ipam_config.unwrap_or_default();
+    let ipam = endpoint.ipam_config.map(wire::json::from_value).transpose();
+    let ipam = ipam.map_err(|error| SpecError::invalid(field("IPAMConfig"), error.to_string()))?;
+    let ipam: wire::EndpointIpamConfig = ipam.unwrap_or_default();
     let mac = Some(endpoint.mac_address).filter(|mac| !mac.is_empty());
     let mac = mac.map(|text| mac_address(&text, &field("MacAddress")));
-    let local = ipam["LinkLocalIPs"].as_array().cloned().unwrap_or_default();
-    only_empty(
-        &local,
-        &field("IPAMConfig.LinkLocalIPs"),
-        "addresses come from the network's subnet",
-    )?;
+    let driver_opts = endpoint.driver_opts.unwrap_or_default();
     Ok(NetworkRequest {
-        interface: interface(
-            &endpoint.driver_opts.unwrap_or_default(),
-            &field("DriverOpts"),
-        )?,
+        interface: interface(&driver_opts, &field("DriverOpts"))?,
+        options: EndpointOptions {
+            link_local: link_local(&ipam.link_local_ips, &field("IPAMConfig.LinkLocalIPs"))?,
+            sysctls: interface_sysctls(&driver_opts, &field("DriverOpts"))?,
+        },
         scope: shoal_engine::network::Scope::Local,
         is_missing: false,
         request,
-        addr: address(&ipam, "IPv4Address", &field)?,
-        addr6: address(&ipam, "IPv6Address", &field)?,
+        addr: address(&ipam.ipv4_address, "IPv4Address", &field)?,
+        addr6: address(&ipam.ipv6_address, "IPv6Address", &field)?,
         mac: mac.transpose()?,
         priority: endpoint.gw_priority,
         aliases: endpoint.aliases.unwrap_or_default(),
@@ -65,13 +65,27 @@ pub(crate) fn network_request(
     })
 }
 
+fn link_local(texts: &[String], field: &str) -> Result<Vec<IpAddr>> {
+    const MAX: usize = 64;
+    if texts.len() > MAX {
+        let message = format!("an endpoint can have at most {MAX} link-local addresses");
+        return Err(SpecError::invalid(field, message));
+    }
+    let parse = |text: &String| match text.parse() {
+        Ok(IpAddr::V4(addr)) if addr.is_link_local() => Ok(IpAddr::V4(addr)),
+        Ok(IpAddr::V6(addr)) if addr.is_unicast_link_local() => Ok(IpAddr::V6(addr)),
+        _ => {
+            let message = format!(
+                "invalid link-local IP address: {text:.64}: use an address in 169.254.0.0/16 or fe80::/10"
+            );
+            Err(SpecError::invalid(field, message))
+        }
+    };
+    texts.iter().map(parse).collect()
+}
+
 /// Returns the requested interface name. Like Docker's bridge driver, it ignores unknown options.
 fn interface(options: &wire::Map, field: &str) -> Result<Option<String>> {
-    if options.contains_key("com.docker.network.endpoint.sysctls") {
-        let message =
-            "endpoint sysctls are not supported: use --sysctl net.ipv4.conf.eth0.NAME=VALUE";
-        return Err(SpecError::unsupported(field, message));
-    }
     let name = options.get("com.docker.network.endpoint.ifname");
     let is_good = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);
     if name.is_some_and(|name| name.len() > 15 || !name.bytes().all(is_good)) {
@@ -141,11 +155,11 @@ pub(super) fn check_network_conflicts(
 
 /// Parses the IPv4 or IPv6 address requested for an endpoint.
 fn address<A: std::str::FromStr>(
-    ipam: &serde_json::Value,
+    text: &str,
     name: &str,
     field: &impl Fn(&str) -> String,
 ) -> Result<Option<A>> {
-    let text = ipam[name].as_str().filter(|text| !text.is_empty());
+    let text = Some(text).filter(|text| !text.is_empty());
     let addr = text.map(|text| {
         text.parse().map_err(|_| {
             let message = format!("invalid {}: {text}", name.replace("Address", " address"));

@@ -115,7 +115,7 @@ pub(super) fn check_volumes(backend: &Backend, spec: &wire::ServiceSpec) -> ApiR
     Ok(())
 }
 
-fn require(backend: &Backend, level: FeatureLevel) -> ApiResult<()> {
+pub(super) fn require(backend: &Backend, level: FeatureLevel) -> ApiResult<()> {
     if let Some(control) = backend.membership.control() {
         let admitted = control.local_state().admit(level);
         admitted.map_err(ControlError::from)?;

@@ -166,7 +166,7 @@ fn describe(node: NodeInfo) -> wire::Info {
 
         plugins: wire::Plugins {
             volume: list(&["local"]),
-            network: list(&["bridge", "host", "null", "overlay"]),
+            network: list(&["bridge", "host", "ipvlan", "macvlan", "null", "overlay"]),
             authorization: None,
             log: list(&LogDriver::NAMES),
         },

@@ -44,6 +44,7 @@ impl Worker {
                 addr,
                 addr6: known.and_then(|known| known.derived_addr6(addr)),
                 internal: self.is_internal(network.as_str()),
+                is_lan: self.is_lan(network.as_str()),
             };
             self.run.attachments.push(attachment.clone());
             let member = attachments::member(desired, &self.run, &attachment.network);
@@ -64,6 +65,7 @@ impl Worker {
                 addr,
                 addr6,
                 internal: self.is_internal(&membership.network),
+                is_lan: self.is_lan(&membership.network),
             });
         }
         Ok(())
@@ -72,6 +74,11 @@ impl Worker {
     fn is_internal(&self, network: &str) -> bool {
         let known = self.engine.networks.known(network);
         known.is_some_and(|network| network.internal)
+    }
+
+    fn is_lan(&self, network: &str) -> bool {
+        let known = self.engine.networks.known(network);
+        known.is_some_and(|network| network.lan.is_some())
     }
 
     /// Connects the container to its networks. Also used for running containers after a restart of the daemon.

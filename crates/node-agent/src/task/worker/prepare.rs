@@ -91,6 +91,9 @@ impl Worker {
             let reason = "waiting for a manager to confirm that the task should still run";
             return Err(StepError::Transient(reason.to_owned()));
         }
+        if let Some(problem) = crate::network::per_node::problem(task, &set) {
+            return Err(StepError::Permanent(problem));
+        }
         let volumes = self.context.engine.volumes();
         for volume in crate::volumes::claim(volumes, task, &blueprint, is_confirmed).await? {
             self.container

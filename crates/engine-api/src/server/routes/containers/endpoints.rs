@@ -1,6 +1,9 @@
 //! The endpoints of containers in networks.
 
-use std::{collections::BTreeMap, net::Ipv4Addr};
+use std::{
+    collections::BTreeMap,
+    net::{Ipv4Addr, Ipv6Addr},
+};
 
 use shoal_engine::{
     Selection, Snapshot,
@@ -8,7 +11,7 @@ use shoal_engine::{
     network::{BRIDGE, KnownNetwork},
     standalone::{Membership, Status},
 };
-use shoal_types::NetworkId;
+use shoal_types::{NetworkId, spec::Lan};
 
 use crate::{
     convert,
@@ -102,8 +105,37 @@ fn endpoint(
             endpoint.global_ipv6_prefix_len = pool.subnet.prefix();
             endpoint.ipv6_gateway = pool.gateway.to_string();
         }
+        if let Some(lan) = &network.lan {
+            adapt_to_lan(&mut endpoint, lan, attached.addr, addr6);
+        }
     }
     (name.clone(), endpoint)
+}
+
+/// Shows the gateway of each address's own subnet, and omits the settings that the driver's mode does not have.
+fn adapt_to_lan(
+    endpoint: &mut EndpointSettings,
+    lan: &Lan,
+    addr: Ipv4Addr,
+    addr6: Option<Ipv6Addr>,
+) {
+    if let Some(gateway) = lan.secondary_gateway(addr.into()) {
+        endpoint.ip_prefix_len = gateway.prefix;
+        if !endpoint.gateway.is_empty() {
+            endpoint.gateway = gateway.addr.to_string();
+        }
+    }
+    if let Some(gateway) = addr6.and_then(|addr| lan.secondary_gateway(addr.into())) {
+        endpoint.global_ipv6_prefix_len = gateway.prefix;
+        endpoint.ipv6_gateway = gateway.addr.to_string();
+    }
+    if lan.mode.is_routed() || endpoint.gateway.is_empty() {
+        endpoint.gateway.clear();
+        endpoint.ipv6_gateway.clear();
+    }
+    if !lan.mode.has_own_mac() {
+        endpoint.mac_address.clear();
+    }
 }
 
 /// Looks up a network on the node. A manager also knows the cluster networks that the node no longer has.
@@ -117,6 +149,7 @@ fn known_network(backend: &Backend, id: &str) -> Option<KnownNetwork> {
             gateway: network.gateway,
             v6: convert::pool6(network),
             internal: network.spec.internal,
+            lan: None,
         })
     })
 }

@@ -12,8 +12,8 @@ use axum::{
 use http::{HeaderValue, Method, StatusCode, Uri, header};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::json;
-use shoal_engine::network::{BRIDGE, LocalNetwork, NetworkError};
-use shoal_types::object::Network;
+use shoal_engine::network::{BRIDGE, LocalDriver, LocalNetwork, NetworkError};
+use shoal_types::{format::FeatureLevel, object::Network, spec::LanDriver};
 
 use super::{
     swarm::removal_timeout,
@@ -29,7 +29,7 @@ use crate::{
         leader_proxy::{LeaderRequest, is_short},
         query::Query,
         router::Router,
-        routes::containers::network_members,
+        routes::{containers::network_members, feature_gate},
         version::ApiVersion,
     },
     wire::{self, json},
@@ -91,6 +91,7 @@ pub(crate) async fn inspect(
         && query.text("scope") == "swarm"
         && let Some(local) =
             (backend.real_engine()).and_then(|engine| engine.networks().find(&reference))
+        && local.driver == LocalDriver::Bridge
         && router.call(caller, create_overlay(&local)).await.status() == StatusCode::CREATED
     {
         return amend(&leader, add_members).await;
@@ -120,11 +121,17 @@ pub(crate) async fn create(
     backend: Backend,
     Extension(leader): Extension<LeaderRequest>,
 ) -> ApiResult<Response> {
-    let request = json::from_slice(leader.body()).ok().filter(is_local);
-    let (Some(engine), Some(request)) = (backend.real_engine(), request) else {
+    let Ok(request) = json::from_slice::<wire::NetworkCreate>(leader.body()) else {
         return leader.send().await;
     };
-    let (new, warning) = convert::new_network(request)?;
+    let (Some(engine), Some(driver)) = (backend.real_engine(), convert::local_driver(&request))
+    else {
+        if LanDriver::named(&request.driver).is_some() {
+            feature_gate::require(&backend, FeatureLevel::NETWORKS)?;
+        }
+        return leader.send().await;
+    };
+    let (new, warning) = convert::new_network(request, driver)?;
     if let Some(control) = backend.membership.control()
         && control.local_state().network_named(&new.name).is_some()
     {
@@ -135,12 +142,6 @@ pub(crate) async fn create(
     let id = network.id.clone();
     let created = wire::NetworkCreated { id, warning };
     Ok((StatusCode::CREATED, Json(created)).into_response())
-}
-
-fn is_local(request: &wire::NetworkCreate) -> bool {
-    matches!(request.driver.as_str(), "" | "default" | "bridge")
-        && matches!(request.scope.as_str(), "" | "local")
-        && !request.ingress
 }
 
 pub(crate) async fn remove(
@@ -174,6 +175,7 @@ pub(crate) async fn prune(
         let filter = PruneFilter::parse(&query)?;
         for network in engine.networks().list() {
             if network.name != BRIDGE
+                && network.driver != LocalDriver::ConfigOnly
                 && !engine.uses_network(&network.id)
                 && filter.matches(&network.labels, network.created)
                 && engine.networks().remove(&network.id).await.is_ok()
@@ -230,7 +232,7 @@ pub(super) fn is_bridge(backend: &Backend, reference: &str) -> bool {
 }
 
 fn view(backend: &Backend, network: &LocalNetwork) -> wire::NetworkInspect {
-    let mut view = convert::bridge_network(network);
+    let mut view = convert::local_network(network);
     if network.name == BRIDGE
         && let Some(swarm) = swarm_bridge(backend)
     {
@@ -244,7 +246,10 @@ fn view(backend: &Backend, network: &LocalNetwork) -> wire::NetworkInspect {
 }
 
 fn record_event(backend: &Backend, action: &'static str, network: &LocalNetwork) {
-    let attributes = [("name", network.name.as_str()), ("type", "bridge")];
+    let attributes = [
+        ("name", network.name.as_str()),
+        ("type", network.driver.name()),
+    ];
     backend
         .journal
         .note("network", action, &network.id, attributes);

@@ -68,7 +68,7 @@ fn assigned(backend: &Backend) -> Vec<wire::NetworkInspect> {
     let networks = backend.membership.assigned_networks();
     let show = |network: &Arc<NetworkAssignment>| {
         let known = backend.engine.networks().known(network.id.as_str());
-        convert::assigned_network(network, known.and_then(|known| known.v6).as_ref())
+        convert::assigned_network(network, known.as_ref())
     };
     networks.iter().map(show).collect()
 }
@@ -172,7 +172,11 @@ fn services(state: &Cluster, network: &Network) -> BTreeMap<String, wire::Networ
                     .unwrap_or_default();
                 Some(wire::NetworkTask {
                     name: task.name(),
-                    endpoint_ip: endpoint.addr.to_string(),
+                    endpoint_ip: if network.spec.is_configured_per_node() {
+                        String::new()
+                    } else {
+                        endpoint.addr.to_string()
+                    },
                     info: wire::Map::from([("Host IP".to_owned(), host)]),
                     ..wire::NetworkTask::default()
                 })

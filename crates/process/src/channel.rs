@@ -202,7 +202,6 @@ fn too_large() -> io::Error {
 
 #[cfg(test)]
 mod tests {
-    use std::marker::PhantomData;
     use std::os::fd::AsFd;
 
     use futures_util::FutureExt;

@@ -4,6 +4,7 @@ use std::{
     io,
     net::SocketAddr,
     os::fd::{BorrowedFd, OwnedFd},
+    sync::Arc,
     time::Duration,
 };
 
@@ -17,6 +18,7 @@ use tokio::{
 use super::{
     opener::{Kind, Opener},
     sockets::NAME_SERVER,
+    zone::Zone,
 };
 
 /// The timeout for each server, as in Docker's resolver.
@@ -38,19 +40,22 @@ pub(super) enum Origin {
 /// Returns the servers to try for a container that has its `own` servers or else inherits those of the `host`.
 ///
 /// Queries leave from the container, so its routes and its firewall apply. The exceptions are inherited servers that a container
-/// cannot reach: those on the host's loopback interface, and IPv6 servers if the container has no IPv6. The latter are skipped
-/// if there is an IPv4 server, so that a query that the container blocks does not leave from the host instead.
+/// cannot reach: those on the host's loopback interface, those whose address is also in one of its `zones`, and IPv6 servers if
+/// it has no IPv6. The last are skipped if there is an IPv4 server, so that a query that the container blocks does not leave from
+/// the host instead.
 pub(super) fn upstreams(
     own: Option<&[SocketAddr]>,
     host: &[SocketAddr],
-    has_ipv6: bool,
+    zones: &[Arc<Zone>],
 ) -> Vec<(SocketAddr, Origin)> {
+    let has_ipv6 = zones.iter().any(|zone| zone.has_ipv6());
     // Forwarding to 127.0.0.11 would loop.
     let is_other = |server: &&SocketAddr| server.ip() != NAME_SERVER;
     let has_v4_server = host.iter().filter(is_other).any(SocketAddr::is_ipv4);
     let origin = |server: &SocketAddr| match server {
         _ if own.is_some() => Some(Origin::Container),
         _ if server.ip().is_loopback() => Some(Origin::Host),
+        _ if zones.iter().any(|zone| zone.shadows(server.ip())) => Some(Origin::Host),
         SocketAddr::V6(_) if !has_ipv6 => (!has_v4_server).then_some(Origin::Host),
         _ => Some(Origin::Container),
     };
@@ -184,6 +189,7 @@ mod tests {
         Origin::{Container, Host},
         *,
     };
+    use crate::subnet6::{Addresses6, Subnet6};
 
     #[test]
     fn only_inherited_servers_that_no_container_can_reach_are_queried_from_the_host() {
@@ -194,7 +200,18 @@ mod tests {
             "127.0.0.11:53",
         ]
         .map(|text| text.parse().unwrap());
-        let inherited = |host: &[SocketAddr], has_ipv6| upstreams(None, host, has_ipv6);
+        let inherited = |host: &[SocketAddr], has_ipv6: bool| {
+            let mut zone = Zone::for_test("a", [].into());
+            zone.settings.subnet6 = has_ipv6.then(|| Subnet6 {
+                subnet: "fd00:1::/64".parse().unwrap(),
+                gateway: "fd00:1::1".parse().unwrap(),
+                host_access: false,
+                addrs: Addresses6::Listed([].into()),
+            });
+            upstreams(None, host, &[Arc::new(zone)])
+        };
+        let shadowed = "10.0.1.2:53".parse().unwrap();
+        assert_eq!(inherited(&[shadowed], false), [(shadowed, Host)]);
         assert_eq!(
             inherited(&[embedded, stub, lan], false),
             [(stub, Host), (lan, Container)]
@@ -203,7 +220,7 @@ mod tests {
         assert_eq!(inherited(&[v6, embedded], false), [(v6, Host)]);
         assert_eq!(inherited(&[v6], true), [(v6, Container)]);
         assert_eq!(inherited(&[lan; 4], true), [(lan, Container); 3]);
-        let own = upstreams(Some(&[stub, v6, embedded]), &[lan], false);
+        let own = upstreams(Some(&[stub, v6, embedded]), &[lan], &[]);
         assert_eq!(own, [(stub, Container), (v6, Container)]);
     }
 }

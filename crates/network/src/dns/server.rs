@@ -136,8 +136,11 @@ impl Server {
         let servers = {
             let table = self.shared.table.read();
             let (client, _) = table.clients.get(&self.key)?;
-            let has_ipv6 = table.zones_of(client).iter().any(|zone| zone.has_ipv6());
-            upstreams(client.upstreams.as_deref(), &table.upstreams, has_ipv6)
+            upstreams(
+                client.upstreams.as_deref(),
+                &table.upstreams,
+                &table.zones_of(client),
+            )
         };
         let namespace = self.sockets.namespace.as_fd();
         let asked = self

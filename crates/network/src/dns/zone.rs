@@ -8,7 +8,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::{Arc, OnceLock},
 };
 
@@ -39,6 +39,8 @@ pub(super) struct Settings {
     pub(super) subnet6: Option<Subnet6>,
     /// Whether unknown names are forwarded to the host's servers, which requires external access.
     pub(super) forwards: bool,
+    /// Whether the host has no route to the network, so that its addresses mean other machines there.
+    is_hidden: bool,
 }
 
 /// The new value of each changed name, or `None` if the name was removed.
@@ -61,6 +63,7 @@ impl ZoneChange {
                 subnet: state.subnet,
                 subnet6: state.subnet6.clone(),
                 forwards: state.has_egress(),
+                is_hidden: state.is_routed() && !state.has_host_access(),
             },
             names: changes(zone.map(|zone| &zone.names), &state.names),
             group_names: changes(zone.map(|zone| &zone.group_names), &state.group_names),
@@ -220,6 +223,7 @@ impl Zone {
             subnet: "10.0.1.0/24".parse().unwrap(),
             subnet6: None,
             forwards: true,
+            is_hidden: true,
         };
         Self {
             settings,
@@ -227,6 +231,12 @@ impl Zone {
             group_names: BTreeMap::new(),
             by_address: OnceLock::new(),
         }
+    }
+
+    /// Returns whether the network's subnet keeps its containers from reaching the machine that the host knows as `addr`.
+    pub(super) fn shadows(&self, addr: IpAddr) -> bool {
+        self.settings.is_hidden
+            && matches!(addr, IpAddr::V4(addr) if self.settings.subnet.contains(addr))
     }
 
     /// Returns whether the containers have IPv6 with external access.

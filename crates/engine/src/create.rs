@@ -208,7 +208,7 @@ impl Engine {
         self.inner.tools.check_binds(&desired.blueprint)?;
         apparmor::check(&desired.blueprint)?;
         if desired.blueprint.host.layer_quota.is_some() {
-            let supported = shoal_runtime::check_quota_support(&self.runtime().containers_dir());
+            let supported = self.runtime().check_layer_quota();
             supported
                 .map_err(|error| EngineError::Invalid(format!("--storage-opt size: {error}")))?;
         }

@@ -48,7 +48,7 @@ pub use plan::{
     ContainerFile, CreateRequest, EtcFiles, Input, InvalidSpec, Layer, LogConfig, Rootfs,
     StorageDriver, default_spec,
 };
-pub use quota::{QuotaError, check_quota_support, set_quota};
+pub use quota::{QuotaError, set_quota};
 pub use seccomp::{
     ProfileError, SeccompError, SeccompFilter, default_seccomp, docker_profile, section_of_default,
     section_of_profile,

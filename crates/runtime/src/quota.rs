@@ -24,12 +24,15 @@ pub enum QuotaError {
         "quota size requested but no quota support; the data root must be on XFS or ext4, mounted with prjquota, on Linux 5.14 or later"
     )]
     Unsupported,
+    /// Assigning the copy's files to a project would make all of them count as changed.
+    #[error("the vfs storage driver cannot limit the size of a writable layer")]
+    Vfs,
     #[error("failed to set the size quota")]
     Io(#[from] io::Error),
 }
 
 /// Fails unless the file system of `path` enforces project quotas.
-pub fn check_quota_support(path: &Path) -> Result<(), QuotaError> {
+pub(crate) fn check_quota_support(path: &Path) -> Result<(), QuotaError> {
     if quota::is_enforced(&open(path)?) {
         Ok(())
     } else {

@@ -13,8 +13,9 @@ use super::error::{DeleteError, OperationError};
 use super::executor::join;
 use super::runtime::Runtime;
 use crate::errors::ignore;
+use crate::plan::StorageDriver;
 use crate::protocol::Request;
-use crate::quota::{QuotaError, set_quota};
+use crate::quota::{QuotaError, check_quota_support, set_quota};
 
 /// The data that [`Runtime::delete_keeping`] keeps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -79,13 +80,22 @@ impl Runtime {
         })
     }
 
+    /// Fails unless the size of writable layers can be limited.
+    pub fn check_layer_quota(&self) -> Result<(), QuotaError> {
+        if self.storage_driver() == StorageDriver::Vfs {
+            return Err(QuotaError::Vfs);
+        }
+        check_quota_support(&self.containers_dir())
+    }
+
     /// Limits the size of the writable layer of a container that is created but not started. This call blocks.
     pub fn limit_layer(&self, id: &str, bytes: u64) -> Result<(), QuotaError> {
         let paths = self.inner.paths.container(id);
+        if paths.copy().exists() {
+            return Err(QuotaError::Vfs);
+        }
         // overlayfs renames files from the work directory to the layer, which works only within one project.
-        let mut directories = vec![paths.upper(), paths.work(), paths.copy()];
-        directories.retain(|directory| directory.exists());
-        set_quota(&directories, bytes)
+        set_quota(&[paths.upper(), paths.work()], bytes)
     }
 
     /// Returns the size in bytes of the container's writable layer, counting each file once. The container may

@@ -111,7 +111,14 @@ impl Volumes {
     pub(super) fn plugin_with(&self, name: &str) -> Option<Driver> {
         check_name(name).ok()?;
         let ask = |driver: Driver| {
-            let answer = driver.has(name, QUERY_TIMEOUT);
+            let answer = driver.has(name, QUERY_TIMEOUT).inspect_err(|error| {
+                let error = error_chain(error);
+                warn!(
+                    volume.name = name,
+                    error,
+                    "failed to ask a plugin for the volume; assuming that it lacks the volume"
+                );
+            });
             matches!(answer, Ok(true)).then_some(driver)
         };
         self.drivers.for_each(ask).into_iter().flatten().next()

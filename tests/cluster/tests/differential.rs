@@ -6,6 +6,7 @@ mod cases;
 mod facts;
 mod inspect;
 mod intended;
+mod lan;
 mod machine;
 mod mounts;
 mod normalize;
@@ -140,6 +141,8 @@ fn record_the_results_of_dockerd() {
 fn every_case_is_unique_and_recorded() {
     let cases = cases::all();
     assert!(cases.len() >= 400, "only {} cases", cases.len());
+    let traffic = cases.iter().filter(|case| case.table == "traffic.txt");
+    assert!(traffic.count() >= 100, "fewer than 100 traffic cases");
     let mut recorded = Recording::read().outcomes;
     for Case { text, .. } in cases {
         assert!(

@@ -22,6 +22,7 @@ use super::{
     data, data_lines,
     facts::Outcome,
     inspect,
+    lan::Lan,
     machine::{FILES, Machine},
     normalize::Normalizer,
     probe::Probe,
@@ -37,6 +38,7 @@ const WORKERS: usize = 4;
 const EXTEND_ROOTFS: &str = r#"
 cd rootfs
 install -m 755 "$1" probe
+install -m 755 "$2" bin/peer
 echo 'app:x:1000:1001:app:/home/app:/bin/sh' >>etc/passwd
 printf 'app:x:1001:\nstaff:x:50:app\naudio:x:29:\n' >>etc/group
 install -d -m 750 -o 1000 -g 1001 data data/sub
@@ -52,6 +54,7 @@ tar -cf ../busybox.tar .
 pub(super) struct Runner<'a> {
     machine: &'a Machine,
     host: &'a Host,
+    lan: Lan,
     rootfs: PathBuf,
 }
 
@@ -59,18 +62,21 @@ impl<'a> Runner<'a> {
     /// Creates the images and networks of `setup.txt`.
     pub(super) fn new(machine: &'a Machine, host: &'a Host) -> Self {
         let rootfs = busybox_tar(host.dir()).unwrap();
+        let lan = Lan::new(host);
         let mut extend = Command::new("sh");
         extend
             .args(["-ec", EXTEND_ROOTFS, "sh"])
-            .arg(data("probe.sh"));
+            .arg(data("probe.sh"))
+            .arg(lan.peer());
         assert!(extend.current_dir(host.dir()).status().unwrap().success());
         let runner = Self {
             machine,
             host,
+            lan,
             rootfs,
         };
         for line in data_lines("setup.txt") {
-            let output = runner.docker(&cases::words(&line), "");
+            let output = runner.step(&cases::words(&line), "");
             assert!(output.status.success(), "{line}: {output:?}");
         }
         runner
@@ -99,7 +105,7 @@ impl<'a> Runner<'a> {
     fn run(&self, case: &Case, name: &str) -> Outcome {
         let (mut statuses, mut stdout, mut error) = (Vec::new(), String::new(), String::new());
         for step in &case.steps {
-            let output = self.docker(step, name);
+            let output = self.step(step, name);
             statuses.push(output.status.code().unwrap_or(-1).to_string());
             stdout.push_str(&String::from_utf8_lossy(&output.stdout));
             if !output.status.success() && error.is_empty() {
@@ -156,7 +162,8 @@ impl<'a> Runner<'a> {
         }
     }
 
-    fn docker(&self, step: &[String], name: &str) -> Output {
+    /// Runs a `docker` command, or a program on the machine that the first word names.
+    fn step(&self, step: &[String], name: &str) -> Output {
         let mut words = step.to_vec();
         if cases::creates_container(step) {
             // A flag of the case comes later, and overrides these.
@@ -168,18 +175,23 @@ impl<'a> Runner<'a> {
                 .replace("$FILES", FILES)
                 .replace("$ROOTFS", &self.rootfs.to_string_lossy())
         };
-        let mut docker = self.host.in_network("timeout");
-        docker
-            .args(["--signal=KILL", &DEADLINE.as_secs().to_string(), "docker"])
+        let (machine, program, words) = match words[0].as_str() {
+            "@host" => (self.host, "env", &words[1..]),
+            "@neighbour" => (&self.lan.neighbour, "env", &words[1..]),
+            _ => (self.host, "docker", &words[..]),
+        };
+        let mut command = machine.in_network("timeout");
+        command
+            .args(["--signal=KILL", &DEADLINE.as_secs().to_string(), program])
             .args(words.iter().map(expand))
             .env_clear()
-            .envs(std::env::var_os("PATH").map(|path| ("PATH", path)))
+            .env("PATH", self.lan.path())
             .env("DOCKER_HOST", self.host.socket())
             .env("DOCKER_CONFIG", self.host.path("docker-config"))
             .env("DOCKER_API_VERSION", API_VERSION)
             .env("FROM_CLIENT", "client")
             .stdin(File::open(data("files/file")).unwrap());
-        docker.output().unwrap()
+        command.output().unwrap()
     }
 }
 

@@ -289,6 +289,15 @@ async fn parts(options: &Options, report: &mut Report) -> Result<()> {
         report.compare("dockerd", &ours, &theirs);
     }
 
+    if wants(Part::Containers) {
+        eprintln!("bench: shoal daemon --userns-remap");
+        let dir = options.work.join("remap");
+        match containers::remap::measure(&dir, options.shoal()?, &image, amounts.runs).await {
+            Ok([with, without]) => report.compare("no remapping", &[with], &[without]),
+            Err(error) => report.note(format!("--userns-remap: {error:#}")),
+        }
+    }
+
     if wants(Part::Start) {
         eprintln!("bench: container start");
         let measured = start(options, amounts, cgroup, &tools, busybox, config, report).await;

@@ -12,7 +12,8 @@ use anyhow::Result;
 use shoal_network::Vip;
 
 use crate::stats::{Series, Unit};
-use load::{Kind, OneProcessor, Server};
+pub(crate) use load::{Kind, OneProcessor, Server};
+pub(crate) use world::Namespace;
 use world::World;
 
 pub(super) const CLIENT: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 5);
@@ -82,13 +83,13 @@ fn vips(others: u32, first: Ipv4Addr) -> Vec<Vip> {
 
 /// A server address and the namespace to connect from; `None` is the client's container.
 struct Way<'a> {
-    from: Option<&'a world::Namespace>,
+    from: Option<&'a Namespace>,
     to: Ipv4Addr,
     series: Vec<Series>,
 }
 
 impl<'a> Way<'a> {
-    fn new(from: Option<&'a world::Namespace>, to: Ipv4Addr) -> Self {
+    fn new(from: Option<&'a Namespace>, to: Ipv4Addr) -> Self {
         let series = Vec::new();
         Self { from, to, series }
     }

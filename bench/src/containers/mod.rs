@@ -2,6 +2,8 @@
 
 mod compose;
 mod output;
+pub(crate) mod remap;
+mod traffic;
 
 use std::{
     fs,
@@ -82,6 +84,10 @@ pub(crate) async fn measure(daemon: &mut Daemon, plan: &Plan) -> (Vec<Series>, V
     let mut taken = Series::new(case, Unit::Mebibytes);
     let result = idle(daemon, plan, &mut taken).await;
     keep(taken, result);
+    match traffic::measure(daemon, plan).await {
+        Ok(taken) => series.extend(taken),
+        Err(error) => failed.push(format!("traffic between two containers: {error:#}")),
+    }
     (series, failed)
 }
 

@@ -33,16 +33,16 @@ const CHUNK: usize = 128 << 10;
 
 /// The kind of load that the client generates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     Connections,
     Requests,
     Bytes,
 }
 
 impl Kind {
-    pub(super) const ALL: [Self; 3] = [Self::Connections, Self::Requests, Self::Bytes];
+    pub(crate) const ALL: [Self; 3] = [Self::Connections, Self::Requests, Self::Bytes];
 
-    pub(super) fn series(self, what: &str) -> Series {
+    pub(crate) fn series(self, what: &str) -> Series {
         match self {
             Self::Connections => {
                 Series::new(format!("CPU time per connection {what}"), Unit::Micros)
@@ -53,7 +53,7 @@ impl Kind {
     }
 
     /// Takes one sample that lasts `span`.
-    pub(super) fn run(self, from: &Namespace, to: Ipv4Addr, span: Duration) -> Result<f64> {
+    pub(crate) fn run(self, from: &Namespace, to: Ipv4Addr, span: Duration) -> Result<f64> {
         let before = spent()?;
         let started = Instant::now();
         let clients: Vec<_> = (0..CLIENTS)
@@ -103,13 +103,13 @@ impl Kind {
 
 /// A server that replies to messages and discards longer data.
 #[derive(Debug)]
-pub(super) struct Server {
+pub(crate) struct Server {
     stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl Server {
-    pub(super) fn start(on: &Namespace) -> Result<Self> {
+    pub(crate) fn start(on: &Namespace) -> Result<Self> {
         let any = SocketAddr::from((Ipv4Addr::UNSPECIFIED, PORT));
         let listener = join(on.thread(move || TcpListener::bind(any))?)?.context("listen")?;
         let listener = Arc::new(listener);
@@ -131,7 +131,7 @@ impl Server {
     }
 
     /// Stops the server, which runs in the namespace `on`.
-    pub(super) fn end(self, on: &Namespace) -> Result<()> {
+    pub(crate) fn end(self, on: &Namespace) -> Result<()> {
         self.stop.store(true, Ordering::Relaxed);
         let count = self.threads.len();
         let wake =
@@ -169,10 +169,10 @@ pub(super) fn spent() -> Result<Duration> {
 
 /// Pins this thread and the threads it spawns to one CPU until dropped. Otherwise a message may randomly wake an idle CPU,
 /// which costs more than the work being measured.
-pub(super) struct OneProcessor(CpuSet);
+pub(crate) struct OneProcessor(CpuSet);
 
 impl OneProcessor {
-    pub(super) fn begin() -> Result<Self> {
+    pub(crate) fn begin() -> Result<Self> {
         let this = Pid::from_raw(0);
         let before = sched_getaffinity(this)?;
         let first = (0..CpuSet::count()).find(|cpu| before.is_set(*cpu) == Ok(true));

@@ -32,7 +32,7 @@ const CLIENT_SETTINGS: [(&str, &str); 2] =
 
 /// A network namespace. It exists until this value is dropped and nothing runs in it.
 #[derive(Debug)]
-pub(super) struct Namespace(OwnedFd);
+pub(crate) struct Namespace(OwnedFd);
 
 impl Namespace {
     fn new() -> Result<Self> {
@@ -45,6 +45,11 @@ impl Namespace {
             .join()
             .map_err(|_| anyhow::anyhow!("a thread panicked"))?;
         Ok(Self(made.context("create a network namespace")?))
+    }
+
+    /// Opens the namespace of a process.
+    pub(crate) fn of(pid: u32) -> Result<Self> {
+        Ok(Self(File::open(format!("/proc/{pid}/ns/net"))?.into()))
     }
 
     /// Runs a closure on a thread inside the namespace.

@@ -104,6 +104,22 @@ impl Daemon {
         let mut args = vec!["daemon".into(), "--local".into()];
         args.extend(common_args(dir));
         let sandbox = Sandbox::start(dir, shoal, &args, &[])?;
+        Self::started(dir, sandbox, shoal, image).await
+    }
+
+    /// Like [`Daemon::shoal`], with `--userns-remap`. The subordinate IDs exist only in the sandbox.
+    pub(crate) async fn remapped(dir: &Path, shoal: &Path, image: &[u8]) -> Result<Self> {
+        let script = r#"printf '%s:200000:65536\n' nobody nogroup >/run/subid
+            mount --bind /run/subid /etc/subuid
+            mount --bind /run/subid /etc/subgid
+            exec "$0" daemon --local --userns-remap nobody:nogroup "$@""#;
+        let mut args = vec!["-ec".into(), script.into(), shoal.into()];
+        args.extend(common_args(dir));
+        let sandbox = Sandbox::start(dir, Path::new("/bin/sh"), &args, &[])?;
+        Self::started(dir, sandbox, shoal, image).await
+    }
+
+    async fn started(dir: &Path, sandbox: Sandbox, shoal: &Path, image: &[u8]) -> Result<Self> {
         let mut daemon = Self::new(dir, sandbox, Some(shoal.to_owned()));
         daemon.wait_answering().await?;
         daemon.prepare(image).await?;

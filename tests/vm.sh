@@ -22,7 +22,7 @@ ACCEL=${ACCEL:-tcg}
 # Emulated CPUs wait for each other on a busy host, and newer instruction sets are slow to emulate.
 case $ACCEL in tcg*) MODEL=Westmere DEFAULT_CPUS=1 ;; *) MODEL=max DEFAULT_CPUS=2 ;; esac
 # What a user's host may have; those that would start something are disabled.
-PACKAGES=systemd-sysv,libpam-systemd,dbus,kmod,procps,iproute2,nftables,curl,ca-certificates,busybox-static,python3-minimal,ufw,firewalld,crun,runc,apparmor,openssh-server,nfs-kernel-server,xfsprogs,e2fsprogs
+PACKAGES=systemd-sysv,libpam-systemd,dbus,kmod,procps,iproute2,nftables,curl,ca-certificates,busybox-static,python3-minimal,ufw,firewalld,crun,runc,apparmor,openssh-server,nfs-kernel-server,xfsprogs,e2fsprogs,qemu-user-static
 KERNEL=linux-image-cloud-amd64
 
 die() { echo "tests/vm.sh: $*" >&2; exit 1; }
@@ -137,6 +137,6 @@ rm "$job"/package/*.tar.gz
 cp -a deploy "$job/deploy"
 mkdir "$job/docs"
 cp docs/operations.md "$job/docs/"
-cp tests/vm/host.sh "$job/run.sh"
-cp tests/vm/volumes.sh "$job/"
+cp tests/vm/*.sh "$job/"
+mv "$job/host.sh" "$job/run.sh"
 boot "$job"

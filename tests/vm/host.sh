@@ -567,6 +567,7 @@ cloud_init() {
     is "processes" "$(pgrep -a shoal)" ""
 }
 
+. ./binfmt.sh
 . ./volumes.sh
 
 say "$(uname -r), $(systemctl --version | head -n 1)"
@@ -602,6 +603,7 @@ if [ ! -e rebooted ]; then
     other_runtimes
     nfs_volumes
     quotas
+    emulated_builds
     firewalls
     if [ "$failed" = 0 ]; then
         touch reboot

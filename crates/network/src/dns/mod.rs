@@ -38,8 +38,8 @@ use crate::{
 pub(crate) use link::remove_all;
 use link::{Command, Link};
 pub use resolver::{RESOLVER, resolver_main};
-use sockets::Sockets;
-use table::{ClientKey, Update};
+use sockets::{ClientKey, Sockets};
+use table::Update;
 use zone::Client;
 
 /// The datapath's side of DNS. No method waits for the resolver.

@@ -19,8 +19,8 @@ use super::{
     forward::Forwarder,
     opener::{self, Opener},
     server::{Server, Shared},
-    sockets::Sockets,
-    table::{Channel, ClientKey, Message, Table, Update},
+    sockets::{ClientKey, Sockets},
+    table::{Channel, Message, Table, Update},
 };
 use crate::sys;
 

@@ -14,8 +14,8 @@ use tokio::{
 use super::{
     answer::{Answer, answer, failure},
     forward::{Forwarder, framed, upstreams},
-    sockets::Sockets,
-    table::{ClientKey, Table},
+    sockets::{ClientKey, Sockets},
+    table::Table,
 };
 
 /// The idle timeout of a TCP connection.

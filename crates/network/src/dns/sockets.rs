@@ -13,7 +13,6 @@ use std::{
 
 use nix::{errno::Errno, sys::stat::fstat};
 
-use super::table::ClientKey;
 use crate::{
     model::Protocol,
     netlink::{
@@ -31,6 +30,9 @@ const PORT: u16 = 53;
 const FIRST: i32 = -500;
 const DSTNAT: i32 = -100;
 const LAST: i32 = i32::MAX - 1;
+
+/// The inode number of a container's network namespace.
+pub(super) type ClientKey = u64;
 
 #[derive(Debug)]
 pub(super) struct Sockets {

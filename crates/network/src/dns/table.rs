@@ -8,13 +8,11 @@ use serde::{Deserialize, Serialize};
 use shoal_process::unexpected;
 
 use super::{
-    sockets::Sockets,
+    sockets::{ClientKey, Sockets},
     zone::{Client, Zone, ZoneChange},
 };
 
 pub(super) type Channel = shoal_process::Channel<Message>;
-/// The inode number of a container's network namespace.
-pub(super) type ClientKey = u64;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Message {

@@ -8,7 +8,6 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use serde::{Deserialize, Serialize};
 use shoal_types::{
     TunnelKey,
     spec::{InterfaceSysctl, Ipv4Net, Lan},

@@ -6,8 +6,8 @@ use shoal_types::spec::{IpvlanLayer, LanMode, Switching};
 
 use super::{
     Batch,
-    link::{Mac, link},
-    message::{NLM_F_CREATE, NLM_F_EXCL},
+    link::Mac,
+    message::{NLM_F_CREATE, NLM_F_EXCL, link_header},
 };
 
 const RTM_NEWLINK: u16 = 16;
@@ -43,7 +43,10 @@ pub(crate) struct Stacked<'a> {
 impl Batch {
     /// Creates a VLAN interface in an interface group, and brings it up.
     pub(crate) fn add_vlan(&mut self, name: &str, parent: u32, id: u16, group: u32) {
-        let (label, header) = (format!("VLAN interface {name}"), link(0, IFF_UP, IFF_UP));
+        let (label, header) = (
+            format!("VLAN interface {name}"),
+            link_header(0, IFF_UP, IFF_UP),
+        );
         self.message(label, RTM_NEWLINK, NLM_F_CREATE | NLM_F_EXCL, &header)
             .attr_str(IFLA_IFNAME, name)
             .attr_u32(IFLA_LINK, parent)
@@ -65,7 +68,7 @@ impl Batch {
             label,
             RTM_NEWLINK,
             NLM_F_CREATE | NLM_F_EXCL,
-            &link(0, 0, 0),
+            &link_header(0, 0, 0),
         )
         .attr_u32(IFLA_LINK, new.parent)
         .attr_u32(IFLA_GROUP, new.group)
@@ -108,7 +111,7 @@ impl Batch {
     /// Sets an interface's alias and moves it to the default group, in one step.
     pub(crate) fn replace_group_with_alias(&mut self, index: u32, alias: &str) {
         let label = format!("alias of interface {index}");
-        self.message(label, RTM_NEWLINK, 0, &link(index, 0, 0))
+        self.message(label, RTM_NEWLINK, 0, &link_header(index, 0, 0))
             .attr(IFLA_IFALIAS, alias.as_bytes())
             .attr_u32(IFLA_GROUP, 0);
     }

@@ -167,7 +167,7 @@ fn names_are_answered_over_udp_and_tcp_in_any_case() {
                 (ResponseCode::NoError, 0)
             );
             let pointer = ask(&container, "100.1.0.10.in-addr.arpa.", RecordType::PTR);
-            assert_eq!(pointer.answers[0].data.to_string(), "web.");
+            assert_eq!(pointer.answers[0].data.to_string(), "web.a.");
         }
         // A new table is answered from at once.
         apply(

@@ -84,12 +84,17 @@ fn look_up(
     let name = query.name();
     let text = name.to_ascii().trim_end_matches('.').to_ascii_lowercase();
     if let Some(addr) = reverse(&text) {
-        let known = zones.iter().find_map(|zone| match addr {
-            IpAddr::V4(addr) => zone.name(addr),
-            IpAddr::V6(addr) => zone.name6(addr),
+        let (known, network) = zones.iter().find_map(|zone| {
+            let known = match addr {
+                IpAddr::V4(addr) => zone.name(addr),
+                IpAddr::V6(addr) => zone.name6(addr),
+            };
+            Some((known?, &zone.settings.name))
         })?;
-        let target = Some(known).filter(|known| !known.is_empty());
-        let target = target.and_then(|known| Name::from_ascii(format!("{known}.")).ok());
+        // The network's name is omitted if it is not valid in DNS.
+        let names = [format!("{known}.{network}."), format!("{known}.")];
+        let target = names.iter().find_map(|name| Name::from_ascii(name).ok());
+        let target = target.filter(|_| !known.is_empty());
         let is_asked = matches!(query.query_type(), RecordType::PTR | RecordType::ANY);
         return Some(match target {
             None => (ResponseCode::NXDomain, Vec::new()),
@@ -270,6 +275,7 @@ mod tests {
         dual.settings.subnet6 = Some(Subnet6 {
             subnet: "fd00:1::/64".parse().unwrap(),
             gateway: addr("fd00:1::1"),
+            host_access: false,
             addrs: Addresses6::Listed([([10, 0, 1, 2].into(), addr("fd00:1::9"))].into()),
         });
         // Another network with the same addresses of IPv4.
@@ -285,7 +291,7 @@ mod tests {
         assert_eq!(answers("one.", RecordType::ANY), ["10.0.1.2", "fd00:1::9"]);
         assert!(answers("other.", RecordType::AAAA).is_empty());
         let reverse = |last| format!("{last}.{}1.0.0.0.0.0.d.f.ip6.arpa.", "0.".repeat(23));
-        assert_eq!(answers(&reverse(9), RecordType::PTR), ["one."]);
+        assert_eq!(answers(&reverse(9), RecordType::PTR), ["one.Back.end."]);
         let unknown = ask(&reverse(8), RecordType::PTR, &zones).unwrap();
         assert_eq!(unknown.metadata.response_code, ResponseCode::NXDomain);
     }
@@ -300,7 +306,7 @@ mod tests {
             ],
         )];
         let message = ask("2.1.0.10.in-addr.arpa.", RecordType::PTR, &zones).unwrap();
-        assert_eq!(message.answers[0].data.to_string(), "web.1.x.");
+        assert_eq!(message.answers[0].data.to_string(), "web.1.x.Back.end.");
         let unknown = ask("9.1.0.10.in-addr.arpa.", RecordType::PTR, &zones).unwrap();
         assert_eq!(unknown.metadata.response_code, ResponseCode::NXDomain);
         assert!(

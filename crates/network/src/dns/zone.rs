@@ -34,7 +34,7 @@ pub(super) struct Zone {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Settings {
     /// The network's name.
-    name: String,
+    pub(super) name: String,
     subnet: Ipv4Net,
     pub(super) subnet6: Option<Subnet6>,
     /// Whether unknown names are forwarded to the host's servers, which requires external access.

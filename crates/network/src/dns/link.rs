@@ -233,7 +233,7 @@ async fn connect(directory: &Path) -> Vec<Peer> {
                 channel: Channel::to_child(stream).with_large_messages(),
             }),
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
-                drop(fs::remove_file(path))
+                drop(fs::remove_file(path));
             }
             Err(error) => warn!(pid, %error, "failed to connect to the DNS resolver"),
         }

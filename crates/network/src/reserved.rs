@@ -186,16 +186,15 @@ pub fn hold_port_at(
         Protocol::Sctp => return Err(Errno::EPROTONOSUPPORT.into()),
     };
     let any = IpAddr::from(Ipv4Addr::UNSPECIFIED);
-    let socket = match addr {
-        Some(addr) => bind_to((addr, port).into(), kind, Versions::One)?,
-        None => {
-            let any6 = SocketAddr::from((Ipv6Addr::UNSPECIFIED, port));
-            match bind_to(any6, kind, Versions::Both) {
-                Err(Errno::EAFNOSUPPORT | Errno::EADDRNOTAVAIL) => {
-                    bind_to((any, port).into(), kind, Versions::One)?
-                }
-                result => result?,
+    let socket = if let Some(addr) = addr {
+        bind_to((addr, port).into(), kind, Versions::One)?
+    } else {
+        let any6 = SocketAddr::from((Ipv6Addr::UNSPECIFIED, port));
+        match bind_to(any6, kind, Versions::Both) {
+            Err(Errno::EAFNOSUPPORT | Errno::EADDRNOTAVAIL) => {
+                bind_to((any, port).into(), kind, Versions::One)?
             }
+            result => result?,
         }
     };
     let bound: SockaddrStorage = getsockname(socket.as_raw_fd())?;

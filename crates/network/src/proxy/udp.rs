@@ -25,7 +25,7 @@ use super::address;
 /// Each flow takes one of the host's ephemeral ports, of which there are about 28,000.
 pub(super) const MAX_FLOWS: u32 = 4096;
 /// A flow ends after at least this time without a datagram. It is conntrack's default timeout for a UDP stream.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+const IDLE_TIMEOUT: Duration = Duration::from_mins(2);
 const MAX_DATAGRAM: usize = 65_535;
 
 /// A client, and the proxy's address that it sends to.

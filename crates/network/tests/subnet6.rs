@@ -262,3 +262,76 @@ fn a_subnet_of_ipv6_that_the_host_has_already_is_left_to_it() {
         assert_seen(asked(&inside, v6(OUTSIDE), 80), "outside", v6(host.addr));
     });
 }
+
+#[test]
+fn an_ipv6_vip_follows_its_backends_across_nodes() {
+    in_cluster(2, |cluster| async move {
+        let places = [("10.0.1.5", 0), ("10.0.1.6", 1)];
+        let mut net = cluster.network("a", "10.0.1.0/24", 4096, &places);
+        for state in &mut net {
+            state.internal = true;
+            state.subnet6 = Some(Subnet6 {
+                subnet: "fd00:1::/64".parse().unwrap(),
+                gateway: ip6("fd00:1::1"),
+                host_access: false,
+                addrs: Addresses6::Offset(state.subnet),
+            });
+            state.vips = vec![vip("10.0.1.100", &["10.0.1.6"])];
+        }
+        let here = cluster.hosts[0].open().await;
+        let there = cluster.hosts[1].open().await;
+        apply(&here, &net[..1]).await;
+        apply(&there, &net[1..]).await;
+        let one = attached(&here, "a", "10.0.1.5").await;
+        let two = attached(&there, "a", "10.0.1.6").await;
+        let _servers = (one.serve("one", 80), two.serve("two", 80));
+        let vip6 = ip6("fd00:1::64");
+        assert_seen(asked(&one, vip6, 80), "two", ip6("fd00:1::5"));
+
+        // A backend that reaches itself sees the gateway.
+        net[0].vips = vec![vip("10.0.1.100", &["10.0.1.5"])];
+        apply(&here, &net[..1]).await;
+        assert_seen(asked(&one, vip6, 80), "one", ip6("fd00:1::1"));
+        assert_eq!(here.diff().await, []);
+
+        net[0].vips = vec![vip("10.0.1.100", &[])];
+        apply(&here, &net[..1]).await;
+        let refused = one.run(|| TcpStream::connect((vip6, 80)).unwrap_err());
+        assert_eq!(refused.kind(), std::io::ErrorKind::ConnectionRefused);
+        assert_eq!(here.diff().await, []);
+    });
+}
+
+#[test]
+fn each_family_of_a_port_can_have_its_own_container() {
+    in_cluster(1, |cluster| async move {
+        let host = &cluster.hosts[0];
+        let datapath = host.open().await;
+        let port = |host_ip: &str, port, to| Published {
+            host_ip: host_ip.parse().ok(),
+            to: PublishedTarget::Container {
+                addr: ip(to),
+                port: 80,
+            },
+            ..publish(port, to, 80)
+        };
+        let mut net = network("a", "10.0.1.0/24");
+        net.published = vec![
+            port("0.0.0.0", 8080, "10.0.1.5"),
+            port("::", 8080, "10.0.1.6"),
+            port("::", 9090, "10.0.1.6"),
+        ];
+        apply(&datapath, &[net.clone()]).await;
+        let one = attached(&datapath, "a", "10.0.1.5").await;
+        let two = attached(&datapath, "a", "10.0.1.6").await;
+        let _servers = (one.serve("one", 80), two.serve("two", 80));
+        let client = &cluster.client;
+        assert_eq!(client.tcp(host.addr, 8080).unwrap().0, "one");
+        assert_eq!(asked_by_tcp(client, v6(host.addr), 8080).0, "two");
+        client.tcp(host.addr, 9090).unwrap_err();
+
+        net.published.push(port("", 9090, "10.0.1.5"));
+        let errors = texts(&datapath.apply(vec![net]).await);
+        assert!(errors.contains("9090/tcp: already published"), "{errors}");
+    });
+}

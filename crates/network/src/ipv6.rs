@@ -28,7 +28,7 @@ pub(crate) const LEAST_MTU: u32 = 1280;
 /// The length of the prefix that precedes the embedded IPv4 address.
 const PREFIX: u8 = 96;
 
-static IS_THERE: LazyLock<bool> = LazyLock::new(|| {
+static HOST_HAS_IPV6: LazyLock<bool> = LazyLock::new(|| {
     ["all", "default"].iter().all(|of| {
         let disabled = sys::sysctl(&format!("ipv6/conf/{of}/disable_ipv6"));
         disabled.is_ok_and(|disabled| disabled == "0")
@@ -37,8 +37,8 @@ static IS_THERE: LazyLock<bool> = LazyLock::new(|| {
 
 /// Returns whether the host has IPv6 and enables it on new interfaces. The first call must come from a thread in the host's
 /// namespace; its result is cached for the life of the process.
-pub fn is_there() -> bool {
-    *IS_THERE
+pub fn host_has_ipv6() -> bool {
+    *HOST_HAS_IPV6
 }
 
 /// The upper 64 bits of an IPv6 address. The last four bytes of such an address are an IPv4 address.

@@ -61,7 +61,7 @@ pub use config::{ConfigError, NetworkConfig};
 pub use datapath::{Datapath, OpenError, RemoveError};
 pub use dns::{RESOLVER, resolver_main};
 pub use host::{Blocked, blocked_ranges};
-pub use ipv6::is_there as host_has_ipv6;
+pub use ipv6::host_has_ipv6;
 pub use model::{
     ApplyError, AttachError, Bridge, BridgeMode, ContainerEndpoints, Difference, Driver, Endpoint,
     EndpointOptions, GroupName, NetworkState, Overlay, ParentError, Protocol, Published,

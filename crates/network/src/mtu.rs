@@ -72,6 +72,6 @@ impl Mtu {
 
     /// Whether `state`'s containers can have IPv6.
     pub(crate) fn can_ipv6(&self, state: &NetworkState) -> bool {
-        ipv6::is_there() && self.of(state) >= ipv6::LEAST_MTU
+        ipv6::host_has_ipv6() && self.of(state) >= ipv6::LEAST_MTU
     }
 }

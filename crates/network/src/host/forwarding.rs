@@ -29,7 +29,7 @@ impl Host {
     pub(crate) fn enable_forwarding(&mut self) -> Result<bool, KernelError> {
         let is_off = |name| sys::sysctl(name).is_ok_and(|is| is != "1");
         let v4 = is_off(FORWARDING).then_some(STRANGERS);
-        let v6 = (ipv6::is_there() && is_off(FORWARDING6)).then_some(STRANGERS6);
+        let v6 = (ipv6::host_has_ipv6() && is_off(FORWARDING6)).then_some(STRANGERS6);
         let sets: Vec<_> = v4.into_iter().chain(v6).collect();
         if sets.is_empty() {
             return Ok(false);
@@ -48,7 +48,7 @@ impl Host {
                 sys::set_sysctl(name, to)
             };
             change(FORWARDING, "1")?;
-            if ipv6::is_there() {
+            if ipv6::host_has_ipv6() {
                 // With forwarding on, the kernel ignores router advertisements unless `accept_ra` is 2.
                 for name in listening_to_routers() {
                     change(&name, "2")?;
@@ -128,7 +128,7 @@ impl Host {
                 "sysctl net.ipv4.ip_forward is off: container traffic is not forwarded".to_owned(),
             );
         }
-        if ipv6::is_there() && sys::sysctl(FORWARDING6).is_ok_and(|is| is != "1") {
+        if ipv6::host_has_ipv6() && sys::sysctl(FORWARDING6).is_ok_and(|is| is != "1") {
             found.push(
                 "sysctl net.ipv6.conf.all.forwarding is off: IPv6 clients cannot connect"
                     .to_owned(),

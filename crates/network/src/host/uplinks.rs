@@ -145,7 +145,7 @@ impl Host {
             let access6 = end.access6.map(|access| (v6(far), access));
             reached.insert(link.index, access.into_iter().chain(access6).collect());
             let v4 = (IpAddr::from(near), IpAddr::from(far));
-            let v6 = ipv6::is_there().then(|| (v6(near), v6(far)));
+            let v6 = ipv6::host_has_ipv6().then(|| (v6(near), v6(far)));
             for (near, far) in std::iter::once(v4).chain(v6) {
                 let near_net = Net::host(near);
                 if !addresses.contains(&(link.index, near, near_net.prefix)) {
@@ -163,7 +163,7 @@ impl Host {
                 }
             }
             let loopback = Route::loopback6(link.index);
-            if ipv6::is_there() && !routes.contains(&(loopback, true)) {
+            if ipv6::host_has_ipv6() && !routes.contains(&(loopback, true)) {
                 found.push(format!("interface {name} does not route ::1"));
                 batch.add_route(loopback);
             }

@@ -141,8 +141,9 @@ impl State {
 
     /// Returns the address and port at which the proxy relays to `target`, if it can serve this port.
     fn proxied(&self, published: &Published, target: SocketAddrV4) -> Option<(Ipv6Addr, u16)> {
-        let is_possible =
-            self.config.userland_proxy && ipv6::is_there() && published.protocol != Protocol::Sctp;
+        let is_possible = self.config.userland_proxy
+            && ipv6::host_has_ipv6()
+            && published.protocol != Protocol::Sctp;
         is_possible.then(|| self.proxy.addresses.encode(target))
     }
 

@@ -82,6 +82,8 @@ unpack() {
 unpack server openssh-server sudo
 # For tests/cluster/tests/plugins.rs.
 unpack rclone rclone fuse3
+# For tests/cluster/tests/lan_programs.rs.
+unpack lan keepalived avahi-daemon
 # For the loop devices of tests/cluster/src/file_system.rs.
 unpack file-systems xfsprogs btrfs-progs
 

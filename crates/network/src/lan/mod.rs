@@ -98,19 +98,18 @@ impl Lans {
             }
             sys::unpin(&self.directory.join(id)).map_err(failed)?;
         }
+        if needed.is_empty() && (is_first || !unneeded.is_empty()) {
+            match fs::remove_dir_all(&self.directory) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
+                _ => {}
+            }
+        }
         self.markers = Some(needed);
         Ok(())
     }
 
-    /// Removes all networks and the markers' directory.
     pub(crate) fn remove_all(mut self, host: &mut Socket) -> Result<(), KernelError> {
-        self.apply(host, &Parents::new(), &|_| false)?;
-        match fs::remove_dir_all(&self.directory) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(KernelError::new("markers of LAN networks", &error))
-            }
-            _ => Ok(()),
-        }
+        self.apply(host, &Parents::new(), &|_| false)
     }
 
     /// Creates or finds the container's interface, and configures it.

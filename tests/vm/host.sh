@@ -568,6 +568,7 @@ cloud_init() {
 }
 
 . ./binfmt.sh
+. ./lan.sh
 . ./volumes.sh
 
 say "$(uname -r), $(systemctl --version | head -n 1)"
@@ -601,6 +602,7 @@ if [ ! -e rebooted ]; then
     upgrade
     delegated
     other_runtimes
+    lan_drivers
     nfs_volumes
     quotas
     emulated_builds

@@ -57,6 +57,8 @@ mod isolation;
 mod joining;
 mod joining_slow;
 mod lines;
+mod lan;
+mod lan_programs;
 mod locked;
 mod log_drivers;
 mod logs;

@@ -35,8 +35,12 @@ fn a_container_is_a_machine_on_the_lan() {
     cluster.import("busybox:1", busybox_tar);
     let host = cluster.host(0);
     let v4 = "--ip-range 10.200.7.64/28 --aux-address printer=10.200.7.64";
-    let v6 = "--ipv6 --subnet 2001:db8:7::/64 --gateway 2001:db8:7::fe --ip-range 2001:db8:7::1:0/112";
-    shoal(host, &format!("network create -d macvlan {LAN} {v4} {v6} lan"));
+    let v6 =
+        "--ipv6 --subnet 2001:db8:7::/64 --gateway 2001:db8:7::fe --ip-range 2001:db8:7::1:0/112";
+    shoal(
+        host,
+        &format!("network create -d macvlan {LAN} {v4} {v6} lan"),
+    );
     shoal(host, "run -d --name web --network lan shoal/hello");
     run(host, "--name app --network lan");
     let answers = |cluster: &Cluster| {
@@ -58,9 +62,15 @@ fn a_container_is_a_machine_on_the_lan() {
     shoal(host, "network create -d macvlan -o parent=eth0 side");
     shoal(host, "network connect --gw-priority 1 side app");
     ping(host, "app", "web");
-    assert_eq!(shoal(host, "exec app ls /sys/class/net"), "eth0\neth1\nlo\n");
+    assert_eq!(
+        shoal(host, "exec app ls /sys/class/net"),
+        "eth0\neth1\nlo\n"
+    );
     shoal(host, "network disconnect side app");
-    contains_all(&shoal(host, "exec app ip route"), &["default via 10.200.7.254"]);
+    contains_all(
+        &shoal(host, "exec app ip route"),
+        &["default via 10.200.7.254"],
+    );
     shoal(host, "network disconnect lan app");
     assert_eq!(shoal(host, "exec app ls /sys/class/net"), "lo\n");
 
@@ -70,7 +80,11 @@ fn a_container_is_a_machine_on_the_lan() {
     shoal(host, "network rm lan side");
     shoal(host, passthru);
     run(host, "--name first --network all");
-    fails(host, "run --rm --network all busybox:1 true", "passthru container");
+    fails(
+        host,
+        "run --rm --network all busybox:1 true",
+        "passthru container",
+    );
     shoal(host, "rm -f first");
     shoal(host, "network rm all");
 }
@@ -79,7 +93,10 @@ fn a_container_is_a_machine_on_the_lan() {
 fn subnets_fill_in_order_and_modes_apply_without_a_parent() {
     let host = host();
     let subnets = "--subnet 10.91.0.0/30 --subnet 10.92.0.0/24 --gateway 10.92.0.254";
-    shoal(&host, &format!("network create --config-only {subnets} config"));
+    shoal(
+        &host,
+        &format!("network create --config-only {subnets} config"),
+    );
     shoal(&host, "network create -d macvlan --config-from config two");
     for name in ["a", "b", "c"] {
         run(&host, &format!("--name {name} --network two"));
@@ -93,7 +110,10 @@ fn subnets_fill_in_order_and_modes_apply_without_a_parent() {
     let routes = shoal(&host, "exec b ip route");
     assert!(routes.starts_with("10.92.0.0/24 dev eth0"), "{routes}");
 
-    shoal(&host, "network create -d macvlan -o macvlan_mode=private apart");
+    shoal(
+        &host,
+        "network create -d macvlan -o macvlan_mode=private apart",
+    );
     run(&host, "--name d --network apart");
     let lost = try_shoal(&host, "run --rm --network apart busybox:1 ping -c 1 -W 1 d");
     contains_all(&lost.stdout, &["100% packet loss"]);
@@ -114,7 +134,10 @@ fn subnets_fill_in_order_and_modes_apply_without_a_parent() {
     }
     shoal(&host, "rm -f a b c d");
     shoal(&host, "network prune -f");
-    let left = shoal(&host, "network ls -f type=custom --format {{.Name}}:{{.Driver}}");
+    let left = shoal(
+        &host,
+        "network ls -f type=custom --format {{.Name}}:{{.Driver}}",
+    );
     assert_eq!(left, "config:null\n");
 }
 
@@ -125,8 +148,14 @@ fn endpoints_have_sysctls_and_link_local_addresses() {
     shoal(&host, "network create -d macvlan back");
     let local = "--link-local-ip 169.254.200.1 --link-local-ip fe80::7";
     run(&host, &format!("--name a --network front {local}"));
-    run(&host, "--name b --network front --link-local-ip 169.254.200.2");
-    contains_all(&shoal(&host, "exec a ip addr"), &["169.254.200.1/16", "fe80::7/64"]);
+    run(
+        &host,
+        "--name b --network front --link-local-ip 169.254.200.2",
+    );
+    contains_all(
+        &shoal(&host, "exec a ip addr"),
+        &["169.254.200.1/16", "fe80::7/64"],
+    );
     ping(&host, "b", "169.254.200.1");
 
     let connect = |network: &str, setting: &str| {
@@ -143,13 +172,18 @@ fn endpoints_have_sysctls_and_link_local_addresses() {
     shoal(&host, &connect("back", "IFNAME.arp_ignore=2"));
     let files = "/proc/sys/net/ipv4/conf/eth0/arp_ignore /proc/sys/net/ipv4/conf/eth1/arp_ignore";
     assert_eq!(shoal(&host, &format!("exec a cat {files}")), "0\n2\n");
-    fails(&host, "create --link-local-ip 10.0.0.1 busybox:1 true", "169.254.0.0/16");
+    fails(
+        &host,
+        "create --link-local-ip 10.0.0.1 busybox:1 true",
+        "169.254.0.0/16",
+    );
 }
 
 /// Creates a service with one task on each node.
 fn global(cluster: &Cluster, name: &str, network: &str) {
     let options = "-d --no-resolve-image --mode global --stop-signal KILL --restart-delay 200ms";
-    let line = format!("service create {options} --name {name} --network {network} busybox:1 sleep 600");
+    let line =
+        format!("service create {options} --name {name} --network {network} busybox:1 sleep 600");
     shoal(cluster.host(0), &line);
 }
 
@@ -159,7 +193,11 @@ fn task_addresses(cluster: &Cluster, service: &str) -> BTreeSet<String> {
         let text = inside(task, &["/bin/ip", "-4", "-o", "addr", "show", "eth0"]);
         text.split_whitespace().nth(3).unwrap().to_owned()
     };
-    cluster.wait_running(0, service, 2).iter().map(address).collect()
+    cluster
+        .wait_running(0, service, 2)
+        .iter()
+        .map(address)
+        .collect()
 }
 
 #[test]
@@ -168,12 +206,18 @@ fn services_take_their_addresses_from_each_nodes_configuration() {
     cluster.import("busybox:1", busybox_tar);
     let configure = |host: &Host, range: &str| {
         let range = format!("--ip-range 10.200.7.{range}");
-        shoal(host, &format!("network create --config-only {LAN} {range} office"));
+        shoal(
+            host,
+            &format!("network create --config-only {LAN} {range} office"),
+        );
     };
     let manager = cluster.host(0);
     configure(manager, "64/28");
     let swarm = "network create -d macvlan --scope swarm";
-    shoal(manager, &format!("{swarm} --attachable --config-from office lan"));
+    shoal(
+        manager,
+        &format!("{swarm} --attachable --config-from office lan"),
+    );
     let sysctl = format!("driver-opt={SYSCTLS}=net.ipv4.conf.IFNAME.arp_ignore=2");
     global(&cluster, "web", &format!("name=lan,{sysctl}"));
     let errors = || shoal(manager, "service ps --no-trunc --format {{.Error}} web");
@@ -181,10 +225,15 @@ fn services_take_their_addresses_from_each_nodes_configuration() {
         text.contains("needs the configuration network office")
     });
     configure(cluster.host(1), "80/28");
-    let expected = ["10.200.7.64/24", "10.200.7.80/24"].map(str::to_owned).into();
+    let expected = ["10.200.7.64/24", "10.200.7.80/24"]
+        .map(str::to_owned)
+        .into();
     assert_eq!(task_addresses(&cluster, "web"), expected);
     let task = &cluster.running(0, "web")[0];
-    let setting = inside(task, &["/bin/cat", "/proc/sys/net/ipv4/conf/eth0/arp_ignore"]);
+    let setting = inside(
+        task,
+        &["/bin/cat", "/proc/sys/net/ipv4/conf/eth0/arp_ignore"],
+    );
     assert_eq!(setting, "2\n");
     fails(cluster.host(1), "network rm office", "is in use");
     let host_port = "service create -d --network lan -p mode=host,target=80 shoal/hello";
@@ -196,13 +245,19 @@ fn services_take_their_addresses_from_each_nodes_configuration() {
     let worker = cluster.host(1);
     run(worker, "--name visitor --network lan");
     contains_all(&shoal(worker, "exec visitor ip addr"), &["10.200.7.81/24"]);
-    contains_all(&shoal(worker, "exec visitor ping -c 1 -W 10 web"), &["10.200.7.80"]);
+    contains_all(
+        &shoal(worker, "exec visitor ping -c 1 -W 10 web"),
+        &["10.200.7.80"],
+    );
     ping(worker, "visitor", "10.200.7.64");
     shoal(worker, "rm -f visitor");
 
     // Without a configuration network, the managers allocate the addresses and names resolve across nodes.
     let manager = cluster.host(0);
-    shoal(manager, &format!("{swarm} {LAN} --ip-range 10.200.7.0/29 shared"));
+    shoal(
+        manager,
+        &format!("{swarm} {LAN} --ip-range 10.200.7.0/29 shared"),
+    );
     global(&cluster, "db", "shared");
     let expected = ["10.200.7.3/24", "10.200.7.4/24"].map(str::to_owned).into();
     assert_eq!(task_addresses(&cluster, "db"), expected);

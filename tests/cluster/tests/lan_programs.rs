@@ -46,7 +46,14 @@ fn start(host: &Host, name: &str, script: &str) {
     let libraries = libraries.filter(|path| std::path::Path::new(path).exists());
     mounts.extend(libraries.map(|path| format!("{path}:{path}:ro")));
     let mut words = vec!["run", "-d", "--name", name, "--hostname", name];
-    words.extend(["--network", "link", "--cap-add", "NET_ADMIN", "--tmpfs", "/run"]);
+    words.extend([
+        "--network",
+        "link",
+        "--cap-add",
+        "NET_ADMIN",
+        "--tmpfs",
+        "/run",
+    ]);
     words.extend(mounts.iter().flat_map(|mount| ["-v", mount.as_str()]));
     words.extend(["busybox:1", "sh", "-c", script]);
     host.shoal(&words);
@@ -66,7 +73,10 @@ fn resolve(host: &Host, container: &str, name: &str) -> std::io::Result<String> 
 
 fn run_programs(driver: &str) {
     let host = host();
-    let (high, low) = (KEEPALIVED.replace("PRIORITY", "200"), KEEPALIVED.replace("PRIORITY", "100"));
+    let (high, low) = (
+        KEEPALIVED.replace("PRIORITY", "200"),
+        KEEPALIVED.replace("PRIORITY", "100"),
+    );
     let files = [
         ("one.conf", high.as_str()),
         ("two.conf", low.as_str()),
@@ -74,26 +84,41 @@ fn run_programs(driver: &str) {
         ("udhcpd.conf", UDHCPD),
     ];
     directory(&host, "conf", &files);
-    shoal(&host, &format!("network create -d {driver} --subnet 10.93.0.0/24 link"));
+    shoal(
+        &host,
+        &format!("network create -d {driver} --subnet 10.93.0.0/24 link"),
+    );
     let script = "echo avahi:x:70:70::/:/bin/false >>/etc/passwd; echo avahi:x:70: >>/etc/group; \
                   /sbin/avahi-daemon -f /conf/avahi.conf --no-drop-root --no-chroot --no-rlimits & \
                   exec /sbin/keepalived --dont-fork --log-console --vrrp -f /conf/$(hostname).conf";
     start(&host, "one", script);
     start(&host, "two", script);
     start(&host, "client", "sleep 600");
-    start(&host, "dhcp", "touch /tmp/leases; exec udhcpd -f -a 10 /conf/udhcpd.conf");
+    start(
+        &host,
+        "dhcp",
+        "touch /tmp/leases; exec udhcpd -f -a 10 /conf/udhcpd.conf",
+    );
 
     let is_master = |name: &str| shoal(&host, &format!("exec {name} ip addr")).contains(VIRTUAL_IP);
     let masters = || [is_master("one"), is_master("two")];
-    wait_for("keepalived to elect the first", masters, |all| *all == [true, false]);
+    wait_for("keepalived to elect the first", masters, |all| {
+        *all == [true, false]
+    });
 
     let lease = || try_shoal(&host, "exec client udhcpc -n -q -t 2 -T 1 -s /bin/true");
-    wait_for("a DHCP lease", lease, |said| said.stderr.contains("lease of 10.93.0.150"));
+    wait_for("a DHCP lease", lease, |said| {
+        said.stderr.contains("lease of 10.93.0.150")
+    });
 
     wait_for(
         "Avahi to find its neighbour",
         || resolve(&host, "one", "two"),
-        |answer| answer.as_ref().is_ok_and(|text| text.contains("two.local 10.93.0.3")),
+        |answer| {
+            answer
+                .as_ref()
+                .is_ok_and(|text| text.contains("two.local 10.93.0.3"))
+        },
     )
     .unwrap();
 
@@ -103,7 +128,11 @@ fn run_programs(driver: &str) {
     shoal(&host, &ping);
     shoal(&host, "rm -f one");
     wait_for("keepalived to fail over", || is_master("two"), |is| *is);
-    wait_for("the address to answer again", || try_shoal(&host, &ping), |said| said.status.success());
+    wait_for(
+        "the address to answer again",
+        || try_shoal(&host, &ping),
+        |said| said.status.success(),
+    );
 }
 
 #[test]

@@ -34,9 +34,9 @@ pub(super) struct Mount {
 }
 
 pub(super) struct Root {
-    root: OwnedFd,
+    directory: OwnedFd,
     mounts: Vec<Mount>,
-    /// Set if the owners below `root` are host IDs of this mapping, as they are while a remapped container runs.
+    /// Set if the owners below `directory` are host IDs of this mapping, as they are while a remapped container runs.
     pub(super) remap: Option<IdMap>,
 }
 
@@ -50,9 +50,9 @@ impl From<ContainerRoot> for Root {
 }
 
 impl Root {
-    pub(super) fn new(root: OwnedFd) -> Self {
+    pub(super) fn new(directory: OwnedFd) -> Self {
         Self {
-            root,
+            directory,
             mounts: Vec::new(),
             remap: None,
         }
@@ -108,7 +108,7 @@ impl Root {
         });
         let (base, rest) = mounted
             .min_by_key(|(_, rest)| rest.len())
-            .unwrap_or((&self.root, path));
+            .unwrap_or((&self.directory, path));
         open_beneath(base, rest)
     }
 

@@ -171,7 +171,9 @@ impl Bridges {
             };
             let plan = plan_segment(&segment, link, &routing, context);
             let configured = port::set_sysctls(&segment.sysctls())
-                .and_then(|()| socket.apply_ignoring(plan.batch, &[Errno::ENODEV]));
+                .and_then(|()| socket.apply_ignoring(plan.batch, &[Errno::ENODEV]))
+                // The kernel resets the IPv6 settings when the MTU rises to 1280.
+                .and_then(|()| port::set_sysctls(&segment.sysctls()));
             let failed = ApplyError::network(id, "configure the bridge");
             errors.extend(configured.err().map(failed));
             self.segments.insert(id.clone(), segment);

@@ -242,7 +242,7 @@ impl Networks {
             }
             if inner.is_config_in_use(&network) {
                 return Err(NetworkError::Forbidden(format!(
-                    "configuration network {:?} is in use",
+                    "error while removing network: configuration network {:?} is in use",
                     network.name
                 )));
             }

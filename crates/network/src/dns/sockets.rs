@@ -53,6 +53,7 @@ pub(super) fn key(namespace: BorrowedFd<'_>) -> Result<ClientKey, KernelError> {
 impl Sockets {
     pub(super) fn open(namespace: BorrowedFd<'_>) -> Result<Self, KernelError> {
         let open = || {
+            delete_gateway_route()?;
             let udp = UdpSocket::bind((NAME_SERVER, 0))?;
             let tcp = TcpListener::bind((NAME_SERVER, 0))?;
             udp.set_nonblocking(true)?;
@@ -67,10 +68,10 @@ impl Sockets {
                 namespace: namespace.try_clone_to_owned()?,
                 owner: None,
             };
-            io::Result::Ok((sockets, ports, Socket::netfilter()?, Socket::route()?))
+            io::Result::Ok((sockets, ports, Socket::netfilter()?))
         };
         let opened = sys::in_namespace(namespace, open).and_then(|opened| opened);
-        let (mut sockets, ports, mut netfilter, mut route) =
+        let (mut sockets, ports, mut netfilter) =
             opened.map_err(|error| KernelError::new("sockets at 127.0.0.11", &error))?;
         let mut create = |chains| {
             // The table of the container's previous sockets may still exist. The newer chains run first.
@@ -89,10 +90,6 @@ impl Sockets {
             created => created?,
         }
         sockets.owner = Some(netfilter.into_fd());
-        // Up to release 0.2.0, a route sent queries to the gateway. Interface 0 matches any interface.
-        let mut batch = Batch::default();
-        batch.delete_route(Route::new(Net::host(NAME_SERVER), 0).table(TABLE_LOCAL));
-        route.apply_ignoring(batch, ALREADY_DELETED)?;
         Ok(sockets)
     }
 
@@ -122,6 +119,15 @@ impl Drop for Sockets {
             drop(thread.spawn(move || drop(owner)));
         }
     }
+}
+
+/// Makes 127.0.0.11 a local address in the calling thread's namespace. Up to release 0.2.0, it was routed to the gateway.
+fn delete_gateway_route() -> io::Result<()> {
+    let mut batch = Batch::default();
+    // Interface 0 matches any interface.
+    batch.delete_route(Route::new(Net::host(NAME_SERVER), 0).table(TABLE_LOCAL));
+    let deleted = Socket::route()?.apply_ignoring(batch, ALREADY_DELETED);
+    deleted.map_err(|error| error.errno().into())
 }
 
 /// Returns the rule that applies `action` to packets whose address and port in `field` are 127.0.0.11 and `port`.

@@ -11,11 +11,9 @@ use foldhash::HashSet;
 use shoal_types::spec::Ipv4Net;
 
 use crate::{
+    error::{ApplyError, Refusal},
     ipv6::next_hop,
-    model::{
-        ApplyError, BridgeMode, GroupName, NetworkState, Overlay, Published, PublishedTarget,
-        Refusal, Vip,
-    },
+    model::{BridgeMode, GroupName, NetworkState, Overlay, Published, PublishedTarget, Vip},
     netlink::Net,
 };
 

@@ -19,8 +19,9 @@ use tokio::sync::oneshot;
 use crate::{
     config::{ConfigError, NetworkConfig},
     dns::{self, Dns},
+    error::{ApplyError, AttachError, ParentError},
     lan,
-    model::{ApplyError, AttachError, ContainerEndpoints, Difference, NetworkState, ParentError},
+    model::{ContainerEndpoints, Difference, NetworkState},
     netlink::{KernelError, KernelWork},
     proxy,
     reserved::{HostPort, PortUser},

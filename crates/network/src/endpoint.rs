@@ -7,7 +7,8 @@ use std::{
 };
 
 use crate::{
-    model::{AttachError, Endpoint, NetworkState},
+    error::AttachError,
+    model::{Endpoint, NetworkState},
     netlink::{Batch, KernelError, Net, Socket, link::Mac, route::Route},
 };
 

@@ -36,6 +36,7 @@ mod datapath;
 mod dns;
 mod encrypted;
 mod endpoint;
+mod error;
 mod hash;
 mod host;
 mod ipv6;
@@ -60,12 +61,13 @@ pub use bridge::bridge_names;
 pub use config::{ConfigError, NetworkConfig};
 pub use datapath::{Datapath, OpenError, RemoveError};
 pub use dns::{RESOLVER, resolver_main};
+pub use error::{ApplyError, AttachError, ParentError, Refusal};
 pub use host::{Blocked, blocked_ranges};
 pub use ipv6::host_has_ipv6;
 pub use model::{
-    ApplyError, AttachError, Bridge, BridgeMode, ContainerEndpoints, Difference, Driver, Endpoint,
-    EndpointOptions, GroupName, NetworkState, Overlay, ParentError, Protocol, Published,
-    PublishedTarget, Refusal, Vip, host_addresses_overlap,
+    Bridge, BridgeMode, ContainerEndpoints, Difference, Driver, Endpoint, EndpointOptions,
+    GroupName, NetworkState, Overlay, Protocol, Published, PublishedTarget, Vip,
+    host_addresses_overlap,
 };
 pub use netlink::{KernelError, KernelWork, Net};
 pub use proxy::{PROXY_PROCESS, proxy_main};

@@ -6,7 +6,7 @@ use nix::errno::Errno;
 
 use crate::{
     endpoint::{Attachment, Target},
-    model::AttachError,
+    error::AttachError,
     netlink::{Batch, KernelError},
     sys,
 };

@@ -20,7 +20,8 @@ use nix::errno::Errno;
 
 use self::plan::Segment;
 use crate::{
-    model::{ApplyError, NetworkState},
+    error::ApplyError,
+    model::NetworkState,
     mtu::Mtu,
     netlink::{
         Batch, KernelError, Plan, Routing, Socket,

@@ -7,7 +7,7 @@ use nix::errno::Errno;
 use super::plan::Segment;
 use crate::{
     endpoint::{Attachment, Target},
-    model::AttachError,
+    error::AttachError,
     netlink::{Batch, KernelError, Plan, Socket, link::Link},
     sys,
 };

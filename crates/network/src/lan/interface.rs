@@ -11,7 +11,7 @@ use shoal_types::spec::LanMode;
 use crate::{
     bridge::port::join_link,
     endpoint::{Attachment, Target},
-    model::AttachError,
+    error::AttachError,
     netlink::{Batch, KernelError, Socket, stacked::Stacked},
 };
 

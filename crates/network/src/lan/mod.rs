@@ -29,7 +29,7 @@ use shoal_types::spec::Lan;
 use crate::{
     config::NetworkConfig,
     endpoint::{Attachment, Target},
-    model::AttachError,
+    error::AttachError,
     netlink::{KernelError, Socket},
     sys,
 };

@@ -3,7 +3,7 @@
 use std::os::fd::BorrowedFd;
 
 use crate::{
-    model::ParentError,
+    error::ParentError,
     netlink::{Batch, KernelError, Socket},
 };
 

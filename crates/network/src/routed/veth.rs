@@ -11,7 +11,8 @@ use nix::errno::Errno;
 
 use crate::{
     endpoint::{Attachment, ContainerRoutes, GATEWAY_MAC, INTERFACE_PREFIX, Target},
-    model::{AttachError, NetworkState},
+    error::AttachError,
+    model::NetworkState,
     netlink::{
         Batch, KernelError, Plan, Routing, Socket,
         link::{Link, Mac},

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use super::{State, ports::Ports, underlay};
 use crate::{
     apart::{self, Underlay},
+    error::ApplyError,
     host::NearEnd,
-    model::{ApplyError, NetworkState},
+    model::NetworkState,
     netlink::{Connections, KernelError},
     overlay,
     routed::{HostContext, Network, departed::Departed},

@@ -5,7 +5,8 @@ use std::{collections::BTreeMap, net::Ipv4Addr, os::fd::AsFd, sync::Arc};
 use super::{Attached, State};
 use crate::{
     bridge::{Context, States},
-    model::{ApplyError, BridgeMode, Difference, NetworkState, Refusal},
+    error::{ApplyError, Refusal},
+    model::{BridgeMode, Difference, NetworkState},
     netlink::{KernelError, Net, Socket},
     routed::veth,
     sys,

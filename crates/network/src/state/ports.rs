@@ -8,11 +8,9 @@ use std::{
 use super::State;
 use crate::{
     bridge::plan::gateways,
+    error::{ApplyError, Refusal},
     ipv6,
-    model::{
-        ApplyError, NetworkState, Protocol, Published, PublishedTarget, Refusal,
-        host_addresses_overlap,
-    },
+    model::{NetworkState, Protocol, Published, PublishedTarget, host_addresses_overlap},
     netlink::Net,
     routed::Network,
     sys,

@@ -171,7 +171,9 @@ pub(crate) const COLUMNS: Columns = Columns {
 
 async fn ls(session: &Session, args: &ListArgs) -> Result {
     let filters = opts::filters(&args.filter);
-    let mut volumes = session.api.volumes(&filters).await?.volumes;
+    let list = session.api.volumes(&filters).await?;
+    output::warnings(list.warnings);
+    let mut volumes = list.volumes;
     volumes.sort_by(|a, b| human::natural(&a.name, &b.name));
     let rows: Vec<Row> = volumes.iter().map(row).collect();
     // Volumes have no ID, so `--quiet` prints their names.

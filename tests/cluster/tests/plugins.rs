@@ -124,6 +124,13 @@ fn an_external_plugin_serves_containers_across_a_daemon_kill() {
         "rclone\n"
     );
     refused(&try_docker(&host, "volume rm data"), "volume is in use");
+    let events =
+        "events --since 1h --until 0s --filter event=mount --format {{.Actor.Attributes.driver}}";
+    wait_for(
+        "the mount events",
+        || docker(&host, events),
+        |drivers| drivers.starts_with("rclone\n"),
+    );
 
     host.kill_daemon();
     host.start();
@@ -158,6 +165,10 @@ fn an_external_plugin_serves_containers_across_a_daemon_kill() {
     docker(&host, &create);
     drop(rclone);
     docker(&host, "run --rm -v other:/data busybox:1 true");
+    contains_all(
+        &try_shoal(&host, "volume ls").stderr,
+        &["rclone did not answer"],
+    );
     refused(
         &try_docker(&host, "volume rm data"),
         "volume plugin rclone did not answer",

@@ -30,7 +30,7 @@ pub(super) fn stream(
     });
     let events = stream::iter(engine.events().listen()).flat_map(ReceiverStream::new);
     let own = engine.clone();
-    let events = events.map(move |event| convert(event, |id| driver_of(&own, id)));
+    let events = events.map(move |event| convert(event, &own));
     stream::select(events, reloads).boxed()
 }
 
@@ -68,8 +68,7 @@ fn driver_of(engine: &shoal_engine::Engine, network: &str) -> &'static str {
     }
 }
 
-/// `driver` returns the driver of the network with an ID.
-fn convert(event: Event, driver: impl Fn(&str) -> &'static str) -> wire::Event {
+fn convert(event: Event, engine: &shoal_engine::Engine) -> wire::Event {
     let Event { at, subject, kind } = event;
     let container = |action: &str, more: Map| {
         let mut attributes = subject.labels.clone();
@@ -79,12 +78,20 @@ fn convert(event: Event, driver: impl Fn(&str) -> &'static str) -> wire::Event {
         local_event(at, "container", action, subject.id.to_string(), attributes)
     };
     let network = |action, id: String, name: String| {
-        let kind = driver(&id);
+        let kind = driver_of(engine, &id);
         let more = [("name", name), ("type", kind.to_owned()), user(&subject)];
         local_event(at, "network", action, id, map(more))
     };
-    let driver = ("driver", "local".to_owned());
-    let volume = |action, name, more| local_event(at, "volume", action, name, more);
+    let volume = |action, name: String, mut more: Map| {
+        // A volume that is already removed counts as local.
+        let found = engine.volumes().get(&name).ok();
+        let plugin = found.and_then(|volume| volume.plugin);
+        more.insert(
+            "driver".to_owned(),
+            plugin.unwrap_or_else(|| "local".to_owned()),
+        );
+        local_event(at, "volume", action, name, more)
+    };
     let exec = |action: String, id: String| container(&action, map([("execID", id)]));
     match kind {
         EventKind::Pulled { labels } => {
@@ -98,7 +105,7 @@ fn convert(event: Event, driver: impl Fn(&str) -> &'static str) -> wire::Event {
             attributes.insert("name".to_owned(), name);
             local_event(at, "image", "pull", id, attributes)
         }
-        EventKind::VolumeCreated { volume: name } => volume("create", name, map([driver])),
+        EventKind::VolumeCreated { volume: name } => volume("create", name, Map::new()),
         EventKind::Created => container("create", Map::new()),
         EventKind::Connected { network: id, name } => network("connect", id, name),
         EventKind::Mounted(VolumeMounted {
@@ -107,7 +114,6 @@ fn convert(event: Event, driver: impl Fn(&str) -> &'static str) -> wire::Event {
             read_only,
         }) => {
             let more = [
-                driver,
                 user(&subject),
                 ("destination", target.display().to_string()),
                 ("read/write", (!read_only).to_string()),
@@ -123,9 +129,7 @@ fn convert(event: Event, driver: impl Fn(&str) -> &'static str) -> wire::Event {
         EventKind::Signalled { signal } => container("kill", map([("signal", signal.to_string())])),
         EventKind::OutOfMemory => container("oom", Map::new()),
         EventKind::Disconnected { network: id, name } => network("disconnect", id, name),
-        EventKind::Unmounted { volume: name } => {
-            volume("unmount", name, map([driver, user(&subject)]))
-        }
+        EventKind::Unmounted { volume: name } => volume("unmount", name, map([user(&subject)])),
         EventKind::Died { code, lived } => {
             let more = [
                 ("exitCode", code.to_string()),
@@ -134,7 +138,7 @@ fn convert(event: Event, driver: impl Fn(&str) -> &'static str) -> wire::Event {
             container("die", map(more))
         }
         EventKind::Stopped => container("stop", Map::new()),
-        EventKind::VolumeRemoved { volume: name } => volume("destroy", name, map([driver])),
+        EventKind::VolumeRemoved { volume: name } => volume("destroy", name, Map::new()),
         EventKind::Removed => container("destroy", Map::new()),
         EventKind::Paused => container("pause", Map::new()),
         EventKind::Unpaused => container("unpause", Map::new()),

@@ -128,7 +128,7 @@ impl Inner {
         let first = run
             .attachments
             .iter()
-            .min_by_key(|attachment| attachment.internal);
+            .min_by_key(|attachment| (attachment.is_lan, attachment.internal));
         // The gateway of a LAN is not the host.
         let first = first.and_then(|first| {
             if first.is_lan {

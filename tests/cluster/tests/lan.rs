@@ -236,6 +236,8 @@ fn services_take_their_addresses_from_each_nodes_configuration() {
     );
     assert_eq!(setting, "2\n");
     fails(cluster.host(1), "network rm office", "is in use");
+    let local = "service create -d --no-resolve-image --network office shoal/hello";
+    fails(manager, local, "created with --scope swarm");
     let host_port = "service create -d --network lan -p mode=host,target=80 shoal/hello";
     fails(manager, host_port, "list an overlay network first");
 
@@ -254,13 +256,19 @@ fn services_take_their_addresses_from_each_nodes_configuration() {
 
     // Without a configuration network, the managers allocate the addresses and names resolve across nodes.
     let manager = cluster.host(0);
+    let pool = "{subnet: 10.200.7.0/24, gateway: 10.200.7.254, ip_range: 10.200.7.0/29}";
+    let stack = format!(
+        "services: {{db: {{image: 'busybox:1', command: sleep 600, stop_signal: KILL, deploy: {{mode: global}}}}}}\n\
+         networks: {{default: {{driver: macvlan, driver_opts: {{parent: eth0}}, ipam: {{config: [{pool}]}}}}}}\n"
+    );
+    let file = manager.path("stack.yml");
+    std::fs::write(&file, stack).unwrap();
     shoal(
         manager,
-        &format!("{swarm} {LAN} --ip-range 10.200.7.0/29 shared"),
+        &format!("stack deploy -d --resolve-image never -c {file} s"),
     );
-    global(&cluster, "db", "shared");
     let expected = ["10.200.7.3/24", "10.200.7.4/24"].map(str::to_owned).into();
-    assert_eq!(task_addresses(&cluster, "db"), expected);
-    let task = &cluster.running(0, "db")[0];
+    assert_eq!(task_addresses(&cluster, "s_db"), expected);
+    let task = &cluster.running(0, "s_db")[0];
     wait_for("both tasks", || addresses(task, "db"), |all| all.len() == 2);
 }

@@ -106,6 +106,8 @@ impl<'a> Stack<'a> {
             "" | "bridge" => "overlay",
             driver => driver,
         };
+        // These drivers are local by default.
+        let is_lan = shoal_types::spec::LanDriver::named(driver).is_some();
         let ipam = &network.ipam;
         let pools = ipam.config.iter().filter(|pool| !pool.is_ipv6());
         let pools = pools.map(|pool| IpamConfig {
@@ -125,6 +127,7 @@ impl<'a> Stack<'a> {
         NetworkCreate {
             name: self.name(&network.name, name),
             driver: driver.to_owned(),
+            scope: if is_lan { "swarm" } else { "" }.to_owned(),
             options: network.driver_opts.clone(),
             internal: network.internal,
             attachable: network.attachable,

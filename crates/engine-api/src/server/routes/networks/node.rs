@@ -25,7 +25,7 @@ use crate::{
         auth::Caller,
         backend::Backend,
         body::{Json, read},
-        error::ApiResult,
+        error::{ApiError, ApiResult},
         leader_proxy::{LeaderRequest, is_short},
         query::Query,
         router::Router,
@@ -91,10 +91,16 @@ pub(crate) async fn inspect(
         && query.text("scope") == "swarm"
         && let Some(local) =
             (backend.real_engine()).and_then(|engine| engine.networks().find(&reference))
-        && local.driver == LocalDriver::Bridge
-        && router.call(caller, create_overlay(&local)).await.status() == StatusCode::CREATED
     {
-        return amend(&leader, add_members).await;
+        if local.driver != LocalDriver::Bridge {
+            let message = format!(
+                "network {reference} not found in the swarm: it is local to this node, and services need a network that was created with --scope swarm"
+            );
+            return Err(ApiError::new(StatusCode::NOT_FOUND, message));
+        }
+        if router.call(caller, create_overlay(&local)).await.status() == StatusCode::CREATED {
+            return amend(&leader, add_members).await;
+        }
     }
     Ok(response)
 }

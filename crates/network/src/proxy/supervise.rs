@@ -17,7 +17,7 @@ use tokio::{
     net::UnixStream,
     process::Command,
     sync::watch,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 use tracing::warn;
 
@@ -26,7 +26,7 @@ use super::protocol::{Channel, Message, PROXY_PROCESS, Sockets};
 const ROLE: &str = "proxy";
 /// The time that a process has to answer, including the time for its start.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
-/// The first delay before a restart. It doubles while the process fails to start.
+/// The first delay before a restart. It doubles while the process fails to start or exits early.
 const RESTART_DELAY: Duration = Duration::from_millis(100);
 const MAX_RESTART_DELAY: Duration = Duration::from_secs(30);
 
@@ -48,16 +48,17 @@ pub(super) async fn run(directory: PathBuf, mut desired: watch::Receiver<Option<
             match converged {
                 Ok(None) => std::future::pending().await,
                 Ok(Some(mut channel)) => {
-                    delay = RESTART_DELAY;
+                    let started = Instant::now();
                     channel.closed().await;
+                    if started.elapsed() > MAX_RESTART_DELAY {
+                        delay = RESTART_DELAY;
+                    }
                     warn!("the IPv6 proxy has exited; restarting it");
                 }
-                Err(error) => {
-                    delay = (delay * 2).min(MAX_RESTART_DELAY);
-                    warn!(%error, "failed to start the IPv6 proxy");
-                }
+                Err(error) => warn!(%error, "failed to start the IPv6 proxy"),
             }
             sleep(delay).await;
+            delay = (delay * 2).min(MAX_RESTART_DELAY);
         };
         tokio::select! {
             changed = desired.changed() => {

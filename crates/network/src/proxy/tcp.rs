@@ -1,6 +1,12 @@
 //! Relays TCP connections.
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    io,
+    net::{SocketAddr, SocketAddrV4},
+    sync::Arc,
+    time::Duration,
+};
 
 use nix::sys::socket::{setsockopt, sockopt};
 use tokio::{
@@ -20,28 +26,49 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The idle time in seconds after which keepalive probes detect a peer that has vanished.
 const KEEPALIVE: u32 = 300;
 
-/// Accepts connections forever. Each takes a permit; without one, clients wait in the listen queue.
+/// Counts the connections to each target, by the clones of a token.
+#[derive(Default)]
+struct Targets(BTreeMap<SocketAddrV4, Arc<()>>);
+
+impl Targets {
+    /// Returns a token for a new connection, unless the target already has more connections than are `free`. One port can
+    /// therefore take only half of the capacity that the others leave.
+    fn admit(&mut self, target: SocketAddrV4, free: usize) -> Option<Arc<()>> {
+        if !self.0.contains_key(&target) {
+            self.0.retain(|_, token| Arc::strong_count(token) > 1);
+        }
+        let token = self.0.entry(target).or_default();
+        (Arc::strong_count(token) - 1 <= free).then(|| token.clone())
+    }
+}
+
+/// Accepts connections forever. Each takes a permit.
 pub(super) async fn serve(listener: TcpListener, permits: Arc<Semaphore>) {
+    let mut targets = Targets::default();
     while let Ok(permit) = permits.clone().acquire_owned().await {
         let Ok((mut client, _)) = listener.accept().await else {
             sleep(ACCEPT_RETRY).await;
             continue;
         };
+        let target = match client.local_addr() {
+            Ok(SocketAddr::V6(local)) => address::decode(*local.ip()),
+            _ => None,
+        };
+        let token = target.and_then(|target| targets.admit(target, permits.available_permits()));
+        let (Some(target), Some(token)) = (target, token) else {
+            reset(&client);
+            continue;
+        };
         tokio::spawn(async move {
-            if relay(&mut client).await.is_err() {
+            if relay(&mut client, target).await.is_err() {
                 reset(&client);
             }
-            drop(permit);
+            drop((permit, token));
         });
     }
 }
 
-async fn relay(client: &mut TcpStream) -> io::Result<()> {
-    let target = match client.local_addr()? {
-        SocketAddr::V6(local) => address::decode(*local.ip()),
-        SocketAddr::V4(_) => None,
-    };
-    let target = target.ok_or(io::ErrorKind::AddrNotAvailable)?;
+async fn relay(client: &mut TcpStream, target: SocketAddrV4) -> io::Result<()> {
     let mut server = timeout(CONNECT_TIMEOUT, TcpStream::connect(target)).await??;
     for stream in [&*client, &server] {
         stream.set_nodelay(true)?;
@@ -59,4 +86,26 @@ fn reset(stream: &TcpStream) {
         l_linger: 0,
     };
     let _ = setsockopt(stream, sockopt::Linger, &linger);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_busy_port_leaves_room_for_the_others() {
+        let (mut targets, mut open) = (Targets::default(), Vec::new());
+        let admitted = [80, 81, 82].map(|port| {
+            let (target, before) = (SocketAddrV4::new([10, 0, 0, 2].into(), port), open.len());
+            // There are 16 permits, and the new connection has taken one.
+            while let Some(token) = targets.admit(target, 15 - open.len()) {
+                open.push(token);
+            }
+            open.len() - before
+        });
+        assert_eq!(admitted, [8, 4, 2]);
+        open.clear();
+        targets.admit("10.0.0.3:80".parse().unwrap(), 15).unwrap();
+        assert_eq!(targets.0.len(), 1);
+    }
 }

@@ -51,7 +51,7 @@ struct Relay {
     buffer: Mutex<Vec<u8>>,
 }
 
-/// Relays datagrams forever. With `max_flows` flows, a new one replaces the least recently used one.
+/// Relays datagrams forever. With `max_flows` flows, a new one replaces an old one.
 pub(super) async fn serve(socket: UdpSocket, max_flows: usize) {
     let buffer = Mutex::new(vec![0; MAX_DATAGRAM]);
     let relay = Arc::new(Relay { socket, buffer });
@@ -77,9 +77,11 @@ fn forward(relay: &Arc<Relay>, flows: &mut HashMap<Key, Flow>, max_flows: usize)
     let (length, key) = receive(&relay.socket, &mut buffer)?;
     if !flows.contains_key(&key) {
         if flows.len() >= max_flows {
-            let oldest = flows.iter().min_by_key(|(_, flow)| *flow.last_used.lock());
-            if let Some(oldest) = oldest.map(|(key, _)| *key) {
-                flows.remove(&oldest);
+            let all = flows
+                .iter()
+                .map(|(key, flow)| (*key, *flow.last_used.lock()));
+            if let Some(evicted) = choose_eviction(all, key.1) {
+                flows.remove(&evicted);
             }
         }
         flows.extend(open(relay, key).ok().map(|flow| (key, flow)));
@@ -93,6 +95,18 @@ fn forward(relay: &Arc<Relay>, flows: &mut HashMap<Key, Flow>, max_flows: usize)
         );
     }
     Ok(())
+}
+
+/// Returns the flow that makes room for a new flow to `local`: the least recently used one. A port that has a quarter of all flows
+/// replaces one of its own, so that it cannot displace the flows of quiet ports.
+fn choose_eviction(
+    flows: impl Iterator<Item = (Key, Instant)> + Clone,
+    local: Ipv6Addr,
+) -> Option<Key> {
+    let own = flows.clone().filter(|(key, _)| key.1 == local).count();
+    let is_busy = own * 4 >= flows.clone().count();
+    let candidates = flows.filter(|(key, _)| !is_busy || key.1 == local);
+    candidates.min_by_key(|(_, used)| *used).map(|(key, _)| key)
 }
 
 fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, Key)> {
@@ -154,5 +168,24 @@ async fn relay_replies(
         // An ICMP error does not end the flow, because the server may start later.
         let interest = Interest::READABLE | Interest::ERROR;
         let _ = server.async_io(interest, &reply).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_busy_port_replaces_its_own_flows() {
+        let (quiet, busy) = (Ipv6Addr::from_bits(1), Ipv6Addr::from_bits(2));
+        let start = Instant::now();
+        // The oldest flow is the only one of the quiet port.
+        let flows = (0..8_u16).map(|n| {
+            let client = SocketAddrV6::new(Ipv6Addr::LOCALHOST, n, 0, 0);
+            let local = if n == 0 { quiet } else { busy };
+            ((client, local), start + Duration::from_secs(n.into()))
+        });
+        let evicted = |local| choose_eviction(flows.clone(), local).unwrap().0.port();
+        assert_eq!((evicted(busy), evicted(Ipv6Addr::from_bits(3))), (1, 0));
     }
 }

@@ -3,7 +3,7 @@
 use std::{
     fs::File,
     io::{self, IsTerminal as _, Read, Write},
-    path::{Path, PathBuf},
+    path::{Component, Path, PathBuf},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -163,9 +163,10 @@ fn unpack(archive: impl Read, directory: &Path) -> io::Result<()> {
         match entry.header().entry_type() {
             // Directories get their permissions after their files are written.
             EntryType::Directory => directories.push(entry),
-            EntryType::Regular | EntryType::Symlink | EntryType::Link => {
+            EntryType::Regular | EntryType::Symlink => {
                 entry.unpack_in(directory)?;
             }
+            EntryType::Link => unpack_hard_link(&mut entry, directory)?,
             // Only root can create devices, so they are skipped.
             _ => {}
         }
@@ -174,6 +175,30 @@ fn unpack(archive: impl Read, directory: &Path) -> io::Result<()> {
         entry.unpack_in(directory)?;
     }
     Ok(())
+}
+
+/// Creates a hard link, replacing the file of an earlier export.
+fn unpack_hard_link(entry: &mut tar::Entry<'_, impl Read>, directory: &Path) -> io::Result<()> {
+    match entry.unpack_in(directory) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+            let path = entry.path()?.into_owned();
+            let names = path.components();
+            let names: PathBuf = names.filter(|name| matches!(name, Component::Normal(_))).collect();
+            if !directory.join(&names).parent().is_some_and(|parent| is_inside(parent, directory)) {
+                return Err(error);
+            }
+            std::fs::remove_file(directory.join(names))?;
+            entry.unpack_in(directory).map(drop)
+        }
+        result => result.map(drop),
+    }
+}
+
+fn is_inside(path: &Path, directory: &Path) -> bool {
+    match (path.canonicalize(), directory.canonicalize()) {
+        (Ok(path), Ok(directory)) => path.starts_with(directory),
+        _ => false,
+    }
 }
 
 #[cfg(test)]

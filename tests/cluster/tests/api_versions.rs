@@ -26,13 +26,13 @@ fn newer_clients_get_the_new_fields_and_keep_the_old_ones() {
     docker(&host, "network create --subnet 10.77.0.0/24 net");
     docker(
         &host,
-        "run -d --name a --network net -v data:/data busybox:1 sleep 600",
+        "run -d --name web --network net -v data:/data busybox:1 sleep 600",
     );
 
     assert_eq!(get("/v1.51/containers/json")[0].get("Health"), None);
     let health = json!({"Status": "none", "FailingStreak": 0});
     assert_eq!(get("/v1.52/containers/json")[0]["Health"], health);
-    assert!(get("/v1.55/containers/a/json")["NetworkSettings"]["IPAddress"].is_string());
+    assert!(get("/v1.55/containers/web/json")["NetworkSettings"]["IPAddress"].is_string());
 
     assert_eq!(get("/v1.51/networks/net").get("Status"), None);
     let subnets = json!({"10.77.0.0/24": {"IPsInUse": 4, "DynamicIPsAvailable": 252}});
@@ -71,7 +71,7 @@ fn an_empty_list_removes_the_io_limits_of_devices() {
     let device = "/dev/loop0";
     docker(
         &host,
-        &format!("run -d --name a --device-read-bps {device}:1mb busybox:1 sleep 600"),
+        &format!("run -d --name web --device-read-bps {device}:1mb busybox:1 sleep 600"),
     );
     let script = "cat /sys/fs/cgroup/io.max /sys/fs/cgroup/blkio/blkio.throttle.read_bps_device 2>/dev/null; true";
     for (version, is_limited) in [("1.54", true), ("1.55", false)] {
@@ -81,8 +81,8 @@ fn an_empty_list_removes_the_io_limits_of_devices() {
             "-d",
             r#"{"BlkioDeviceReadBps":[]}"#,
         ];
-        curl(&host, &format!("/v{version}/containers/a/update"), &body);
-        let rules = host.docker(&["exec", "a", "sh", "-c", script]);
+        curl(&host, &format!("/v{version}/containers/web/update"), &body);
+        let rules = host.docker(&["exec", "web", "sh", "-c", script]);
         assert_eq!(rules.contains("1048576"), is_limited, "{version}: {rules}");
     }
 }

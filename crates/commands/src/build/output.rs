@@ -183,8 +183,14 @@ fn unpack_hard_link(entry: &mut tar::Entry<'_, impl Read>, directory: &Path) -> 
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             let path = entry.path()?.into_owned();
             let names = path.components();
-            let names: PathBuf = names.filter(|name| matches!(name, Component::Normal(_))).collect();
-            if !directory.join(&names).parent().is_some_and(|parent| is_inside(parent, directory)) {
+            let names: PathBuf = names
+                .filter(|name| matches!(name, Component::Normal(_)))
+                .collect();
+            if !directory
+                .join(&names)
+                .parent()
+                .is_some_and(|parent| is_inside(parent, directory))
+            {
                 return Err(error);
             }
             std::fs::remove_file(directory.join(names))?;

@@ -35,11 +35,10 @@ fn a_rotation_keeps_tasks_running_and_waits_for_an_absent_node() {
     cluster.wait_ready(0, 3);
     let create = "service create --detach --name hello --mode global shoal/hello";
     shoal(cluster.host(0), create);
-    let pids = |cluster: &Cluster| -> Vec<Vec<u32>> {
-        let hosts = cluster.hosts()[..3].iter();
-        hosts.map(|host| host.task_pids("hello")).collect()
+    let pids = |cluster: &Cluster| -> Vec<_> {
+        let tasks = cluster.wait_running(0, "hello", 3).into_iter();
+        tasks.map(|task| task.pid).collect()
     };
-    cluster.wait_running(0, "hello", 3);
     let before = pids(&cluster);
     let old_root = saved_roots(cluster.host(0));
     let old_token = cluster.token(0, Role::Worker);
@@ -107,7 +106,8 @@ fn the_swarm_rotates_to_a_supplied_root_and_refuses_an_unsuitable_one() {
 
     for (name, cli) in [("ec", docker as fn(&Host, &str) -> String), ("rsa", shoal)] {
         let root = fs::read_to_string(host.path(&format!("{name}.pem"))).unwrap();
-        assert_eq!(cli(host, &rotate(name, name)), root);
+        assert_eq!(cli(host, &rotate(name, name)), "");
+        assert_eq!(cli(host, "swarm ca"), root);
         assert_eq!(saved_roots(cluster.host(1)), root);
     }
     // Neither the same root nor another setting starts a rotation.

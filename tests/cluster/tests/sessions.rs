@@ -142,7 +142,7 @@ fn a_terminal_belongs_to_the_container_until_it_ends_or_is_left() {
     terminal.types("\x10\x11", "host> ");
     terminal.types("$SHOAL exec -it shell sh\n", "/ # ");
     terminal.types("\x10\x11", "host> ");
-    let events = ["events", "--since=0", "--until=0s", "--format={{.Action}}"];
+    let events = ["events", "--since=1h", "--until=0s", "--format={{.Action}}"];
     wait_for(
         "the detach events",
         || host.shoal(&events),

@@ -147,6 +147,9 @@ pub(super) async fn ca(session: &Session, args: &CaArgs) -> Result {
         return Ok(());
     }
     await_rotation(session, args.quiet).await?;
+    if args.quiet {
+        return Ok(());
+    }
     let swarm = session.api.swarm().await?;
     print_trust_root(&swarm)
 }

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::TryStreamExt;
+use jiff::Timestamp;
 use shoal_runtime::{Keep, LogLine, LogOptions, Phase, Signal};
 use tokio::time::{self, Instant};
 use tracing::warn;
@@ -48,7 +49,7 @@ pub(super) async fn start(
     plugin: &Installed,
     timeout: Duration,
 ) -> Result<(), EngineError> {
-    let deadline = Instant::now() + timeout;
+    let (began, deadline) = (Timestamp::now(), Instant::now() + timeout);
     if !is_running(tools, plugin).await? {
         Box::pin(create(tools, plugin)).await?;
         let started = tools.runtime.start(plugin.id.as_str()).await;
@@ -67,7 +68,7 @@ pub(super) async fn start(
             Err(_) => format!("it did not answer within {} seconds", timeout.as_secs()),
         };
         return Err(EngineError::Failed(
-            problem + &last_output(tools, plugin).await,
+            problem + &last_output(tools, plugin, began).await,
         ));
     }
 }
@@ -111,11 +112,12 @@ async fn create(tools: &Tools, plugin: &Installed) -> Result<(), EngineError> {
 }
 
 /// Returns the end of the plugin's log as the suffix of an error message.
-async fn last_output(tools: &Tools, plugin: &Installed) -> String {
+async fn last_output(tools: &Tools, plugin: &Installed, since: Timestamp) -> String {
     const LINES: usize = 3;
     const LINE_LIMIT: usize = 300;
     let options = LogOptions {
         tail: Some(LINES),
+        since: Some(since),
         stdout: true,
         stderr: true,
         ..LogOptions::default()

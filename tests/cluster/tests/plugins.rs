@@ -106,11 +106,13 @@ fn an_external_plugin_serves_containers_across_a_daemon_kill() {
         "rclone:data\n"
     );
 
-    // The volume is populated from the image, and two containers share one mount.
+    // The volume is populated from the image, and two containers share one mount. rclone cannot store symbolic links.
     docker(
         &host,
-        "run -d --name first -v data:/etc busybox:1 sleep 1000",
+        "run --name seed --network none busybox:1 cp /etc/passwd /root",
     );
+    docker(&host, "commit seed seeded");
+    docker(&host, "run -d --name first -v data:/root seeded sleep 1000");
     docker(
         &host,
         "run --rm -v data:/data busybox:1 cp /data/passwd /data/copy",
@@ -134,12 +136,12 @@ fn an_external_plugin_serves_containers_across_a_daemon_kill() {
 
     host.kill_daemon();
     host.start();
-    contains_all(&docker(&host, "exec first cat /etc/copy"), &["www:x:33"]);
+    contains_all(&docker(&host, "exec first cat /root/copy"), &["www:x:33"]);
     docker(&host, "kill first");
     wait_unmounted();
     docker(
         &host,
-        &format!("cp first:/etc/copy {}", host.path("copied")),
+        &format!("cp first:/root/copy {}", host.path("copied")),
     );
     docker(&host, "rm first");
 
@@ -275,9 +277,10 @@ fn an_installed_plugin_attracts_tasks_and_outlives_the_daemon() {
         &try_docker(host, "plugin set rclone other=1"),
         "not found in the plugin configuration",
     );
+    // rclone 1.60 deadlocks when it restores a mount from its saved state.
     shoal(
         host,
-        &format!("plugin set rclone args= store.source={store}"),
+        &format!("plugin set rclone args=--forget-state store.source={store}"),
     );
     docker(host, "plugin enable rclone");
     same(host, "plugin ls");

@@ -34,9 +34,16 @@ impl ChildFailure {
     }
 
     pub(super) fn of_io(context: &str, error: &io::Error) -> Self {
+        let hint = match error.raw_os_error() {
+            // An idmapped mount reports this for an owner that it cannot map.
+            Some(libc::EOVERFLOW) => {
+                " (a file's owner may be outside the container's user namespace)"
+            }
+            _ => "",
+        };
         Self {
             is_lasting: is_lasting(error),
-            ..Self::new(format!("{context}: {}", describe(error)))
+            ..Self::new(format!("{context}: {}{hint}", describe(error)))
         }
     }
 }
@@ -68,6 +75,7 @@ fn is_lasting(error: &io::Error) -> bool {
                     | libc::EPERM
                     | libc::EACCES
                     | libc::ERANGE
+                    | libc::EOVERFLOW
             )
         )
 }

@@ -98,29 +98,32 @@ fn subnets_fill_in_order_and_modes_apply_without_a_parent() {
         &format!("network create --config-only {subnets} config"),
     );
     shoal(&host, "network create -d macvlan --config-from config two");
-    for name in ["a", "b", "c"] {
+    for name in ["c1", "c2", "c3"] {
         run(&host, &format!("--name {name} --network two"));
     }
     let shown = "{{range .NetworkSettings.Networks}}{{.IPAddress}}/{{.IPPrefixLen}}{{end}}";
     assert_eq!(
-        host.shoal(&["inspect", "-f", shown, "a", "b"]),
+        host.shoal(&["inspect", "-f", shown, "c1", "c2"]),
         "10.91.0.2/30\n10.92.0.1/24\n"
     );
-    ping(&host, "b", "c");
-    let routes = shoal(&host, "exec b ip route");
+    ping(&host, "c2", "c3");
+    let routes = shoal(&host, "exec c2 ip route");
     assert!(routes.starts_with("10.92.0.0/24 dev eth0"), "{routes}");
 
     shoal(
         &host,
         "network create -d macvlan -o macvlan_mode=private apart",
     );
-    run(&host, "--name d --network apart");
-    let lost = try_shoal(&host, "run --rm --network apart busybox:1 ping -c 1 -W 1 d");
+    run(&host, "--name c4 --network apart");
+    let lost = try_shoal(
+        &host,
+        "run --rm --network apart busybox:1 ping -c 1 -W 1 c4",
+    );
     contains_all(&lost.stdout, &["100% packet loss"]);
 
     for (line, message) in [
         ("rm config", "is in use"),
-        ("connect config a", "configuration-only network"),
+        ("connect config c1", "configuration-only network"),
         ("create --config-from config x", "multiple subnets"),
         ("create --config-from two x", "not a configuration network"),
         ("create --config-from config -o a=b x", "set them there"),
@@ -132,7 +135,7 @@ fn subnets_fill_in_order_and_modes_apply_without_a_parent() {
     ] {
         refused(&try_shoal(&host, &format!("network {line}")), message);
     }
-    shoal(&host, "rm -f a b c d");
+    shoal(&host, "rm -f c1 c2 c3 c4");
     shoal(&host, "network prune -f");
     let left = shoal(
         &host,
@@ -147,19 +150,19 @@ fn endpoints_have_sysctls_and_link_local_addresses() {
     shoal(&host, "network create front");
     shoal(&host, "network create -d macvlan back");
     let local = "--link-local-ip 169.254.200.1 --link-local-ip fe80::7";
-    run(&host, &format!("--name a --network front {local}"));
+    run(&host, &format!("--name c1 --network front {local}"));
     run(
         &host,
-        "--name b --network front --link-local-ip 169.254.200.2",
+        "--name c2 --network front --link-local-ip 169.254.200.2",
     );
     contains_all(
-        &shoal(&host, "exec a ip addr"),
+        &shoal(&host, "exec c1 ip addr"),
         &["169.254.200.1/16", "fe80::7/64"],
     );
-    ping(&host, "b", "169.254.200.1");
+    ping(&host, "c2", "169.254.200.1");
 
     let connect = |network: &str, setting: &str| {
-        format!("network connect --driver-opt {SYSCTLS}=net.ipv4.conf.{setting} {network} a")
+        format!("network connect --driver-opt {SYSCTLS}=net.ipv4.conf.{setting} {network} c1")
     };
     for (setting, message) in [
         ("eth1.arp_ignore=2", "as net.X.Y.IFNAME.Z=V"),
@@ -167,11 +170,11 @@ fn endpoints_have_sysctls_and_link_local_addresses() {
         ("IFNAME.arp_ignore=x", "net.ipv4.conf.IFNAME.arp_ignore=x"),
     ] {
         fails(&host, &connect("back", setting), message);
-        assert_eq!(shoal(&host, "exec a ls /sys/class/net"), "eth0\nlo\n");
+        assert_eq!(shoal(&host, "exec c1 ls /sys/class/net"), "eth0\nlo\n");
     }
     shoal(&host, &connect("back", "IFNAME.arp_ignore=2"));
     let files = "/proc/sys/net/ipv4/conf/eth0/arp_ignore /proc/sys/net/ipv4/conf/eth1/arp_ignore";
-    assert_eq!(shoal(&host, &format!("exec a cat {files}")), "0\n2\n");
+    assert_eq!(shoal(&host, &format!("exec c1 cat {files}")), "0\n2\n");
     fails(
         &host,
         "create --link-local-ip 10.0.0.1 busybox:1 true",

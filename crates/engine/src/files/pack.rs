@@ -271,7 +271,8 @@ pub(super) fn is_portable(name: &str) -> bool {
 pub(super) fn attributes(file: impl AsFd) -> io::Result<Vec<(String, Vec<u8>)>> {
     let mut names = Vec::with_capacity(ATTRIBUTES_MAX);
     match fs::flistxattr(&file, spare_capacity(&mut names)) {
-        Ok(_) | Err(Errno::NOTSUP) => {}
+        // FUSE file systems such as rclone's report the lack of attributes as an IO error.
+        Ok(_) | Err(Errno::NOTSUP | Errno::IO) => {}
         Err(errno) => return Err(errno.into()),
     }
     let names = names.split(|byte| *byte == 0).flat_map(std::str::from_utf8);

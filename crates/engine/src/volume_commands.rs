@@ -83,8 +83,12 @@ impl Engine {
         rows.iter().any(|(_, row)| match row {
             Row::Standalone(entry) => {
                 let desired = entry.desired();
-                let is_active =
-                    entry.observed().status.is_active() || desired.goal.state == GoalState::Running;
+                let observed = entry.observed();
+                // The goal of a container that exits by itself does not change.
+                let has_ended =
+                    observed.run.start == desired.goal.starts && observed.run.end.is_some();
+                let is_active = observed.status.is_active()
+                    || (desired.goal.state == GoalState::Running && !has_ended);
                 is_active && has_volume(&desired.blueprint.mounts, name)
             }
             Row::Managed(owner) => {

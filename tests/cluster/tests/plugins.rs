@@ -144,6 +144,9 @@ fn an_external_plugin_serves_containers_across_a_daemon_kill() {
         &format!("cp first:/root/copy {}", host.path("copied")),
     );
     docker(&host, "rm first");
+    docker(&host, "run --name exited -v data:/data busybox:1 true");
+    wait_unmounted();
+    docker(&host, "rm exited");
 
     let anonymous = format!("type=volume,dst=/data,volume-driver=rclone,volume-opt=remote={store}");
     contains_all(

@@ -94,6 +94,7 @@ pub struct Files {
 struct Opened {
     root: Root,
     _lock: Option<OwnedMutexGuard<()>>,
+    _volumes: Vec<crate::volumes::mounted::Hold>,
 }
 
 impl Opened {
@@ -234,6 +235,7 @@ impl Files {
         let opened = Opened {
             root,
             _lock: lock.filter(|_| !runs),
+            _volumes: Vec::new(),
         };
         self.emit(EventKind::Exported);
         Ok(packed(self.watchdog(), move |out| {

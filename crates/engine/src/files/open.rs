@@ -31,6 +31,11 @@ impl Files {
     /// would create.
     pub(super) async fn open(&self) -> Result<Opened, EngineError> {
         let (tools, id) = (&self.engine.inner.tools, self.container.id());
+        // A plugin's volume stops working when it is unmounted, even through an open descriptor.
+        let used = self.container.desired.blueprint.volumes();
+        let holds: Vec<_> = used
+            .map(|volume| tools.mounted.hold(&volume.name))
+            .collect();
         let entry = self.entry();
         let is_new = entry
             .as_ref()
@@ -95,6 +100,7 @@ impl Files {
         Ok(Opened {
             root,
             _lock: lock.filter(|_| !runs),
+            _volumes: holds,
         })
     }
 

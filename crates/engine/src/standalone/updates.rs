@@ -300,9 +300,17 @@ impl Inner {
             inner.records.remove(&desired)?;
             inner.containers().remove(&id);
             inner.execs.forget(id);
+            inner.note_unused_volumes(&desired);
             Ok(())
         };
         blocking(forget).await.map_err(StepError::transient)
+    }
+
+    /// Reports that a container has stopped using its volumes, so that they are unmounted promptly.
+    pub(crate) fn note_unused_volumes(&self, desired: &Desired) {
+        for volume in desired.blueprint.volumes() {
+            self.tools.mounted.note_unused(&volume.name);
+        }
     }
 
     /// Clears the owner of the container's anonymous volumes, so that they outlive the container.

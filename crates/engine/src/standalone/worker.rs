@@ -178,6 +178,12 @@ impl Workload for Worker {
         }
     }
 
+    fn settled(&mut self, observed: &Observation) {
+        if observed.phase.is_none() {
+            self.engine.note_unused_volumes(&self.desired);
+        }
+    }
+
     async fn changed(&mut self) {
         let unsaved_run = self.is_run_unsaved.then(|| self.run.clone());
         tokio::select! {

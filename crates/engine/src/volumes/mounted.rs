@@ -1,7 +1,7 @@
 //! Volumes that have their own file system. It is mounted before the first container that uses it is created, and unmounted after
 //! the last one exits.
 //!
-//! There are no reference counts: the kernel is asked what is mounted, and the caller whether a volume is in use. A new daemon
+//! Containers are not counted: the kernel is asked what is mounted, and the caller whether a volume is in use. A new daemon
 //! therefore has no state to recover.
 
 use std::{
@@ -18,6 +18,7 @@ use shoal_types::{
     ContainerId,
     spec::{VolumeMount, VolumeOptionError},
 };
+use tokio::sync::watch;
 
 use super::{Volume, VolumeError, Volumes, plugin::PluginMount};
 use crate::spawn::{blocking, to_completion};
@@ -71,6 +72,26 @@ pub struct Mounted {
     volumes: Arc<Volumes>,
     /// The volumes that may be mounted.
     known: Mutex<BTreeMap<String, VolumeLock>>,
+    /// The volume of each [`Hold`].
+    held: Mutex<Vec<String>>,
+    unused: watch::Sender<()>,
+}
+
+/// Keeps a volume mounted for a user that is not a running container.
+pub(crate) struct Hold {
+    mounted: Arc<Mounted>,
+    name: String,
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        let mut held = self.mounted.held.lock();
+        if let Some(index) = held.iter().position(|name| *name == self.name) {
+            held.swap_remove(index);
+        }
+        drop(held);
+        self.mounted.note_unused(&self.name);
+    }
 }
 
 impl Mounted {
@@ -79,6 +100,28 @@ impl Mounted {
             runtime,
             volumes,
             known: Mutex::default(),
+            held: Mutex::default(),
+            unused: watch::Sender::new(()),
+        }
+    }
+
+    pub(crate) fn hold(self: &Arc<Self>, name: &str) -> Hold {
+        self.held.lock().push(name.to_owned());
+        Hold {
+            mounted: self.clone(),
+            name: name.to_owned(),
+        }
+    }
+
+    /// Notifies the receiver when a mounted volume may have lost its last user.
+    pub fn watch_unused(&self) -> watch::Receiver<()> {
+        self.unused.subscribe()
+    }
+
+    /// Reports that a user of the volume has ended.
+    pub(crate) fn note_unused(&self, name: &str) {
+        if self.known.lock().contains_key(name) {
+            self.unused.send_replace(());
         }
     }
 
@@ -215,6 +258,7 @@ impl Mounted {
 
     /// Unmounts a volume unless it is in use. `is_used` is checked again under the volume's lock.
     pub async fn release(&self, name: &str, is_used: impl Fn() -> bool) -> Result<(), MountError> {
+        let is_used = || is_used() || self.held.lock().iter().any(|held| held == name);
         // Checked before locking, because a mount in progress may take a long time.
         if !self.volumes.has_file_system(name) || is_used() {
             return Ok(());

@@ -40,6 +40,7 @@ impl Inner {
         let mut changed = self.changed.subscribe();
         let mut described = self.description.subscribe();
         let mut silent = self.silent.subscribe();
+        let mut unused = self.engine.mounted_volumes().watch_unused();
         let mut workers = JoinSet::new();
         let mut progress = self.recover().await;
         let mut resync = time::interval_at(Instant::now() + RESYNC, RESYNC);
@@ -73,6 +74,7 @@ impl Inner {
                 _ = changed.changed() => {}
                 _ = described.changed() => {}
                 _ = silent.changed() => {}
+                _ = unused.changed() => {}
                 Some(_ended) = workers.join_next() => {}
                 () = time::sleep(retry.unwrap_or_default()), if retry.is_some() => {}
                 () = time::sleep_until(probe_paths_at), if !peers.is_empty() => {

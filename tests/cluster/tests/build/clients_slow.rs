@@ -53,7 +53,12 @@ fn buildx_builds_several_platforms_with_external_caches() {
     );
     let (architectures, digest) = published(&host, &name);
     assert_eq!(architectures, ["s390x", "amd64", "arm64"]);
-    assert_eq!(id.trim(), digest);
+    // buildx reports the image's ID, or from 0.36 on its digest.
+    let digests = docker(
+        &host,
+        &format!("image inspect -f {{{{.RepoDigests}}}} {id}"),
+    );
+    contains_all(&digests, &[&digest]);
 
     let id_after = |build: &dyn Fn(&str) -> String, from: &str| {
         docker(&host, "builder prune --all --force");

@@ -187,13 +187,20 @@ impl Worker {
             .retain(|attachment| !left.contains(attachment));
         self.take_addresses(desired).await?;
         let attached = self.attach(desired).await;
-        if attached.is_err() {
-            self.run.attachments.retain(|attachment| {
-                !joined.contains(&attachment.network) && !joined.contains(&attachment.requested_as)
-            });
-        }
         let engine = self.engine.clone();
         let here = &engine.networks;
+        if let Err(error) = &attached {
+            let (id, is_final) = (self.entry.id, matches!(error, StepError::Permanent(_)));
+            self.run.attachments.retain(|attachment| {
+                let is_new = joined.contains(&attachment.network)
+                    || joined.contains(&attachment.requested_as);
+                if is_new && is_final {
+                    here.release(id, Some(&attachment.network));
+                }
+                !is_new
+            });
+            here.apply().await;
+        }
         for attachment in &left {
             if !was_attached {
                 self.container

@@ -131,6 +131,7 @@ fn subnets_fill_in_order_and_modes_apply_without_a_parent() {
         ("create -d macvlan -o parent=no0 x", "no0 was not found"),
         ("create -d macvlan -o parent=no0.5 x", "no0.5 was not found"),
         ("create -d ipvlan -o ipvlan_mode=l4 x", "l2, l3 or l3s"),
+        ("create -d macvlan --subnet 12.0.0.0/7 x", "/8 or smaller"),
         ("create -d macvlan --subnet 10.92.0.0/25 x", "overlaps"),
     ] {
         refused(&try_shoal(&host, &format!("network {line}")), message);
@@ -172,6 +173,9 @@ fn endpoints_have_sysctls_and_link_local_addresses() {
         fails(&host, &connect("back", setting), message);
         assert_eq!(shoal(&host, "exec c1 ls /sys/class/net"), "eth0\nlo\n");
     }
+    // The failed attempts hold no address.
+    shoal(&host, "network rm back");
+    shoal(&host, "network create -d macvlan back");
     shoal(&host, &connect("back", "IFNAME.arp_ignore=2"));
     let files = "/proc/sys/net/ipv4/conf/eth0/arp_ignore /proc/sys/net/ipv4/conf/eth1/arp_ignore";
     assert_eq!(shoal(&host, &format!("exec c1 cat {files}")), "0\n2\n");

@@ -120,6 +120,10 @@ impl Networks {
                 all.extend(used.iter().chain(of_host));
                 addresses::free_subnet(&self.defaults.pools, &all).ok_or(NetworkError::NoSubnet)?
             };
+            if !is_bridge && subnet.prefix() < 8 {
+                let message = format!("subnet {subnet} is too large: use a /8 or smaller");
+                return Err(NetworkError::Invalid(message));
+            }
             used.push(subnet);
             let gateway = ipam.gateway.or_else(|| subnet.nth(1));
             let gateway = gateway.filter(|gateway| addresses::is_host(subnet, *gateway));

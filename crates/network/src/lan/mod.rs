@@ -86,7 +86,7 @@ impl Lans {
                 && let Err(error) = parent::provide(host, parent, self.group)
             {
                 let error = shoal_types::text::error_chain(&error);
-                tracing::warn!(network = id, error, "failed to set up the parent interface");
+                tracing::warn!(network = id, error, "failed to prepare a LAN network");
             }
         }
         let (needed, unneeded): (Parents, Parents) = markers

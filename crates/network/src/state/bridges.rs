@@ -125,7 +125,7 @@ impl State {
     pub(crate) fn warnings(&mut self) -> Result<Vec<String>, KernelError> {
         let mut found = self.host.warnings()?;
         found.extend(self.bridges.warnings());
-        let is_routed = |state: &&Arc<NetworkState>| state.is_routed() && state.has_host_access();
+        let is_routed = |state: &&Arc<NetworkState>| state.is_routed() && state.bridge().is_some();
         found.extend(self.states.values().filter(is_routed).map(|state| {
             format!(
                 "network {} is routed, so it has no ARP, broadcast or multicast: it becomes a bridge when all its containers have stopped, unless its subnets overlap a route of the host",

@@ -108,6 +108,9 @@ impl Engine {
             .iter()
             .filter(|(desired, run)| desired.goal.boot == boot && run.end.is_none());
         networks.configure_bridge(running.map(|(_, run)| run), &config.host_subnets)?;
+        if !whole.is_empty() {
+            networks.keep_default_bridge();
+        }
         let inner = Arc::new(Inner {
             tools: Arc::new(tools),
             records,

@@ -73,7 +73,10 @@ fn the_default_bridge_is_docker0_unless_dockerd_is_installed() {
     let host = Host::new().unwrap();
     let mut host = host.with_daemon_variable("PATH", &path.join(":"));
     host.start();
-    host.shoal(&["create", "shoal/hello"]);
+    host.shoal(&["network", "ls"]);
+    assert!(!addresses(&host).contains("172.17."));
+    host.shoal(&["run", "--detach", "--name", "first", "shoal/hello"]);
+    host.shoal(&["kill", "first"]);
     assert_has(&host, "docker0", "172.17.0.1/16");
 
     std::fs::write(programs.path().join("dockerd"), "").unwrap();
@@ -84,6 +87,8 @@ fn the_default_bridge_is_docker0_unless_dockerd_is_installed() {
         .status();
     assert!(deleted.unwrap().success());
     host.start();
-    host.shoal(&["run", "--detach", "shoal/hello"]);
+    // A node that has containers gets its bridge before any of them starts.
+    let has_gateway = |all: &String| all.contains("172.17.0.1/16");
+    wait_for("the default bridge", || addresses(&host), has_gateway);
     assert_has(&host, "br-", "172.17.0.1/16");
 }

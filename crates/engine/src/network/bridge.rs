@@ -12,7 +12,22 @@ use super::{
 };
 use crate::{json_file, standalone::Run};
 
+impl LocalNetwork {
+    /// Whether the network exists in the kernel from its creation. The default one does not, because listing the networks
+    /// creates it, and a node that runs only services must not get its route.
+    pub(super) fn exists_without_containers(&self) -> bool {
+        self.driver != LocalDriver::ConfigOnly && self.name != BRIDGE
+    }
+}
+
 impl Networks {
+    /// Gives the default network its bridge at the next apply, even if no container runs on it.
+    pub(crate) fn keep_default_bridge(&self) {
+        if let Some(network) = self.find(BRIDGE) {
+            self.inner().made.insert(network.id.clone());
+        }
+    }
+
     /// Applies the daemon's settings to the stored default network. The network's ID never changes, and its addresses do not
     /// change while a container in `running` is attached. `of_host` lists the subnets that the host has routes to.
     pub(crate) fn configure_bridge<'a>(

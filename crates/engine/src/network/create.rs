@@ -76,7 +76,7 @@ impl Networks {
             self.inner().own.remove(&network.id);
             return Err(error.into());
         }
-        if network.driver != LocalDriver::ConfigOnly {
+        if network.exists_without_containers() {
             self.inner().made.insert(network.id.clone());
             self.apply_or_warn().await;
         }

@@ -130,7 +130,7 @@ impl Networks {
             }
         }
         let real = own.values();
-        let real = real.filter(|network| network.driver != LocalDriver::ConfigOnly);
+        let real = real.filter(|network| network.exists_without_containers());
         let made = real.map(|network| network.id.clone()).collect();
         Ok(Self {
             datapath,

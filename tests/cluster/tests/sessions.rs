@@ -152,6 +152,7 @@ fn a_terminal_belongs_to_the_container_until_it_ends_or_is_left() {
         },
     );
     terminal.types("stty -a\n", " icanon");
+    assert!(!host.shoal(&events).contains("exec_die"));
     terminal.types("$SHOAL attach shell\n", "/ # ");
     terminal.types("exit 7\n", "host> ");
     terminal.types("echo code $?\n", "code 7");

@@ -293,11 +293,18 @@ async fn serve_exec(
                 if !copy_input(&mut reader, input, keys).await {
                     std::future::pending::<()>().await;
                 }
-                engine.report_exec_detach(&id);
             };
-            tokio::select! {
-                () = show(until(output, ended(&engine, &id)), &mut writer, is_framed) => {}
-                () = incoming => return,
+            let mut output = until(output, ended(&engine, &id));
+            let is_detached = tokio::select! {
+                () = show(&mut output, &mut writer, is_framed) => false,
+                () = incoming => true,
+            };
+            if is_detached {
+                engine.report_exec_detach(&id);
+                drop((reader, writer));
+                // Keep the terminal open, because closing it would end the process.
+                discard(output).await;
+                return;
             }
         }
         ExecStreams::Pipes {

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::{
     address::MemberAddress,
     port::{CallError, Port, is_manager},
+    standing::voter_status,
 };
 use crate::propose;
 
@@ -83,11 +84,12 @@ pub(crate) async fn answer(
         Ok(()) => MemberAnswer::Done,
         // The request can be repeated: the next leader continues where this one stopped.
         Err(_) if !port.leads() || !port.store.leads() => port.redirect(),
-        // A refusal ends a join permanently, so tell the new manager to retry.
+        // A refusal ends a join permanently and deletes the new manager's state, so tell it to retry.
         Err(Refusal {
             reason,
-            is_transient: true,
-        }) if matches!(request, MemberRequest::Add { .. }) => {
+            is_transient,
+        }) if matches!(request, MemberRequest::Add { raft, .. } if is_transient || is_voter(port, caller, raft)) =>
+        {
             tracing::warn!(node.id = %caller, reason, "failed to add the manager; it will retry");
             port.redirect()
         }
@@ -96,6 +98,10 @@ pub(crate) async fn answer(
             MemberAnswer::Refused { reason }
         }
     }
+}
+
+fn is_voter(port: &Port, node: NodeId, raft: RaftId) -> bool {
+    voter_status(&port.store.members(), node).is_some_and(|voter| voter.raft == raft)
 }
 
 async fn add(port: &Port, node: NodeId, raft: RaftId, addr: &str) -> Result<(), Refusal> {
@@ -109,7 +115,7 @@ async fn add(port: &Port, node: NodeId, raft: RaftId, addr: &str) -> Result<(), 
         return Err(reason.into());
     }
     // A voter must not be refused, because the group already counts on it.
-    if !members.iter().any(|m| m.id == raft && m.voter) {
+    if !is_voter(port, node, raft) {
         check_reachable(port, &address, raft).await?;
     }
     // A manager that returns with an empty disk is a new member; its old member id will never answer.

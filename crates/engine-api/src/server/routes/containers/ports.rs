@@ -16,6 +16,11 @@ use crate::wire::PortSummary;
 pub(super) fn ports(container: &Snapshot) -> Vec<PortSummary> {
     let (desired, observed) = (&container.desired, &container.observed);
     let mut ports = Vec::new();
+    // As in Docker, a container that is only on macvlan or ipvlan networks has none.
+    let attachments = &observed.run.attachments;
+    if !attachments.is_empty() && attachments.iter().all(|attachment| attachment.is_lan) {
+        return ports;
+    }
     if container.is_managed {
         if desired.blueprint.network == NetworkMode::Host || observed.status == Status::Exited {
             return ports;

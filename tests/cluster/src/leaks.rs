@@ -48,6 +48,8 @@ impl Inventory {
             changes.extend(
                 before
                     .difference(now)
+                    // The kernel deletes a container's bridge port shortly after the container's removal.
+                    .filter(|thing| kind != "link" || !thing.starts_with("veth"))
                     .map(|thing| format!("lost {kind}: {thing}")),
             );
         }

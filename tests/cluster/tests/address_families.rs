@@ -98,7 +98,9 @@ fn a_published_address_opens_exactly_its_own_family() {
         (host.network(), Ipv6Addr::LOCALHOST),
     ] {
         for length in [1, 4000] {
-            assert_eq!(ask_with(from, to.into(), 5300, length), Ok(gateway));
+            // The first large datagram is lost while the client discovers the path MTU.
+            let ask = || ask_with(from, to.into(), 5300, length);
+            assert_eq!(wait_for("a UDP reply", ask, Result::is_ok), Ok(gateway));
         }
     }
     cluster.host_mut(0).purge().unwrap();
@@ -106,6 +108,8 @@ fn a_published_address_opens_exactly_its_own_family() {
 
 #[test]
 fn the_proxy_outlives_the_daemon_and_keeps_connections_through_an_upgrade() {
+    // The cluster needs the program until it is dropped.
+    let programs = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::new(1);
     let addr = cluster.addr6(0);
     load_busybox(cluster.host(0));
@@ -129,7 +133,6 @@ fn the_proxy_outlives_the_daemon_and_keeps_connections_through_an_upgrade() {
     // This request is accepted after the open connection.
     assert_eq!(get(cluster.client(), addr, 8080).as_deref(), Some("web"));
 
-    let programs = tempfile::tempdir().unwrap();
     let upgrade = another_build(programs.path()).unwrap();
     cluster.host_mut(0).set_binary(&upgrade);
     cluster.host_mut(0).start();

@@ -41,7 +41,6 @@ impl Volumes {
         owner: Option<ContainerId>,
     ) -> Result<Volume, VolumeError> {
         let (name, requested) = (wanted.name.as_str(), wanted.driver.as_str());
-        check_name(name)?;
         let _guard = self.locks.lock(name);
         let (driver, is_new) = match self.get(name) {
             Ok(found) if !requested.is_empty() && !names_driver(requested, found.driver()) => {
@@ -51,6 +50,7 @@ impl Volumes {
             Ok(found) if found.plugin.is_some() => return Ok(found),
             Err(VolumeError::NotFound { .. }) if is_plugin(requested) => {
                 let driver = self.drivers.find(requested)?;
+                check_name(name)?;
                 let is_new = driver.ensure(name, &wanted.options)?;
                 (Some(driver), is_new)
             }

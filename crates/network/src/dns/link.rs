@@ -37,6 +37,8 @@ const ROLE: &str = "resolver";
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The shortest time between two starts of a resolver.
 const RESTART_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval doubles up to this value while starts fail.
+const MAX_RESTART_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 pub(super) enum Command {
@@ -57,6 +59,7 @@ pub(super) struct Link {
     /// Whether the resolver has confirmed all updates.
     is_synced: bool,
     next_start: Instant,
+    restart_interval: Duration,
 }
 
 struct Peer {
@@ -79,6 +82,7 @@ impl Link {
             is_outdated: false,
             is_synced: true,
             next_start: Instant::now(),
+            restart_interval: RESTART_INTERVAL,
         };
         for mut peer in peers {
             match in_time(Table::receive(&mut peer.channel)).await {
@@ -173,7 +177,12 @@ impl Link {
                 resolver::spawn_task(self.table.clone()).map(|channel| Peer { pid: None, channel })
             }
         };
-        self.next_start = Instant::now() + RESTART_INTERVAL;
+        self.restart_interval = if started.is_ok() {
+            RESTART_INTERVAL
+        } else {
+            MAX_RESTART_INTERVAL.min(self.restart_interval * 2)
+        };
+        self.next_start = Instant::now() + self.restart_interval;
         match started {
             Ok(peer) => {
                 debug!(pid = peer.pid, "started the DNS resolver");

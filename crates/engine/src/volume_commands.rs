@@ -55,8 +55,8 @@ impl Engine {
     pub async fn remove_volume(&self, name: &str, force: bool) -> Result<(), EngineError> {
         let mounted = &self.inner.tools.mounted;
         match mounted.release(name, || self.runs_with_volume(name)).await {
-            Ok(()) => {}
-            Err(MountError::PluginUnmount(_)) if force => {}
+            // The removal sends `Unmount` again.
+            Ok(()) | Err(MountError::PluginUnmount(_)) => {}
             Err(error) => {
                 let error = error_chain(&error);
                 return Err(EngineError::Failed(format!(

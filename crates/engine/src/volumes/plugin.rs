@@ -4,7 +4,7 @@
 //! for all containers, always with the same ID, and creates a marker in `.mounts` before the call. If it finds a marker without a
 //! working mount, the outcome of an earlier call is unknown, and it sends `Unmount` first.
 
-use std::{collections::BTreeMap, fs, path::PathBuf};
+use std::{collections::BTreeMap, fs, io, path::PathBuf};
 
 use shoal_types::{
     ContainerId,
@@ -24,6 +24,8 @@ use crate::{
 };
 
 const MOUNTS: &str = ".mounts";
+/// How often an unused volume's `Unmount` may be refused. The agent sends it at least every 15 seconds.
+pub(super) const UNMOUNT_ATTEMPTS: usize = 5;
 
 /// The directory that a plugin has mounted a volume on.
 pub(super) struct PluginMount {
@@ -147,24 +149,33 @@ impl Volumes {
         Ok(PluginMount { path, container })
     }
 
-    /// Asks the plugin to unmount the volume, if it may have mounted it.
+    /// Asks the plugin to unmount the volume, if it may have mounted it. A refusal may be temporary, so it is an error until the
+    /// volume has had [`UNMOUNT_ATTEMPTS`].
     pub(super) fn unmount_in_plugin(&self, name: &str) -> Result<(), VolumeError> {
         let _guard = self.locks.lock(name);
         let plugin = self.record(name).ok().and_then(|record| record.plugin);
-        plugin.map_or(Ok(()), |plugin| self.settle(name, &plugin))
+        plugin.map_or(Ok(()), |plugin| self.send_unmount(name, &plugin, UNMOUNT_ATTEMPTS))
     }
 
-    /// Sends `Unmount` if the volume has a marker. The marker stays until the plugin has answered.
+    /// Sends `Unmount` if the volume has a marker, and accepts a refusal.
     pub(super) fn settle(&self, name: &str, plugin: &PluginRecord) -> Result<(), VolumeError> {
+        self.send_unmount(name, plugin, 1)
+    }
+
+    /// The marker's length counts the refusals. It stays until the plugin has unmounted the volume or refused `attempts` times.
+    fn send_unmount(&self, name: &str, plugin: &PluginRecord, attempts: usize) -> Result<(), VolumeError> {
         let marker = self.mount_marker(name);
-        if !marker.exists() {
-            return Ok(());
-        }
-        match self
-            .drivers
-            .find(&plugin.driver)?
-            .unmount(name, &plugin.mount_id)
-        {
+        let mut refusals = match fs::read(&marker) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            other => other.map_err(failed("read", &marker))?,
+        };
+        let driver = self.drivers.find(&plugin.driver)?;
+        match driver.unmount(name, &plugin.mount_id) {
+            Err(error) if error.is_refusal() && refusals.len() + 1 < attempts => {
+                refusals.push(b'.');
+                fs::write(&marker, refusals).map_err(failed("write", &marker))?;
+                return Err(error.into());
+            }
             // The `Mount` may have failed, or the plugin may have restarted since.
             Err(error) if error.is_refusal() => {
                 warn!(volume.name = name, %error, "failed to unmount the volume; assuming that it is not mounted");

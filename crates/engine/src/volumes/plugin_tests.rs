@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde_json::{Value, json};
 
-use super::{VolumeError, Volumes};
+use super::{VolumeError, Volumes, plugin::UNMOUNT_ATTEMPTS};
 use crate::blueprint::VolumeUse;
 
 #[derive(Default)]
@@ -22,6 +22,7 @@ struct Plugin {
     mounts: BTreeSet<(String, String)>,
     /// The plugin performs the next call with this name, and closes the connection without an answer.
     loses_answer_to: Option<&'static str>,
+    is_busy: bool,
 }
 
 impl Plugin {
@@ -34,7 +35,7 @@ impl Plugin {
             "Get" => self.volumes.contains(&name),
             "Remove" => !is_mounted && self.volumes.remove(&name),
             "Mount" => self.volumes.contains(&name) && self.mounts.insert((name.clone(), id)),
-            "Unmount" => self.mounts.remove(&(name.clone(), id)),
+            "Unmount" => !self.is_busy && self.mounts.remove(&(name.clone(), id)),
             _ => true,
         };
         if !succeeded {
@@ -113,7 +114,7 @@ fn every_operation_succeeds_when_it_is_repeated_after_a_lost_answer() {
             plugin.lock().loses_answer_to = Some(calls[random.random_range(0..calls.len())]);
             let first = run();
             plugin.lock().loses_answer_to = None;
-            first.or_else(|_| run()).unwrap();
+            (0..UNMOUNT_ATTEMPTS).fold(first, |result, _| result.or_else(|_| run())).unwrap();
             let plugin = plugin.lock();
             let expected = (usize::from(step != "Remove"), usize::from(step == "Mount"));
             assert_eq!(
@@ -169,4 +170,18 @@ fn a_volume_is_created_again_in_a_plugin_that_lost_its_state() {
     *plugin.lock() = Plugin::default();
     volumes.mount_in_plugin("data").unwrap();
     assert_eq!(plugin.lock().mounts.len(), 1);
+}
+
+#[test]
+fn a_refused_unmount_is_sent_again() {
+    let directory = tempfile::tempdir().unwrap();
+    let plugin = start(directory.path());
+    let volumes = open(directory.path());
+    volumes.provide(&wanted("data", "strict"), None).unwrap();
+    volumes.mount_in_plugin("data").unwrap();
+    plugin.lock().is_busy = true;
+    assert!(volumes.unmount_in_plugin("data").is_err());
+    plugin.lock().is_busy = false;
+    volumes.unmount_in_plugin("data").unwrap();
+    assert!(plugin.lock().mounts.is_empty() && volumes.mounted_by_plugins().is_empty());
 }

@@ -221,6 +221,7 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
         let engine = node.agent().engine();
         engine.shutdown().await;
         engine.end(endings).await;
+        Box::pin(engine.mounted_volumes().release_plugin_volumes()).await;
     }
     // After a timeout, the next daemon resumes the containers.
     let _ = time::timeout(SHUTDOWN_TIMEOUT, node.agent().engine().resume_held()).await;

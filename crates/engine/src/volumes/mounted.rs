@@ -10,15 +10,18 @@ use std::{
     net::{IpAddr, ToSocketAddrs},
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use shoal_runtime::{HostMount, HostMountError, Phase, Runtime};
 use shoal_types::{
     ContainerId,
     spec::{VolumeMount, VolumeOptionError},
+    text::error_chain,
 };
-use tokio::sync::watch;
+use tokio::{sync::watch, time::timeout};
 
 use super::{Volume, VolumeError, Volumes, plugin::PluginMount};
 use crate::spawn::{blocking, to_completion};
@@ -256,6 +259,22 @@ impl Mounted {
         Ok(())
     }
 
+    /// Unmounts the volumes of plugins concurrently, after all containers have stopped. Otherwise a plugin's disk would stay
+    /// attached to a host that is shut down.
+    pub async fn release_plugin_volumes(&self) {
+        const TIMEOUT: Duration = Duration::from_secs(30);
+        let names = self.volumes.mounted_by_plugins();
+        let releases = names.iter().map(|name| timeout(TIMEOUT, self.release(name, || false)));
+        for (name, result) in names.iter().zip(join_all(releases).await) {
+            let error = match result {
+                Ok(Ok(())) => continue,
+                Ok(Err(error)) => error_chain(&error),
+                Err(elapsed) => elapsed.to_string(),
+            };
+            tracing::warn!(volume.name = name, error, "failed to unmount the volume");
+        }
+    }
+
     /// Unmounts a volume unless it is in use. `is_used` is checked again under the volume's lock.
     pub async fn release(&self, name: &str, is_used: impl Fn() -> bool) -> Result<(), MountError> {
         let is_used = || is_used() || self.held.lock().iter().any(|held| held == name);
@@ -268,7 +287,15 @@ impl Mounted {
         if is_used() {
             return Ok(());
         }
-        self.runtime.unmount(self.volumes.mountpoint(name)).await?;
+        let target = self.volumes.mountpoint(name);
+        // A plugin may detach the disk although another mount namespace still has the file system, so flush it first.
+        if self.volumes.mount_marker(name).exists()
+            && let Ok(root) = self.runtime.open_mounted(target.clone()).await
+            && let Err(error) = blocking(move || rustix::fs::syncfs(root)).await
+        {
+            tracing::warn!(volume.name = name, %error, "failed to flush the volume");
+        }
+        self.runtime.unmount(target).await?;
         let (volumes, owned) = (self.volumes.clone(), name.to_owned());
         let unmounted = blocking(move || volumes.unmount_in_plugin(&owned)).await;
         unmounted.map_err(MountError::PluginUnmount)?;

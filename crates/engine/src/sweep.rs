@@ -17,9 +17,9 @@ impl Engine {
             move |id: &ContainerId| {
                 assigned.contains(id)
                     || inner.damaged.contains(id)
-                    || inner.plugins.owns(id)
                     || inner.creating.lock().contains(id)
                     || inner.containers().get(id).is_some()
+                    || inner.plugins.owns(id)
             }
         };
         let tools = &self.inner.tools;

@@ -125,9 +125,9 @@ impl Plugins {
         self.installed.lock().clone()
     }
 
-    /// Whether `id` is the container of an installed plugin.
+    /// Whether `id` is the container of an installed plugin, even if the plugin's record is damaged.
     pub(crate) fn owns(&self, id: &ContainerId) -> bool {
-        self.installed.lock().iter().any(|plugin| plugin.id == *id)
+        self.directory_of(id).exists()
     }
 
     /// Finds a plugin by name, ID or unique prefix of an ID.

@@ -264,7 +264,9 @@ impl Mounted {
     pub async fn release_plugin_volumes(&self) {
         const TIMEOUT: Duration = Duration::from_secs(30);
         let names = self.volumes.mounted_by_plugins();
-        let releases = names.iter().map(|name| timeout(TIMEOUT, self.release(name, || false)));
+        let releases = names
+            .iter()
+            .map(|name| timeout(TIMEOUT, self.release(name, || false)));
         for (name, result) in names.iter().zip(join_all(releases).await) {
             let error = match result {
                 Ok(Ok(())) => continue,

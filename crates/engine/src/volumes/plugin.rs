@@ -154,7 +154,9 @@ impl Volumes {
     pub(super) fn unmount_in_plugin(&self, name: &str) -> Result<(), VolumeError> {
         let _guard = self.locks.lock(name);
         let plugin = self.record(name).ok().and_then(|record| record.plugin);
-        plugin.map_or(Ok(()), |plugin| self.send_unmount(name, &plugin, UNMOUNT_ATTEMPTS))
+        plugin.map_or(Ok(()), |plugin| {
+            self.send_unmount(name, &plugin, UNMOUNT_ATTEMPTS)
+        })
     }
 
     /// Sends `Unmount` if the volume has a marker, and accepts a refusal.
@@ -163,7 +165,12 @@ impl Volumes {
     }
 
     /// The marker's length counts the refusals. It stays until the plugin has unmounted the volume or refused `attempts` times.
-    fn send_unmount(&self, name: &str, plugin: &PluginRecord, attempts: usize) -> Result<(), VolumeError> {
+    fn send_unmount(
+        &self,
+        name: &str,
+        plugin: &PluginRecord,
+        attempts: usize,
+    ) -> Result<(), VolumeError> {
         let marker = self.mount_marker(name);
         let mut refusals = match fs::read(&marker) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),

@@ -114,7 +114,9 @@ fn every_operation_succeeds_when_it_is_repeated_after_a_lost_answer() {
             plugin.lock().loses_answer_to = Some(calls[random.random_range(0..calls.len())]);
             let first = run();
             plugin.lock().loses_answer_to = None;
-            (0..UNMOUNT_ATTEMPTS).fold(first, |result, _| result.or_else(|_| run())).unwrap();
+            (0..UNMOUNT_ATTEMPTS)
+                .fold(first, |result, _| result.or_else(|_| run()))
+                .unwrap();
             let plugin = plugin.lock();
             let expected = (usize::from(step != "Remove"), usize::from(step == "Mount"));
             assert_eq!(

@@ -80,7 +80,7 @@ fn forward(relay: &Arc<Relay>, flows: &mut HashMap<Key, Flow>, max_flows: usize)
             let all = flows
                 .iter()
                 .map(|(key, flow)| (*key, *flow.last_used.lock()));
-            if let Some(evicted) = choose_eviction(all, key.1) {
+            for evicted in choose_evictions(all.collect(), key.1) {
                 flows.remove(&evicted);
             }
         }
@@ -97,16 +97,16 @@ fn forward(relay: &Arc<Relay>, flows: &mut HashMap<Key, Flow>, max_flows: usize)
     Ok(())
 }
 
-/// Returns the flow that makes room for a new flow to `local`: the least recently used one. A port that has a quarter of all flows
-/// replaces one of its own, so that it cannot displace the flows of quiet ports.
-fn choose_eviction(
-    flows: impl Iterator<Item = (Key, Instant)> + Clone,
-    local: Ipv6Addr,
-) -> Option<Key> {
-    let own = flows.clone().filter(|(key, _)| key.1 == local).count();
-    let is_busy = own * 4 >= flows.clone().count();
-    let candidates = flows.filter(|(key, _)| !is_busy || key.1 == local);
-    candidates.min_by_key(|(_, used)| *used).map(|(key, _)| key)
+/// Returns the least recently used flows, to make room for a new flow to `local`. A port that has a quarter of all flows replaces its
+/// own, so that it cannot displace the flows of quiet ports. Evicting a batch keeps a flood from causing a scan per datagram.
+fn choose_evictions(mut flows: Vec<(Key, Instant)>, local: Ipv6Addr) -> Vec<Key> {
+    let count = flows.len().div_ceil(64);
+    let own = flows.iter().filter(|(key, _)| key.1 == local).count();
+    if own * 4 >= flows.len() {
+        flows.retain(|(key, _)| key.1 == local);
+    }
+    flows.sort_unstable_by_key(|(_, used)| *used);
+    flows.into_iter().take(count).map(|(key, _)| key).collect()
 }
 
 fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, Key)> {
@@ -180,12 +180,15 @@ mod tests {
         let (quiet, busy) = (Ipv6Addr::from_bits(1), Ipv6Addr::from_bits(2));
         let start = Instant::now();
         // The oldest flow is the only one of the quiet port.
-        let flows = (0..8_u16).map(|n| {
+        let flows = (0..128_u16).map(|n| {
             let client = SocketAddrV6::new(Ipv6Addr::LOCALHOST, n, 0, 0);
             let local = if n == 0 { quiet } else { busy };
             ((client, local), start + Duration::from_secs(n.into()))
         });
-        let evicted = |local| choose_eviction(flows.clone(), local).unwrap().0.port();
-        assert_eq!((evicted(busy), evicted(Ipv6Addr::from_bits(3))), (1, 0));
+        for (local, expected) in [(busy, [1, 2]), (Ipv6Addr::from_bits(3), [0, 1])] {
+            let evicted = choose_evictions(flows.clone().collect(), local);
+            let ports: Vec<u16> = evicted.iter().map(|key| key.0.port()).collect();
+            assert_eq!(ports, expected);
+        }
     }
 }

@@ -72,6 +72,22 @@ fn a_published_address_opens_exactly_its_own_family() {
         ];
         assert_eq!(answers.map(Option::unwrap_or_default), expected, "{port}");
     }
+    // A firewall rule for the published port applies to proxied clients too.
+    let nft = |commands: &str| {
+        assert!(
+            host.in_network("nft")
+                .arg(commands)
+                .status()
+                .unwrap()
+                .success()
+        );
+    };
+    nft(
+        "table inet mine { chain c { type filter hook forward priority 0; tcp dport 8080 reject; }; }",
+    );
+    assert_eq!(get(client, cluster.addr(0), 8080), None);
+    assert_eq!(get(client, cluster.addr6(0), 8080), None);
+    nft("delete table inet mine");
     let listed = docker(host, "port one 80/tcp");
     let expected = "0.0.0.0:8080 0.0.0.0:8081 0.0.0.0:8084 [::]:8080 [::]:8082 [::1]:8083";
     assert_eq!(

@@ -61,7 +61,8 @@ pub(crate) struct Host {
 impl Host {
     pub(crate) fn open(config: &NetworkConfig) -> io::Result<Self> {
         let mut table = tables::host::table(config);
-        tables::bridge::add_rules(&mut table, !sys::is_in_user_namespace());
+        let uplinks = config.uplink_prefix();
+        tables::bridge::add_rules(&mut table, &uplinks, !sys::is_in_user_namespace());
         if config.vxlan_nodes_only {
             tables::vxlan::add_filter(&mut table);
         }

@@ -38,7 +38,7 @@ pub(crate) struct BridgeSettings {
 
 /// Adds the sets and rules to the host's table, which must have the chains `raw` and `post`. `can_write_packets` is false in
 /// a user namespace, where recent kernels refuse such rules.
-pub(crate) fn add_rules(table: &mut Table, can_write_packets: bool) {
+pub(crate) fn add_rules(table: &mut Table, uplinks: &str, can_write_packets: bool) {
     let names = [ALL, INTERNAL, MASQUERADED];
     let sets = names.map(|name| Set::new(name, &[Field::Interface], Data::None));
     table.sets.extend(sets);
@@ -53,10 +53,10 @@ pub(crate) fn add_rules(table: &mut Table, can_write_packets: bool) {
     }
     let forward = |name, priority, rules| Chain::filter(name, Hook::Forward, priority, rules);
     let mut guard = isolation();
-    // The host's firewall sees the published port of a new connection, as it does for services, and not the container's.
+    // The host's firewall sees the published port of a new connection, and not the port of the container or the IPv6 proxy.
     if can_write_packets {
-        guard.extend(write_port(&Expr::WriteOriginalPort));
-        let restore = write_port(&Expr::WriteTranslatedPort);
+        guard.extend(write_port(&Expr::WriteOriginalPort, uplinks));
+        let restore = write_port(&Expr::WriteTranslatedPort, uplinks);
         let restore = forward("restore_port", AFTER_FIREWALLS, restore);
         table.chains.push(restore);
     }
@@ -98,15 +98,24 @@ fn isolation() -> Vec<Vec<Expr>> {
     ]
 }
 
-fn write_port(write: &Expr) -> Vec<Vec<Expr>> {
-    let rule = |protocol: Protocol| {
-        let is_published = vec![Expr::IsNew, Expr::IsTranslated];
-        let write = vec![Expr::ProtocolIs(protocol as u8), write.clone()];
-        [is_published, to(ALL), write].concat()
-    };
-    [Protocol::Tcp, Protocol::Udp, Protocol::Sctp]
-        .map(rule)
-        .into()
+/// Returns the rules that write the destination port of new connections to a bridge or an uplink. The IPv6 proxy's link is
+/// named like an uplink.
+fn write_port(write: &Expr, uplinks: &str) -> Vec<Vec<Expr>> {
+    let mut rules = vec![vec![Expr::IsAccepted, Expr::Accept]];
+    for interface in [to(ALL), vec![Expr::ToPrefix(uplinks.to_owned())]] {
+        for protocol in [Protocol::Tcp, Protocol::Udp, Protocol::Sctp] {
+            let write = [Expr::ProtocolIs(protocol as u8), write.clone()];
+            rules.push(
+                [
+                    &[Expr::IsNew, Expr::IsTranslated][..],
+                    &interface[..],
+                    &write[..],
+                ]
+                .concat(),
+            );
+        }
+    }
+    rules
 }
 
 fn masquerading() -> [Vec<Expr>; 5] {

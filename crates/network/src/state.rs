@@ -230,7 +230,7 @@ impl State {
         self.left = left.map(Entry::to_itself).collect();
         entries.extend(&self.left);
         let kept = self.kept_ports(&untouched, &content);
-        errors.extend(self.apply_proxy(&entries, &kept).err());
+        self.apply_proxy(&entries, &kept);
         let applied = self.host.apply_ports(&entries, kept);
         errors.extend(applied.err().map(ApplyError::host("publish ports")));
         if sender != self.sender() {

@@ -42,7 +42,9 @@ pub(crate) struct Proxy {
     sockets: Option<Arc<Sockets>>,
     /// The sockets that a process must serve. `None` before the first apply, when an existing process is left alone.
     desired: Option<watch::Sender<Option<Arc<Sockets>>>>,
-    /// Whether the link is known to be configured.
+    /// Whether any port leads to the proxy.
+    is_needed: bool,
+    /// Whether the link was configured, or failed, since it was last in doubt.
     is_known: bool,
 }
 
@@ -55,19 +57,20 @@ impl Proxy {
             runtime,
             sockets: None,
             desired: None,
+            is_needed: false,
             is_known: false,
         }
     }
 
     /// Starts or retires the process. The link stays when no port needs it, because deleting it takes about 30 ms.
-    pub(crate) fn apply(
-        &mut self,
-        host: &mut Socket,
-        is_needed: bool,
-        mtu: u32,
-    ) -> Result<(), KernelError> {
+    ///
+    /// A failure must not stop ports from being published for IPv4, so it is only logged and reported by [`Self::difference`].
+    pub(crate) fn apply(&mut self, host: &mut Socket, is_needed: bool, mtu: u32) {
+        self.is_needed = is_needed;
         if is_needed && !self.is_known {
-            self.connect(host, mtu)?;
+            if let Err(error) = self.connect(host, mtu) {
+                tracing::warn!(%error, "failed to create the link to the IPv6 proxy");
+            }
             self.is_known = true;
         }
         let sockets = self.sockets.clone().filter(|_| is_needed);
@@ -83,7 +86,6 @@ impl Proxy {
             self.runtime
                 .spawn(supervise::run(self.directory.clone(), receiver));
         }
-        Ok(())
     }
 
     /// Adopts the link and sockets of a running process, or creates them.
@@ -106,9 +108,7 @@ impl Proxy {
 
     /// Describes what is missing from the link, if a port needs it.
     pub(crate) fn difference(&mut self, host: &mut Socket) -> Result<Option<String>, KernelError> {
-        let desired = self.desired.as_ref();
-        let is_needed = desired.is_some_and(|desired| desired.borrow().is_some());
-        if !is_needed || self.link.is_routed(host)? {
+        if !self.is_needed || self.link.is_routed(host)? {
             return Ok(None);
         }
         self.is_known = false;

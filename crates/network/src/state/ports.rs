@@ -146,19 +146,12 @@ impl State {
     }
 
     /// Starts the IPv6 proxy if any of these ports leads to it, and retires it otherwise.
-    pub(super) fn apply_proxy(
-        &mut self,
-        entries: &[Entry],
-        kept: &Content,
-    ) -> Result<(), ApplyError> {
+    pub(super) fn apply_proxy(&mut self, entries: &[Entry], kept: &Content) {
         let addresses = self.proxy.addresses;
         let mut targets = entries.iter().filter_map(|entry| entry.target6);
         let is_needed = targets.any(|(addr, _)| addresses.net().contains(addr.into()))
             || tables::host::uses_proxy(kept, addresses);
-        let applied = self
-            .proxy
-            .apply(&mut self.host.route, is_needed, self.mtu.out);
-        applied.map_err(ApplyError::host("create the link to the IPv6 proxy"))
+        self.proxy.apply(&mut self.host.route, is_needed, self.mtu.out);
     }
 
     /// Returns the published ports to keep for networks that were rejected or failed. They come from each network's current

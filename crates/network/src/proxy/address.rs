@@ -7,6 +7,8 @@ use crate::{config::NetworkConfig, ipv6::Prefix, netlink::Net};
 /// The TCP and UDP port of the proxy in its namespace.
 pub(super) const PORT: u16 = 64;
 const PREFIX_LENGTH: u8 = 80;
+/// The metadata service of cloud providers. It is never a target, because a network's end of an uplink has an odd address.
+const METADATA: Ipv4Addr = Ipv4Addr::new(169, 254, 169, 254);
 
 /// The addresses of one instance's proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,12 +53,12 @@ impl ProxyAddresses {
 
 /// Returns the target that an address of the proxy stands for.
 ///
-/// The host's table lets only translated connections reach the proxy. Loopback targets are refused as well, so that the host's
-/// local services stay private even if another program flushes that table.
+/// The host's table lets only translated connections reach the proxy. Loopback and metadata addresses are refused as well,
+/// so that they stay private even if another program flushes that table.
 pub(super) fn decode(addr: Ipv6Addr) -> Option<SocketAddrV4> {
     let [.., high, low, a, b, c, d] = addr.octets();
     let ip = Ipv4Addr::new(a, b, c, d);
-    let is_valid = !ip.is_loopback() && !ip.is_unspecified();
+    let is_valid = !ip.is_loopback() && !ip.is_unspecified() && ip != METADATA;
     is_valid.then(|| SocketAddrV4::new(ip, u16::from_be_bytes([high, low])))
 }
 
@@ -77,8 +79,13 @@ mod tests {
     }
 
     #[test]
-    fn the_hosts_loopback_addresses_are_not_targets() {
-        for target in ["127.0.0.1:80", "127.9.9.9:80", "0.0.0.0:80"] {
+    fn loopback_and_metadata_addresses_are_not_targets() {
+        for target in [
+            "127.0.0.1:80",
+            "127.9.9.9:80",
+            "0.0.0.0:80",
+            "169.254.169.254:80",
+        ] {
             let (encoded, _) = ProxyAddresses::named("abcd").encode(target.parse().unwrap());
             assert_eq!(decode(encoded), None, "{target}");
         }

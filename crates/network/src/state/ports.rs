@@ -151,7 +151,8 @@ impl State {
         let mut targets = entries.iter().filter_map(|entry| entry.target6);
         let is_needed = targets.any(|(addr, _)| addresses.net().contains(addr.into()))
             || tables::host::uses_proxy(kept, addresses);
-        self.proxy.apply(&mut self.host.route, is_needed, self.mtu.out);
+        self.proxy
+            .apply(&mut self.host.route, is_needed, self.mtu.out);
     }
 
     /// Returns the published ports to keep for networks that were rejected or failed. They come from each network's current

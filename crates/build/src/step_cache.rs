@@ -54,7 +54,9 @@ impl Build {
             }
             self.shared.cache_grew.store(true, Ordering::Relaxed);
             let layers = below.iter().chain(layer).cloned().collect();
-            let kept = self.store.keep_as_of(key, layers, *created, |_| Ok(()));
+            // A step with a time in the future would count as new, and be reused even with `--no-cache`.
+            let created = self.started_at.min(*created);
+            let kept = self.store.keep_as_of(key, layers, created, |_| Ok(()));
             return kept.await.ok();
         }
         None

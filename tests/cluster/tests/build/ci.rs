@@ -221,3 +221,19 @@ fn compose_builds_several_platforms_with_a_cache_directory() {
     });
     assert_eq!(ids[0], ids[1]);
 }
+
+#[test]
+fn an_imported_step_with_a_future_time_does_not_defeat_no_cache() {
+    let host = host();
+    let file = "FROM busybox:1\nRUN cat /proc/sys/kernel/random/uuid >/id\n";
+    let app = directory(&host, "app", &[("Dockerfile", file)]);
+    let id_after = |flags: &str| {
+        shoal(&host, &format!("build -q {flags} {app}"));
+        docker(&host, "run --rm app cat /id")
+    };
+    // The image records this time for its steps.
+    let first = id_after("-t app -t future --build-arg SOURCE_DATE_EPOCH=4000000000");
+    docker(&host, "builder prune --all --force");
+    assert_eq!(id_after("-t app --cache-from future"), first);
+    assert_ne!(id_after("-t app --no-cache"), first);
+}

@@ -152,8 +152,8 @@ fn write_index(directory: &Path, tag: &str, manifest: &str) -> io::Result<()> {
 
 /// Parses a list of images, or `type=KIND,KEY=VALUE…`. `path_key` names the directory of `type=local`.
 fn parse(text: &str, flag: &str, path_key: &str) -> Result<Vec<TypedAttributes>> {
-    let invalid =
-        |problem: &str| CliError::Usage(format!("invalid value {text:?} for {flag}: {problem}"));
+    // The value is not quoted, because the options of other cache types can be credentials.
+    let invalid = |problem: &str| CliError::Usage(format!("invalid value for {flag}: {problem}"));
     let cache = |kind: &str, attributes: HashMap<String, String>| TypedAttributes {
         kind: kind.to_owned(),
         attributes,
@@ -226,11 +226,11 @@ mod tests {
         for (from, to, expected) in [
             ("type=gha", "", "for --cache-from: expected an image"),
             ("type=local,dest=a", "", "src is missing"),
-            ("", "type=s3,ref=a", "type=local,dest=DIRECTORY"),
+            ("", "type=s3,ref=a,secret_access_key=hidden", "type=local,dest=DIRECTORY"),
             ("", "type=registry,ref=a,mod=max", "unknown option mod"),
         ] {
             let error = caches(from, to).err().unwrap().to_string();
-            assert!(error.contains(expected), "{error}");
+            assert!(error.contains(expected) && !error.contains("hidden"), "{error}");
         }
     }
 

@@ -218,7 +218,7 @@ impl BuildStore {
             let blob = cache.layers.get(diff_id);
             let blob = blob.ok_or(CacheError::Damaged("the layer of a step is missing"))?;
             self.operation.pins.add(diff_id);
-            let alone = inner.layer_locks.acquire(diff_id).await;
+            // The layer is not locked, because a suspended client would block every pull that needs it.
             if inner.catalog().layer(diff_id).is_some() {
                 return Ok(());
             }
@@ -240,7 +240,6 @@ impl BuildStore {
             }
             let (operation, diff_id) = (self.operation.clone(), diff_id.clone());
             let unpack = move |inner: &Arc<Inner>| {
-                let _alone = alone;
                 let name = diff_id.as_str();
                 add_archive(
                     inner,

@@ -18,7 +18,7 @@ use crate::{
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PlanError {
     #[error(
-        "RUN needs a {platform} node, but this node is {machine}: register an emulator (install the package qemu-user-static), build on a matching node, or move the RUN to a stage that begins with FROM --platform=$BUILDPLATFORM"
+        "RUN needs a {platform} node, but this node is {machine}: register an emulator in /proc/sys/fs/binfmt_misc (install the package qemu-user-static), build on a matching node, or move the RUN to a stage that begins with FROM --platform=$BUILDPLATFORM"
     )]
     ForeignPlatform { platform: String, machine: String },
     #[error("network.host is not allowed: to permit RUN --network=host, build with {flags}")]

@@ -226,11 +226,18 @@ mod tests {
         for (from, to, expected) in [
             ("type=gha", "", "for --cache-from: expected an image"),
             ("type=local,dest=a", "", "src is missing"),
-            ("", "type=s3,ref=a,secret_access_key=hidden", "type=local,dest=DIRECTORY"),
+            (
+                "",
+                "type=s3,ref=a,secret_access_key=hidden",
+                "type=local,dest=DIRECTORY",
+            ),
             ("", "type=registry,ref=a,mod=max", "unknown option mod"),
         ] {
             let error = caches(from, to).err().unwrap().to_string();
-            assert!(error.contains(expected) && !error.contains("hidden"), "{error}");
+            assert!(
+                error.contains(expected) && !error.contains("hidden"),
+                "{error}"
+            );
         }
     }
 

@@ -124,6 +124,7 @@ fn a_published_port_answers_every_client() {
         let ports = std::mem::take(&mut desired[0].published);
         apply(&datapath, &desired).await;
         let first = world.attached(&datapath, &[("a", "172.17.0.2")]).await;
+        assert_eq!(sh("sysctl -n net.ipv4.conf.docker0.route_localnet"), "0\n");
         desired[0].published = ports;
         apply(&datapath, &desired).await;
         let second = world.attached(&datapath, &[("a", "172.17.0.3")]).await;

@@ -131,7 +131,11 @@ impl Bridges {
                 continue;
             };
             let before = segment.hairpins();
-            segment.state = state.clone();
+            let last = std::mem::replace(&mut segment.state, state.clone());
+            if last.published.is_empty() != state.published.is_empty() {
+                let failed = ApplyError::network(id, "configure the bridge");
+                errors.extend(port::set_sysctls(&segment.sysctls()).err().map(failed));
+            }
             for addr in before.symmetric_difference(&segment.hairpins()) {
                 let failed = ApplyError::network(id, "configure a container's bridge port");
                 errors.extend(port::update(socket, segment, *addr).err().map(failed));

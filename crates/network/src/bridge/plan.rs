@@ -174,11 +174,12 @@ impl Segment {
     }
 
     pub(super) fn sysctls(&self) -> [(String, &'static str); 4] {
+        let has_ports = !self.state.published.is_empty();
         let switch = |is_on| if is_on { "1" } else { "0" };
         let of = |version, setting| format!("{version}/conf/{}/{setting}", self.name);
         [
-            // For replies to clients of published ports at 127.0.0.1.
-            (of("ipv4", "route_localnet"), "1"),
+            // For replies to clients of published ports at 127.0.0.1. Only the host's table then protects that address.
+            (of("ipv4", "route_localnet"), switch(has_ports)),
             (of("ipv4", "forwarding"), switch(!self.state.internal)),
             // A container must not become the host's IPv6 router.
             (of("ipv6", "accept_ra"), "0"),

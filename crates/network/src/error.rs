@@ -152,6 +152,8 @@ pub enum AttachError {
     Number { network: String, number: u32 },
     #[error("the container already has an interface named {name}: choose another name")]
     InterfaceTaken { name: String },
+    #[error("network {0} has 1,023 containers, the limit of a Linux bridge: use another network")]
+    BridgeFull(String),
     #[error("MAC address {mac} for network {network} is not a unicast address")]
     Mac { network: String, mac: String },
     #[error("cannot attach {addr} to network {network}: failed to {doing}")]
@@ -201,6 +203,7 @@ impl AttachError {
         matches!(
             self,
             Self::InterfaceTaken { .. }
+                | Self::BridgeFull(_)
                 | Self::Unsupported { .. }
                 | Self::Parent { .. }
                 | Self::Stacking { .. }

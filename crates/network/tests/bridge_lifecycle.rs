@@ -2,7 +2,7 @@
 
 use std::net::Ipv6Addr;
 
-use shoal_network::{Addresses6, Bridge, BridgeMode, Datapath, NetworkState, Subnet6};
+use shoal_network::{Addresses6, AttachError, Bridge, BridgeMode, Datapath, NetworkState, Subnet6};
 
 use crate::{
     bridge::{FIRST, GATEWAY, SECOND, bridge_with, docker0},
@@ -199,5 +199,24 @@ fn a_bridge_carries_ipv6() {
             assert_eq!(asked_by_tcp(from, to, port).1, seen, "{to} {port}");
         }
         assert_eq!(datapath.diff().await, []);
+    });
+}
+
+#[test]
+fn a_full_bridge_names_its_limit() {
+    in_world(|world| async move {
+        let datapath = world.open().await;
+        apply(&datapath, &[docker0(Bridge::default())]).await;
+        // Both ends of each pair are ports. Deleting them as a group is quick.
+        sh(
+            "for n in $(seq 512); do echo link add a$n group 7 master docker0 type veth peer name b$n; \
+            [ $n = 512 ] || echo link set b$n master docker0; done | ip -batch -",
+        );
+        let container = Container::new();
+        let endpoints = group(&[("a", "172.17.0.2")]);
+        let attached = datapath.attach(container.ns.try_clone().unwrap(), endpoints);
+        let error = attached.await.unwrap_err();
+        sh("ip link del group 7");
+        assert!(matches!(error, AttachError::BridgeFull(_)), "{error}");
     });
 }

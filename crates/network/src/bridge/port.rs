@@ -40,6 +40,9 @@ pub(crate) fn connect(
         let peer = (inside.as_str(), attachment.mac);
         batch.add_bridge_port((&name(addr), segment.index), peer, target.namespace, mtu);
         let created = socket.apply(batch);
+        if matches!(&created, Err(error) if error.errno() == Errno::EXFULL) {
+            return Err(AttachError::BridgeFull(segment.state.name.clone()));
+        }
         created
             .and_then(|()| socket.existing_link(&name(addr)))
             .map_err(failed("create the container's interface"))?

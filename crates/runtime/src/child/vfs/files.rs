@@ -3,12 +3,13 @@
 use std::collections::HashMap;
 use std::ffi::{CStr, OsStr};
 use std::fs::File;
-use std::io;
+use std::io::{self, Read};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{self, AtFlags, FileType, Mode, OFlags, Stat};
+use rustix::fs::{self, AtFlags, FileType, Mode, OFlags, SeekFrom, Stat};
+use rustix::io::Errno;
 
 use crate::child::copy;
 
@@ -83,12 +84,11 @@ impl<'a> Copier<'a> {
         match entry.kind() {
             FileType::RegularFile => {
                 let (source, target) = (entry.reopen()?, create(to, name)?);
+                let length = stat.st_size.cast_unsigned();
                 if self.with_data {
-                    // This uses copy_file_range(2), which creates a reflink on XFS and btrfs.
-                    io::copy(&mut &source, &mut &target)?;
-                } else {
-                    target.set_len(stat.st_size.cast_unsigned())?;
+                    copy_data(&source, &target, length)?;
                 }
+                target.set_len(length)?;
                 copy::keep(&source, &target)
             }
             FileType::Symlink => {
@@ -104,6 +104,25 @@ impl<'a> Copier<'a> {
             }
         }
     }
+}
+
+/// Copies the data of a file, and skips its holes.
+fn copy_data(source: &File, mut target: &File, length: u64) -> io::Result<()> {
+    let mut end = 0;
+    while end < length {
+        let start = match fs::seek(source, SeekFrom::Data(end)) {
+            // The rest of the file is a hole.
+            Err(Errno::NXIO) => break,
+            start => start?,
+        };
+        end = fs::seek(source, SeekFrom::Hole(start))?;
+        for file in [source, target] {
+            fs::seek(file, SeekFrom::Start(start))?;
+        }
+        // This uses copy_file_range(2), which creates a reflink on XFS and btrfs.
+        io::copy(&mut Read::take(source, end - start), &mut target)?;
+    }
+    Ok(())
 }
 
 /// Creates an empty regular file.

@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 use std::ffi::CString;
 use std::fs::{self, File};
-use std::os::unix::fs::{MetadataExt, symlink};
+use std::os::unix::fs::{FileExt, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
 use proptest::prelude::*;
@@ -67,6 +67,21 @@ fn upper_layers_hide_and_replace_lower_ones() {
     assert_eq!(list(&at("root")).into_keys().collect::<Vec<_>>(), expected);
     assert_eq!(fs::metadata(at("root/same")).unwrap().nlink(), 2);
     assert_eq!(list(&at("outside")).len(), 1);
+}
+
+#[test]
+fn holes_are_not_filled() {
+    let directory = tempfile::tempdir().unwrap();
+    let at = |name: &str| directory.path().join(name);
+    fs::create_dir(at("image")).unwrap();
+    let file = File::create(at("image/sparse")).unwrap();
+    file.write_all_at(b"first", 0).unwrap();
+    file.write_all_at(b"second", 4 << 20).unwrap();
+    file.set_len(8 << 20).unwrap();
+    merge(vec![at("image")], &at("root")).unwrap();
+    assert!(fs::metadata(at("root/sparse")).unwrap().blocks() < 1024);
+    let [copy, original] = ["root/sparse", "image/sparse"].map(|name| fs::read(at(name)).unwrap());
+    assert!(copy.iter().eq(&original));
 }
 
 const PATHS: [&str; 8] = ["a", "a/f", "a/d", "a/d/f", "b", "b/f", "f", "new"];

@@ -111,7 +111,19 @@ fn the_data_root_works_on_btrfs() {
 
 #[test]
 fn vfs_takes_over_on_a_data_root_that_is_an_overlay() {
-    check("overlay", &[], "vfs");
+    let mut host = start_on("overlay", "", &[]);
+    assert_eq!(driver(&host), "vfs");
+    use_layers(&host);
+
+    // overlayfs would show the files that these layers delete, so a copy of the data root keeps the driver.
+    host.stop_daemon();
+    let mut moved = Host::new().unwrap();
+    let copied = Command::new("cp").args(["-a", &host.data_root(), &moved.data_root()]).status();
+    assert!(copied.unwrap().success());
+    drop(host);
+    moved.start();
+    assert_eq!(driver(&moved), "vfs");
+    script(&moved, "run --rm --network none app", "test ! -e /gone");
 }
 
 #[test]

@@ -115,8 +115,8 @@ impl Runtime {
         };
         check(&config, &paths)?;
         empty_trash(&paths)?;
-        if config.storage_driver.is_none() && fake.is_none() {
-            config.storage_driver = Some(storage::detect(&paths));
+        if fake.is_none() {
+            config.storage_driver = Some(storage::select(config.storage_driver, &paths));
         }
         Ok(Self {
             inner: Arc::new(Inner::new(config, paths, fake)),

@@ -16,9 +16,35 @@ use crate::plan::StorageDriver;
 /// ext4, XFS and btrfs, which always support overlayfs (`<linux/magic.h>`).
 const KNOWN_FILE_SYSTEMS: [u64; 3] = [0xef53, 0x5846_5342, 0x9123_683e];
 
+const OVERLAY_MAGIC: u64 = 0x794c_7630;
+
+/// Returns the `configured` driver, or else the best one that works.
+///
+/// Layers that were unpacked on an overlay record deleted files in a form that overlayfs ignores. A marker therefore keeps such a
+/// data root on `vfs`, even after it is copied to another file system.
+pub(super) fn select(configured: Option<StorageDriver>, paths: &Paths) -> StorageDriver {
+    let marker = paths.state_root.join("needs-vfs");
+    if file_system(paths).is_ok_and(|kind| kind == OVERLAY_MAGIC) {
+        // If the disk is full, no layer can be unpacked either, and the next start tries again.
+        let _ = fs::write(&marker, "");
+    }
+    match configured {
+        Some(driver) => driver,
+        None if marker.exists() => {
+            tracing::warn!("using the slower vfs storage driver, because the data root is or was on an overlay");
+            StorageDriver::Vfs
+        }
+        None => detect(paths),
+    }
+}
+
+fn file_system(paths: &Paths) -> io::Result<u64> {
+    Ok(u64::try_from(rustix::fs::statfs(&paths.state_root)?.f_type).unwrap_or(0))
+}
+
 /// Returns overlayfs, unless the kernel lacks it or rejects the data root. Another error, such as a full disk, may be temporary and
 /// does not change the driver.
-pub(super) fn detect(paths: &Paths) -> StorageDriver {
+fn detect(paths: &Paths) -> StorageDriver {
     match probe(paths) {
         Err(error) if matches!(error.raw_os_error(), Some(libc::ENODEV | libc::EINVAL)) => {
             tracing::warn!(%error, "failed to mount overlayfs in the data root; using the slower vfs storage driver");
@@ -31,8 +57,7 @@ pub(super) fn detect(paths: &Paths) -> StorageDriver {
 /// Creates an overlay that is never attached.
 fn probe(paths: &Paths) -> io::Result<()> {
     let context = mount::fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC)?;
-    let kind = rustix::fs::statfs(&paths.state_root)?.f_type;
-    if u64::try_from(kind).is_ok_and(|kind| KNOWN_FILE_SYSTEMS.contains(&kind)) {
+    if KNOWN_FILE_SYSTEMS.contains(&file_system(paths)?) {
         return Ok(());
     }
     let scratch = Scratch::create(paths.trash().join("probe"))?;

@@ -118,7 +118,9 @@ fn vfs_takes_over_on_a_data_root_that_is_an_overlay() {
     // overlayfs would show the files that these layers delete, so a copy of the data root keeps the driver.
     host.stop_daemon();
     let mut moved = Host::new().unwrap();
-    let copied = Command::new("cp").args(["-a", &host.data_root(), &moved.data_root()]).status();
+    let copied = Command::new("cp")
+        .args(["-a", &host.data_root(), &moved.data_root()])
+        .status();
     assert!(copied.unwrap().success());
     drop(host);
     moved.start();

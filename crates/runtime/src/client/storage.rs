@@ -31,7 +31,9 @@ pub(super) fn select(configured: Option<StorageDriver>, paths: &Paths) -> Storag
     match configured {
         Some(driver) => driver,
         None if marker.exists() => {
-            tracing::warn!("using the slower vfs storage driver, because the data root is or was on an overlay");
+            tracing::warn!(
+                "using the slower vfs storage driver, because the data root is or was on an overlay"
+            );
             StorageDriver::Vfs
         }
         None => detect(paths),

@@ -98,7 +98,7 @@ impl Engine {
             stand_ins,
             ports: Holders::default(),
         };
-        let plugins = Plugins::open(config.dir.join("plugins"), config.volatile.join("plugins"));
+        let plugins = Plugins::open(config.dir.join("plugins"), config.volatile.clone());
         let records = Records::open(config.dir.clone(), config.volatile)?;
         let networks = config.dir.join("networks");
         let networks = Networks::open(config.datapath, networks, config.networks)?;

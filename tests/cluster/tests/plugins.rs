@@ -308,7 +308,7 @@ fn an_installed_plugin_attracts_tasks_and_outlives_the_daemon() {
     cluster.host_mut(1).kill_daemon();
     cluster.host_mut(1).start();
     let (manager, host) = (cluster.host(0), cluster.host(1));
-    let read = "run --rm -v data:/data busybox cat /data/greeting";
+    let read = "run --rm --network none -v data:/data busybox cat /data/greeting";
     assert_eq!(docker(host, read), "hello\n");
     assert_eq!(plugin_pid(id.trim()), Some(pid));
 

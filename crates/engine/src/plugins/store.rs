@@ -110,7 +110,7 @@ impl Plugins {
             id: plugin.id,
             name: plugin.name.clone(),
             directory: self.directory_of(&plugin.id),
-            sockets: self.volatile.join(plugin.id.short()),
+            sockets: self.volatile.join(format!("plugin-{}", plugin.id.short())),
             lower,
             current: Mutex::new(plugin),
             control: tokio::sync::Mutex::default(),

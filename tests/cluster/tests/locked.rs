@@ -59,7 +59,8 @@ fn restart(cluster: &mut Cluster, i: usize) {
 #[test]
 fn a_manager_that_was_restarted_waits_for_the_key_and_its_containers_do_not() {
     let mut cluster = Cluster::new(3);
-    let said = cluster.init(0, &["--autolock"]);
+    // With the default heartbeat, the node would be marked down if the steps before the unlock took four seconds.
+    let said = cluster.init(0, &["--autolock", "--dispatcher-heartbeat=1m"]);
     let first = unlock_key(cluster.host(0));
     assert!(said.contains(&first), "{said}");
     assert!(is_locked_on_disk(cluster.host(0)));

@@ -18,7 +18,7 @@ fn a_swarm_begins_and_ends() {
         &docker(&host, "version"),
         &[
             "Server: Shoal",
-            "Version:          28.",
+            "Version:          29.",
             " Shoal:\n  Version:          0.",
             "1.55 (minimum version 1.12)",
         ],

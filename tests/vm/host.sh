@@ -217,7 +217,7 @@ JSON
 }
 
 docker_names() {
-    has "the docker command" "$(docker --version 2>&1)" "Docker version 28."
+    has "the docker command" "$(docker --version 2>&1)" "Docker version 29."
     is "Docker's socket" "$(curl -s --unix-socket /var/run/docker.sock http://docker/_ping)" OK
 }
 

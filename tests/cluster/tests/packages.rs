@@ -125,7 +125,7 @@ fn the_docker_command_and_socket_never_replace_dockers() {
     compat("enable");
     assert_eq!(present(), [true; 3]);
     let version = run(Command::new(at(provided[0])).arg("--version"));
-    assert!(version.starts_with("Docker version 28."), "{version}");
+    assert!(version.starts_with("Docker version 29."), "{version}");
     compat("disable");
     assert_eq!(present(), [false; 3]);
 

@@ -369,8 +369,8 @@ mod tests {
             ),
             (
                 "",
-                r#"{"userns-remap": "a:b:c"}"#,
-                "invalid userns-remap a:b:c",
+                r#"{"userns-remap": true}"#,
+                "userns-remap: expected a string",
             ),
             (
                 "",

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # Compares Shoal with crun, runc, dockerd and etcd, and prints a table. Needs root, Debian or Ubuntu, and rustup.
-#   bench/run.sh [--quick] [--only start|swarm|containers|images|network] [--json FILE] [--shoal PATH] [--baseline PATH]
+#   bench/run.sh [--quick] [--only start|swarm|containers|paired|images|network] [--json FILE] [--shoal PATH] [--baseline PATH]
 #   bench/run.sh --cluster [--quick] [--case CASE,…] [--json FILE] [--shoal PATH]
 # --cluster     runs the multi-node cases: failover, writes, services, traffic and the router. Takes about 60 minutes.
 # --shoal PATH  measures that binary instead of the one built here.
-# --baseline PATH  compares with that shoal binary instead of the other engines.
-# Other arguments are passed to shoal-bench. A single-node run takes about ten minutes (five with --quick) plus the build.
+# --baseline PATH  compares with that shoal binary instead of the other engines. The paired cases compare with both.
+# Other arguments are passed to shoal-bench. A single-node run takes about thirteen minutes (six with --quick) plus the build.
 # Nothing is installed: the peers are unpacked into a temporary directory, which is removed afterwards.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)

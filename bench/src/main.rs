@@ -52,7 +52,7 @@ struct Options {
     /// The `shoal` binary whose daemon is measured.
     #[arg(long)]
     shoal: Option<PathBuf>,
-    /// Compare with this other `shoal` binary instead of dockerd. Runs only the cases that use a daemon.
+    /// Compare with this other `shoal` binary instead of dockerd, or with both in the paired cases. Runs only the cases that use a daemon.
     #[arg(long, conflicts_with = "cluster")]
     baseline: Option<PathBuf>,
     /// Run only this group of cases.
@@ -81,6 +81,8 @@ enum Part {
     Swarm,
     /// Standalone containers.
     Containers,
+    /// Only the standalone container cases that alternate between the daemons.
+    Paired,
     /// Image build, push and pull.
     Images,
     /// The network datapath; does not need dockerd.
@@ -100,6 +102,7 @@ struct Amounts {
     bursts: usize,
     containers: Duration,
     runs: usize,
+    paired_rounds: usize,
     together: Duration,
     idle: usize,
     images: Duration,
@@ -118,6 +121,7 @@ const FULL: Amounts = Amounts {
     bursts: 3,
     containers: Duration::from_mins(3),
     runs: 40,
+    paired_rounds: 60,
     together: Duration::from_secs(5),
     idle: 200,
     images: Duration::from_mins(3),
@@ -136,6 +140,7 @@ const QUICK: Amounts = Amounts {
     bursts: 1,
     containers: Duration::from_secs(40),
     runs: 10,
+    paired_rounds: 24,
     together: Duration::from_secs(2),
     idle: 20,
     images: Duration::from_mins(1),
@@ -240,6 +245,12 @@ async fn run(options: &Options) -> Result<ExitCode> {
     } else {
         parts(options, &mut report).await?;
     }
+    if !options.cluster
+        && (options.wants(Part::Containers) || options.wants(Part::Paired))
+        && let Err(error) = Box::pin(paired(options, &mut report)).await
+    {
+        report.note(format!("paired cases: {error:#}"));
+    }
     println!("{}", report.table());
     if let Some(path) = &options.json {
         report.write_json(path)?;
@@ -257,7 +268,7 @@ async fn parts(options: &Options, report: &mut Report) -> Result<()> {
     if wants(Part::Network) {
         network(options, report).await;
     }
-    if options.only == Some(Part::Network) {
+    if matches!(options.only, Some(Part::Network | Part::Paired)) {
         return Ok(());
     }
     let amounts = options.amounts();
@@ -289,15 +300,6 @@ async fn parts(options: &Options, report: &mut Report) -> Result<()> {
         report.compare("dockerd", &ours, &theirs);
     }
 
-    if wants(Part::Containers) {
-        eprintln!("bench: shoal daemon --userns-remap");
-        let dir = options.work.join("remap");
-        match containers::remap::measure(&dir, options.shoal()?, &image, amounts.runs).await {
-            Ok([with, without]) => report.compare("no remapping", &[with], &[without]),
-            Err(error) => report.note(format!("--userns-remap: {error:#}")),
-        }
-    }
-
     if wants(Part::Start) {
         eprintln!("bench: container start");
         let measured = start(options, amounts, cgroup, &tools, busybox, config, report).await;
@@ -306,6 +308,21 @@ async fn parts(options: &Options, report: &mut Report) -> Result<()> {
         }
     }
     Ok(())
+}
+
+async fn paired(options: &Options, report: &mut Report) -> Result<()> {
+    eprintln!("bench: paired cases");
+    let tools = options.tools();
+    let plan = containers::paired::Plan {
+        dir: &options.work.join("paired"),
+        tools: &tools,
+        cgroup: options.cgroup()?,
+        image: &image::busybox_tar(&tools.find("busybox")?)?,
+        shoal: options.shoal()?,
+        baseline: options.baseline.as_deref(),
+        rounds: options.amounts().paired_rounds,
+    };
+    containers::paired::measure(&plan, report).await
 }
 
 async fn network(options: &Options, report: &mut Report) {
@@ -425,7 +442,7 @@ async fn measure(
                 };
                 images::measure(daemon, &plan)
             }
-            Part::Start | Part::Network => continue,
+            Part::Start | Part::Network | Part::Paired => continue,
         };
         all.extend(series);
         for failure in failures {

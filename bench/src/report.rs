@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::{
     machine::Machine,
-    stats::{Series, Summary, Unit, ratio},
+    stats::{Series, Summary, Unit, paired_ratio, ratio},
 };
 
 /// The minimum number of samples for showing the 99th percentile.
@@ -80,12 +80,22 @@ impl Report {
                 peer: peer_summary,
                 ratio: ours_summary
                     .zip(peer_summary)
-                    .map(|(ours, peer)| ratio(series.unit, ours, peer))
+                    .map(|(ours, peer)| ratio(series.unit, ours.median, peer.median))
                     // The ratio is undefined if a value is zero.
                     .filter(|ratio| ratio.is_finite()),
                 ours_samples: ours.map(|series| series.samples).unwrap_or_default(),
                 peer_samples: peer.map(|series| series.samples).unwrap_or_default(),
             });
+        }
+    }
+
+    /// Like [`Report::compare`], for series with one sample per round. The ratio is the median of the rounds' ratios.
+    pub(crate) fn compare_paired(&mut self, peer_name: &str, ours: &[Series], peer: &[Series]) {
+        let first = self.rows.len();
+        self.compare(peer_name, ours, peer);
+        for row in &mut self.rows[first..] {
+            row.case.push_str(" (paired)");
+            row.ratio = paired_ratio(row.unit, &row.ours_samples, &row.peer_samples);
         }
     }
 
@@ -113,7 +123,7 @@ impl Report {
                 cell(row.peer, row.unit),
             );
         }
-        text.push_str("\nThe ratio compares the medians; above 1 means that Shoal is better.\n");
+        text.push_str("\nThe ratio compares the medians, or is the median of the rounds' ratios in paired cases. Above 1 means that Shoal is better.\n");
         for note in &self.notes {
             let _ = writeln!(text, "\nNot measured: {note}");
         }

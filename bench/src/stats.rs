@@ -82,13 +82,31 @@ impl Series {
         sorted.sort_by(f64::total_cmp);
         let n = sorted.len();
         Some(Summary {
-            median: f64::midpoint(*sorted.get(n.checked_sub(1)? / 2)?, sorted[n / 2]),
+            median: median(&sorted)?,
             min: sorted[0],
             max: sorted[n - 1],
             p99: sorted[(n * 99).div_ceil(100) - 1],
             n,
         })
     }
+}
+
+/// Returns `None` if there are no samples.
+pub(crate) fn median(samples: &[f64]) -> Option<f64> {
+    let mut sorted = samples.to_vec();
+    sorted.sort_by(f64::total_cmp);
+    let n = sorted.len();
+    let lower = *sorted.get(n.checked_sub(1)? / 2)?;
+    Some(f64::midpoint(lower, sorted[n / 2]))
+}
+
+/// Returns the order of the sides in a round. It rotates and reverses, so that no side always follows the same other side.
+pub(crate) fn order(round: usize, sides: usize) -> Vec<usize> {
+    let mut order: Vec<_> = (0..sides).map(|side| (side + round / 2) % sides).collect();
+    if round % 2 == 1 {
+        order.reverse();
+    }
+    order
 }
 
 /// Returns the rate per second of `count` events in `took`.
@@ -98,12 +116,19 @@ pub(crate) fn per_second(count: usize, took: Duration) -> f64 {
 }
 
 /// Returns how many times better `ours` is than `peer`. Above 1 means a lower cost or a higher rate.
-pub(crate) fn ratio(unit: Unit, ours: Summary, peer: Summary) -> f64 {
+pub(crate) fn ratio(unit: Unit, ours: f64, peer: f64) -> f64 {
     if unit.more_is_better() {
-        ours.median / peer.median
+        ours / peer
     } else {
-        peer.median / ours.median
+        peer / ours
     }
+}
+
+/// Returns the median of the ratios of samples that were taken in the same round.
+pub(crate) fn paired_ratio(unit: Unit, ours: &[f64], peer: &[f64]) -> Option<f64> {
+    let rounds = ours.iter().zip(peer);
+    let ratios: Vec<_> = rounds.map(|(a, b)| ratio(unit, *a, *b)).collect();
+    median(&ratios)
 }
 
 /// Adds the samples of `more` to the series of the same case in `all`.
@@ -153,6 +178,18 @@ mod tests {
     }
 
     #[test]
+    fn paired_ratio_ignores_a_slowdown_in_the_middle_of_a_round() {
+        let ratio = paired_ratio(Unit::Millis, &[1.0, 1.0, 3.0], &[2.0, 6.0, 6.0]);
+        assert_eq!(ratio, Some(2.0));
+    }
+
+    #[test]
+    fn order_rotates_and_reverses() {
+        let orders = [0, 1, 2, 3].map(|round| order(round, 3));
+        assert_eq!(orders, [[0, 1, 2], [2, 1, 0], [1, 2, 0], [0, 2, 1]]);
+    }
+
+    #[test]
     fn p99_is_what_99_of_100_are_not_above() {
         let samples: Vec<f64> = (1..=200).map(f64::from).collect();
         assert_eq!(summary(&samples).p99.to_string(), "198");
@@ -161,7 +198,7 @@ mod tests {
 
     #[test]
     fn ratio_above_one_is_better_for_times_and_for_rates() {
-        let (small, large) = (summary(&[2.0]), summary(&[8.0]));
+        let (small, large) = (2.0, 8.0);
         let ratios = [
             ratio(Unit::Millis, small, large),
             ratio(Unit::Mebibytes, large, small),

@@ -2,7 +2,7 @@
 
 mod compose;
 mod output;
-pub(crate) mod remap;
+pub(crate) mod paired;
 mod traffic;
 
 use std::{
@@ -55,9 +55,6 @@ pub(crate) async fn measure(daemon: &mut Daemon, plan: &Plan) -> (Vec<Series>, V
     let mut taken = Series::new("docker run --rm IMAGE true", Unit::Millis);
     let result = by_command_line(daemon, plan, &mut taken);
     keep(taken, result);
-    let mut taken = Series::new("API lifecycle: create, start, wait, remove", Unit::Millis);
-    let result = one_by_one(daemon, plan, &mut taken).await;
-    keep(taken, result);
     let mut taken = Series::new("API lifecycles per second, 16 clients", Unit::PerSecond);
     let result = at_once(daemon, plan, &mut taken).await;
     keep(taken, result);
@@ -84,10 +81,6 @@ pub(crate) async fn measure(daemon: &mut Daemon, plan: &Plan) -> (Vec<Series>, V
     let mut taken = Series::new(case, Unit::Mebibytes);
     let result = idle(daemon, plan, &mut taken).await;
     keep(taken, result);
-    match traffic::measure(daemon, plan).await {
-        Ok(taken) => series.extend(taken),
-        Err(error) => failed.push(format!("traffic between two containers: {error:#}")),
-    }
     (series, failed)
 }
 
@@ -103,15 +96,6 @@ fn by_command_line(daemon: &Daemon, plan: &Plan, series: &mut Series) -> Result<
         series.samples.push(millis(started));
         let said = String::from_utf8_lossy(&output.stderr);
         ensure!(output.status.success(), "{}: {said}", output.status);
-    }
-    Ok(())
-}
-
-async fn one_by_one(daemon: &mut Daemon, plan: &Plan, series: &mut Series) -> Result<()> {
-    while plan.deadline.allows(series.samples.len(), plan.samples) {
-        let started = Instant::now();
-        run(&mut daemon.engine, &daemon.image).await?;
-        series.samples.push(millis(started));
     }
     Ok(())
 }
@@ -141,17 +125,20 @@ async fn at_once(daemon: &Daemon, plan: &Plan, series: &mut Series) -> Result<()
     Ok(())
 }
 
-/// Runs one container from creation to removal.
-async fn run(engine: &mut Engine, image: &str) -> Result<()> {
+/// Runs one container from creation to removal. Returns the duration of the start request in milliseconds.
+async fn run(engine: &mut Engine, image: &str) -> Result<f64> {
     let id = create(engine, &json!({ "Image": image, "Cmd": ["true"] })).await?;
+    let began = Instant::now();
     start(engine, &id).await?;
+    let start_time = millis(began);
     let path = format!("/containers/{id}/wait");
     let ended = engine.post(&path, &json!({})).await?;
     ensure!(
         ended["StatusCode"] == 0,
         "the container exited with an error"
     );
-    engine.delete(&format!("/containers/{id}")).await.map(drop)
+    engine.delete(&format!("/containers/{id}")).await?;
+    Ok(start_time)
 }
 
 async fn create(engine: &mut Engine, body: &Value) -> Result<String> {

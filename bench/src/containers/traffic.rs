@@ -4,25 +4,45 @@ use std::{net::Ipv4Addr, time::Duration};
 
 use anyhow::{Context, Result};
 
-use super::{Plan, remove, sleeper};
+use super::{remove, sleeper};
 use crate::{
     network::{Kind, Namespace, OneProcessor, Server},
-    stats::Series,
+    stats::{self, Series},
     swarm::daemon::{Daemon, text},
 };
 
-const SPAN: Duration = Duration::from_millis(100);
+const SPAN: Duration = Duration::from_millis(30);
 
-/// Returns one series for each kind of load.
-pub(super) async fn measure(daemon: &mut Daemon, plan: &Plan) -> Result<Vec<Series>> {
-    let client = sleeper(&mut daemon.engine, &daemon.image).await?;
-    let server = sleeper(&mut daemon.engine, &daemon.image).await?;
-    let (from, _) = endpoint(daemon, &client).await?;
-    let (to, address) = endpoint(daemon, &server).await?;
-    let series = sample(&from, &to, address, plan.samples.min(20));
-    drop((from, to));
-    remove(&mut daemon.engine, &client).await?;
-    remove(&mut daemon.engine, &server).await?;
+/// A client container and a server container of one daemon.
+struct Pair {
+    client: Namespace,
+    server: Namespace,
+    address: Ipv4Addr,
+}
+
+/// Returns one series for each daemon and kind of load. Every round takes one sample from each daemon.
+pub(super) async fn measure(daemons: &mut [Daemon], rounds: usize) -> Result<Vec<Vec<Series>>> {
+    let (mut ids, mut pairs) = (Vec::new(), Vec::new());
+    for daemon in &mut *daemons {
+        let from = sleeper(&mut daemon.engine, &daemon.image).await?;
+        let to = sleeper(&mut daemon.engine, &daemon.image).await?;
+        let (client, _) = endpoint(daemon, &from).await?;
+        let (server, address) = endpoint(daemon, &to).await?;
+        client.reuse_ports()?;
+        ids.push([from, to]);
+        pairs.push(Pair {
+            client,
+            server,
+            address,
+        });
+    }
+    let series = sample(&pairs, rounds);
+    drop(pairs);
+    for (daemon, containers) in daemons.iter_mut().zip(ids) {
+        for id in containers {
+            remove(&mut daemon.engine, &id).await?;
+        }
+    }
     series
 }
 
@@ -34,20 +54,25 @@ async fn endpoint(daemon: &mut Daemon, id: &str) -> Result<(Namespace, Ipv4Addr)
     Ok((Namespace::of(daemon.sandbox.outer(pid)?)?, address.parse()?))
 }
 
-fn sample(
-    from: &Namespace,
-    to: &Namespace,
-    address: Ipv4Addr,
-    rounds: usize,
-) -> Result<Vec<Series>> {
+fn sample(pairs: &[Pair], rounds: usize) -> Result<Vec<Vec<Series>>> {
     let _one = OneProcessor::begin()?;
-    let server = Server::start(to)?;
-    let mut all = Kind::ALL.map(|kind| kind.series("between two containers"));
-    for _ in 0..rounds {
-        for (kind, series) in Kind::ALL.into_iter().zip(&mut all) {
-            series.samples.push(kind.run(from, address, SPAN)?);
+    let servers = pairs.iter().map(|pair| Server::start(&pair.server));
+    let servers = servers.collect::<Result<Vec<_>>>()?;
+    let empty = Kind::ALL.map(|kind| kind.series("between two containers"));
+    let mut all = vec![empty.to_vec(); pairs.len()];
+    for (case, kind) in Kind::ALL.into_iter().enumerate() {
+        for round in 0..=rounds {
+            for side in stats::order(round, pairs.len()) {
+                let cost = kind.run(&pairs[side].client, pairs[side].address, SPAN)?;
+                // The first round resolves neighbours and warms up caches.
+                if round > 0 {
+                    all[side][case].samples.push(cost);
+                }
+            }
         }
     }
-    server.end(to)?;
-    Ok(all.into())
+    for (server, pair) in servers.into_iter().zip(pairs) {
+        server.end(&pair.server)?;
+    }
+    Ok(all)
 }

@@ -52,6 +52,14 @@ impl Namespace {
         Ok(Self(File::open(format!("/proc/{pid}/ns/net"))?.into()))
     }
 
+    /// Lets a client in this namespace open many connections without running out of ports.
+    pub(crate) fn reuse_ports(&self) -> Result<()> {
+        for (name, value) in CLIENT_SETTINGS {
+            self.sh(&format!("echo '{value}' > /proc/sys/net/ipv4/{name}"))?;
+        }
+        Ok(())
+    }
+
     /// Runs a closure on a thread inside the namespace.
     pub(super) fn thread<T: Send + 'static>(
         &self,
@@ -127,9 +135,7 @@ impl World {
             nodes[1].attach(THERE)?,
         ];
         for client in [&client, &plain[0]] {
-            for (name, value) in CLIENT_SETTINGS {
-                client.sh(&format!("echo '{value}' > /proc/sys/net/ipv4/{name}"))?;
-            }
+            client.reuse_ports()?;
         }
         Ok(Self {
             nodes,

@@ -10,7 +10,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use oci_spec::runtime::{Hooks, Process};
-use rustix::fs::{CWD, FileType, FlockOperation, Mode, OFlags, RenameFlags};
+use rustix::fs::{CWD, FileType, FlockOperation, Mode, OFlags};
 use serde::{Deserialize, Serialize};
 
 use super::error::{BundleError, Context};
@@ -20,6 +20,7 @@ use crate::errors::ignore;
 use crate::plan::DeviceRule;
 use crate::process_info;
 use crate::seccomp::SeccompFilter;
+use crate::sys::file::replace_volatile;
 
 /// The status of a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -195,14 +196,8 @@ impl StateDirectory {
     pub(super) fn save(&self, record: &Record) -> Result<(), BundleError> {
         let path = self.record();
         let save = || -> io::Result<()> {
-            let fresh = self.0.join("state.json.new");
-            fs::write(&fresh, serde_json::to_vec(record)?)?;
-            // ext4 flushes a file that is renamed over another, and removing it then waits for the disk. Records need not
-            // survive a reboot.
-            match rustix::fs::renameat_with(CWD, &fresh, CWD, &path, RenameFlags::EXCHANGE) {
-                Ok(()) => fs::remove_file(fresh),
-                Err(_) => fs::rename(fresh, &path),
-            }
+            let temporary = self.0.join("state.json.new");
+            replace_volatile(&path, &temporary, &serde_json::to_vec(record)?)
         };
         save().context(format_args!("write {}", path.display()))
     }

@@ -7,7 +7,6 @@
 //! The record on disk is written before each step that it describes, so that a new supervisor can take over at any point.
 //! The report FIFO shows whether the command has been executed: it has a writer until then.
 
-use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::time::Instant;
@@ -23,6 +22,7 @@ use crate::paths::ContainerPaths;
 use crate::plan::{Layer, LogConfig, Plan};
 use crate::process_info;
 use crate::protocol::Failure;
+use crate::sys::file::replace_volatile;
 use crate::state::{ContainerState, ExitStatus, Phase, Started, Stream};
 
 /// The latest version of the record format.
@@ -241,9 +241,8 @@ impl Container {
 
 pub(super) fn save(paths: &ContainerPaths, record: &Record) -> io::Result<()> {
     let path = paths.record();
-    let fresh = path.with_extension("new");
-    fs::write(&fresh, serde_json::to_vec(record)?)?;
-    fs::rename(fresh, path)
+    let temporary = path.with_extension("new");
+    replace_volatile(&path, &temporary, &serde_json::to_vec(record)?)
 }
 
 /// Opens a FIFO's read end without waiting for a writer.

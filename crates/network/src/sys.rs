@@ -26,17 +26,25 @@ const NSFS_MAGIC: i64 = 0x6e73_6673;
 /// The stack size of the helper threads, which make only a few system calls.
 pub(crate) const STACK: usize = 256 << 10;
 
-/// Runs `work` in the network namespace `ns` on a new thread. No other thread changes its namespace, so a failure cannot
-/// leave one in the wrong namespace.
-pub(crate) fn in_namespace<T, F>(ns: BorrowedFd<'_>, work: F) -> io::Result<T>
-where
-    T: Send,
-    F: FnOnce() -> T + Send,
-{
-    on_own_thread(|| {
-        setns(ns, CloneFlags::CLONE_NEWNET)?;
-        Ok(work())
-    })
+/// Runs `work` in the network namespace `ns`. The calling thread returns to its own namespace afterwards, even if `work` panics.
+/// A separate thread would add about half a millisecond, and starting a container needs several calls.
+pub(crate) fn in_namespace<T>(ns: BorrowedFd<'_>, work: impl FnOnce() -> T) -> io::Result<T> {
+    struct Home(OwnedFd);
+    impl Drop for Home {
+        fn drop(&mut self) {
+            if let Err(error) = setns(&self.0, CloneFlags::CLONE_NEWNET) {
+                // The thread would apply the host's configuration to a container. Containers outlive the daemon.
+                tracing::error!(%error, "failed to return from a network namespace");
+                std::process::abort();
+            }
+        }
+    }
+    let home = current_namespace()?;
+    // Fails if the thread lacks the privilege to return.
+    setns(&home, CloneFlags::CLONE_NEWNET)?;
+    setns(ns, CloneFlags::CLONE_NEWNET)?;
+    let _home = Home(home);
+    Ok(work())
 }
 
 /// Forks the calling process, which must have one thread. Returns `true` in the child.

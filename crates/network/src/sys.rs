@@ -5,7 +5,7 @@ use std::{
     fs::{self, File, OpenOptions},
     io::{self, Write},
     net::{SocketAddr, UdpSocket},
-    os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
+    os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd},
     path::Path,
     thread,
 };
@@ -16,6 +16,7 @@ use nix::{
     sched::{CloneFlags, setns, unshare},
     sys::{
         socket::{AddressFamily, SockFlag, SockType, socket},
+        stat::fstat,
         statfs::fstatfs,
     },
 };
@@ -143,6 +144,19 @@ pub(crate) fn set_sysctl(name: &str, value: &str) -> io::Result<()> {
 /// Reads a sysctl of the calling thread's network namespace.
 pub(crate) fn sysctl(name: &str) -> io::Result<String> {
     Ok(fs::read_to_string(sysctl_path(name))?.trim_end().to_owned())
+}
+
+/// Returns whether the initial user namespace owns `namespace`; see `ioctl_nsfs(2)`.
+pub(crate) fn belongs_to_initial_user_namespace(namespace: BorrowedFd<'_>) -> bool {
+    /// The fixed inode number of the initial user namespace (`linux/proc_ns.h`).
+    const INITIAL: u64 = 0xefff_fffd;
+    #[expect(unsafe_code, reason = "nix does not wrap this ioctl")]
+    // SAFETY: the request takes no argument, and returns a new descriptor that nothing else owns.
+    let owner = unsafe {
+        let fd = nix::libc::ioctl(namespace.as_raw_fd(), nix::libc::NS_GET_USERNS);
+        (fd >= 0).then(|| OwnedFd::from_raw_fd(fd))
+    };
+    owner.is_some_and(|owner| fstat(owner).is_ok_and(|status| status.st_ino == INITIAL))
 }
 
 /// Enables the kernel's error messages (`NETLINK_EXT_ACK`), and stops it from echoing the request with each error

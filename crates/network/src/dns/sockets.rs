@@ -11,7 +11,7 @@ use std::{
     thread,
 };
 
-use nix::{errno::Errno, sys::stat::fstat};
+use nix::sys::stat::fstat;
 
 use crate::{
     model::Protocol,
@@ -73,22 +73,22 @@ impl Sockets {
         let opened = sys::in_namespace(namespace, open).and_then(|opened| opened);
         let (mut sockets, ports, mut netfilter) =
             opened.map_err(|error| KernelError::new("sockets at 127.0.0.11", &error))?;
-        let mut create = |chains| {
-            // The table of the container's previous sockets may still exist. The newer chains run first.
-            let table = Table {
-                name: format!("shoal-dns-{}", ports[0].1),
-                sets: Vec::new(),
-                chains,
-            };
-            let mut transaction = Transaction::new(&table);
-            transaction.create_owned_table();
-            netfilter.apply(transaction.finish())
+        // Recent kernels do not rewrite packets in a namespace that belongs to a user namespace. Trying it first would be slow,
+        // because a failed transaction sleeps for about 10 ms.
+        let chains = if sys::belongs_to_initial_user_namespace(namespace) {
+            rewriting(ports)
+        } else {
+            translating(ports)
         };
-        match create(rewriting(ports)) {
-            // Recent kernels do not rewrite packets in a namespace that belongs to a user namespace.
-            Err(error) if error.errno() == Errno::EPERM => create(translating(ports))?,
-            created => created?,
-        }
+        // The table of the container's previous sockets may still exist. The newer chains run first.
+        let table = Table {
+            name: format!("shoal-dns-{}", ports[0].1),
+            sets: Vec::new(),
+            chains,
+        };
+        let mut transaction = Transaction::new(&table);
+        transaction.create_owned_table();
+        netfilter.apply(transaction.finish())?;
         sockets.owner = Some(netfilter.into_fd());
         Ok(sockets)
     }

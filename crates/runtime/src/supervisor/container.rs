@@ -22,8 +22,8 @@ use crate::paths::ContainerPaths;
 use crate::plan::{Layer, LogConfig, Plan};
 use crate::process_info;
 use crate::protocol::Failure;
-use crate::sys::file::replace_volatile;
 use crate::state::{ContainerState, ExitStatus, Phase, Started, Stream};
+use crate::sys::file::replace_volatile;
 
 /// The latest version of the record format.
 pub(super) const RECORD_VERSION: u32 = 5;

@@ -171,6 +171,24 @@ impl Datapath {
             .unwrap_or(Ok(()))
     }
 
+    /// Like [`Datapath::disconnect`], for a container that a previous daemon attached and may have begun to disconnect.
+    /// `remaining` has the container's other endpoints.
+    pub async fn resume_disconnect(
+        &self,
+        netns: OwnedFd,
+        remaining: ContainerEndpoints,
+        network: &str,
+        addr: Ipv4Addr,
+    ) -> Result<(), AttachError> {
+        if self.jobs.is_none() {
+            return Ok(());
+        }
+        let network = network.to_owned();
+        let resume =
+            move |state: &mut State| state.resume_disconnect(&netns, &remaining, &network, addr);
+        self.run(resume).await.unwrap_or(Err(AttachError::Closed))
+    }
+
     /// Returns the differences between the kernel and the last applied state. The next [`Datapath::apply`] repairs them.
     ///
     /// The kernel deletes the interface of a container that exits, before its owner detaches it. A missing interface

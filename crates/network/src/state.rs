@@ -8,6 +8,7 @@ mod derived_ipv6;
 mod differences;
 pub(crate) mod leftovers;
 mod ports;
+mod resume;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

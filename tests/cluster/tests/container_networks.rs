@@ -1,5 +1,7 @@
 //! Which of its networks a container uses for what, and the options of networks.
 
+use std::fs;
+
 use cluster_tests::{
     Host,
     line::{docker, refused, try_docker},
@@ -38,6 +40,49 @@ fn ports_and_the_default_route_take_a_network_that_leads_out() {
     assert!(routes().contains("default via 10.72.0.1"), "{}", routes());
     docker(&host, "network disconnect side ask");
     assert!(routes().contains("default via 10.71.0.1"), "{}", routes());
+}
+
+#[test]
+fn the_next_daemon_completes_an_interrupted_disconnect() {
+    let mut host = host();
+    docker(&host, "network create --subnet 10.71.0.0/24 front");
+    docker(&host, "network create --subnet 10.72.0.0/24 side");
+    docker(&host, "network create -d macvlan lan");
+    // Each container leaves its second network. The last container has chosen its own gateway.
+    let cases = [
+        ("side", 1, "10.71.0.1"),
+        ("lan", 1, "10.71.0.1"),
+        ("side", -1, "10.71.0.99"),
+    ];
+    let containers = cases.map(|(network, priority, gateway)| {
+        let run = "run -d --cap-add NET_ADMIN --network front busybox:1 sleep 100";
+        let id = docker(&host, run).trim().to_owned();
+        let body = serde_json::json!({"Container": id, "EndpointConfig": {"GwPriority": priority}});
+        host.api("POST", &format!("/networks/{network}/connect"), Some(&body));
+        (id, format!("default via {gateway} "))
+    });
+    let own = &containers[2].0;
+    docker(
+        &host,
+        &format!("exec {own} ip route replace default via 10.71.0.99"),
+    );
+
+    // The daemon is killed after it has stored the requests, and before it has changed the kernel.
+    host.kill_daemon();
+    for (id, _) in &containers {
+        let path = format!("{}/engine/containers/{id}.json", host.data_root());
+        let mut record: serde_json::Value =
+            serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+        record["networks"].as_array_mut().unwrap().pop();
+        fs::write(path, record.to_string()).unwrap();
+    }
+    host.start();
+    for (id, default) in &containers {
+        let interfaces = || docker(&host, &format!("exec {id} ls /sys/class/net"));
+        wait_for("the disconnect", interfaces, |names| names == "eth0\nlo\n");
+        let routes = docker(&host, &format!("exec {id} ip route"));
+        assert!(routes.contains(default), "{routes}");
+    }
 }
 
 #[test]

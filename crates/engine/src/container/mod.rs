@@ -335,10 +335,24 @@ impl Container {
     }
 
     /// Disconnects the container from one network, even if a previous daemon connected it.
-    pub(crate) async fn leave(&self, network: &str, addr: Ipv4Addr) -> Result<(), StepError> {
+    async fn leave(&self, network: &str, addr: Ipv4Addr) -> Result<(), StepError> {
         let (datapath, id) = (&self.tools.datapath, self.id.as_str());
         let disconnected = datapath.disconnect(network, addr, id).await;
         disconnected.map_err(StepError::transient)
+    }
+
+    /// Leaves a network that a previous daemon attached the container to. `remaining` has its other endpoints.
+    pub(crate) async fn resume_leaving(
+        &self,
+        remaining: ContainerEndpoints,
+        network: &str,
+        addr: Ipv4Addr,
+    ) -> Result<(), StepError> {
+        let netns = self.tools.runtime.netns(self.id.as_str()).await;
+        let netns = netns.map_err(StepError::transient)?;
+        let datapath = &self.tools.datapath;
+        let left = datapath.resume_disconnect(netns, remaining, network, addr);
+        left.await.map_err(StepError::transient)
     }
 
     /// Releases the container's addresses and ports; call this before reporting its exit. `endpoints` is used only if a previous

@@ -181,6 +181,7 @@ impl Worker {
                 let taken = self.engine.keep_address(desired, &self.run, attachment);
                 taken.map_err(StepError::permanent)?;
             }
+            self.resume_disconnects(desired, &left).await?;
         }
         self.run
             .attachments
@@ -202,11 +203,6 @@ impl Worker {
             here.apply().await;
         }
         for attachment in &left {
-            if !was_attached {
-                self.container
-                    .leave(&attachment.network, attachment.addr)
-                    .await?;
-            }
             here.release(self.entry.id, Some(&attachment.network));
             self.emit_network_event(&attachment.network, false);
         }
@@ -221,6 +217,23 @@ impl Worker {
         self.save();
         self.publish(desired).await?;
         here.apply().await;
+        Ok(())
+    }
+
+    /// Completes the disconnects that the previous daemon recorded. The run lists their attachments until they are complete.
+    async fn resume_disconnects(
+        &self,
+        desired: &Desired,
+        left: &[Attachment],
+    ) -> Result<(), StepError> {
+        for Attachment { network, addr, .. } in left {
+            let mut remaining = self.endpoints(desired).await;
+            let endpoints = &mut remaining.endpoints;
+            endpoints.retain(|endpoint| left.iter().all(|old| old.network != endpoint.network));
+            self.container
+                .resume_leaving(remaining, network, *addr)
+                .await?;
+        }
         Ok(())
     }
 

@@ -94,7 +94,11 @@ fn named(id: &str, subnet: &str, names: &[(&str, &[&str])]) -> NetworkState {
 
 /// An upstream server that knows one name, and cuts its UDP answers when asked for `long`.
 fn upstream(addr: Ipv4Addr, answer: Ipv4Addr) -> SocketAddr {
-    let udp = UdpSocket::bind((addr, 0)).unwrap();
+    upstream_at(addr, 0, answer)
+}
+
+fn upstream_at(addr: Ipv4Addr, port: u16, answer: Ipv4Addr) -> SocketAddr {
+    let udp = UdpSocket::bind((addr, port)).unwrap();
     let local = udp.local_addr().unwrap();
     let tcp = TcpListener::bind(local).unwrap();
     let respond = move |bytes: &[u8], over_tcp: bool| {
@@ -446,6 +450,42 @@ fn a_kill_switch_blocks_forwarded_queries_but_not_local_names() {
                 );
             }
         }
+    });
+}
+
+#[test]
+fn a_kill_switch_on_the_default_bridge_blocks_queries_on_a_host_with_systemd_resolved() {
+    in_world(|mut world| async move {
+        // The test has its own mount namespace.
+        sh("mount -t tmpfs none /run && mkdir -p /run/systemd/resolve");
+        let list = |server: &str| {
+            let text = format!("# Comment\nnameserver {server}\nsearch .\n");
+            std::fs::write("/run/systemd/resolve/resolv.conf", text).unwrap();
+        };
+        list(&CLIENT.to_string());
+        let (by_stub, by_server) = (ip("192.0.2.53"), ip("192.0.2.7"));
+        let stub = upstream_at(ip("127.0.0.53"), 53, by_stub);
+        world.client.run(|| upstream_at(CLIENT, 53, by_server));
+        world.config.dns_upstreams = vec![stub];
+        let datapath = world.open().await;
+        let networks = [network("bridge", "10.0.1.0/24"), network("a", "10.0.2.0/24")];
+        apply(&datapath, &networks).await;
+        let default = world.attached(&datapath, &[("bridge", "10.0.1.5")]).await;
+        let other = world.attached(&datapath, &[("a", "10.0.2.5")]).await;
+        let look_up = |from: &Container| ask_udp(from, "example.com.", RecordType::A);
+        assert_eq!(addresses(&look_up(&default)), [by_server]);
+        assert_eq!(addresses(&look_up(&other)), [by_stub]);
+
+        let rules = "add table inet k; add chain inet k out { type filter hook output priority 0; }; \
+            add rule inet k out oif != lo reject";
+        default.run(|| sh(&format!("nft '{rules}'")));
+        let blocked = look_up(&default);
+        assert_eq!(blocked.metadata.response_code, ResponseCode::ServFail);
+
+        // No server is left that a container can reach.
+        list("127.0.0.1");
+        datapath.set_upstreams(vec![stub]).await;
+        assert_eq!(addresses(&look_up(&default)), [by_stub]);
     });
 }
 

@@ -12,6 +12,7 @@
 //! The daemon and the resolver each have the complete table and all sockets, so either can restore the other ([`link`]).
 
 mod answer;
+mod direct;
 mod forward;
 mod link;
 mod opener;
@@ -77,6 +78,8 @@ impl Dns {
     /// Sets the servers for names that no network defines.
     pub(crate) fn set_upstreams(&mut self, upstreams: Vec<SocketAddr>) {
         self.upstreams.clone_from(&upstreams);
+        let direct = direct::servers(&upstreams);
+        self.change(Command::Update(Update::DirectUpstreams(direct), None));
         self.change(Command::Update(Update::Upstreams(upstreams), None));
     }
 

@@ -136,11 +136,8 @@ impl Server {
         let servers = {
             let table = self.shared.table.read();
             let (client, _) = table.clients.get(&self.key)?;
-            upstreams(
-                client.upstreams.as_deref(),
-                &table.upstreams,
-                &table.zones_of(client),
-            )
+            let zones = table.zones_of(client);
+            upstreams(client.upstreams.as_deref(), table.inherited(&zones), &zones)
         };
         let namespace = self.sockets.namespace.as_fd();
         let asked = self

@@ -12,6 +12,9 @@ use super::{
     zone::{Client, Zone, ZoneChange},
 };
 
+/// The name of the default bridge network.
+const DEFAULT_BRIDGE: &str = "bridge";
+
 pub(super) type Channel = shoal_process::Channel<Message>;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -39,12 +42,15 @@ pub(super) enum Update {
     /// The first update of a client comes with its sockets.
     Client(ClientKey, Client),
     RemoveClient(ClientKey),
+    DirectUpstreams(Vec<SocketAddr>),
 }
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Table {
     /// The host's name servers.
-    pub(super) upstreams: Vec<SocketAddr>,
+    upstreams: Vec<SocketAddr>,
+    /// The servers that replace them on the default bridge, unless there are none.
+    direct_upstreams: Vec<SocketAddr>,
     pub(super) zones: BTreeMap<String, Arc<Zone>>,
     pub(super) clients: BTreeMap<ClientKey, (Arc<Client>, Arc<Sockets>)>,
 }
@@ -53,6 +59,7 @@ impl Table {
     pub(super) fn apply(&mut self, update: Update, sockets: Option<Sockets>) {
         match update {
             Update::Upstreams(upstreams) => self.upstreams = upstreams,
+            Update::DirectUpstreams(upstreams) => self.direct_upstreams = upstreams,
             Update::Zone(id, change) => match self.zones.get_mut(&id) {
                 Some(zone) => Arc::make_mut(zone).apply(*change),
                 None => drop(self.zones.insert(id, Arc::new(Zone::new(*change)))),
@@ -76,7 +83,20 @@ impl Table {
             .collect()
     }
 
+    /// Returns the servers that a client in these zones inherits. As in Docker, the default bridge avoids the host's local
+    /// resolver, and other networks use it, because only that resolver knows which domains belong to which server.
+    pub(super) fn inherited(&self, zones: &[Arc<Zone>]) -> &[SocketAddr] {
+        let is_default = matches!(zones, [zone] if zone.settings.name == DEFAULT_BRIDGE);
+        if is_default && !self.direct_upstreams.is_empty() {
+            &self.direct_upstreams
+        } else {
+            &self.upstreams
+        }
+    }
+
     pub(super) async fn send(&self, channel: &mut Channel) -> io::Result<()> {
+        let direct = Update::DirectUpstreams(self.direct_upstreams.clone());
+        send_update(channel, direct, None).await?;
         send_update(channel, Update::Upstreams(self.upstreams.clone()), None).await?;
         for (id, zone) in &self.zones {
             let update = Update::Zone(id.clone(), Box::new(zone.contents()));

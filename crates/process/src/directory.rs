@@ -2,9 +2,12 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+
+use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
+use tokio::io::{Interest, unix::AsyncFd};
 
 #[derive(Debug)]
 pub struct Directory(File);
@@ -47,4 +50,53 @@ impl Directory {
 /// Returns the empty directory that is the root directory of confined processes.
 pub fn empty_root(directory: &Path) -> PathBuf {
     directory.join("empty")
+}
+
+/// Detects the removal of this process's control socket, after which neither a daemon nor `purge` can find the process.
+#[derive(Debug)]
+pub struct SocketWatch {
+    /// `None` if the directory cannot be watched, for example because of the inotify limits.
+    inotify: Option<Inotify>,
+    name: String,
+    is_missing: bool,
+}
+
+impl SocketWatch {
+    /// Call this after [`inherit`](crate::inherit) and before [`confine`](crate::confine()).
+    pub fn new(directory: &Path, role: &str) -> Self {
+        let name = format!("{role}-{}", std::process::id());
+        let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC).ok();
+        let inotify = inotify.filter(|inotify| {
+            let watch = inotify.add_watch(directory, AddWatchFlags::IN_DELETE);
+            watch.is_ok()
+        });
+        let is_missing = matches!(directory.join(&name).try_exists(), Ok(false));
+        Self {
+            inotify,
+            name,
+            is_missing,
+        }
+    }
+
+    /// Completes when the socket has been removed. If the watch fails, this never completes.
+    pub async fn removed(&self) {
+        if !self.is_missing && self.wait().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    async fn wait(&self) -> io::Result<()> {
+        let inotify = self.inotify.as_ref().ok_or(io::ErrorKind::Unsupported)?;
+        let ready = AsyncFd::with_interest(inotify.as_fd(), Interest::READABLE)?;
+        loop {
+            let read = ready.async_io(Interest::READABLE, |_| {
+                inotify.read_events().map_err(io::Error::from)
+            });
+            let events = read.await?;
+            let mut names = events.into_iter().filter_map(|event| event.name);
+            if names.any(|name| name == self.name.as_str()) {
+                return Ok(());
+            }
+        }
+    }
 }

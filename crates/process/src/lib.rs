@@ -12,6 +12,6 @@ mod spawn;
 pub use self::{
     channel::{Channel, Frame, receive_with_fds, send_with_fds, stream, unexpected},
     confine::{Hooks, Resources, confine},
-    directory::{Directory, empty_root},
+    directory::{Directory, SocketWatch, empty_root},
     spawn::{Inherited, Program, Spawned, detach, inherit, runs_this_build, runtime, spawn},
 };

@@ -137,6 +137,18 @@ fn names_resolve_while_the_daemon_is_killed_or_upgraded() {
 }
 
 #[test]
+fn a_resolver_exits_when_its_directory_is_removed() {
+    let mut host = host();
+    start(&host, "app", "", "exec sleep 100");
+    new_resolver(&host, 0);
+    host.kill_daemon();
+    fs::remove_dir_all(host.path("run/dns")).unwrap();
+    wait_for("the resolver's exit", || host.dns_pids(), Vec::is_empty);
+    host.start();
+    new_resolver(&host, 0);
+}
+
+#[test]
 fn containers_behind_a_kill_switch_leak_no_packet_and_no_query() {
     let host = host();
     shoal(&host, "network create --subnet 10.74.0.0/24 lan");

@@ -24,15 +24,13 @@ use tokio::{
 use tracing::{debug, warn};
 
 use super::{
-    resolver::{self, RESOLVER},
+    resolver::{self, RESOLVER, ROLE},
     sockets::Sockets,
     table::{Channel, Message, Table, Update, send_update},
     zone::ZoneChange,
 };
 use crate::model::NetworkState;
 
-/// The first part of the control sockets' names.
-const ROLE: &str = "resolver";
 /// A resolver that does not read or reply within this time is killed and replaced.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The shortest time between two starts of a resolver.

@@ -6,7 +6,7 @@ use std::{
 };
 
 use parking_lot::RwLock;
-use shoal_process::{Frame, Hooks, confine, empty_root, unexpected};
+use shoal_process::{Frame, Hooks, SocketWatch, confine, empty_root, unexpected};
 use tokio::{
     net::{UnixListener, UnixStream},
     signal::unix::{SignalKind, signal},
@@ -26,6 +26,8 @@ use crate::sys;
 
 /// The first argument for which the program must call [`resolver_main`].
 pub const RESOLVER: &str = "dns-resolver";
+/// The first part of the control sockets' names.
+pub(super) const ROLE: &str = "resolver";
 /// The resolver's user and group ID.
 const ID: u32 = 65_531;
 /// How long the resolver stays without containers, so that a series of short-lived containers starts only one.
@@ -35,8 +37,8 @@ const RETIREMENT: Duration = Duration::from_secs(15);
 /// The pause after accepting a control connection has failed, for example for lack of descriptors.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
-/// Runs a resolver until it has no containers or is replaced. `directory` holds the control sockets. The process must have one
-/// thread.
+/// Runs a resolver until it has no containers, is replaced, or loses its control socket in `directory`. The process must have
+/// one thread.
 pub fn resolver_main(directory: &Path, hooks: Hooks) -> ExitCode {
     // The daemon reports a resolver that fails to start or exits early.
     match fork_and_run(directory, hooks) {
@@ -62,6 +64,7 @@ async fn run(directory: &Path, hooks: Hooks, opener: Opener) -> io::Result<()> {
     let mut opener_exit = signal(SignalKind::child())?;
     let inherited = shoal_process::inherit::<Message>().await?;
     let mut daemon = inherited.parent.with_large_messages();
+    let socket = SocketWatch::new(directory, ROLE);
     let confined = confine(&empty_root(directory), ID, hooks);
     // No socket is read before the table is complete, so no query gets a wrong answer.
     let table = Table::receive(&mut daemon).await?.ok_or_else(unexpected)?;
@@ -74,6 +77,7 @@ async fn run(directory: &Path, hooks: Hooks, opener: Opener) -> io::Result<()> {
     tokio::select! {
         () = resolver.serve(daemon, Some(inherited.control)) => {}
         _ = opener_exit.recv() => {}
+        () = socket.removed() => {}
     }
     Ok(())
 }

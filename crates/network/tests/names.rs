@@ -468,7 +468,10 @@ fn a_kill_switch_on_the_default_bridge_blocks_queries_on_a_host_with_systemd_res
         world.client.run(|| upstream_at(CLIENT, 53, by_server));
         world.config.dns_upstreams = vec![stub];
         let datapath = world.open().await;
-        let networks = [network("bridge", "10.0.1.0/24"), network("a", "10.0.2.0/24")];
+        let networks = [
+            network("bridge", "10.0.1.0/24"),
+            network("a", "10.0.2.0/24"),
+        ];
         apply(&datapath, &networks).await;
         let default = world.attached(&datapath, &[("bridge", "10.0.1.5")]).await;
         let other = world.attached(&datapath, &[("a", "10.0.2.5")]).await;

@@ -49,6 +49,26 @@ fn refused<T>(result: std::io::Result<T>) -> bool {
 }
 
 #[test]
+fn a_port_is_published_for_ipv4_if_the_link_to_the_ipv6_proxy_fails() {
+    in_world(|mut world| async move {
+        world.config.userland_proxy = true;
+        // The link's name belongs to an interface that cannot be deleted.
+        let name = format!("s{}up", world.config.instance);
+        sh(&format!("ip link property add dev lo altname {name}"));
+        let datapath = world.open().await;
+        let published = vec![port(Protocol::Tcp, None, 8080, ("172.17.0.2", 80))];
+        let errors = datapath.apply(vec![bridge(published)]).await;
+        assert!(errors.is_empty(), "{}", texts(&errors));
+        let web = world.attached(&datapath, &[("bridge", "172.17.0.2")]).await;
+        let _server = web.serve("web", 80);
+        assert_eq!(world.client.tcp(HOST, 8080).unwrap().0, "web");
+        let differences = datapath.diff().await;
+        assert_eq!(differences.len(), 1, "{differences:?}");
+        assert!(differences[0].what.contains("IPv6 proxy"));
+    });
+}
+
+#[test]
 fn one_port_leads_to_another_container_at_each_address() {
     in_world(|world| async move {
         sh(&format!("ip addr add {SECOND}/24 dev eth0"));

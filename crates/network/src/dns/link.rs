@@ -297,3 +297,26 @@ impl Peer {
 async fn in_time<T>(exchange: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     timeout(TIMEOUT, exchange).await?
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn failed_starts_back_off_until_a_start_succeeds() {
+        // No directory can be created below a file.
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let mut link = Link::adopt(Some(file.path().join("dns"))).await;
+        for seconds in [2, 4, 8, 16, 30, 30] {
+            let (before, interval) = (Instant::now(), Duration::from_secs(seconds));
+            link.replace().await;
+            assert!(link.resolver.is_none());
+            assert_eq!(link.restart_interval, interval);
+            assert!(link.next_start >= before + interval);
+        }
+        link.directory = None;
+        link.replace().await;
+        assert!(link.resolver.is_some());
+        assert_eq!(link.restart_interval, RESTART_INTERVAL);
+    }
+}

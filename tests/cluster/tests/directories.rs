@@ -109,8 +109,17 @@ fn an_emptied_exec_root_costs_restarts_and_leaves_nothing_behind() {
     let first = serve(&host);
     let shoal = executable(&host);
     let supervisor = host.supervisor_pid();
+    cluster_tests::line::shoal(
+        &host,
+        "service create --detach --name published --publish 8099:80 shoal/hello",
+    );
+    let helpers = |host: &Host| [host.dns_pids(), host.proxy_pids()];
+    let are_running = |pids: &[Vec<u32>; 2]| pids.iter().all(|pids| !pids.is_empty());
+    let have_exited = |pids: &[Vec<u32>; 2]| pids.iter().all(Vec::is_empty);
+    wait_for("the resolver and the proxy", || helpers(&host), are_running);
     host.stop_daemon();
     empty_exec_root(&host);
+    wait_for("their exit", || helpers(&host), have_exited);
     let second = "daemon --local -H unix://b.sock --pidfile b.pid --data-root new --exec-root run";
     refused(
         &host,
@@ -132,6 +141,7 @@ fn an_emptied_exec_root_costs_restarts_and_leaves_nothing_behind() {
     let supervisor = host.supervisor_pid();
     empty_exec_root(&host);
     host.purge().unwrap();
+    wait_for("their successors' exit", || helpers(&host), have_exited);
     let left = [supervisor].into_iter().chain(second);
     let left: Vec<u32> = left.filter(|pid| is_alive(*pid)).collect();
     assert!(left.is_empty(), "{left:?}");

@@ -2,7 +2,9 @@
 
 use std::{io, path::Path, process::ExitCode, sync::Arc, time::Duration};
 
-use shoal_process::{Hooks, Resources, confine, detach, empty_root, inherit, runtime, unexpected};
+use shoal_process::{
+    Hooks, Resources, SocketWatch, confine, detach, empty_root, inherit, runtime, unexpected,
+};
 use tokio::{
     net::{TcpListener, UdpSocket, UnixListener},
     sync::Semaphore,
@@ -10,7 +12,7 @@ use tokio::{
 };
 
 use super::{
-    protocol::{Channel, Message, Sockets},
+    protocol::{Channel, Message, ROLE, Sockets},
     tcp, udp,
 };
 
@@ -19,7 +21,7 @@ const ID: u32 = 65_530;
 /// The longest time that a retired process keeps its connections.
 const RETIREMENT: Duration = Duration::from_hours(24);
 
-/// Runs a proxy process until it is killed, or is retired and has no connections. `directory` holds the control sockets.
+/// Runs a proxy process until it is killed, loses its control socket in `directory`, or is retired and has no connections.
 pub fn proxy_main(directory: &Path, hooks: Hooks) -> ExitCode {
     let runtime = detach(c"shoal-proxy").and_then(|()| runtime());
     // The daemon reports a process that exits.
@@ -32,6 +34,7 @@ pub fn proxy_main(directory: &Path, hooks: Hooks) -> ExitCode {
 async fn run(directory: &Path, hooks: Hooks) -> io::Result<()> {
     let inherited = inherit::<Message>().await?;
     let sockets = Sockets::from_fds(inherited.first.fds).ok_or_else(unexpected)?;
+    let socket = SocketWatch::new(directory, ROLE);
     let (connections, flows) = limits(confine(&empty_root(directory), ID, hooks)?);
     let listener = TcpListener::from_std(sockets.tcp.try_clone()?.into())?;
     let datagrams = UdpSocket::from_std(sockets.udp.try_clone()?.into())?;
@@ -41,12 +44,14 @@ async fn run(directory: &Path, hooks: Hooks) -> io::Result<()> {
         () = tcp::serve(listener, permits.clone()) => {}
         () = udp::serve(datagrams, flows as usize) => {}
         () = answer_until_retired(&inherited.control, Some(&sockets)) => {}
+        () = socket.removed() => return Ok(()),
     }
     drop(sockets);
     // The control socket stays open, so that `purge` can still find this process.
     tokio::select! {
         _ = timeout(RETIREMENT, permits.acquire_many(connections)) => {}
         () = answer_until_retired(&inherited.control, None) => {}
+        () = socket.removed() => {}
     }
     Ok(())
 }

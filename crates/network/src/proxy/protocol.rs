@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 /// The first argument for which the program must call [`proxy_main`](crate::proxy_main).
 pub const PROXY_PROCESS: &str = "ipv6-proxy";
+/// The first part of the control sockets' names.
+pub(super) const ROLE: &str = "proxy";
 
 pub(super) type Channel = shoal_process::Channel<Message>;
 

@@ -21,9 +21,8 @@ use tokio::{
 };
 use tracing::warn;
 
-use super::protocol::{Channel, Message, PROXY_PROCESS, Sockets};
+use super::protocol::{Channel, Message, PROXY_PROCESS, ROLE, Sockets};
 
-const ROLE: &str = "proxy";
 /// The time that a process has to answer, including the time for its start.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The first delay before a restart. It doubles while the process fails to start or exits early.

@@ -104,39 +104,6 @@ fn an_unpinned_image_of_the_previous_spec_survives_pruning() {
 }
 
 #[test]
-fn scaling_and_rollback_work_after_the_node_that_built_the_images_is_lost() {
-    let mut cluster = Cluster::formed(3, 1);
-    // The builder is not the leader, so its requests are forwarded.
-    let leader = cluster.leader(0);
-    let builder = (leader + 1) % 3;
-    let host = cluster.host(builder);
-    let first = build(host, "app:1", 1);
-    let create = format!("service create {QUICK} --name web --replicas 0 app:1 sleep 1000");
-    shoal(host, &create);
-    let second = build(host, "app:1", 2);
-    shoal(host, "service update --detach --image app:1 web");
-    let has_both = |host: &Host| has(host, &first) && has(host, &second);
-    let holders = || -> Vec<bool> { cluster.hosts().iter().map(has_both).collect() };
-    wait_for("a copy on each manager", holders, |holders| {
-        *holders == [true, true, true, false]
-    });
-
-    cluster.host_mut(builder).cut_power();
-    let (manager, worker) = (cluster.host(leader), cluster.host(3));
-    wait_for("the worker's copy", || has_both(worker), |has| *has);
-    shoal(manager, "service rollback --detach web");
-    // This manager has no such tag, and resolves the name as the service does.
-    shoal(manager, "service update -d --replicas 3 --image app:1 web");
-    assert_eq!(image_of_web(manager), format!("app:1@{first}"));
-    wait_version(manager, 3, 1);
-
-    let create = "service create --detach --replicas 0";
-    shoal(manager, &format!("{create} app:1@{second}"));
-    let ambiguous = try_shoal(manager, &format!("{create} app:1"));
-    contains_all(&ambiguous.stderr, &["services use different images"]);
-}
-
-#[test]
 fn a_manager_takes_an_image_from_a_worker() {
     let cluster = Cluster::formed(1, 1);
     let (manager, worker) = (cluster.host(0), cluster.host(1));
@@ -198,4 +165,42 @@ fn a_deployment_warns_if_no_other_node_can_store_the_image() {
     let created = try_shoal(manager, "service create --name web --replicas 0 app:1");
     assert!(created.status.success(), "{created:?}");
     contains_all(&created.stderr, &["no second copy", "node2"]);
+}
+
+mod lost_node_slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow tier: tests/run.sh --full"]
+    fn scaling_and_rollback_work_after_the_node_that_built_the_images_is_lost() {
+        let mut cluster = Cluster::formed(3, 1);
+        // The builder is not the leader, so its requests are forwarded.
+        let leader = cluster.leader(0);
+        let builder = (leader + 1) % 3;
+        let host = cluster.host(builder);
+        let first = build(host, "app:1", 1);
+        let create = format!("service create {QUICK} --name web --replicas 0 app:1 sleep 1000");
+        shoal(host, &create);
+        let second = build(host, "app:1", 2);
+        shoal(host, "service update --detach --image app:1 web");
+        let has_both = |host: &Host| has(host, &first) && has(host, &second);
+        let holders = || -> Vec<bool> { cluster.hosts().iter().map(has_both).collect() };
+        wait_for("a copy on each manager", holders, |holders| {
+            *holders == [true, true, true, false]
+        });
+
+        cluster.host_mut(builder).cut_power();
+        let (manager, worker) = (cluster.host(leader), cluster.host(3));
+        wait_for("the worker's copy", || has_both(worker), |has| *has);
+        shoal(manager, "service rollback --detach web");
+        // This manager has no such tag, and resolves the name as the service does.
+        shoal(manager, "service update -d --replicas 3 --image app:1 web");
+        assert_eq!(image_of_web(manager), format!("app:1@{first}"));
+        wait_version(manager, 3, 1);
+
+        let create = "service create --detach --replicas 0";
+        shoal(manager, &format!("{create} app:1@{second}"));
+        let ambiguous = try_shoal(manager, &format!("{create} app:1"));
+        contains_all(&ambiguous.stderr, &["services use different images"]);
+    }
 }

@@ -30,9 +30,16 @@ macro_rules! parts {
 }
 
 parts! {
-    forty_dockerfiles_give_the_images_of_dockerd_1_of_3 => 0,
-    forty_dockerfiles_give_the_images_of_dockerd_2_of_3 => 1,
-    forty_dockerfiles_give_the_images_of_dockerd_3_of_3 => 2
+    forty_dockerfiles_give_the_images_of_dockerd_1_of_3 => 0
+}
+
+mod rest_slow {
+    use super::compare;
+
+    parts! {
+        forty_dockerfiles_give_the_images_of_dockerd_2_of_3 => 1,
+        forty_dockerfiles_give_the_images_of_dockerd_3_of_3 => 2
+    }
 }
 
 /// Builds every third case, from `part` on.

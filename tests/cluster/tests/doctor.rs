@@ -114,34 +114,6 @@ fn what_differs_is_named_and_repaired_by_the_next_change() {
     wait_for("a healthy node", || doctor(&host), is_healthy);
 }
 
-#[test]
-fn a_node_that_cannot_save_its_tasks_says_so_until_it_can() {
-    let host = host_with_services();
-    // Stands in the way of the file that is written.
-    let obstacle = Path::new(&host.data_root()).join("agent/assignments.new");
-    fs::create_dir(&obstacle).unwrap();
-    host.shoal(&["service", "scale", "--detach", "two=2"]);
-    host.wait_running("two", 2);
-    let seen = doctor(&host).stdout;
-    assert!(seen.contains("cannot be saved"), "{seen}");
-    fs::remove_dir(&obstacle).unwrap();
-    wait_for("a healthy node", || doctor(&host), is_healthy);
-}
-
-#[test]
-fn what_nobody_reports_is_repaired_all_the_same() {
-    let host = host_with_services();
-    run(in_overlay(&host, "ingress", "ip").args(["link", "set", "uplink", "down"]));
-    assert!(host.get(HELLO).is_err());
-    wait_for("an answer", || host.get(HELLO).is_ok(), |ok| *ok);
-    assert!(is_healthy(&doctor(&host)));
-    assert!(
-        host.log()
-            .contains("another program changed the network configuration"),
-        "and it is said"
-    );
-}
-
 /// A program of the host keeps the port that a service is to be reached by, until it ends.
 fn leaves_its_port_to_a_program(host: &Host) {
     let url = "http://127.0.0.1:8081/";
@@ -192,4 +164,38 @@ fn what_in_the_host_stands_in_the_way_is_said() {
         || doctor(&host),
         |seen| is_healthy(seen) && seen.stderr.contains("drops forwarded packets by default"),
     );
+}
+
+mod periodic_slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow tier: tests/run.sh --full"]
+    fn a_node_that_cannot_save_its_tasks_says_so_until_it_can() {
+        let host = host_with_services();
+        // Stands in the way of the file that is written.
+        let obstacle = Path::new(&host.data_root()).join("agent/assignments.new");
+        fs::create_dir(&obstacle).unwrap();
+        host.shoal(&["service", "scale", "--detach", "two=2"]);
+        host.wait_running("two", 2);
+        let seen = doctor(&host).stdout;
+        assert!(seen.contains("cannot be saved"), "{seen}");
+        fs::remove_dir(&obstacle).unwrap();
+        wait_for("a healthy node", || doctor(&host), is_healthy);
+    }
+
+    #[test]
+    #[ignore = "slow tier: tests/run.sh --full"]
+    fn what_nobody_reports_is_repaired_all_the_same() {
+        let host = host_with_services();
+        run(in_overlay(&host, "ingress", "ip").args(["link", "set", "uplink", "down"]));
+        assert!(host.get(HELLO).is_err());
+        wait_for("an answer", || host.get(HELLO).is_ok(), |ok| *ok);
+        assert!(is_healthy(&doctor(&host)));
+        assert!(
+            host.log()
+                .contains("another program changed the network configuration"),
+            "and it is said"
+        );
+    }
 }

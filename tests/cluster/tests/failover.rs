@@ -200,161 +200,6 @@ pub(crate) fn wait_agreed(cluster: &Cluster, managers: &[usize], acknowledged: &
 }
 
 #[test]
-fn five_managers_do_without_the_leader_they_demote_and_without_two_that_die() {
-    let mut cluster = Cluster::formed(5, 0);
-    let mut acknowledged = write(&cluster, &[0, 1, 2, 3, 4], "before", 5);
-
-    // By itself.
-    let first = cluster.leader(0);
-    let name = Cluster::hostname(first);
-    cluster.host(first).shoal(&["node", "demote", &name]);
-    let other = (first + 1) % 5;
-    cluster.wait_new_leader(other, first);
-    wait_for(
-        "the old leader to be a worker",
-        || cluster.node(other, first).manager,
-        String::is_empty,
-    );
-    wait_for(
-        "the old leader to know it",
-        || cluster.host(first).try_shoal(&["node", "ls"]).stderr,
-        |said| said.contains("This node is not a swarm manager."),
-    );
-    let four: Vec<usize> = (0..5).filter(|i| *i != first).collect();
-    acknowledged.extend(write(&cluster, &four, "demoted", 5));
-    cluster.host(other).shoal(&["node", "promote", &name]);
-    wait_for(
-        "the old leader to be a manager again",
-        || cluster.node(other, first).manager,
-        |manager| manager == "Reachable",
-    );
-
-    let second = cluster.leader(other);
-    let third = (0..5).find(|i| ![first, second].contains(i)).unwrap();
-    for dead in [second, third] {
-        cluster.host_mut(dead).kill_daemon();
-    }
-    let living: Vec<usize> = (0..5).filter(|i| ![second, third].contains(i)).collect();
-    acknowledged.extend(write(&cluster, &living, "three", 5));
-    assert!(living.contains(&cluster.wait_new_leader(living[0], second)));
-    for dead in [second, third] {
-        cluster.host_mut(dead).start();
-    }
-    wait_agreed(&cluster, &[0, 1, 2, 3, 4], &acknowledged);
-    cluster.wait_ready(0, 5);
-}
-
-#[test]
-fn tasks_stay_through_hiccups_move_from_dead_and_drained_nodes_and_are_never_twice() {
-    let mut cluster = Cluster::new(5);
-    cluster.form(3);
-    create(&cluster, 0, "hello", &["--replicas", "10"]);
-    let tasks = cluster.wait_running(0, "hello", 10);
-    for i in 0..5 {
-        assert_eq!(containers(&cluster, i), 2, "spread: {tasks:#?}");
-    }
-
-    // A worker without time, and one without a network, for a moment.
-    cluster.host(4).freeze();
-    cluster.isolate(&[3]);
-    thread::sleep(HICCUP);
-    cluster.host(4).resume();
-    cluster.heal();
-    // What goes all the way to every node and back shows that all of them are heard again.
-    create(&cluster, 0, "everywhere", &["--mode", "global"]);
-    cluster.wait_running(0, "everywhere", 5);
-    cluster.host(0).shoal(&["service", "rm", "everywhere"]);
-    let all = |count: &usize| *count == 10;
-    wait_for(
-        "the others to end",
-        || (0..5).map(|i| containers(&cluster, i)).sum(),
-        all,
-    );
-    let after = identities(&cluster.wait_running(0, "hello", 10));
-    let lost: Vec<&TaskLine> = tasks
-        .iter()
-        .filter(|task| !after.contains(&(task.id.clone(), task.pid, start_time(task.pid))))
-        .collect();
-    assert!(
-        lost.is_empty(),
-        "node4 lost its network, node5 stood still; lost: {lost:#?}"
-    );
-
-    // A worker loses power: its tasks run elsewhere, the others stay the same, and so do those of a node whose daemon was
-    // told to end before that.
-    cluster.host_mut(3).stop_daemon();
-    cluster.host_mut(4).cut_power();
-    cluster.wait_status(0, 4, "Down");
-    assert_eq!(cluster.node(0, 3).status, "Disconnected");
-    let moved = wait_for(
-        "ten tasks on four nodes",
-        || cluster.running(0, "hello"),
-        |tasks| tasks.len() == 10 && tasks.iter().all(|task| task.node != "node5"),
-    );
-    let stayed: Vec<TaskLine> = tasks
-        .into_iter()
-        .filter(|task| task.node != "node5")
-        .collect();
-    assert!(identities(&moved).is_superset(&identities(&stayed)));
-    cluster.host_mut(3).start();
-
-    // It comes back, and does not go on with what others do now.
-    cluster.host_mut(4).boot();
-    cluster.wait_ready(0, 5);
-    let after = cluster.wait_running(0, "hello", 10);
-    assert_eq!(identities(&after), identities(&moved));
-    wait_for(
-        "no duplicates",
-        || (0..5).map(|i| containers(&cluster, i)).sum::<usize>(),
-        |count| *count == 10,
-    );
-
-    // A node that was away with its tasks running ends them when it is back.
-    cluster.isolate(&[3]);
-    cluster.wait_status(0, 3, "Down");
-    wait_for(
-        "ten tasks on the others",
-        || cluster.running(0, "hello"),
-        |tasks| tasks.len() == 10 && tasks.iter().all(|task| task.node != "node4"),
-    );
-    assert!(containers(&cluster, 3) > 0, "without a manager it goes on");
-    cluster.heal();
-    cluster.wait_ready(0, 5);
-    wait_for(
-        "its tasks to end",
-        || containers(&cluster, 3),
-        |count| *count == 0,
-    );
-
-    // Drained: everything moves away, and nothing comes back by itself.
-    cluster
-        .host(1)
-        .shoal(&["node", "update", "--availability", "drain", "node2"]);
-    wait_for(
-        "node2 to be empty",
-        || containers(&cluster, 1),
-        |count| *count == 0,
-    );
-    let drained = cluster.wait_running(0, "hello", 10);
-    assert!(
-        drained.iter().all(|task| task.node != "node2"),
-        "{drained:#?}"
-    );
-    cluster
-        .host(0)
-        .shoal(&["node", "update", "--availability", "active", "node2"]);
-    cluster
-        .host(0)
-        .shoal(&["service", "scale", "--detach", "hello=12"]);
-    let scaled = cluster.wait_running(0, "hello", 12);
-    assert!(
-        scaled.iter().any(|task| task.node == "node2"),
-        "{scaled:#?}"
-    );
-    assert!(identities(&scaled).is_superset(&identities(&drained)));
-}
-
-#[test]
 fn a_manager_that_is_lost_for_good_is_replaced() {
     let mut cluster = Cluster::new(4);
     cluster.init(0, &[]);
@@ -478,105 +323,268 @@ while time.monotonic() < end:
 time.sleep(60)
 ";
 
-#[test]
-fn a_new_cluster_that_fails_costs_nothing_of_the_old_one() {
-    let cluster = Cluster::formed(1, 1);
-    let before = write(&cluster, &[0], "before", 3);
-    let mut python = cluster.host(0).in_network("python3");
-    let mut thief = python
-        .args(["-c", TAKE_PORT])
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("python3 runs");
-    let said = thief.stdout.as_mut().expect("it is piped");
-    said.read_exact(&mut [0]).expect("it is about to try");
-    let addr = cluster.addr(0).to_string();
-    let force = ["swarm", "init", "--force-new-cluster", "--advertise-addr"];
-    let forced = cluster.host(0).try_shoal(&[&force[..], &[&addr]].concat());
-    let refusal = forced.refusal("a port that is taken");
-    assert!(refusal.contains("Address already in use"), "{refusal}");
-    let tries = || {
-        let log = cluster.host(0).log();
-        log.matches("failed to update this node's role or certificate")
-            .count()
-    };
-    let before_it = tries();
-    wait_for("the node to try to be a manager again", tries, |count| {
-        *count > before_it
-    });
-    thief.kill().expect("it sleeps");
-    thief.wait().expect("it ends");
-    wait_for(
-        "the services of before",
-        || services(&cluster, 0),
-        |seen| seen.is_superset(&before),
-    );
-}
+mod faults_slow {
+    use super::*;
 
-#[test]
-fn clocks_that_jump_and_disks_that_are_full_restart_nothing() {
-    let cluster = Cluster::with_hosts(3, |_, host| host.with_disk(256)?.with_clock());
-    cluster.form(3);
-    create(&cluster, 0, "hello", &["--replicas", "3"]);
-    let tasks = cluster.wait_running(0, "hello", 3);
-    let leader = cluster.leader(0);
-    let other = (leader + 1) % 3;
-    for (host, minutes) in [
-        (leader, 24 * 60),
-        (leader, 0),
-        (leader, -30),
-        (other, 24 * 60),
-        (other, -30),
-        (other, 0),
-        (leader, 0),
-    ] {
-        cluster.host(host).set_clock(minutes * 60);
-        // A change that goes all the way shows that everybody took part since.
-        let name = format!("clock-{host}-{minutes}");
-        create(&cluster, other, &name, &["--mode", "global"]);
-        cluster.wait_running(leader, &name, 3);
-        cluster.host(other).shoal(&["service", "rm", &name]);
+    #[test]
+    #[ignore = "slow tier: tests/run.sh --full"]
+    fn five_managers_do_without_the_leader_they_demote_and_without_two_that_die() {
+        let mut cluster = Cluster::formed(5, 0);
+        let mut acknowledged = write(&cluster, &[0, 1, 2, 3, 4], "before", 5);
+
+        // By itself.
+        let first = cluster.leader(0);
+        let name = Cluster::hostname(first);
+        cluster.host(first).shoal(&["node", "demote", &name]);
+        let other = (first + 1) % 5;
+        cluster.wait_new_leader(other, first);
+        wait_for(
+            "the old leader to be a worker",
+            || cluster.node(other, first).manager,
+            String::is_empty,
+        );
+        wait_for(
+            "the old leader to know it",
+            || cluster.host(first).try_shoal(&["node", "ls"]).stderr,
+            |said| said.contains("This node is not a swarm manager."),
+        );
+        let four: Vec<usize> = (0..5).filter(|i| *i != first).collect();
+        acknowledged.extend(write(&cluster, &four, "demoted", 5));
+        cluster.host(other).shoal(&["node", "promote", &name]);
+        wait_for(
+            "the old leader to be a manager again",
+            || cluster.node(other, first).manager,
+            |manager| manager == "Reachable",
+        );
+
+        let second = cluster.leader(other);
+        let third = (0..5).find(|i| ![first, second].contains(i)).unwrap();
+        for dead in [second, third] {
+            cluster.host_mut(dead).kill_daemon();
+        }
+        let living: Vec<usize> = (0..5).filter(|i| ![second, third].contains(i)).collect();
+        acknowledged.extend(write(&cluster, &living, "three", 5));
+        assert!(living.contains(&cluster.wait_new_leader(living[0], second)));
+        for dead in [second, third] {
+            cluster.host_mut(dead).start();
+        }
+        wait_agreed(&cluster, &[0, 1, 2, 3, 4], &acknowledged);
+        cluster.wait_ready(0, 5);
     }
-    // So far back that no certificate is valid yet: whoever cannot work with that says so.
-    cluster.host(leader).set_clock(-24 * 3600);
-    let early = [
-        "service",
-        "create",
-        "--detach",
-        "--name",
-        "early",
-        "--replicas",
-        "0",
-    ];
-    let early = cluster
-        .host(other)
-        .try_shoal(&[&early[..], &["shoal/hello"]].concat());
-    assert!(
-        early.status.success() || early.stderr.contains("Synchronise the clocks"),
-        "{early:?}"
-    );
-    cluster.host(leader).set_clock(0);
-    cluster.wait_ready(leader, 3);
-    assert_eq!(
-        identities(&cluster.wait_running(0, "hello", 3)),
-        identities(&tasks)
-    );
 
-    let acknowledged = write(&cluster, &[0, 1, 2], "before", 10);
-    cluster.host(leader).fill_disk();
-    let rest: Vec<usize> = (0..3).filter(|i| *i != leader).collect();
-    let more = write(&cluster, &rest, "full", 20);
-    cluster.host(leader).free_disk();
-    wait_for(
-        "all three to have everything",
-        || [0, 1, 2].map(|via| services(&cluster, via)),
-        |seen| {
-            seen.iter()
-                .all(|seen| seen.is_superset(&acknowledged) && seen.is_superset(&more))
-        },
-    );
-    assert_eq!(
-        identities(&cluster.wait_running(0, "hello", 3)),
-        identities(&tasks)
-    );
+    #[test]
+    #[ignore = "slow tier: tests/run.sh --full"]
+    fn tasks_stay_through_hiccups_move_from_dead_and_drained_nodes_and_are_never_twice() {
+        let mut cluster = Cluster::new(5);
+        cluster.form(3);
+        create(&cluster, 0, "hello", &["--replicas", "10"]);
+        let tasks = cluster.wait_running(0, "hello", 10);
+        for i in 0..5 {
+            assert_eq!(containers(&cluster, i), 2, "spread: {tasks:#?}");
+        }
+
+        // A worker without time, and one without a network, for a moment.
+        cluster.host(4).freeze();
+        cluster.isolate(&[3]);
+        thread::sleep(HICCUP);
+        cluster.host(4).resume();
+        cluster.heal();
+        // What goes all the way to every node and back shows that all of them are heard again.
+        create(&cluster, 0, "everywhere", &["--mode", "global"]);
+        cluster.wait_running(0, "everywhere", 5);
+        cluster.host(0).shoal(&["service", "rm", "everywhere"]);
+        let all = |count: &usize| *count == 10;
+        wait_for(
+            "the others to end",
+            || (0..5).map(|i| containers(&cluster, i)).sum(),
+            all,
+        );
+        let after = identities(&cluster.wait_running(0, "hello", 10));
+        let lost: Vec<&TaskLine> = tasks
+            .iter()
+            .filter(|task| !after.contains(&(task.id.clone(), task.pid, start_time(task.pid))))
+            .collect();
+        assert!(
+            lost.is_empty(),
+            "node4 lost its network, node5 stood still; lost: {lost:#?}"
+        );
+
+        // A worker loses power: its tasks run elsewhere, the others stay the same, and so do those of a node whose daemon was
+        // told to end before that.
+        cluster.host_mut(3).stop_daemon();
+        cluster.host_mut(4).cut_power();
+        cluster.wait_status(0, 4, "Down");
+        assert_eq!(cluster.node(0, 3).status, "Disconnected");
+        let moved = wait_for(
+            "ten tasks on four nodes",
+            || cluster.running(0, "hello"),
+            |tasks| tasks.len() == 10 && tasks.iter().all(|task| task.node != "node5"),
+        );
+        let stayed: Vec<TaskLine> = tasks
+            .into_iter()
+            .filter(|task| task.node != "node5")
+            .collect();
+        assert!(identities(&moved).is_superset(&identities(&stayed)));
+        cluster.host_mut(3).start();
+
+        // It comes back, and does not go on with what others do now.
+        cluster.host_mut(4).boot();
+        cluster.wait_ready(0, 5);
+        let after = cluster.wait_running(0, "hello", 10);
+        assert_eq!(identities(&after), identities(&moved));
+        wait_for(
+            "no duplicates",
+            || (0..5).map(|i| containers(&cluster, i)).sum::<usize>(),
+            |count| *count == 10,
+        );
+
+        // A node that was away with its tasks running ends them when it is back.
+        cluster.isolate(&[3]);
+        cluster.wait_status(0, 3, "Down");
+        wait_for(
+            "ten tasks on the others",
+            || cluster.running(0, "hello"),
+            |tasks| tasks.len() == 10 && tasks.iter().all(|task| task.node != "node4"),
+        );
+        assert!(containers(&cluster, 3) > 0, "without a manager it goes on");
+        cluster.heal();
+        cluster.wait_ready(0, 5);
+        wait_for(
+            "its tasks to end",
+            || containers(&cluster, 3),
+            |count| *count == 0,
+        );
+
+        // Drained: everything moves away, and nothing comes back by itself.
+        cluster
+            .host(1)
+            .shoal(&["node", "update", "--availability", "drain", "node2"]);
+        wait_for(
+            "node2 to be empty",
+            || containers(&cluster, 1),
+            |count| *count == 0,
+        );
+        let drained = cluster.wait_running(0, "hello", 10);
+        assert!(
+            drained.iter().all(|task| task.node != "node2"),
+            "{drained:#?}"
+        );
+        cluster
+            .host(0)
+            .shoal(&["node", "update", "--availability", "active", "node2"]);
+        cluster
+            .host(0)
+            .shoal(&["service", "scale", "--detach", "hello=12"]);
+        let scaled = cluster.wait_running(0, "hello", 12);
+        assert!(
+            scaled.iter().any(|task| task.node == "node2"),
+            "{scaled:#?}"
+        );
+        assert!(identities(&scaled).is_superset(&identities(&drained)));
+    }
+
+    #[test]
+    #[ignore = "slow tier: tests/run.sh --full"]
+    fn clocks_that_jump_and_disks_that_are_full_restart_nothing() {
+        let cluster = Cluster::with_hosts(3, |_, host| host.with_disk(256)?.with_clock());
+        cluster.form(3);
+        create(&cluster, 0, "hello", &["--replicas", "3"]);
+        let tasks = cluster.wait_running(0, "hello", 3);
+        let leader = cluster.leader(0);
+        let other = (leader + 1) % 3;
+        for (host, minutes) in [
+            (leader, 24 * 60),
+            (leader, 0),
+            (leader, -30),
+            (other, 24 * 60),
+            (other, -30),
+            (other, 0),
+            (leader, 0),
+        ] {
+            cluster.host(host).set_clock(minutes * 60);
+            // A change that goes all the way shows that everybody took part since.
+            let name = format!("clock-{host}-{minutes}");
+            create(&cluster, other, &name, &["--mode", "global"]);
+            cluster.wait_running(leader, &name, 3);
+            cluster.host(other).shoal(&["service", "rm", &name]);
+        }
+        // So far back that no certificate is valid yet: whoever cannot work with that says so.
+        cluster.host(leader).set_clock(-24 * 3600);
+        let early = [
+            "service",
+            "create",
+            "--detach",
+            "--name",
+            "early",
+            "--replicas",
+            "0",
+        ];
+        let early = cluster
+            .host(other)
+            .try_shoal(&[&early[..], &["shoal/hello"]].concat());
+        assert!(
+            early.status.success() || early.stderr.contains("Synchronise the clocks"),
+            "{early:?}"
+        );
+        cluster.host(leader).set_clock(0);
+        cluster.wait_ready(leader, 3);
+        assert_eq!(
+            identities(&cluster.wait_running(0, "hello", 3)),
+            identities(&tasks)
+        );
+
+        let acknowledged = write(&cluster, &[0, 1, 2], "before", 10);
+        cluster.host(leader).fill_disk();
+        let rest: Vec<usize> = (0..3).filter(|i| *i != leader).collect();
+        let more = write(&cluster, &rest, "full", 20);
+        cluster.host(leader).free_disk();
+        wait_for(
+            "all three to have everything",
+            || [0, 1, 2].map(|via| services(&cluster, via)),
+            |seen| {
+                seen.iter()
+                    .all(|seen| seen.is_superset(&acknowledged) && seen.is_superset(&more))
+            },
+        );
+        assert_eq!(
+            identities(&cluster.wait_running(0, "hello", 3)),
+            identities(&tasks)
+        );
+    }
+
+    #[test]
+    #[ignore = "slow tier: tests/run.sh --full"]
+    fn a_new_cluster_that_fails_costs_nothing_of_the_old_one() {
+        let cluster = Cluster::formed(1, 1);
+        let before = write(&cluster, &[0], "before", 3);
+        let mut python = cluster.host(0).in_network("python3");
+        let mut thief = python
+            .args(["-c", TAKE_PORT])
+            .stdout(Stdio::piped())
+            .spawn()
+            .expect("python3 runs");
+        let said = thief.stdout.as_mut().expect("it is piped");
+        said.read_exact(&mut [0]).expect("it is about to try");
+        let addr = cluster.addr(0).to_string();
+        let force = ["swarm", "init", "--force-new-cluster", "--advertise-addr"];
+        let forced = cluster.host(0).try_shoal(&[&force[..], &[&addr]].concat());
+        let refusal = forced.refusal("a port that is taken");
+        assert!(refusal.contains("Address already in use"), "{refusal}");
+        let tries = || {
+            let log = cluster.host(0).log();
+            log.matches("failed to update this node's role or certificate")
+                .count()
+        };
+        let before_it = tries();
+        wait_for("the node to try to be a manager again", tries, |count| {
+            *count > before_it
+        });
+        thief.kill().expect("it sleeps");
+        thief.wait().expect("it ends");
+        wait_for(
+            "the services of before",
+            || services(&cluster, 0),
+            |seen| seen.is_superset(&before),
+        );
+    }
 }

@@ -177,41 +177,6 @@ fn nodes_join_by_token_change_their_role_and_leave_without_a_trace() {
 }
 
 #[test]
-fn what_comes_in_by_a_leader_whose_daemon_is_away_goes_on_and_it_hears_of_its_demotion() {
-    let mut cluster = Cluster::formed(3, 0);
-    let web = ["--name", "web", "--replicas", "3", "--publish", "8080:80"];
-    let create = ["service", "create", "--detach"];
-    let create = [&create[..], &web, &["shoal/hello"]].concat();
-    cluster.host(0).shoal(&create);
-    // It counts as lost the sooner.
-    let soon = ["swarm", "update", "--dispatcher-heartbeat", "1s"];
-    cluster.host(0).shoal(&soon);
-    cluster.wait_running(0, "web", 3);
-    let old = cluster.leader(0);
-    let url = cluster.url(old, 8080);
-    let answers = || cluster.client().get(&url);
-    wait_for("an answer", answers, Result::is_ok).unwrap();
-    cluster.host_mut(old).kill_daemon();
-    let other = (old + 1) % 3;
-    cluster.wait_status(other, old, "Down");
-    for _ in 0..20 {
-        cluster.client().get(&url).unwrap();
-    }
-    assert!(demote(&cluster, other, old).status.success());
-    cluster.host_mut(old).start();
-    wait_for(
-        "it to be a worker",
-        || cluster.node(other, old),
-        |node| node.manager.is_empty() && node.status == "Ready",
-    );
-    wait_for(
-        "it to know that",
-        || cluster.host(old).try_shoal(&["node", "ls"]).stderr,
-        |said| said.contains(NOT_A_MANAGER),
-    );
-}
-
-#[test]
 fn a_demotion_that_would_lose_the_quorum_is_refused_with_the_numbers() {
     let mut cluster = Cluster::formed(3, 0);
     cluster.host_mut(2).kill_daemon();
@@ -240,38 +205,6 @@ fn state(cluster: &Cluster, i: usize) -> String {
     let format = "{{.Swarm.LocalNodeState}}";
     let state = cluster.host(i).shoal(&["info", "--format", format]);
     state.trim().to_owned()
-}
-
-#[test]
-fn a_node_joins_when_its_manager_is_there_at_last_unless_it_leaves_before() {
-    let mut cluster = Cluster::new(2);
-    cluster.init(0, &[]);
-    let (addr, token) = (cluster.cluster_addr(0), cluster.token(0, Role::Worker));
-    cluster.host_mut(0).stop_daemon();
-    for leaves in [true, false] {
-        let said = cluster.try_join(1, &token, &addr).refusal("no manager");
-        assert!(
-            said.contains(&addr) && said.contains("in the background"),
-            "{said}"
-        );
-        let info = cluster
-            .host(1)
-            .shoal(&["info", "--format", "{{json .Swarm}}"]);
-        assert!(
-            info.contains("\"pending\"") && info.contains(&addr),
-            "{info}"
-        );
-        if leaves {
-            cluster.host(1).shoal(&["swarm", "leave"]);
-            assert_eq!(state(&cluster, 1), "inactive");
-        }
-    }
-    cluster.host_mut(1).stop_daemon();
-    cluster.host_mut(1).start();
-    assert_eq!(state(&cluster, 1), "pending");
-    cluster.host_mut(0).start();
-    cluster.wait_ready(0, 2);
-    assert_eq!(state(&cluster, 1), "active");
 }
 
 #[test]
@@ -404,4 +337,77 @@ fn wait_refused(cluster: &Cluster, id: &str) {
         || cluster.host(1).try_shoal(&["doctor"]).stdout,
         |said| said.contains(&why),
     );
+}
+
+mod absent_manager_slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow tier: tests/run.sh --full"]
+    fn what_comes_in_by_a_leader_whose_daemon_is_away_goes_on_and_it_hears_of_its_demotion() {
+        let mut cluster = Cluster::formed(3, 0);
+        let web = ["--name", "web", "--replicas", "3", "--publish", "8080:80"];
+        let create = ["service", "create", "--detach"];
+        let create = [&create[..], &web, &["shoal/hello"]].concat();
+        cluster.host(0).shoal(&create);
+        // It counts as lost the sooner.
+        let soon = ["swarm", "update", "--dispatcher-heartbeat", "1s"];
+        cluster.host(0).shoal(&soon);
+        cluster.wait_running(0, "web", 3);
+        let old = cluster.leader(0);
+        let url = cluster.url(old, 8080);
+        let answers = || cluster.client().get(&url);
+        wait_for("an answer", answers, Result::is_ok).unwrap();
+        cluster.host_mut(old).kill_daemon();
+        let other = (old + 1) % 3;
+        cluster.wait_status(other, old, "Down");
+        for _ in 0..20 {
+            cluster.client().get(&url).unwrap();
+        }
+        assert!(demote(&cluster, other, old).status.success());
+        cluster.host_mut(old).start();
+        wait_for(
+            "it to be a worker",
+            || cluster.node(other, old),
+            |node| node.manager.is_empty() && node.status == "Ready",
+        );
+        wait_for(
+            "it to know that",
+            || cluster.host(old).try_shoal(&["node", "ls"]).stderr,
+            |said| said.contains(NOT_A_MANAGER),
+        );
+    }
+
+    #[test]
+    #[ignore = "slow tier: tests/run.sh --full"]
+    fn a_node_joins_when_its_manager_is_there_at_last_unless_it_leaves_before() {
+        let mut cluster = Cluster::new(2);
+        cluster.init(0, &[]);
+        let (addr, token) = (cluster.cluster_addr(0), cluster.token(0, Role::Worker));
+        cluster.host_mut(0).stop_daemon();
+        for leaves in [true, false] {
+            let said = cluster.try_join(1, &token, &addr).refusal("no manager");
+            assert!(
+                said.contains(&addr) && said.contains("in the background"),
+                "{said}"
+            );
+            let info = cluster
+                .host(1)
+                .shoal(&["info", "--format", "{{json .Swarm}}"]);
+            assert!(
+                info.contains("\"pending\"") && info.contains(&addr),
+                "{info}"
+            );
+            if leaves {
+                cluster.host(1).shoal(&["swarm", "leave"]);
+                assert_eq!(state(&cluster, 1), "inactive");
+            }
+        }
+        cluster.host_mut(1).stop_daemon();
+        cluster.host_mut(1).start();
+        assert_eq!(state(&cluster, 1), "pending");
+        cluster.host_mut(0).start();
+        cluster.wait_ready(0, 2);
+        assert_eq!(state(&cluster, 1), "active");
+    }
 }

@@ -57,85 +57,6 @@ fn restart(cluster: &mut Cluster, i: usize) {
 }
 
 #[test]
-fn a_manager_that_was_restarted_waits_for_the_key_and_its_containers_do_not() {
-    let mut cluster = Cluster::new(3);
-    // With the default heartbeat, the node would be marked down if the steps before the unlock took four seconds.
-    let said = cluster.init(0, &["--autolock", "--dispatcher-heartbeat=1m"]);
-    let first = unlock_key(cluster.host(0));
-    assert!(said.contains(&first), "{said}");
-    assert!(is_locked_on_disk(cluster.host(0)));
-    for i in 1..3 {
-        cluster.join(i, Role::Manager, 0);
-        wait_on_disk(cluster.host(i), is_locked_on_disk);
-    }
-    cluster.wait_ready(0, 3);
-    cluster.host(0).shoal(&[
-        "service",
-        "create",
-        "--detach",
-        "--mode=global",
-        "--name=web",
-        "--publish=8080:80",
-        "shoal/hello",
-    ]);
-    cluster.wait_running(0, "web", 3);
-    let before = cluster.host(1).task_pids("web");
-
-    restart(&mut cluster, 1);
-    let host = cluster.host(1);
-    assert_eq!(state(host), "locked");
-    let said = host.try_docker(&["service", "ls"]).refusal("service ls");
-    assert!(said.contains("needs to be unlocked"), "{said}");
-    let said = host.try_docker(&["swarm", "leave"]).refusal("swarm leave");
-    assert!(said.contains("encrypted and locked"), "{said}");
-    let said = host.try_docker(&["swarm", "init"]).refusal("swarm init");
-    assert!(said.contains("already part of a swarm"), "{said}");
-    host.get(&cluster.url(1, 8080)).unwrap();
-
-    // A manager that is away keeps the key that it had.
-    cluster.host(0).docker(&["swarm", "unlock-key", "--rotate"]);
-    let second = unlock_key(cluster.host(0));
-    assert_ne!(first, second);
-    let host = cluster.host(1);
-    for wrong in [&second, "SWMKEY-1-x", "secret"] {
-        let said = unlock(host, wrong).refusal("swarm unlock");
-        assert!(said.contains("invalid key provided"), "{wrong}: {said}");
-        assert_eq!(state(host), "locked");
-    }
-    let under_first = keys_on_disk(host).0;
-    unlock(host, &first).success("swarm unlock");
-    assert_eq!(state(host), "active");
-    cluster.wait_ready(1, 3);
-    assert_eq!(cluster.host(1).task_pids("web"), before);
-    let said = unlock(cluster.host(1), &first).refusal("swarm unlock");
-    assert!(said.contains("not locked"), "{said}");
-
-    // Back among the others it takes the new one.
-    let of_state = || keys_on_disk(cluster.host(1)).0;
-    wait_for("another lock", of_state, |key| *key != under_first);
-    restart(&mut cluster, 1);
-    unlock(cluster.host(1), &second).success("swarm unlock");
-    cluster.wait_ready(1, 3);
-
-    cluster
-        .host(2)
-        .docker(&["swarm", "update", "--autolock=false"]);
-    for i in 0..3 {
-        wait_on_disk(cluster.host(i), is_open_on_disk);
-    }
-    restart(&mut cluster, 2);
-    cluster.wait_ready(2, 3);
-
-    // A node can leave without the key.
-    cluster.host(0).docker(&["swarm", "update", "--autolock"]);
-    wait_on_disk(cluster.host(1), is_locked_on_disk);
-    restart(&mut cluster, 1);
-    cluster.host(1).docker(&["swarm", "leave", "--force"]);
-    assert_eq!(state(cluster.host(1)), "inactive");
-    assert_eq!(cluster.host(1).docker(&["ps", "--quiet"]), "");
-}
-
-#[test]
 fn a_cluster_of_one_is_locked_and_unlocked_as_the_manual_says() {
     let page = Runbook::read("docs/operations.md").unwrap();
     let heading = "Lock the managers";
@@ -149,4 +70,88 @@ fn a_cluster_of_one_is_locked_and_unlocked_as_the_manual_says() {
     host.operate(page.block(heading, "on a manager that was restarted"), &[]);
     assert_eq!(state(&host), "active");
     host.shoal(&["service", "ls"]);
+}
+
+mod cluster_slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow tier: tests/run.sh --full"]
+    fn a_manager_that_was_restarted_waits_for_the_key_and_its_containers_do_not() {
+        let mut cluster = Cluster::new(3);
+        // With the default heartbeat, the node would be marked down if the steps before the unlock took four seconds.
+        let said = cluster.init(0, &["--autolock", "--dispatcher-heartbeat=1m"]);
+        let first = unlock_key(cluster.host(0));
+        assert!(said.contains(&first), "{said}");
+        assert!(is_locked_on_disk(cluster.host(0)));
+        for i in 1..3 {
+            cluster.join(i, Role::Manager, 0);
+            wait_on_disk(cluster.host(i), is_locked_on_disk);
+        }
+        cluster.wait_ready(0, 3);
+        cluster.host(0).shoal(&[
+            "service",
+            "create",
+            "--detach",
+            "--mode=global",
+            "--name=web",
+            "--publish=8080:80",
+            "shoal/hello",
+        ]);
+        cluster.wait_running(0, "web", 3);
+        let before = cluster.host(1).task_pids("web");
+
+        restart(&mut cluster, 1);
+        let host = cluster.host(1);
+        assert_eq!(state(host), "locked");
+        let said = host.try_docker(&["service", "ls"]).refusal("service ls");
+        assert!(said.contains("needs to be unlocked"), "{said}");
+        let said = host.try_docker(&["swarm", "leave"]).refusal("swarm leave");
+        assert!(said.contains("encrypted and locked"), "{said}");
+        let said = host.try_docker(&["swarm", "init"]).refusal("swarm init");
+        assert!(said.contains("already part of a swarm"), "{said}");
+        host.get(&cluster.url(1, 8080)).unwrap();
+
+        // A manager that is away keeps the key that it had.
+        cluster.host(0).docker(&["swarm", "unlock-key", "--rotate"]);
+        let second = unlock_key(cluster.host(0));
+        assert_ne!(first, second);
+        let host = cluster.host(1);
+        for wrong in [&second, "SWMKEY-1-x", "secret"] {
+            let said = unlock(host, wrong).refusal("swarm unlock");
+            assert!(said.contains("invalid key provided"), "{wrong}: {said}");
+            assert_eq!(state(host), "locked");
+        }
+        let under_first = keys_on_disk(host).0;
+        unlock(host, &first).success("swarm unlock");
+        assert_eq!(state(host), "active");
+        cluster.wait_ready(1, 3);
+        assert_eq!(cluster.host(1).task_pids("web"), before);
+        let said = unlock(cluster.host(1), &first).refusal("swarm unlock");
+        assert!(said.contains("not locked"), "{said}");
+
+        // Back among the others it takes the new one.
+        let of_state = || keys_on_disk(cluster.host(1)).0;
+        wait_for("another lock", of_state, |key| *key != under_first);
+        restart(&mut cluster, 1);
+        unlock(cluster.host(1), &second).success("swarm unlock");
+        cluster.wait_ready(1, 3);
+
+        cluster
+            .host(2)
+            .docker(&["swarm", "update", "--autolock=false"]);
+        for i in 0..3 {
+            wait_on_disk(cluster.host(i), is_open_on_disk);
+        }
+        restart(&mut cluster, 2);
+        cluster.wait_ready(2, 3);
+
+        // A node can leave without the key.
+        cluster.host(0).docker(&["swarm", "update", "--autolock"]);
+        wait_on_disk(cluster.host(1), is_locked_on_disk);
+        restart(&mut cluster, 1);
+        cluster.host(1).docker(&["swarm", "leave", "--force"]);
+        assert_eq!(state(cluster.host(1)), "inactive");
+        assert_eq!(cluster.host(1).docker(&["ps", "--quiet"]), "");
+    }
 }

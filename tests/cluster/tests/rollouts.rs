@@ -45,75 +45,6 @@ pub(crate) fn with_busybox() -> Host {
 }
 
 #[test]
-fn a_command_that_waits_ends_with_the_rollout() {
-    let host = with_busybox();
-    let create = "service create --no-resolve-image";
-    let once = "--restart-condition on-failure --restart-max-attempts 1 --restart-delay 0s";
-    for (line, status, said) in [
-        // Tasks that are to run once.
-        (
-            format!("{create} --name done {once} busybox:1 true"),
-            0,
-            "all tasks are complete",
-        ),
-        (
-            format!("{create} --name lost {once} --replicas 2 busybox:1 sh -c 'exit 3'"),
-            1,
-            "2 of 2 tasks failed and will not be restarted: task: non-zero exit (3)",
-        ),
-        (
-            format!(
-                "{create} --name job --mode replicated-job --restart-condition none busybox:1 sh -c 'exit 4'"
-            ),
-            1,
-            "1 of 1 tasks failed and will not be restarted: task: non-zero exit (4)",
-        ),
-        // Nothing to do.
-        (
-            format!("{create} --name none --replicas 0 busybox:1 true"),
-            0,
-            "nothing to run",
-        ),
-        (
-            format!(
-                "{create} --name nowhere --mode global --constraint node.labels.x==y busybox:1 true"
-            ),
-            0,
-            "nothing to run: no node fits the constraints (node.labels.x==y)",
-        ),
-        (
-            "service ps nowhere".into(),
-            0,
-            "constraints (node.labels.x==y)",
-        ),
-        ("service ls".into(), 0, "nowhere has no tasks"),
-        (
-            format!(
-                "{create} --name web --stop-grace-period 0s --update-monitor 1s --update-failure-action rollback busybox:1 sleep 100000"
-            ),
-            0,
-            "converged",
-        ),
-        ("service scale web=2".into(), 0, "converged"),
-        // A rollout that comes back is a failure, and one that was asked to come back is none.
-        (
-            "service update --args 'sh -c \"exit 5\"' web".into(),
-            1,
-            "task: non-zero exit (5)",
-        ),
-        ("service update --env-add A=1 web".into(), 0, "converged"),
-        ("service rollback web".into(), 0, "converged"),
-        (
-            "service update --update-failure-action pause --args 'sh -c \"exit 6\"' web".into(),
-            1,
-            "service update paused",
-        ),
-    ] {
-        ends(&host, &line, status, said);
-    }
-}
-
-#[test]
 fn a_stack_is_waited_for_in_the_same_way() {
     let host = with_busybox();
     let file = host.path("stack.yml");
@@ -225,4 +156,78 @@ fn stack_config_warns_of_what_deploy_would_refuse() {
     );
     fs::write(host.path("s.yml"), "services: {a: {image: a, replicas: 2}}").unwrap();
     ends(&host, "stack config -c s.yml", 1, "it belongs under deploy");
+}
+
+mod services_slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow tier: tests/run.sh --full"]
+    fn a_command_that_waits_ends_with_the_rollout() {
+        let host = with_busybox();
+        let create = "service create --no-resolve-image";
+        let once = "--restart-condition on-failure --restart-max-attempts 1 --restart-delay 0s";
+        for (line, status, said) in [
+            // Tasks that are to run once.
+            (
+                format!("{create} --name done {once} busybox:1 true"),
+                0,
+                "all tasks are complete",
+            ),
+            (
+                format!("{create} --name lost {once} --replicas 2 busybox:1 sh -c 'exit 3'"),
+                1,
+                "2 of 2 tasks failed and will not be restarted: task: non-zero exit (3)",
+            ),
+            (
+                format!(
+                    "{create} --name job --mode replicated-job --restart-condition none busybox:1 sh -c 'exit 4'"
+                ),
+                1,
+                "1 of 1 tasks failed and will not be restarted: task: non-zero exit (4)",
+            ),
+            // Nothing to do.
+            (
+                format!("{create} --name none --replicas 0 busybox:1 true"),
+                0,
+                "nothing to run",
+            ),
+            (
+                format!(
+                    "{create} --name nowhere --mode global --constraint node.labels.x==y busybox:1 true"
+                ),
+                0,
+                "nothing to run: no node fits the constraints (node.labels.x==y)",
+            ),
+            (
+                "service ps nowhere".into(),
+                0,
+                "constraints (node.labels.x==y)",
+            ),
+            ("service ls".into(), 0, "nowhere has no tasks"),
+            (
+                format!(
+                    "{create} --name web --stop-grace-period 0s --update-monitor 1s --update-failure-action rollback busybox:1 sleep 100000"
+                ),
+                0,
+                "converged",
+            ),
+            ("service scale web=2".into(), 0, "converged"),
+            // A rollout that comes back is a failure, and one that was asked to come back is none.
+            (
+                "service update --args 'sh -c \"exit 5\"' web".into(),
+                1,
+                "task: non-zero exit (5)",
+            ),
+            ("service update --env-add A=1 web".into(), 0, "converged"),
+            ("service rollback web".into(), 0, "converged"),
+            (
+                "service update --update-failure-action pause --args 'sh -c \"exit 6\"' web".into(),
+                1,
+                "service update paused",
+            ),
+        ] {
+            ends(&host, &line, status, said);
+        }
+    }
 }

@@ -27,64 +27,6 @@ fn create_root(host: &Host, name: &str, generate: &str, days: u32) {
 }
 
 #[test]
-fn a_rotation_keeps_tasks_running_and_waits_for_an_absent_node() {
-    let mut cluster = Cluster::new(4);
-    cluster.init(0, &[]);
-    cluster.join(1, Role::Manager, 0);
-    cluster.join(2, Role::Worker, 0);
-    cluster.wait_ready(0, 3);
-    let create = "service create --detach --name hello --mode global shoal/hello";
-    shoal(cluster.host(0), create);
-    let pids = |cluster: &Cluster| -> Vec<_> {
-        let tasks = cluster.wait_running(0, "hello", 3).into_iter();
-        tasks.map(|task| task.pid).collect()
-    };
-    let before = pids(&cluster);
-    let old_root = saved_roots(cluster.host(0));
-    let old_token = cluster.token(0, Role::Worker);
-
-    cluster.host_mut(2).stop_daemon();
-    docker(cluster.host(1), "swarm ca --rotate --detach");
-    wait_for(
-        "a second rotation to be refused because of node3 alone",
-        || try_shoal(cluster.host(0), "swarm ca --rotate --detach").stderr,
-        |error| error.contains("node3") && !error.contains("node1") && !error.contains("node2"),
-    );
-    let new_root = shoal(cluster.host(0), "swarm ca");
-    assert_eq!(saved_roots(cluster.host(1)), old_root.clone() + &new_root);
-    let status = "node ls --filter name=node3 --format {{.TLSStatus}}";
-    assert_eq!(docker(cluster.host(0), status), "Needs Rotation\n");
-
-    // The phase and both roots survive a crash.
-    cluster.host_mut(0).kill_daemon();
-    cluster.host_mut(0).start();
-    cluster.host_mut(2).start();
-    wait_for(
-        "the end of the rotation",
-        || try_shoal(cluster.host(0), IN_PROGRESS).stdout,
-        |text| text == "false\n",
-    );
-    for host in &cluster.hosts()[..3] {
-        assert_eq!(saved_roots(host), new_root);
-    }
-    cluster.wait_ready(0, 3);
-    assert_eq!(docker(cluster.host(0), status), "Ready\n");
-    assert_eq!(pids(&cluster), before);
-
-    let joined = cluster.try_join(3, &old_token, &cluster.cluster_addr(0));
-    refused(&joined, "does not match fingerprint");
-    cluster.join(3, Role::Worker, 0);
-
-    // The manual's command waits, and prints the next root.
-    let page = Runbook::read("docs/operations.md").unwrap();
-    let script = page.block("Rotate the root certificate", "on a manager");
-    let printed = cluster.host_mut(1).operate(script, &[]);
-    let third_root = saved_roots(cluster.host(3));
-    assert!(printed.ends_with(&third_root), "{printed}");
-    assert!(third_root != new_root && third_root != old_root);
-}
-
-#[test]
 fn the_swarm_rotates_to_a_supplied_root_and_refuses_an_unsuitable_one() {
     let cluster = Cluster::formed(1, 1);
     let host = cluster.host(0);
@@ -123,4 +65,67 @@ fn the_swarm_rotates_to_a_supplied_root_and_refuses_an_unsuitable_one() {
 #[test]
 fn a_local_swarm_has_no_root_to_rotate() {
     refused(&try_shoal(&Host::local(), "swarm ca --rotate"), "--local");
+}
+
+mod absent_node_slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow tier: tests/run.sh --full"]
+    fn a_rotation_keeps_tasks_running_and_waits_for_an_absent_node() {
+        let mut cluster = Cluster::new(4);
+        cluster.init(0, &[]);
+        cluster.join(1, Role::Manager, 0);
+        cluster.join(2, Role::Worker, 0);
+        cluster.wait_ready(0, 3);
+        let create = "service create --detach --name hello --mode global shoal/hello";
+        shoal(cluster.host(0), create);
+        let pids = |cluster: &Cluster| -> Vec<_> {
+            let tasks = cluster.wait_running(0, "hello", 3).into_iter();
+            tasks.map(|task| task.pid).collect()
+        };
+        let before = pids(&cluster);
+        let old_root = saved_roots(cluster.host(0));
+        let old_token = cluster.token(0, Role::Worker);
+
+        cluster.host_mut(2).stop_daemon();
+        docker(cluster.host(1), "swarm ca --rotate --detach");
+        wait_for(
+            "a second rotation to be refused because of node3 alone",
+            || try_shoal(cluster.host(0), "swarm ca --rotate --detach").stderr,
+            |error| error.contains("node3") && !error.contains("node1") && !error.contains("node2"),
+        );
+        let new_root = shoal(cluster.host(0), "swarm ca");
+        assert_eq!(saved_roots(cluster.host(1)), old_root.clone() + &new_root);
+        let status = "node ls --filter name=node3 --format {{.TLSStatus}}";
+        assert_eq!(docker(cluster.host(0), status), "Needs Rotation\n");
+
+        // The phase and both roots survive a crash.
+        cluster.host_mut(0).kill_daemon();
+        cluster.host_mut(0).start();
+        cluster.host_mut(2).start();
+        wait_for(
+            "the end of the rotation",
+            || try_shoal(cluster.host(0), IN_PROGRESS).stdout,
+            |text| text == "false\n",
+        );
+        for host in &cluster.hosts()[..3] {
+            assert_eq!(saved_roots(host), new_root);
+        }
+        cluster.wait_ready(0, 3);
+        assert_eq!(docker(cluster.host(0), status), "Ready\n");
+        assert_eq!(pids(&cluster), before);
+
+        let joined = cluster.try_join(3, &old_token, &cluster.cluster_addr(0));
+        refused(&joined, "does not match fingerprint");
+        cluster.join(3, Role::Worker, 0);
+
+        // The manual's command waits, and prints the next root.
+        let page = Runbook::read("docs/operations.md").unwrap();
+        let script = page.block("Rotate the root certificate", "on a manager");
+        let printed = cluster.host_mut(1).operate(script, &[]);
+        let third_root = saved_roots(cluster.host(3));
+        assert!(printed.ends_with(&third_root), "{printed}");
+        assert!(third_root != new_root && third_root != old_root);
+    }
 }

@@ -231,94 +231,6 @@ fn gone(host: &Host, stack: &str) {
     );
 }
 
-#[test]
-fn a_stack_is_the_same_whoever_deploys_it() {
-    let host = Host::local();
-    with_files(&host);
-    let tar = docker_archive(host.dir(), "busybox:1").unwrap();
-    done(
-        &host,
-        "docker",
-        &format!("load --quiet --input {}", tar.display()),
-    );
-
-    let deploy = "stack deploy --resolve-image never -c compose.yml reef";
-    let by_docker = done(&host, "docker", deploy);
-    let first = objects(&host, "reef");
-    assert_eq!(first.len(), 8, "{first:#?}");
-    let log = &first["service reef_web"]["TaskTemplate"]["LogDriver"];
-    assert_eq!(log["Options"]["max-size"], "10m", "{log}");
-    let tasks = host.wait_running("reef_web", 2);
-    host.wait_running("reef_everywhere", 1);
-
-    // The other client finds nothing to change, and so no task is replaced.
-    let again = done(&host, "shoal", deploy);
-    assert_eq!(objects(&host, "reef"), first);
-    let mut lines: Vec<&str> = again
-        .stdout
-        .lines()
-        .map(|l| l.split(" (").next().unwrap())
-        .collect();
-    lines.sort_unstable();
-    assert_eq!(
-        lines,
-        [
-            "Updating service reef_everywhere",
-            "Updating service reef_job",
-            "Updating service reef_web"
-        ]
-    );
-    assert!(!again.stderr.contains("future release"), "{again:?}");
-    assert_eq!(host.wait_running("reef_web", 2), tasks);
-
-    for list in [
-        "stack ls",
-        "stack ls --format json",
-        "stack services reef",
-        "stack services --quiet reef",
-        "stack services --filter name=reef_web --format {{.Name}}:{{.Replicas}} reef",
-        "stack ps reef",
-        "stack ps --no-trunc --filter desired-state=running reef",
-        "stack ps nothing",
-        "stack services nothing",
-    ] {
-        wait_for(
-            &format!("docker and shoal to agree on {list:?}"),
-            || {
-                ["shoal", "docker", "shoal"].map(|program| {
-                    let output = run(&host, program, list);
-                    (output.status.code(), output.stdout, output.stderr)
-                })
-            },
-            |[before, docker, after]| docker == before || docker == after,
-        );
-    }
-
-    let removed = done(&host, "docker", "stack rm reef");
-    gone(&host, "reef");
-    let by_shoal = done(&host, "shoal", deploy);
-    let mut sides = [by_docker.stdout, by_shoal.stdout]
-        .map(|text| text.lines().map(str::to_owned).collect::<Vec<_>>());
-    for side in &mut sides {
-        side.sort();
-    }
-    assert_eq!(sides[0], sides[1]);
-    assert_eq!(objects(&host, "reef"), first);
-    host.wait_running("reef_web", 2);
-    let removed_by_shoal = done(&host, "shoal", "stack rm --detach=false reef");
-    let mut sides = [removed.stdout, removed_by_shoal.stdout]
-        .map(|text| text.lines().map(str::to_owned).collect::<Vec<_>>());
-    for side in &mut sides {
-        side.sort();
-    }
-    assert_eq!(sides[0], sides[1]);
-    assert_eq!(
-        run(&host, "shoal", "stack rm reef").stderr,
-        "Nothing found in stack: reef\n"
-    );
-    gone(&host, "reef");
-}
-
 /// What a stack has, but for the addresses that its networks were given.
 fn meaning(host: &Host, stack: &str) -> BTreeMap<String, Value> {
     let mut found = objects(host, stack);
@@ -542,4 +454,97 @@ fn an_image_that_was_built_again_is_deployed() {
         || host.task_pids("x_app").into_iter().find_map(version),
         |version| version.as_deref() == Some("VERSION=2"),
     );
+}
+
+mod clients_slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow tier: tests/run.sh --full"]
+    fn a_stack_is_the_same_whoever_deploys_it() {
+        let host = Host::local();
+        with_files(&host);
+        let tar = docker_archive(host.dir(), "busybox:1").unwrap();
+        done(
+            &host,
+            "docker",
+            &format!("load --quiet --input {}", tar.display()),
+        );
+
+        let deploy = "stack deploy --resolve-image never -c compose.yml reef";
+        let by_docker = done(&host, "docker", deploy);
+        let first = objects(&host, "reef");
+        assert_eq!(first.len(), 8, "{first:#?}");
+        let log = &first["service reef_web"]["TaskTemplate"]["LogDriver"];
+        assert_eq!(log["Options"]["max-size"], "10m", "{log}");
+        let tasks = host.wait_running("reef_web", 2);
+        host.wait_running("reef_everywhere", 1);
+
+        // The other client finds nothing to change, and so no task is replaced.
+        let again = done(&host, "shoal", deploy);
+        assert_eq!(objects(&host, "reef"), first);
+        let mut lines: Vec<&str> = again
+            .stdout
+            .lines()
+            .map(|l| l.split(" (").next().unwrap())
+            .collect();
+        lines.sort_unstable();
+        assert_eq!(
+            lines,
+            [
+                "Updating service reef_everywhere",
+                "Updating service reef_job",
+                "Updating service reef_web"
+            ]
+        );
+        assert!(!again.stderr.contains("future release"), "{again:?}");
+        assert_eq!(host.wait_running("reef_web", 2), tasks);
+
+        for list in [
+            "stack ls",
+            "stack ls --format json",
+            "stack services reef",
+            "stack services --quiet reef",
+            "stack services --filter name=reef_web --format {{.Name}}:{{.Replicas}} reef",
+            "stack ps reef",
+            "stack ps --no-trunc --filter desired-state=running reef",
+            "stack ps nothing",
+            "stack services nothing",
+        ] {
+            wait_for(
+                &format!("docker and shoal to agree on {list:?}"),
+                || {
+                    ["shoal", "docker", "shoal"].map(|program| {
+                        let output = run(&host, program, list);
+                        (output.status.code(), output.stdout, output.stderr)
+                    })
+                },
+                |[before, docker, after]| docker == before || docker == after,
+            );
+        }
+
+        let removed = done(&host, "docker", "stack rm reef");
+        gone(&host, "reef");
+        let by_shoal = done(&host, "shoal", deploy);
+        let mut sides = [by_docker.stdout, by_shoal.stdout]
+            .map(|text| text.lines().map(str::to_owned).collect::<Vec<_>>());
+        for side in &mut sides {
+            side.sort();
+        }
+        assert_eq!(sides[0], sides[1]);
+        assert_eq!(objects(&host, "reef"), first);
+        host.wait_running("reef_web", 2);
+        let removed_by_shoal = done(&host, "shoal", "stack rm --detach=false reef");
+        let mut sides = [removed.stdout, removed_by_shoal.stdout]
+            .map(|text| text.lines().map(str::to_owned).collect::<Vec<_>>());
+        for side in &mut sides {
+            side.sort();
+        }
+        assert_eq!(sides[0], sides[1]);
+        assert_eq!(
+            run(&host, "shoal", "stack rm reef").stderr,
+            "Nothing found in stack: reef\n"
+        );
+        gone(&host, "reef");
+    }
 }

@@ -187,162 +187,169 @@ fn an_upgrade_node_by_node_restarts_no_task_and_loses_no_request() {
     cluster.wait_running(1, "hello", 8);
 }
 
-#[test]
-fn the_rest_of_the_page_does_what_it_says() {
-    let mut cluster = bring_up(4, 2, 1);
-    create(&cluster, "hello", &["--replicas", "6"]);
-    cluster.wait_running(0, "hello", 6);
-    let manager = cluster.addr(0).to_string();
+mod repairs_slow {
+    use super::*;
 
-    // Tokens. The old one is of no more use, which the joins below would show as well.
-    let old = cluster.token(0, Role::Manager);
-    let tokens = run(
-        &mut cluster,
-        0,
-        "Rotate the join tokens",
-        "on a manager",
-        &[],
-    );
-    let (for_worker, for_manager) = (
-        cluster.token(0, Role::Worker),
-        cluster.token(0, Role::Manager),
-    );
-    assert!(tokens.contains(&for_worker) && tokens.contains(&for_manager) && old != for_manager);
+    #[test]
+    #[ignore = "slow tier: tests/run.sh --full"]
+    fn the_rest_of_the_page_does_what_it_says() {
+        let mut cluster = bring_up(4, 2, 1);
+        create(&cluster, "hello", &["--replicas", "6"]);
+        cluster.wait_running(0, "hello", 6);
+        let manager = cluster.addr(0).to_string();
 
-    // A third manager: node4.
-    let place = "on each other node, with the token for its role";
-    let variables = [
-        ("TOKEN", for_manager.as_str()),
-        ("MANAGER", manager.as_str()),
-    ];
-    run(&mut cluster, 3, "Create a cluster", place, &variables);
-    cluster.wait_ready(0, 4);
-    let hello = [("SERVICE", "hello")];
-    run(&mut cluster, 0, "Add a node", "on a manager", &hello);
-    wait_for(
-        "tasks on every node",
-        || cluster.running(0, "hello"),
-        |tasks| {
-            let nodes: BTreeSet<&str> = tasks.iter().map(|task| task.node.as_str()).collect();
-            tasks.len() == 6 && nodes.len() == 4
-        },
-    );
+        // Tokens. The old one is of no more use, which the joins below would show as well.
+        let old = cluster.token(0, Role::Manager);
+        let tokens = run(
+            &mut cluster,
+            0,
+            "Rotate the join tokens",
+            "on a manager",
+            &[],
+        );
+        let (for_worker, for_manager) = (
+            cluster.token(0, Role::Worker),
+            cluster.token(0, Role::Manager),
+        );
+        assert!(
+            tokens.contains(&for_worker) && tokens.contains(&for_manager) && old != for_manager
+        );
 
-    // Out with node2, a manager, and in again as one.
-    let node = [("NODE", "node2")];
-    let heading = "Remove a node";
-    run(
-        &mut cluster,
-        0,
-        heading,
-        "on another node that is a manager",
-        &node,
-    );
-    run(&mut cluster, 0, heading, "on another manager", &node);
-    run(&mut cluster, 1, heading, "on the node itself", &node);
-    run(
-        &mut cluster,
-        0,
-        heading,
-        "on a manager, when it has left",
-        &node,
-    );
-    assert_eq!(cluster.nodes(0).len(), 3);
-    cluster.wait_running(0, "hello", 6);
-    run(&mut cluster, 1, "Create a cluster", place, &variables);
-    cluster.wait_ready(0, 4);
+        // A third manager: node4.
+        let place = "on each other node, with the token for its role";
+        let variables = [
+            ("TOKEN", for_manager.as_str()),
+            ("MANAGER", manager.as_str()),
+        ];
+        run(&mut cluster, 3, "Create a cluster", place, &variables);
+        cluster.wait_ready(0, 4);
+        let hello = [("SERVICE", "hello")];
+        run(&mut cluster, 0, "Add a node", "on a manager", &hello);
+        wait_for(
+            "tasks on every node",
+            || cluster.running(0, "hello"),
+            |tasks| {
+                let nodes: BTreeSet<&str> = tasks.iter().map(|task| task.node.as_str()).collect();
+                tasks.len() == 6 && nodes.len() == 4
+            },
+        );
 
-    // A copy, while the others decide.
-    let heading = "Back up and restore";
-    run(&mut cluster, 3, heading, "on one manager", &[]);
-    cluster.wait_ready(0, 4);
-
-    // node2 dies, and comes back as its own replacement.
-    let heading = "Replace a dead manager";
-    cluster.host_mut(1).cut_power();
-    cluster.wait_status(0, 1, "Down");
-    let printed = run(&mut cluster, 0, heading, "on a working manager", &node);
-    let for_manager = token(&printed, Role::Manager);
-    cluster.host_mut(1).boot();
-    cluster.host(1).shoal(&["swarm", "leave", "--force"]);
-    let variables = [
-        ("TOKEN", for_manager.as_str()),
-        ("MANAGER", manager.as_str()),
-    ];
-    run(&mut cluster, 1, heading, "on the new machine", &variables);
-    cluster.wait_ready(0, 4);
-
-    // Two of three managers are lost. What runs on the third and on the worker goes on.
-    let heading = "Come back from the loss of the quorum";
-    let kept: Vec<TaskLine> = cluster
-        .wait_running(0, "hello", 6)
-        .into_iter()
-        .filter(|task| ["node1", "node3"].contains(&task.node.as_str()))
-        .collect();
-    for i in [1, 3] {
-        cluster.host_mut(i).cut_power();
-    }
-    run(&mut cluster, 0, heading, "on one remaining manager", &[]);
-    for lost in ["node2", "node4"] {
+        // Out with node2, a manager, and in again as one.
+        let node = [("NODE", "node2")];
+        let heading = "Remove a node";
         run(
             &mut cluster,
             0,
             heading,
-            "on that manager, for each lost manager",
-            &[("NODE", lost)],
+            "on another node that is a manager",
+            &node,
         );
-    }
-    let after = cluster.wait_running(0, "hello", 6);
-    assert!(
-        identities(&after).is_superset(&identities(&kept)),
-        "{after:#?}"
-    );
-    let for_manager = cluster.token(0, Role::Manager);
-    let variables = [
-        ("TOKEN", for_manager.as_str()),
-        ("MANAGER", manager.as_str()),
-    ];
-    cluster.host_mut(1).boot();
-    run(
-        &mut cluster,
-        1,
-        heading,
-        "on each new manager, and on each old manager that returns",
-        &variables,
-    );
-    cluster.wait_ready(0, 3);
+        run(&mut cluster, 0, heading, "on another manager", &node);
+        run(&mut cluster, 1, heading, "on the node itself", &node);
+        run(
+            &mut cluster,
+            0,
+            heading,
+            "on a manager, when it has left",
+            &node,
+        );
+        assert_eq!(cluster.nodes(0).len(), 3);
+        cluster.wait_running(0, "hello", 6);
+        run(&mut cluster, 1, "Create a cluster", place, &variables);
+        cluster.wait_ready(0, 4);
 
-    // Everything is lost but the copy, which knows the swarm as it was.
-    for i in 0..3 {
-        cluster.host_mut(i).cut_power();
-    }
-    cluster.host_mut(3).boot();
-    cluster.host(3).shoal(&["swarm", "leave", "--force"]);
-    run(
-        &mut cluster,
-        3,
-        "Back up and restore",
-        "on a new machine",
-        &[],
-    );
-    assert_eq!(cluster.leader(3), 3);
-    for lost in ["node1", "node2", "node3"] {
+        // A copy, while the others decide.
+        let heading = "Back up and restore";
+        run(&mut cluster, 3, heading, "on one manager", &[]);
+        cluster.wait_ready(0, 4);
+
+        // node2 dies, and comes back as its own replacement.
+        let heading = "Replace a dead manager";
+        cluster.host_mut(1).cut_power();
+        cluster.wait_status(0, 1, "Down");
+        let printed = run(&mut cluster, 0, heading, "on a working manager", &node);
+        let for_manager = token(&printed, Role::Manager);
+        cluster.host_mut(1).boot();
+        cluster.host(1).shoal(&["swarm", "leave", "--force"]);
+        let variables = [
+            ("TOKEN", for_manager.as_str()),
+            ("MANAGER", manager.as_str()),
+        ];
+        run(&mut cluster, 1, heading, "on the new machine", &variables);
+        cluster.wait_ready(0, 4);
+
+        // Two of three managers are lost. What runs on the third and on the worker goes on.
         let heading = "Come back from the loss of the quorum";
+        let kept: Vec<TaskLine> = cluster
+            .wait_running(0, "hello", 6)
+            .into_iter()
+            .filter(|task| ["node1", "node3"].contains(&task.node.as_str()))
+            .collect();
+        for i in [1, 3] {
+            cluster.host_mut(i).cut_power();
+        }
+        run(&mut cluster, 0, heading, "on one remaining manager", &[]);
+        for lost in ["node2", "node4"] {
+            run(
+                &mut cluster,
+                0,
+                heading,
+                "on that manager, for each lost manager",
+                &[("NODE", lost)],
+            );
+        }
+        let after = cluster.wait_running(0, "hello", 6);
+        assert!(
+            identities(&after).is_superset(&identities(&kept)),
+            "{after:#?}"
+        );
+        let for_manager = cluster.token(0, Role::Manager);
+        let variables = [
+            ("TOKEN", for_manager.as_str()),
+            ("MANAGER", manager.as_str()),
+        ];
+        cluster.host_mut(1).boot();
+        run(
+            &mut cluster,
+            1,
+            heading,
+            "on each new manager, and on each old manager that returns",
+            &variables,
+        );
+        cluster.wait_ready(0, 3);
+
+        // Everything is lost but the copy, which knows the swarm as it was.
+        for i in 0..3 {
+            cluster.host_mut(i).cut_power();
+        }
+        cluster.host_mut(3).boot();
+        cluster.host(3).shoal(&["swarm", "leave", "--force"]);
         run(
             &mut cluster,
             3,
-            heading,
-            "on that manager, for each lost manager",
-            &[("NODE", lost)],
+            "Back up and restore",
+            "on a new machine",
+            &[],
         );
-    }
-    let restored = cluster.wait_running(3, "hello", 6);
-    assert!(
-        restored.iter().all(|task| task.node == "node4"),
-        "{restored:#?}"
-    );
+        assert_eq!(cluster.leader(3), 3);
+        for lost in ["node1", "node2", "node3"] {
+            let heading = "Come back from the loss of the quorum";
+            run(
+                &mut cluster,
+                3,
+                heading,
+                "on that manager, for each lost manager",
+                &[("NODE", lost)],
+            );
+        }
+        let restored = cluster.wait_running(3, "hello", 6);
+        assert!(
+            restored.iter().all(|task| task.node == "node4"),
+            "{restored:#?}"
+        );
 
-    // Every block of the page was run.
-    // Those about locked managers are run in `locked.rs`.
-    assert_eq!(page().len(), 20, "a block that no test runs");
+        // Every block of the page was run.
+        // Those about locked managers are run in `locked.rs`.
+        assert_eq!(page().len(), 20, "a block that no test runs");
+    }
 }

@@ -106,31 +106,36 @@ fn a_pause_of_five_seconds_restarts_nothing() {
 /// So many seeds must be enough to notice any of the mistakes.
 const SEEDS: u64 = 500;
 
-#[test]
-fn mutants_are_noticed() {
-    give_way();
-    let mut missed = Vec::new();
-    for mutant in Mutant::ALL {
-        let options = Options {
-            mutant: Some(mutant),
-            scenario: Some(match mutant {
-                Mutant::SkipLastWrite | Mutant::PruneEverything => Scenario::Stateful,
-                Mutant::IgnoreOpenRequests => Scenario::Routed,
-                _ => Scenario::Released,
-            }),
-            ..Options::default()
-        };
-        // One after the other: `BlindToNodes` replaces tasks without end in some seeds after the one that notices it.
-        let (held, failed) = run_all(0..SEEDS, 1, options, false);
-        match failed.first() {
-            Some(failure) => println!(
-                "{mutant:?}: seed {}, after {} that held: {}",
-                failure.seed,
-                held.len(),
-                failure.violation.invariant
-            ),
-            None => missed.push(mutant),
+mod mutants_slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow tier: tests/run.sh --full"]
+    fn mutants_are_noticed() {
+        give_way();
+        let mut missed = Vec::new();
+        for mutant in Mutant::ALL {
+            let options = Options {
+                mutant: Some(mutant),
+                scenario: Some(match mutant {
+                    Mutant::SkipLastWrite | Mutant::PruneEverything => Scenario::Stateful,
+                    Mutant::IgnoreOpenRequests => Scenario::Routed,
+                    _ => Scenario::Released,
+                }),
+                ..Options::default()
+            };
+            // One after the other: `BlindToNodes` replaces tasks without end in some seeds after the one that notices it.
+            let (held, failed) = run_all(0..SEEDS, 1, options, false);
+            match failed.first() {
+                Some(failure) => println!(
+                    "{mutant:?}: seed {}, after {} that held: {}",
+                    failure.seed,
+                    held.len(),
+                    failure.violation.invariant
+                ),
+                None => missed.push(mutant),
+            }
         }
+        assert!(missed.is_empty(), "nobody noticed {missed:?}");
     }
-    assert!(missed.is_empty(), "nobody noticed {missed:?}");
 }

@@ -262,12 +262,6 @@ fn images_are_pinned_and_copied_only_after_an_old_worker_is_upgraded() {
 
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
-fn images_are_pinned_and_copied_only_after_an_old_leader_is_upgraded() {
-    images_beside_an_older_release(0, 2);
-}
-
-#[test]
-#[ignore = "needs SHOAL_RELEASES"]
 fn volume_features_are_refused_with_the_name_of_a_node_of_an_older_release() {
     let programs = tempfile::tempdir().unwrap();
     let released = last_release(programs.path());
@@ -407,4 +401,14 @@ fn ipv6_clients_reach_a_running_task_through_an_older_node_that_joins_later() {
     }
     assert_eq!(cluster.wait_running(0, "web", 1)[0].pid, web[0].pid);
     cluster.is_upgraded();
+}
+
+mod old_leader_slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs SHOAL_RELEASES"]
+    fn images_are_pinned_and_copied_only_after_an_old_leader_is_upgraded() {
+        images_beside_an_older_release(0, 2);
+    }
 }

@@ -9,7 +9,8 @@ use oci_spec::runtime::{
 };
 
 use super::error::InvalidSpec;
-use super::prepare::{self, CreateRequest};
+use super::prepare::CreateRequest;
+use super::process::process_plan;
 use super::types::{
     DeviceRule, EtcFiles, Input, Layer, LogConfig, MountPlan, Namespaces, Plan, ProcessPlan, Rootfs,
 };
@@ -96,7 +97,7 @@ impl BundlePlan {
 impl ProcessPlan {
     /// Checks and resolves any process of a bundle's container.
     pub(crate) fn of_bundle(process: &Process) -> Result<Self, InvalidSpec> {
-        let mut plan = prepare::process_plan(process, String::new(), Vec::new())?;
+        let mut plan = process_plan(process, String::new(), Vec::new())?;
         // The kernel rejects other ambient capabilities, and runc's default spec contains some.
         let sets = &mut plan.capabilities;
         sets.ambient &= sets.permitted & sets.inheritable;

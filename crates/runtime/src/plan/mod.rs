@@ -12,10 +12,12 @@ mod hooks;
 mod limits;
 mod mounts;
 mod prepare;
+mod process;
 mod remap;
 mod shape;
 mod sysctl;
 mod types;
+mod unsupported;
 
 pub(crate) use bundle::{BundlePlan, Mappings};
 pub use default::default_spec;

@@ -3,23 +3,19 @@
 use std::path::{Component, PathBuf};
 use std::sync::Arc;
 
-use oci_spec::runtime::{
-    Capabilities, Linux, LinuxCapabilities, LinuxDevice, LinuxDeviceType, LinuxNamespaceType,
-    LinuxPersonalityDomain, PosixRlimitType, Process, Spec,
-};
+use oci_spec::runtime::{Linux, LinuxDevice, LinuxDeviceType, LinuxNamespaceType, Spec};
 
 use super::error::InvalidSpec;
 use super::file::{self, ContainerFile};
+use super::process::process_plan;
 use super::types::{
     DeviceNode, EtcFiles, ExternalRuntime, Input, Layer, LogConfig, Namespaces, Plan, ProcessPlan,
-    Rlimit, Rootfs, StorageDriver,
+    Rootfs, StorageDriver,
 };
+use super::unsupported::{refuse_linux, refuse_top_level};
 use super::{hooks, limits, mounts, remap, sysctl};
-use crate::capability::capability_number;
 use crate::id_map::IdMap;
 use crate::seccomp::{self, SeccompFilter};
-use crate::sys::process::CapabilitySets;
-use crate::sys::terminal::TerminalSize;
 
 /// Checks that an id is 64 lower-case hex digits. It names directories and cgroups, so nothing else is safe.
 pub(crate) fn check_id(id: &str) -> Result<(), InvalidSpec> {
@@ -153,60 +149,6 @@ fn check_rootfs(rootfs: &Rootfs) -> Result<(), InvalidSpec> {
     Ok(())
 }
 
-/// Rejects top-level fields other than `process`, `mounts`, `hostname`, `root` and `linux`. Annotations have no effect.
-fn refuse_top_level(spec: &Spec) -> Result<(), InvalidSpec> {
-    let present = [
-        ("solaris", spec.solaris().is_some()),
-        ("windows", spec.windows().is_some()),
-        ("vm", spec.vm().is_some()),
-        ("zos", spec.zos().is_some()),
-    ];
-    refuse_first(&present)
-}
-
-fn refuse_linux(linux: &Linux) -> Result<(), InvalidSpec> {
-    refuse_first(&[
-        ("linux.netDevices", has_items(linux.net_devices())),
-        ("linux.uidMappings", has_items(linux.uid_mappings())),
-        ("linux.gidMappings", has_items(linux.gid_mappings())),
-        (
-            "linux.rootfsPropagation",
-            has_text(linux.rootfs_propagation()),
-        ),
-        ("linux.mountLabel", has_text(linux.mount_label())),
-        ("linux.intelRdt", linux.intel_rdt().is_some()),
-        ("linux.memoryPolicy", linux.memory_policy().is_some()),
-        (
-            "linux.personality",
-            linux.personality().as_ref().is_some_and(|personality| {
-                let has_flags = personality.flags().iter().flatten().next().is_some();
-                has_flags || personality.domain() != LinuxPersonalityDomain::PerLinux
-            }),
-        ),
-        ("linux.timeOffsets", has_items(linux.time_offsets())),
-    ])
-}
-
-fn refuse_first(fields: &[(&str, bool)]) -> Result<(), InvalidSpec> {
-    match fields.iter().find(|(_, present)| *present) {
-        Some((field, _)) => Err(InvalidSpec::unsupported(*field)),
-        None => Ok(()),
-    }
-}
-
-/// Whether an optional list or map is present and not empty.
-fn has_items<'a, T>(field: &'a Option<T>) -> bool
-where
-    &'a T: IntoIterator,
-{
-    field.iter().flatten().next().is_some()
-}
-
-/// Whether an optional string is present and not empty.
-fn has_text(field: &Option<String>) -> bool {
-    field.as_ref().is_some_and(|text| !text.is_empty())
-}
-
 /// Returns the container's cgroup path, relative to the root of each hierarchy.
 fn group(linux: &Linux) -> Result<Option<String>, InvalidSpec> {
     let path = linux.cgroups_path().as_ref();
@@ -297,141 +239,6 @@ fn device_node(device: &LinuxDevice) -> Result<DeviceNode, InvalidSpec> {
         gid: device.gid().unwrap_or(0),
         path,
     })
-}
-
-pub(super) fn process_plan(
-    process: &Process,
-    user: String,
-    groups: Vec<String>,
-) -> Result<ProcessPlan, InvalidSpec> {
-    refuse_first(&[
-        ("process.selinuxLabel", has_text(process.selinux_label())),
-        ("process.ioPriority", process.io_priority().is_some()),
-        ("process.scheduler", process.scheduler().is_some()),
-        (
-            "process.execCPUAffinity",
-            process.exec_cpu_affinity().is_some(),
-        ),
-        ("process.commandLine", has_text(process.command_line())),
-    ])?;
-    let args = process.args().clone().unwrap_or_default();
-    if args.first().is_none_or(String::is_empty) {
-        return Err(InvalidSpec::invalid("process.args", "no command specified"));
-    }
-    let env = process.env().clone().unwrap_or_default();
-    for (field, texts) in [("process.args", &args), ("process.env", &env)] {
-        if texts.iter().any(|text| text.contains('\0')) {
-            return Err(InvalidSpec::invalid(field, "contains a NUL character"));
-        }
-    }
-    let cwd = process.cwd().to_string_lossy().into_owned();
-    let cwd = if cwd.is_empty() { "/".to_owned() } else { cwd };
-    if !cwd.starts_with('/') {
-        return Err(InvalidSpec::invalid(
-            "process.cwd",
-            format!("the working directory '{cwd}' is invalid, it needs to be an absolute path"),
-        ));
-    }
-    if let Some(score) = process
-        .oom_score_adj()
-        .filter(|score| !(-1000..=1000).contains(score))
-    {
-        return Err(InvalidSpec::invalid(
-            "process.oomScoreAdj",
-            format!("{score} must be between -1000 and 1000"),
-        ));
-    }
-    let mut rlimits = Vec::new();
-    for limit in process.rlimits().iter().flatten() {
-        if limit.soft() > limit.hard() {
-            return Err(InvalidSpec::invalid(
-                "process.rlimits",
-                format!("{}: the soft limit is above the hard limit", limit.typ()),
-            ));
-        }
-        let resource = rlimit_number(limit.typ());
-        rlimits.push(Rlimit {
-            resource,
-            soft: limit.soft(),
-            hard: limit.hard(),
-        });
-    }
-    let characters = |count: u64| u16::try_from(count).unwrap_or(u16::MAX);
-    let size = process.console_size().filter(|size| size.height() > 0);
-    let identity = process.user();
-    let extra = identity
-        .additional_gids()
-        .iter()
-        .flatten()
-        .map(ToString::to_string);
-    Ok(ProcessPlan {
-        args,
-        env,
-        cwd,
-        user,
-        uid: identity.uid(),
-        gid: identity.gid(),
-        groups: groups.into_iter().chain(extra).collect(),
-        umask: identity.umask().unwrap_or(0o022),
-        capabilities: process
-            .capabilities()
-            .as_ref()
-            .map(capability_sets)
-            .unwrap_or_default(),
-        rlimits,
-        no_new_privileges: process.no_new_privileges().unwrap_or(false),
-        apparmor: process
-            .apparmor_profile()
-            .clone()
-            .filter(|profile| !profile.is_empty()),
-        oom_score_adj: process.oom_score_adj(),
-        init: false,
-        terminal: process.terminal() == Some(true),
-        terminal_size: size.map(|size| TerminalSize {
-            rows: characters(size.height()),
-            columns: characters(size.width()),
-        }),
-        input: Input::Nothing,
-    })
-}
-
-fn capability_sets(sets: &LinuxCapabilities) -> CapabilitySets {
-    CapabilitySets {
-        bounding: mask(sets.bounding().as_ref()),
-        effective: mask(sets.effective().as_ref()),
-        permitted: mask(sets.permitted().as_ref()),
-        inheritable: mask(sets.inheritable().as_ref()),
-        ambient: mask(sets.ambient().as_ref()),
-    }
-}
-
-fn mask(capabilities: Option<&Capabilities>) -> u64 {
-    let names = capabilities.into_iter().flatten().map(ToString::to_string);
-    names
-        .filter_map(|name| capability_number(&name))
-        .fold(0, |mask, number| mask | 1 << number)
-}
-
-/// The numbers of x86 and arm64 (`<asm-generic/resource.h>`).
-fn rlimit_number(limit: PosixRlimitType) -> u32 {
-    match limit {
-        PosixRlimitType::RlimitCpu => 0,
-        PosixRlimitType::RlimitFsize => 1,
-        PosixRlimitType::RlimitData => 2,
-        PosixRlimitType::RlimitStack => 3,
-        PosixRlimitType::RlimitCore => 4,
-        PosixRlimitType::RlimitRss => 5,
-        PosixRlimitType::RlimitNproc => 6,
-        PosixRlimitType::RlimitNofile => 7,
-        PosixRlimitType::RlimitMemlock => 8,
-        PosixRlimitType::RlimitAs => 9,
-        PosixRlimitType::RlimitLocks => 10,
-        PosixRlimitType::RlimitSigpending => 11,
-        PosixRlimitType::RlimitMsgqueue => 12,
-        PosixRlimitType::RlimitNice => 13,
-        PosixRlimitType::RlimitRtprio => 14,
-        PosixRlimitType::RlimitRttime => 15,
-    }
 }
 
 /// A request to create a container.

@@ -215,12 +215,12 @@ fn networks_of_the_node_may_have_ipv6() {
         &try_docker(&host, "network connect --ip6 fd00:9::77 first two"),
         "Invalid address fd00:9::77",
     );
-    for (wish, why) in [
+    for (address, why) in [
         ("fd00:9::77", "Address already in use"),
         ("fd00:9::2", "Address already in use"),
         ("fd00:8::2", "Invalid address fd00:8::2"),
     ] {
-        let line = format!("run --rm --pull never --network six --ip6 {wish} busybox:1 true");
+        let line = format!("run --rm --pull never --network six --ip6 {address} busybox:1 true");
         let run = try_docker(&host, &line);
         assert!(run.stderr.contains(why), "{run:?}");
     }

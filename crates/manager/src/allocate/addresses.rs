@@ -153,24 +153,31 @@ impl Allocator {
         &mut self,
         state: &State,
         node: &Node,
-        wish: &AttachmentRequest,
+        request: &AttachmentRequest,
     ) -> Result<(NetworkId, Ipv4Addr), AllocateError> {
-        let by_id = wish.network.parse().ok().and_then(|id| state.network(&id));
-        let network = by_id.or_else(|| state.network_named(&wish.network));
+        let by_id = request
+            .network
+            .parse()
+            .ok()
+            .and_then(|id| state.network(&id));
+        let network = by_id.or_else(|| state.network_named(&request.network));
         let network =
-            network.ok_or_else(|| AllocateError::NetworkNotFound(wish.network.clone()))?;
+            network.ok_or_else(|| AllocateError::NetworkNotFound(request.network.clone()))?;
         let name = &network.spec.name;
         if !network.spec.attachable {
             return Err(AllocateError::NotAttachable(name.clone()));
         }
         let mut attachments = node.containers.iter();
         let before = attachments.find(|attachment| {
-            attachment.wish.container == wish.container && attachment.wish.network == wish.network
+            attachment.wish.container == request.container
+                && attachment.wish.network == request.network
         });
         let before = before.and_then(|attachment| attachment.given.clone().ok());
         let before = before.filter(|(id, _)| *id == network.id);
         // A node that allocates the addresses itself also handles the request for one.
-        let requested = wish.addr.filter(|_| !network.spec.is_configured_per_node());
+        let requested = request
+            .addr
+            .filter(|_| !network.spec.is_configured_per_node());
         match (requested, before) {
             (None, Some(before)) => Ok(before),
             (Some(addr), Some(before)) if before.1 == addr => Ok(before),

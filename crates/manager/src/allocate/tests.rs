@@ -184,7 +184,7 @@ fn a_users_container_keeps_its_address_and_gets_no_other_ones() {
     let open = networks.iter().find(|network| network.spec.attachable);
     let closed = networks.iter().find(|network| !network.spec.attachable);
     let (open, closed) = (open.unwrap().clone(), closed.unwrap().clone());
-    let wish = |n: u8, network: &str, addr| AttachmentRequest {
+    let request = |n: u8, network: &str, addr| AttachmentRequest {
         container: shoal_types::ContainerId::from_random([n; 32]),
         ticket: 1,
         network: network.to_owned(),
@@ -193,7 +193,7 @@ fn a_users_container_keeps_its_address_and_gets_no_other_ones() {
     };
     let node = state.nodes().next().unwrap().clone();
     let mut allocator = Allocator::new(&state);
-    let first = wish(1, &open.spec.name, None);
+    let first = request(1, &open.spec.name, None);
     let given = allocator.container(&state, &node, &first).unwrap();
     assert_eq!(given.0, open.id);
     let attachment = shoal_types::object::ContainerAttachment {
@@ -210,16 +210,16 @@ fn a_users_container_keeps_its_address_and_gets_no_other_ones() {
     let node = state.node(&id).unwrap().clone();
     let mut allocator = Allocator::new(&state);
     assert_eq!(allocator.container(&state, &node, &first), Ok(given));
-    let other = wish(2, open.id.as_str(), Some(given.1));
+    let other = request(2, open.id.as_str(), Some(given.1));
     let error = allocator.container(&state, &node, &other).unwrap_err();
     assert!(
         matches!(error, AllocateError::AddressInUse { .. }),
         "{error}"
     );
-    let other = wish(2, open.id.as_str(), None);
+    let other = request(2, open.id.as_str(), None);
     assert_ne!(allocator.container(&state, &node, &other), Ok(given));
     for (network, expected) in [(&*closed.spec.name, "--attachable"), ("x", "not found")] {
-        let refused = allocator.container(&state, &node, &wish(3, network, None));
+        let refused = allocator.container(&state, &node, &request(3, network, None));
         assert!(
             refused.unwrap_err().to_string().contains(expected),
             "{network}"

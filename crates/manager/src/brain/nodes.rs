@@ -62,15 +62,15 @@ impl Brain {
 
     /// Allocates cluster network addresses to the standalone containers that the node reports.
     fn attach_containers(&mut self, draft: &mut Draft, node: &Node) {
-        let wishes = node.description.containers.iter();
-        let attach = |wish: &AttachmentRequest| ContainerAttachment {
-            wish: wish.clone(),
+        let requests = node.description.containers.iter();
+        let attach = |request: &AttachmentRequest| ContainerAttachment {
+            wish: request.clone(),
             given: self
                 .allocator
-                .container(&draft.state, node, wish)
+                .container(&draft.state, node, request)
                 .map_err(|error| error.to_string()),
         };
-        let containers: Vec<ContainerAttachment> = wishes.map(attach).collect();
+        let containers: Vec<ContainerAttachment> = requests.map(attach).collect();
         if containers != node.containers {
             let id = node.id;
             self.push(draft, Change::SetNodeContainers { id, containers });

@@ -308,11 +308,11 @@ fn network_assignment(state: &State, network: &Network) -> NetworkAssignment {
 }
 
 /// Returns the endpoint of a standalone container.
-fn container(node: NodeId, addr: Ipv4Addr, wish: &AttachmentRequest) -> NetworkEndpoint {
-    let mut names = wish.names.iter().cloned();
+fn container(node: NodeId, addr: Ipv4Addr, request: &AttachmentRequest) -> NetworkEndpoint {
+    let mut names = request.names.iter().cloned();
     NetworkEndpoint {
         addr,
-        task: wish.container.as_task(),
+        task: request.container.as_task(),
         name: names.next().unwrap_or_default(),
         node,
         hostname: names.collect::<Vec<_>>().join(" "),

@@ -46,7 +46,7 @@ impl World {
                 self.step_again(host, id);
                 return;
             }
-            // A new wish ends a pause.
+            // A new desired state ends a pause.
             Some(Work::Pause) => worker.busy = None,
             Some(_) => return,
             None => {}

@@ -1,12 +1,12 @@
 //! Connects the daemon's machine to a neighbouring machine, and runs `peer serve` on both.
 
 use std::{
-    env, fs,
+    env,
     path::{Path, PathBuf},
-    process::Child,
+    process::{Child, Command},
 };
 
-use cluster_tests::{Host, program_tar};
+use cluster_tests::Host;
 
 /// Runs on the daemon's machine. `$1` is the neighbour's network namespace. The neighbour also has the address of the host's
 /// DNS server, and routes all traffic through the host.
@@ -46,12 +46,14 @@ impl Lan {
         assert!(connect.status().unwrap().success());
 
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("programs/peer.c");
-        program_tar(neighbour.dir(), &source).unwrap();
         let mut lan = Self {
             neighbour,
             servers: Vec::new(),
         };
-        fs::rename(lan.neighbour.path("program-rootfs/program"), lan.peer()).unwrap();
+        // Linked dynamically, because glibc does not support `getaddrinfo` in static programs.
+        let mut compile = Command::new("cc");
+        compile.args(["-O1", "-Wall", "-o"]).arg(lan.peer());
+        assert!(compile.arg(source).status().unwrap().success());
         let machines = [(host, "host"), (&lan.neighbour, "neighbour")];
         let servers = machines.map(|(machine, name)| {
             let mut server = machine.in_network(lan.peer());

@@ -34,11 +34,12 @@ const API_VERSION: &str = "1.45";
 /// The number of cases that run at the same time.
 const WORKERS: usize = 4;
 
-/// Adds users, and directories that volumes are populated from, to the busybox image.
+/// Adds `peer` with its libraries, users, and directories that volumes are populated from, to the busybox image.
 const EXTEND_ROOTFS: &str = r#"
 cd rootfs
 install -m 755 "$1" probe
 install -m 755 "$2" bin/peer
+for library in $(ldd "$2" | grep -o '/[^ ]*'); do install -D -m 755 "$library" ".$library"; done
 echo 'app:x:1000:1001:app:/home/app:/bin/sh' >>etc/passwd
 printf 'app:x:1001:\nstaff:x:50:app\naudio:x:29:\n' >>etc/group
 install -d -m 750 -o 1000 -g 1001 data data/sub

@@ -13,6 +13,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
+use http_body_util::BodyExt;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
@@ -141,6 +142,22 @@ async fn run(engine: &mut Engine, image: &str) -> Result<f64> {
     Ok(start_time)
 }
 
+/// Sends the requests of `docker run --rm`: the client waits for the removal on a second connection, and then starts the container.
+async fn run_and_auto_remove(engine: &mut Engine, image: &str) -> Result<()> {
+    let body = json!({ "Image": image, "Cmd": ["true"], "HostConfig": { "AutoRemove": true } });
+    let id = create(engine, &body).await?;
+    let mut waiter = engine.another();
+    let path = format!("/containers/{id}/wait?condition=removed");
+    let removed = waiter.open(&path).await?;
+    start(engine, &id).await?;
+    let ended: Value = serde_json::from_slice(&removed.collect().await?.to_bytes())?;
+    ensure!(
+        ended["StatusCode"] == 0,
+        "the container exited with an error"
+    );
+    Ok(())
+}
+
 async fn create(engine: &mut Engine, body: &Value) -> Result<String> {
     let created = engine.post("/containers/create", body).await?;
     Ok(text(&created["Id"]).to_owned())
@@ -180,7 +197,16 @@ async fn executed(daemon: &mut Daemon, plan: &Plan, series: &mut Series) -> Resu
 }
 
 async fn sleeper(engine: &mut Engine, image: &str) -> Result<String> {
-    let body = json!({ "Image": image, "Cmd": ["sleep", "1000000"], "StopSignal": "SIGKILL" });
+    sleeper_on(engine, image, "bridge").await
+}
+
+async fn sleeper_on(engine: &mut Engine, image: &str, network: &str) -> Result<String> {
+    let body = json!({
+        "Image": image,
+        "Cmd": ["sleep", "1000000"],
+        "StopSignal": "SIGKILL",
+        "HostConfig": { "NetworkMode": network },
+    });
     let id = create(engine, &body).await?;
     start(engine, &id).await?;
     Ok(id)

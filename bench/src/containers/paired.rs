@@ -8,7 +8,10 @@ use std::{
 
 use anyhow::{Context, Result};
 
-use super::{millis, run, traffic};
+use super::{
+    millis, run, run_and_auto_remove,
+    traffic::{self, Bridge},
+};
 use crate::{
     report::Report,
     stats::{self, Series, Unit},
@@ -53,8 +56,10 @@ pub(crate) async fn measure(plan: &Plan<'_>, report: &mut Report) -> Result<()> 
     }
     report.compare_paired("no remapping", &times[0], &times[1]);
 
-    let costs = traffic::measure(&mut daemons[1..], plan.rounds * 2).await;
-    compare_with_peers(&costs.context("traffic between two containers")?, report);
+    for bridge in [Bridge::Default, Bridge::UserDefined] {
+        let costs = traffic::measure(&mut daemons[1..], bridge, plan.rounds * 2).await;
+        compare_with_peers(&costs.context("traffic between two containers")?, report);
+    }
     daemons.into_iter().try_for_each(Daemon::end)
 }
 
@@ -70,6 +75,7 @@ async fn lifecycles(daemons: &mut [Daemon], rounds: usize) -> Result<Vec<Vec<Ser
     let cases = [
         "API lifecycle: create, start, wait, remove",
         "API start request",
+        "API requests of docker run --rm",
     ];
     let empty = cases.map(|case| Series::new(case, Unit::Millis));
     let mut all = vec![empty.to_vec(); daemons.len()];
@@ -78,15 +84,18 @@ async fn lifecycles(daemons: &mut [Daemon], rounds: usize) -> Result<Vec<Vec<Ser
             let daemon = &mut daemons[side];
             // Not measured: the previous daemon may still be cleaning up.
             run(&mut daemon.engine, &daemon.image).await?;
-            let [mut whole, mut start] = empty.clone();
+            let [mut whole, mut start, mut removed] = empty.clone();
             let turn = Instant::now();
             while whole.samples.is_empty() || turn.elapsed() < TURN {
                 let began = Instant::now();
                 let start_time = run(&mut daemon.engine, &daemon.image).await?;
                 whole.samples.push(millis(began));
                 start.samples.push(start_time);
+                let began = Instant::now();
+                run_and_auto_remove(&mut daemon.engine, &daemon.image).await?;
+                removed.samples.push(millis(began));
             }
-            for (series, taken) in all[side].iter_mut().zip([whole, start]) {
+            for (series, taken) in all[side].iter_mut().zip([whole, start, removed]) {
                 series.samples.extend(stats::median(&taken.samples));
             }
         }

@@ -87,6 +87,7 @@ impl SocketWatch {
 
     async fn wait(&self) -> io::Result<()> {
         let inotify = self.inotify.as_ref().ok_or(io::ErrorKind::Unsupported)?;
+        #[expect(deprecated, reason = "the borrow keeps the descriptor open")]
         let ready = AsyncFd::with_interest(inotify.as_fd(), Interest::READABLE)?;
         loop {
             let read = ready.async_io(Interest::READABLE, |_| {

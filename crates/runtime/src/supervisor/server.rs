@@ -25,7 +25,7 @@ use crate::paths::Paths;
 use crate::plan::Rlimit;
 use crate::protocol::{Decoder, Reply, Request, build_of, encode};
 use crate::state::Stream;
-use crate::sys::{fdpass, process};
+use crate::sys::{fdpass, memory, process};
 
 /// How often a container whose first process has exited is polled until cleanup is complete.
 const ENDING_INTERVAL: Duration = Duration::from_millis(2);
@@ -250,6 +250,8 @@ impl Server {
 
     /// Handles events until a shutdown is requested.
     pub(super) fn run(&mut self) {
+        // Most of the code that has run so far is needed only at startup.
+        memory::forget_program();
         let mut events = Vec::with_capacity(128);
         while !(self.stopping && self.connections.values().all(|c| c.outgoing.is_empty())) {
             events.clear();

@@ -152,12 +152,12 @@ fn replacing_the_rules_of_another_release_keeps_the_ports_of_unknown_networks() 
         let task = world.attached(&datapath, &[("overlay", "10.0.1.2")]).await;
         let _server = task.serve("task", 80);
         datapath.close().await;
-        sh("nft flush chain inet shoal-test1 bridge_guard");
+        sh("nft flush chain inet shoal-test1 guard");
         let datapath = world.open().await;
         let desired = vec![docker0(Bridge::default())];
         let errors = datapath.apply_beside(desired, |id| id == "overlay").await;
         assert!(errors.is_empty(), "{}", texts(&errors));
-        assert!(sh("nft list chain inet shoal-test1 bridge_guard").contains("drop"));
+        assert!(sh("nft list chain inet shoal-test1 guard").contains("drop"));
         assert_eq!(world.client.tcp(HOST, 9090).unwrap().0, "task");
     });
 }

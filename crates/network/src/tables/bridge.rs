@@ -17,8 +17,7 @@ const MASQUERADED: &str = "masqueraded";
 /// Pairs of an incoming and an outgoing interface: each bridge whose containers can reach each other, twice.
 const ICC: &str = "icc";
 
-/// Before and after the forward chains of other programs.
-const BEFORE_FIREWALLS: i32 = -200;
+/// After the forward chains of other programs.
 const AFTER_FIREWALLS: i32 = 1000;
 
 /// A bridge's interface name and firewall settings.
@@ -36,8 +35,8 @@ pub(crate) struct BridgeSettings {
     pub(crate) masquerade: bool,
 }
 
-/// Adds the sets and rules to the host's table, which must have the chains `raw` and `post`. `can_write_packets` is false in
-/// a user namespace, where recent kernels refuse such rules.
+/// Adds the sets and rules to the host's table, which must have the chains `raw`, `guard` and `post`. `can_write_packets`
+/// is false in a user namespace, where recent kernels refuse such rules.
 pub(crate) fn add_rules(table: &mut Table, uplinks: &str, can_write_packets: bool) {
     let names = [ALL, INTERNAL, MASQUERADED];
     let sets = names.map(|name| Set::new(name, &[Field::Interface], Data::None));
@@ -47,21 +46,26 @@ pub(crate) fn add_rules(table: &mut Table, uplinks: &str, can_write_packets: boo
     for chain in &mut table.chains {
         match chain.name.as_str() {
             "raw" => chain.rules.extend(loopback_guard()),
+            "guard" => {
+                // With `br_netfilter`, all traffic between containers comes here, so this rule is the first.
+                chain.rules.insert(0, accept_within_bridge());
+                chain.rules.extend(isolation());
+                // The host's firewall sees the published port of a new connection, and not the port of the container or
+                // the IPv6 proxy.
+                if can_write_packets {
+                    let original = write_port(&Expr::WriteOriginalPort, uplinks);
+                    chain.rules.extend(original);
+                }
+            }
             "post" => chain.rules.extend(masquerading()),
             _ => {}
         }
     }
-    let forward = |name, priority, rules| Chain::filter(name, Hook::Forward, priority, rules);
-    let mut guard = isolation();
-    // The host's firewall sees the published port of a new connection, and not the port of the container or the IPv6 proxy.
     if can_write_packets {
-        guard.extend(write_port(&Expr::WriteOriginalPort, uplinks));
         let restore = write_port(&Expr::WriteTranslatedPort, uplinks);
-        let restore = forward("restore_port", AFTER_FIREWALLS, restore);
+        let restore = Chain::filter("restore_port", Hook::Forward, AFTER_FIREWALLS, restore);
         table.chains.push(restore);
     }
-    let guard = forward("bridge_guard", BEFORE_FIREWALLS, guard);
-    table.chains.push(guard);
 }
 
 fn from(set: &'static str) -> Vec<Expr> {
@@ -85,11 +89,13 @@ fn loopback_guard() -> [Vec<Expr>; 2] {
         .map(|address| [vec![Expr::IsV4, address], from(ALL), vec![Expr::Drop]].concat())
 }
 
+fn accept_within_bridge() -> Vec<Expr> {
+    let (incoming, outgoing) = (Expr::Incoming(reg::R0), Expr::Outgoing(reg::R4));
+    vec![incoming, outgoing, Expr::In(ICC), Expr::Accept]
+}
+
 fn isolation() -> Vec<Vec<Expr>> {
-    let interfaces = [Expr::Incoming(reg::R0), Expr::Outgoing(reg::R4)];
     vec![
-        // With `br_netfilter`, all traffic between containers comes here, so this rule is the first.
-        [&interfaces[..], &[Expr::In(ICC), Expr::Accept]].concat(),
         [from(INTERNAL), vec![Expr::Drop]].concat(),
         [to(INTERNAL), vec![Expr::Drop]].concat(),
         // Only published ports and replies may enter a bridge.

@@ -25,6 +25,8 @@ use crate::{
 const RAW: i32 = -300;
 const DSTNAT: i32 = -100;
 const FILTER: i32 = 0;
+/// Before the forward chains of other programs.
+const BEFORE_FIREWALLS: i32 = -200;
 const SRCNAT: i32 = 100;
 /// The sets of interfaces between which IPv4 and IPv6 forwarding is blocked.
 pub(crate) const STRANGERS: &str = "strangers";
@@ -108,8 +110,8 @@ pub(crate) fn table(config: &NetworkConfig) -> Table {
                 RAW,
                 vec![vec![
                     Expr::IsV4,
-                    Expr::FromPrefix(uplinks.clone()),
                     Expr::DestinationIn(loopback),
+                    Expr::FromPrefix(uplinks.clone()),
                     Expr::Drop,
                 ]],
             ),
@@ -139,7 +141,7 @@ pub(crate) fn table(config: &NetworkConfig) -> Table {
             Chain::filter(
                 "guard",
                 Hook::Forward,
-                FILTER,
+                BEFORE_FIREWALLS,
                 vec![
                     vec![
                         Expr::ToPrefix(uplinks.clone()),

@@ -59,6 +59,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
         ],
     ),
     ("shoal-api-types", &["shoal-types"]),
+    ("shoal-web", &["shoal-api-types", "shoal-types"]),
     (
         "shoal-engine-api",
         &[

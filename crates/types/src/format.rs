@@ -63,8 +63,10 @@ impl FeatureLevel {
     pub const ROUTES: Self = Self(3);
     /// Nodes handle IPv6 overlays, node-local network drivers, named generic resources and root rotation.
     pub const NETWORKS: Self = Self(4);
+    /// Nodes report usage, enforce access tokens, and handle alerts and autoscaling.
+    pub const OPERATIONS: Self = Self(5);
     /// The highest level that this build supports.
-    pub const CURRENT: Self = Self::NETWORKS;
+    pub const CURRENT: Self = Self::OPERATIONS;
 }
 
 impl fmt::Display for FeatureLevel {
@@ -154,6 +156,15 @@ pub fn variant_since_networks<T: Serialize, S: Serializer>(
     serializer: S,
 ) -> Result<S::Ok, S::Error> {
     require_level(FeatureLevel::NETWORKS);
+    variant_since_6(value, serializer)
+}
+
+/// Like [`variant_since_6`], for a variant that needs [`FeatureLevel::OPERATIONS`].
+pub fn variant_since_operations<T: Serialize, S: Serializer>(
+    value: &T,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    require_level(FeatureLevel::OPERATIONS);
     variant_since_6(value, serializer)
 }
 

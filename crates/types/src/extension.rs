@@ -46,6 +46,14 @@ macro_rules! extensions {
 
         const _: () = assert!(ascending(&[$($tag),*]), "tags must be unique and in order");
 
+        impl $name {
+            /// Returns all known fields in the order of their tags. A pattern for the result stops compiling when a field is added.
+            #[allow(dead_code, clippy::type_complexity, reason = "generated for every struct")]
+            $vis fn all(&self) -> ($(&$type,)*) {
+                ($(&self.$field,)*)
+            }
+        }
+
         impl Extensions for $name {
             #[allow(clippy::needless_question_mark, reason = "the macro repeats the call for each field")]
             fn to_fields(&self) -> serde_json::Result<Fields> {
@@ -135,6 +143,8 @@ extensions! {
         5 => schedule: Option<crate::spec::Schedule>, level DATA;
         /// The routes that the service's labels define.
         6 => routes: Vec<crate::spec::Route>, level ROUTES;
+        /// Set if a deploy token stored the spec. Tasks copy it when they are created.
+        8 => confined: Option<crate::Confined>, level OPERATIONS;
     }
 
     /// Extension fields of a [`Task`](crate::object::Task).
@@ -146,6 +156,8 @@ extensions! {
         /// The ports that the router connects to, and that decide when the task is ready. They follow the service's routes
         /// for as long as the service has the task's container spec.
         6 => routes: Vec<crate::spec::TaskRoute>, level ROUTES;
+        /// The checks that the node makes, because a deploy token stored the task's spec.
+        7 => confined: Option<crate::Confined>, level OPERATIONS;
     }
 
     /// Extension fields of a [`TaskSpec`](crate::spec::TaskSpec). Changing one replaces the service's tasks.
@@ -154,6 +166,8 @@ extensions! {
         1 => image_origin: Option<NodeId>, level DATA;
         /// The sysctls of the task's interfaces, by network.
         5 => interface_sysctls: BTreeMap<NetworkId, Vec<InterfaceSysctl>>, level NETWORKS;
+        /// A bind mount of the API socket gets the node's socket with the role `discover` instead.
+        6 => discover_socket: bool, level OPERATIONS;
     }
 
     /// Extension fields of a [`NetworkSpec`](crate::spec::NetworkSpec).

@@ -36,6 +36,15 @@ pub fn digest_of(reference: &str) -> Option<&str> {
     reference.split_once('@').map(|(_, digest)| digest)
 }
 
+/// Returns a reference without its tag and digest.
+pub fn repository_of(reference: &str) -> &str {
+    let name = reference
+        .split_once('@')
+        .map_or(reference, |(name, _)| name);
+    let tagged = name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/'));
+    tagged.map_or(name, |(repository, _)| repository)
+}
+
 impl TaskSpec {
     /// Returns the ID of the spec's image, if it is a cluster image.
     pub fn cluster_image(&self) -> Option<&str> {

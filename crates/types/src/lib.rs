@@ -8,6 +8,7 @@
 //! Every type is written to disk or sent to nodes that may run another release. Therefore enum variants are only
 //! appended, and new fields are [extension] fields. See also [mod@format].
 
+mod allow;
 pub mod extension;
 pub mod format;
 mod id;
@@ -22,6 +23,7 @@ mod time;
 mod tunnel;
 pub mod wire;
 
+pub use allow::{Allow, Confined, ParseAllowError};
 pub use id::{
     ClusterId, ContainerId, Generation, Id, NetworkId, NodeId, ObjectId, ParseIdError, RaftId,
     ServiceId, Slot, TaskId, Version,

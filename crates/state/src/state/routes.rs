@@ -5,14 +5,11 @@ use std::{fmt, sync::Arc};
 use shoal_types::{
     ServiceId,
     object::{Kind, Network, Node, Service, kind},
-    spec::{Constraint, Protocol, PublishMode, Route, ServiceSpec},
+    spec::{Constraint, Protocol, PublishMode, Route, STACK_LABEL, ServiceSpec},
 };
 
 use super::State;
 use crate::Rejection;
-
-/// Docker's label on the services of a stack.
-const STACK_LABEL: &str = "com.docker.stack.namespace";
 
 impl State {
     /// Returns the services that have routes, by ID.

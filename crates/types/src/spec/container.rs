@@ -1,6 +1,10 @@
 //! One container of a task, as the user describes it.
 
-use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -203,6 +207,17 @@ pub struct Bind {
     pub propagation: String,
     pub non_recursive: bool,
     pub create_mountpoint: bool,
+}
+
+impl Bind {
+    /// Returns whether the source is the default path of Docker's or Shoal's API socket.
+    pub fn is_api_socket(&self) -> bool {
+        let mut directories = ["/run", "/var/run"].into_iter();
+        let name = directories.find_map(|directory| self.source.strip_prefix(directory).ok());
+        name.is_some_and(|name| {
+            name == Path::new("docker.sock") || name == Path::new("shoal/shoal.sock")
+        })
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -28,7 +28,7 @@ pub use log::{
     Address as LogAddress, Destination as LogDestination, Host as LogHost, LogDriver,
     LogDriverError, LogKeeping, Packing, SyslogFormat, TagPart, Tls as LogTls,
 };
-pub use name::{NameError, check_name};
+pub use name::{NameError, STACK_LABEL, check_name, stack_of};
 pub use network::{Ipam, Ipv4Net, NetworkSpec, ParseNetError};
 pub use route::{Route, RouteError, TaskRoute};
 pub use schedule::{Cron, Overlap, Schedule, ScheduleError, Times, Zone};

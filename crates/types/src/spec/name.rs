@@ -1,4 +1,14 @@
-//! The names of services and networks, which containers look up.
+//! The names of services and networks, which containers look up, and the names of stacks.
+
+use std::collections::BTreeMap;
+
+/// Docker's label on the objects of a stack.
+pub const STACK_LABEL: &str = "com.docker.stack.namespace";
+
+/// Returns the stack of the object that has these labels.
+pub fn stack_of(labels: &BTreeMap<String, String>) -> Option<&str> {
+    labels.get(STACK_LABEL).map(String::as_str)
+}
 
 /// Why a name is invalid, in Docker's words.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -15,6 +15,7 @@ pub mod table;
 #[cfg(test)]
 mod tests;
 mod timer;
+pub mod traffic;
 
 pub use limits::Limits;
 pub use probe::probe;

@@ -14,6 +14,7 @@ use crate::serve::accept::{Inbox, Listener};
 use crate::serve::thread;
 use crate::shared::Shared;
 use crate::table::{Status, Table};
+use crate::traffic::{Counts, RouteKey};
 
 /// The settings that do not change while a router runs.
 pub struct Config {
@@ -112,6 +113,20 @@ impl Router {
         let mut ids: Vec<_> = active.map(|(id, _)| id.clone()).collect();
         ids.sort_unstable();
         ids
+    }
+
+    /// Returns the counters of the routes that have had a request, sorted by route.
+    pub fn traffic(&self) -> Vec<(RouteKey, Counts)> {
+        let snapshot = self.shared.snapshot.borrow().clone();
+        let mut routes = Vec::new();
+        for (key, counters) in &snapshot.counters {
+            let counts = counters.read();
+            if counts != Counts::default() {
+                routes.push((key.clone(), counts));
+            }
+        }
+        routes.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+        routes
     }
 
     /// Waits until the status may have changed since the previous call. Only one task may wait.

@@ -21,6 +21,7 @@ use tracing::{info, warn};
 use super::protocol::{Channel, Frame, Message, Sockets};
 use super::spawn::{Role, spawn};
 use crate::table::{Status, Table};
+use crate::traffic::{Counts, RouteKey};
 
 /// A process that does not reply within this time is killed and replaced. The holder may need ten seconds to start a worker.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
@@ -176,6 +177,25 @@ impl Processes {
             }
         }
         active
+    }
+
+    /// Returns the request counters of the worker that accepts connections. They restart at zero with each new worker.
+    /// Returns `None` while there is no such worker, or while it runs an older build.
+    pub async fn traffic(&mut self) -> Option<Vec<(RouteKey, Counts)>> {
+        let at = self.peers.iter().position(|peer| {
+            peer.role == Role::Worker && !peer.is_retired && runs_this_build(peer.pid)
+        })?;
+        let reply = self.peers[at]
+            .request(Some(&Message::ReadTraffic), &[])
+            .await;
+        let error = match reply.map(|frame| frame.message) {
+            Ok(Message::Traffic(routes)) => return Some(routes),
+            Ok(_) => unexpected(),
+            Err(error) => error,
+        };
+        self.has_lost_worker = true;
+        self.peers.remove(at).discard(&error).await;
+        None
     }
 
     /// Sends a request to every worker, and returns the replies. Workers that do not reply are discarded.

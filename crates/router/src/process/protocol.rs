@@ -6,6 +6,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use serde::{Deserialize, Serialize};
 
 use crate::table::Status;
+use crate::traffic::{Counts, RouteKey};
 
 pub(super) type Channel = shoal_process::Channel<Message>;
 pub(super) type Frame = shoal_process::Frame<Message>;
@@ -33,6 +34,10 @@ pub(super) enum Message {
     Active(Vec<String>),
     /// From the daemon: the worker stops accepting connections, and exits after its last one.
     Retire,
+    /// From the daemon, only to a worker of the same build: an older worker would exit. The worker replies with `Traffic`.
+    ReadTraffic,
+    /// The counters of the routes that have had a request.
+    Traffic(Vec<(RouteKey, Counts)>),
 }
 
 /// The resources that pass from one router process to the next.

@@ -13,6 +13,7 @@ use tokio::time::{self, Instant};
 use super::protocol::{Channel, Frame, Message, Sockets};
 use super::spawn;
 use crate::table::{Status, Table};
+use crate::traffic::{Counts, RouteKey};
 use crate::{Config, Limits, Router};
 
 /// The worker's user and group ID.
@@ -24,6 +25,8 @@ const RETIREMENT: Duration = Duration::from_hours(24);
 const MAX_THREADS: usize = 16;
 /// The pause after accepting a control connection has failed, for example for lack of descriptors.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+/// The size limit for the counters in one message. The daemon kills a worker that sends more than 4 MiB.
+const MAX_TRAFFIC: usize = 3 << 20;
 
 /// Runs a worker until it is killed, or is retired and has no connections. `directory` holds the control sockets.
 pub fn worker_main(directory: &Path, hooks: Hooks) -> ExitCode {
@@ -77,6 +80,16 @@ fn max_connections(memory: u64, files: u64) -> u64 {
 /// The error omits serde's message, which may quote a secret.
 fn parse(table: Vec<u8>) -> io::Result<Table> {
     serde_json::from_slice(&table).map_err(|_| unexpected())
+}
+
+/// Removes the routes that do not fit into one message.
+fn within_limit(mut routes: Vec<(RouteKey, Counts)>) -> Vec<(RouteKey, Counts)> {
+    let mut size = 0;
+    routes.retain(|route| {
+        size += serde_json::to_vec(route).map_or(0, |json| json.len() + 1);
+        size <= MAX_TRAFFIC
+    });
+    routes
 }
 
 struct Worker {
@@ -142,6 +155,10 @@ impl Worker {
                 let reply = Message::Active(self.router.take_active());
                 daemon.send(&reply, &[], &[]).await
             }
+            Message::ReadTraffic => {
+                let reply = Message::Traffic(within_limit(self.router.traffic()));
+                daemon.send(&reply, &[], &[]).await
+            }
             Message::Retire => {
                 if self.sockets.take().is_some() {
                     self.deadline = Instant::now() + RETIREMENT;
@@ -171,5 +188,15 @@ mod tests {
     fn the_scarcer_resource_limits_the_connections() {
         assert_eq!(max_connections(1 << 30, 1 << 20), 6144);
         assert_eq!(max_connections(1 << 30, 1024), 384);
+    }
+
+    #[test]
+    fn the_counters_of_too_many_routes_are_cut_to_one_message() {
+        let key = RouteKey {
+            id: "web".to_owned(),
+            host: "a.test".to_owned(),
+            path: "/a".repeat(50_000),
+        };
+        assert_eq!(within_limit(vec![(key, Counts::default()); 50]).len(), 31);
     }
 }

@@ -15,6 +15,7 @@ use super::path;
 use super::target::Target;
 use crate::limits::RESPONSE_TIMEOUT;
 use crate::table::Route;
+use crate::traffic::Counters;
 
 const COOKIE_PREFIX: &str = "shoal_sticky=";
 /// Each request earns one token and a retry costs five, so retries are a fifth of the traffic.
@@ -36,6 +37,7 @@ pub(crate) struct Member {
     pub(crate) users: Option<Arc<Users>>,
     pub(crate) endpoints: Vec<Endpoint>,
     pub(crate) activity: Activity,
+    pub(crate) counters: Arc<Counters>,
 }
 
 impl Member {
@@ -144,8 +146,8 @@ impl Group {
         })
     }
 
-    /// Returns the target of a redirect, for the share of the requests that such routes have.
-    pub(crate) fn choose_redirect(&self) -> Option<&str> {
+    /// Returns a route that redirects and its target, for the share of the requests that such routes have.
+    pub(crate) fn choose_redirect(&self) -> Option<(&Member, &str)> {
         let mut members = self.members.iter();
         members
             .clone()
@@ -155,8 +157,8 @@ impl Group {
         let chosen = members.find(|member| {
             sum += member.weight();
             point < sum
-        });
-        chosen?.route.redirect.as_deref()
+        })?;
+        Some((chosen, chosen.route.redirect.as_deref()?))
     }
 
     /// Returns the routes that should receive requests but have no backend.
@@ -237,6 +239,7 @@ mod tests {
             },
             users: None,
             activity: Activity::default(),
+            counters: Arc::default(),
             endpoints: (0..backends).map(endpoint).collect(),
         });
         Group::new(String::new(), String::new(), members.collect())

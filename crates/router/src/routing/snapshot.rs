@@ -17,6 +17,7 @@ use super::path;
 use super::target::Target;
 use crate::failure::Failure;
 use crate::table::{Backend, Challenge, Cidr, Table};
+use crate::traffic::{Counters, RouteKey};
 
 /// The groups of each host, longest path first.
 type Hosts = HashMap<String, Vec<Arc<Group>>>;
@@ -31,6 +32,8 @@ pub(crate) struct Snapshot {
     users: HashMap<String, Arc<Users>>,
     /// The activity of each route ID.
     pub(crate) activity: HashMap<String, Activity>,
+    /// The request counters of each route. The next table inherits them.
+    pub(crate) counters: HashMap<RouteKey, Arc<Counters>>,
     pub(crate) certificates: Certificates,
     pub(crate) alpn_challenges: Certificates,
     /// The responses to HTTP-01 challenges, by host and token.
@@ -99,7 +102,11 @@ impl Snapshot {
                 .activity
                 .entry(route.id.clone())
                 .or_insert(inherited);
+            let counters = snapshot.counters.entry(RouteKey::of(&route));
+            let counters = counters
+                .or_insert_with_key(|key| previous.counters.get(key).cloned().unwrap_or_default());
             members.or_default().push(Member {
+                counters: counters.clone(),
                 activity: activity.clone(),
                 route,
                 users,

@@ -22,6 +22,7 @@ use crate::failure::Failure;
 use crate::limits::{ATTEMPTS, RECEIVE_WINDOW};
 use crate::routing::group::{Choice, Group};
 use crate::routing::target::Lease;
+use crate::traffic::Measurement;
 
 /// Answers one request.
 pub(super) async fn handle(
@@ -31,6 +32,7 @@ pub(super) async fn handle(
     let Session { local, client, .. } = &*session;
     let is_http2 = request.version() == Version::HTTP_2;
     let open = OpenRequest::new(client);
+    let mut measurement = Measurement::start();
     if is_http2 && !request.body().is_end_stream() {
         client.reserve_buffers(RECEIVE_WINDOW as usize / (128 * 1024));
     }
@@ -62,7 +64,17 @@ pub(super) async fn handle(
     let upload = Upload::new(body, &head, client, local.shared.limits.stall);
     let result = match &location {
         Ok(_) if !has_room => Err(Failure::Overloaded),
-        Ok(location) => route(&session, &head, location, &upload, &mut log).await,
+        Ok(location) => {
+            route(
+                &session,
+                &head,
+                location,
+                &upload,
+                &mut log,
+                &mut measurement,
+            )
+            .await
+        }
         Err(failure) => Err(*failure),
     };
     // hyper may close a connection with an unread body, so the client must not reuse it.
@@ -92,6 +104,7 @@ pub(super) async fn handle(
     if let Some(log) = &mut log {
         log.line.status = reply.status.as_u16();
     }
+    measurement.status = reply.status.as_u16();
     Ok(reply.into_response(open, log))
 }
 
@@ -103,6 +116,7 @@ async fn route(
     location: &Location<'_>,
     upload: &Upload,
     log: &mut Option<Box<Entry>>,
+    measurement: &mut Measurement,
 ) -> Result<Reply, Failure> {
     let local = &*session.local;
     let (mut attempts, mut avoid, mut hold_deadline) = (0, None, None);
@@ -115,6 +129,10 @@ async fn route(
             let group = snapshot.find(&location.host, &location.path, head.secure)?;
             (group.clone(), snapshot.generation)
         };
+        // Until a route is chosen, the request counts for the route with the largest share.
+        if let Some(member) = group.members.iter().max_by_key(|member| member.weight()) {
+            measurement.assign(&member.counters);
+        }
         // A request must pass the checks of all routes in the group. Otherwise a canary without
         // a login would expose the site.
         let routes = || group.members.iter().map(|member| &member.route);
@@ -135,7 +153,8 @@ async fn route(
             Box::pin(users.verify(head.client, head.parts.headers.get(header::AUTHORIZATION)))
                 .await?;
         }
-        if let Some(target) = group.choose_redirect() {
+        if let Some((member, target)) = group.choose_redirect() {
+            measurement.assign(&member.counters);
             return redirect(
                 head,
                 target,
@@ -144,6 +163,7 @@ async fn route(
             );
         }
 
+        measurement.needs_backend = true;
         // A sleeping service must wake even while its canary takes the requests.
         for member in group.without_backends() {
             member.activity.begin();
@@ -155,6 +175,7 @@ async fn route(
             Box::pin(hold(local, &group, generation, deadline)).await?;
             continue;
         };
+        measurement.assign(&choice.member.counters);
         let target = &choice.endpoint.target;
         let Some(lease) = Lease::new(target) else {
             continue;

@@ -6,3 +6,4 @@ mod forwarding;
 mod harness;
 mod limits;
 mod protocols;
+mod traffic;

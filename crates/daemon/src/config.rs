@@ -1,6 +1,6 @@
 //! The daemon's validated configuration.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 
 use shoal_engine::{
     defaults::Defaults, image::RegistryConfig, network::NetworkDefaults, runtime::StorageDriver,
@@ -20,6 +20,8 @@ pub struct Config {
     pub addresses: Vec<Address>,
     /// If set, the TCP addresses require TLS and a client certificate.
     pub tls: Option<ApiTls>,
+    /// Where `/metrics` and `/health` are served without authentication.
+    pub metrics_addr: Option<SocketAddr>,
     /// The group that owns the API's Unix sockets, if it exists.
     pub socket_group: String,
     /// Create a single-node swarm without a cluster port, unless the node is already in a swarm.

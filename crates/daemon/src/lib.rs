@@ -132,6 +132,7 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
                 .await?,
         );
     }
+    let metrics = listen::bind_metrics(config.metrics_addr).await?;
     let _pidfile = Pidfile::write(&config.pidfile)?;
     let mut public: Vec<PathBuf> = addresses.iter().filter_map(Address::socket).collect();
     public.push(config.pidfile.clone());
@@ -171,8 +172,12 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
     let membership = Arc::new(SwarmMembership { node: node.clone() });
     let backend = api::Backend::new(node.agent().engine().clone(), membership, info.subscribe());
     for_managers.get_or_init(|| api::Api::for_managers(backend.clone()));
-    let api = api::Api::new(backend);
     let mut serving = JoinSet::new();
+    if let Some(listener) = metrics {
+        let api = api::Api::for_metrics(backend.clone());
+        serving.spawn(api::serve(listener, api, stop.clone()));
+    }
+    let api = api::Api::new(backend);
     for listener in listeners {
         info!(address = %listener, "listening for API requests");
         serving.spawn(listener.serve(api.clone(), stop.clone()));

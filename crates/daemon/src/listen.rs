@@ -2,7 +2,7 @@
 
 use std::{
     fmt, fs,
-    net::Ipv6Addr,
+    net::{Ipv6Addr, SocketAddr},
     os::{
         fd::AsRawFd,
         unix::fs::{FileTypeExt, MetadataExt, PermissionsExt},
@@ -19,7 +19,7 @@ use nix::{
 use shoal_engine_api as api;
 use tokio::net::{TcpListener, UnixListener};
 use tokio_util::sync::CancellationToken;
-use tracing::warn;
+use tracing::{info, warn};
 
 use crate::api_tls::{ApiTls, TlsListener};
 
@@ -116,6 +116,19 @@ impl Address {
             }
         }
     }
+}
+
+/// Binds the address of `--metrics-addr`, if there is one.
+pub(crate) async fn bind_metrics(address: Option<SocketAddr>) -> Result<Option<TcpListener>> {
+    let Some(address) = address else {
+        return Ok(None);
+    };
+    let listener = TcpListener::bind(address).await;
+    let listener =
+        listener.with_context(|| format!("failed to listen on --metrics-addr {address}"))?;
+    let address = listener.local_addr().unwrap_or(address);
+    info!(%address, "listening for metrics requests");
+    Ok(Some(listener))
 }
 
 /// Splits an address into host and port. Returns `None` if it is malformed.

@@ -13,6 +13,7 @@ use shoal_node_agent::container_id;
 use shoal_transport::token::JoinToken;
 use shoal_types::{
     NodeId, TaskId,
+    metrics::RouteTraffic,
     object::UnlockKey,
     text::error_chain,
     wire::{LogOptions, NetworkAssignment},
@@ -197,6 +198,10 @@ impl Membership for SwarmMembership {
         follow: bool,
     ) -> stream::BoxStream<'static, std::io::Result<Vec<u8>>> {
         self.node.agent().router_log(tail, follow)
+    }
+
+    fn route_traffic(&self) -> BoxFuture<'_, Vec<RouteTraffic>> {
+        self.node.agent().route_traffic()
     }
 
     fn doctor(&self) -> BoxFuture<'_, Diagnosis> {

@@ -49,6 +49,7 @@ pub use manager::{
 // The types in the results of `Control`, so that its users need not depend on the store.
 pub use shoal_raft_store::{
     Applied, Commit, Commits, DataKey, KeyError, ObjectChange, RaftTuning, RecvError, State,
+    StoreStats,
 };
 pub use volumes::claimable_volumes;
 

@@ -18,7 +18,7 @@ use std::{
     },
 };
 
-use futures_util::stream::BoxStream;
+use futures_util::{future::BoxFuture, stream::BoxStream};
 use parking_lot::Mutex;
 use shoal_engine::{
     Ending, Engine, Registration,
@@ -29,6 +29,7 @@ use shoal_engine::{
 use shoal_transport::dial::Dialer;
 use shoal_types::{
     Generation, NodeId, ServiceId, TaskId, TaskState,
+    metrics::RouteTraffic,
     object::NodeDescription,
     text::error_chain,
     wire::{Assignments, Open, RouterStatus},
@@ -100,6 +101,8 @@ struct Inner {
     /// The input of the router's loop. The last pass has applied everything else in its set.
     router_target: watch::Sender<Option<Target>>,
     router_log: PathBuf,
+    /// The router's request counters.
+    requests: router::Traffic,
     /// The newest set that both a pass and the router have applied.
     applied: watch::Sender<Applied>,
     /// The services with an `idle` route that had requests.
@@ -137,6 +140,8 @@ impl Agent {
             description: described,
             saved: saved.clone(),
         };
+        let router_target = watch::Sender::new(None);
+        let (requests, reads) = router::Traffic::new(router_target.subscribe());
         let inner = Arc::new(Inner {
             image_server: PeerServer::new(config.engine.images().clone()),
             engine: config.engine,
@@ -155,7 +160,8 @@ impl Agent {
             save_error: Mutex::default(),
             is_suspended: AtomicBool::new(false),
             has_saved_boot_id: AtomicBool::new(false),
-            router_target: watch::Sender::new(None),
+            router_target,
+            requests,
             router_log: config.dir.join("router.log"),
             applied: watch::Sender::default(),
             wanted: watch::Sender::default(),
@@ -200,7 +206,7 @@ impl Agent {
         let log = inner.router_log.clone();
         let router = Router::new(inner.engine.clone(), &config.volatile, log, reports);
         *inner.loops.lock() = vec![
-            tokio::spawn(router.run(inner.router_target.subscribe())),
+            tokio::spawn(router.run(inner.router_target.subscribe(), reads)),
             tokio::spawn(volumes::watch(inner.engine.clone(), report)),
             tokio::spawn(volumes::watch_plugins(inner.engine.clone(), report_plugins)),
             tokio::spawn(inner.clone().track_images()),
@@ -375,6 +381,11 @@ impl Agent {
     pub fn trouble(&self) -> Option<String> {
         let trouble = self.inner.trouble.lock().clone();
         trouble.map(|why| format!("this node has no session with a manager: {why}"))
+    }
+
+    /// Returns the request counters of each route. The list is empty if this node has no router that answers.
+    pub fn route_traffic(&self) -> BoxFuture<'_, Vec<RouteTraffic>> {
+        Box::pin(self.inner.requests.routes())
     }
 
     /// Streams the router's log on this node. `tail` selects that many of the newest lines.

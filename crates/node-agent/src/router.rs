@@ -5,6 +5,7 @@
 mod log;
 mod networks;
 mod table;
+mod traffic;
 
 use std::{
     collections::BTreeSet,
@@ -30,13 +31,13 @@ use shoal_types::{
     wire::{RouterAssignment, RouterStatus},
 };
 use tokio::{
-    sync::watch,
+    sync::{mpsc, watch},
     time::{self, Instant},
 };
 use tracing::{info, warn};
 
 use self::networks::{Networks, NetworksError};
-pub(crate) use self::{log::read_log, table::Target};
+pub(crate) use self::{log::read_log, table::Target, traffic::Traffic};
 use crate::session::Applied;
 
 /// The name of the router's directory in the exec root.
@@ -112,7 +113,11 @@ impl Router {
     }
 
     /// Runs until it is dropped. The processes keep running then.
-    pub(crate) async fn run(mut self, mut targets: watch::Receiver<Option<Target>>) {
+    pub(crate) async fn run(
+        mut self,
+        mut targets: watch::Receiver<Option<Target>>,
+        mut reads: mpsc::Receiver<traffic::Read>,
+    ) {
         let mut reconciled = None;
         let (mut retry_at, mut activity_at) = (None, Instant::now());
         // The services that had requests in the last interval. Every report has them, because it replaces the previous one.
@@ -145,6 +150,11 @@ impl Router {
                 () = time::sleep_until(activity_at), if !sleepers.is_empty() => {
                     activity_at = Instant::now() + ACTIVITY_INTERVAL;
                     active = self.processes.take_active().await;
+                }
+                Some(reply) = reads.recv() => {
+                    let routes = self.processes.traffic().await;
+                    // The reader may have timed out.
+                    let _ = reply.send(routes.map(traffic::Counters::from_iter));
                 }
             }
         }

@@ -13,6 +13,7 @@ pub mod extension;
 pub mod format;
 mod id;
 pub mod image;
+pub mod metrics;
 pub mod object;
 mod shared;
 pub mod spec;

@@ -116,6 +116,9 @@ pub(super) struct DaemonArgs {
     /// Set the logging level ("debug"|"info"|"warn"|"error"|"fatal")
     #[arg(short, long, value_name = "string", default_value = "info", value_parser = ["trace", "debug", "info", "warn", "error", "fatal"], hide_possible_values = true)]
     pub(super) log_level: String,
+    /// Address and port for /metrics and /health, which are served without authentication
+    #[arg(long, value_name = "string")]
+    pub(super) metrics_addr: Option<String>,
     /// Percentage of free disk space below which build cache and unused task images are removed; 0 disables the cleanup
     #[arg(long, value_name = "percent", default_value_t = 15, value_parser = clap::value_parser!(u8).range(0..=50))]
     pub(super) min_free_disk: u8,

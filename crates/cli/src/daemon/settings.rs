@@ -4,6 +4,7 @@
 use std::{
     collections::BTreeMap,
     fs,
+    net::SocketAddr,
     path::{Path, PathBuf},
 };
 
@@ -37,6 +38,7 @@ pub(super) fn resolve(merged: &Merged) -> Result<Config> {
         pidfile: args.pidfile.clone(),
         addresses: addresses(&args.host)?,
         tls: tls(args)?,
+        metrics_addr: metrics_addr(args.metrics_addr.as_deref().unwrap_or_default())?,
         socket_group: args.group.clone(),
         local: args.local,
         null_runtime: args.null_runtime,
@@ -91,6 +93,20 @@ fn addresses(hosts: &[String]) -> Result<Vec<Address>> {
         }
     }
     Ok(addresses)
+}
+
+/// Parses `--metrics-addr`. As in dockerd, an address without a host selects all interfaces.
+fn metrics_addr(text: &str) -> Result<Option<SocketAddr>> {
+    let address = match text.split_once(':') {
+        _ if text.is_empty() => return Ok(None),
+        Some(("", port)) => format!("0.0.0.0:{port}"),
+        Some(("localhost", port)) => format!("127.0.0.1:{port}"),
+        _ => text.to_owned(),
+    };
+    let Ok(address) = address.parse() else {
+        bail!("invalid metrics-addr {text:?}: expected IP:PORT, such as 127.0.0.1:9323");
+    };
+    Ok(Some(address))
 }
 
 /// Loads the API's certificates. An incomplete configuration is an error, because it would leave the API unauthenticated.

@@ -28,6 +28,19 @@ impl Api {
         Self::for_origin(&backend, Origin::Manager)
     }
 
+    /// Creates the API for `--metrics-addr`. Its clients are not authenticated, so it has only `/metrics` and `/health`.
+    pub fn for_metrics(backend: Backend) -> Self {
+        let mut routes = routes::table::routes();
+        routes.retain(|route| matches!(route.path, "/metrics" | "/health"));
+        Self {
+            router: Router::new(&backend, routes),
+            caller: Caller {
+                origin: Origin::Client,
+                granted: Permission::Inspect,
+            },
+        }
+    }
+
     /// Rejects, with 403, the requests that need more than `granted`.
     #[must_use]
     pub fn restricted_to(mut self, granted: Permission) -> Self {

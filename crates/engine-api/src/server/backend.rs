@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use super::{
     error::{ApiError, ApiResult},
     journal::Journal,
+    request_counts::RequestCounts,
 };
 use crate::{
     NodeInfo,
@@ -26,6 +27,7 @@ pub struct Backend {
     pub(crate) info: watch::Receiver<NodeInfo>,
     pub(crate) journal: Arc<Journal>,
     pub(crate) buildkit: Server,
+    pub(crate) request_counts: Arc<RequestCounts>,
 }
 
 impl Backend {
@@ -45,6 +47,7 @@ impl Backend {
             membership,
             info,
             journal,
+            request_counts: Arc::default(),
         }
     }
 

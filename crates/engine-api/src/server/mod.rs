@@ -26,6 +26,7 @@ mod node_proxy;
 mod progress;
 mod proxy;
 mod query;
+mod request_counts;
 mod route;
 mod router;
 mod routes;

@@ -2,7 +2,7 @@
 //!
 //! This is the only way to reach a handler.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, sync::Arc, time::Instant};
 
 use axum::{
     Extension,
@@ -47,7 +47,20 @@ impl Router {
             let matcher = by_method.entry(route.method.clone()).or_default();
             let backend = backend.clone();
             let handler = move |Extension(caller): Extension<Caller>, request: Request| async move {
-                dispatch(&backend, &route, caller, request).await
+                // A forwarded request has been counted by the node that received it.
+                let start = (caller.origin == Origin::Client).then(Instant::now);
+                let response = dispatch(&backend, &route, caller, request).await;
+                let response = response.into_response();
+                if let Some(start) = start {
+                    let counts = &backend.request_counts;
+                    counts.record(
+                        &route.method,
+                        route.path,
+                        response.status(),
+                        start.elapsed(),
+                    );
+                }
+                response
             };
             *matcher = std::mem::take(matcher).route(&path, any(handler));
         }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::{future::BoxFuture, stream::BoxStream};
-use shoal_manager::{ObjectChange, State};
+use shoal_manager::{ObjectChange, State, StoreStats};
 use shoal_types::{
     NetworkId, NodeId, ServiceId, Timestamp, Version,
     object::{AnyNamed, RouterSettings},
@@ -40,6 +40,10 @@ pub trait Control: Send + Sync + 'static {
     }
     /// Returns this manager's state, which may lag behind the leader's.
     fn local_state(&self) -> Arc<State>;
+    /// Returns the metrics of this manager's Raft log, if it has one.
+    fn raft_stats(&self) -> Option<StoreStats> {
+        None
+    }
 
     fn update_cluster(
         &self,

@@ -7,7 +7,7 @@ use futures_util::{
     future::BoxFuture,
     stream::{self, BoxStream},
 };
-use shoal_manager::{RecvError, State};
+use shoal_manager::{RecvError, State, StoreStats};
 use shoal_types::{
     NetworkId, NodeId, ServiceId, Version,
     object::{AnyNamed, RouterSettings},
@@ -61,6 +61,10 @@ impl Control for Manager {
 
     fn local_state(&self) -> Arc<State> {
         Self::local_state(self)
+    }
+
+    fn raft_stats(&self) -> Option<StoreStats> {
+        Some(Self::raft_stats(self))
     }
 
     fn update_cluster(

@@ -12,6 +12,7 @@ use futures_util::{future::BoxFuture, stream::BoxStream};
 use shoal_engine::LogRecord;
 use shoal_types::{
     NodeId, TaskId,
+    metrics::RouteTraffic,
     object::UnlockKey,
     wire::{LogOptions, NetworkAssignment},
 };
@@ -114,6 +115,11 @@ pub trait Membership: Send + Sync + 'static {
         tail: Option<u64>,
         follow: bool,
     ) -> BoxStream<'static, std::io::Result<Vec<u8>>>;
+
+    /// Returns the request counters of this node's router. The list is empty without a router.
+    fn route_traffic(&self) -> BoxFuture<'_, Vec<RouteTraffic>> {
+        Box::pin(std::future::ready(Vec::new()))
+    }
 
     /// Compares the node's actual state with the state that the managers assigned to it.
     fn doctor(&self) -> BoxFuture<'_, wire::Diagnosis>;

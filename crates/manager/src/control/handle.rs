@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use shoal_raft_store::{Applied, Change, Commits, Leadership, ProposeError, State, Store};
+use shoal_raft_store::{
+    Applied, Change, Commits, Leadership, ProposeError, State, Store, StoreStats,
+};
 use shoal_types::Version;
 use tokio::sync::watch;
 
@@ -48,6 +50,11 @@ impl Control {
     /// there is a leader.
     pub fn is_caught_up(&self) -> bool {
         self.store.is_caught_up()
+    }
+
+    /// Returns the metrics of this manager's Raft log.
+    pub fn raft_stats(&self) -> StoreStats {
+        self.store.stats()
     }
 
     /// Returns a receiver that changes after every commit.

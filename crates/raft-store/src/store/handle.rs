@@ -33,6 +33,8 @@ const SNAPSHOT_RETRY: Duration = Duration::from_millis(200);
 /// A member's metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StoreStats {
+    /// The current Raft term.
+    pub term: u64,
     /// `fdatasync` calls of the log since it was opened.
     pub log_flushes: u64,
     /// Index of the last entry of the log.
@@ -106,7 +108,9 @@ impl Store {
     pub fn stats(&self) -> StoreStats {
         let index = |point: Option<crate::stored::Point>| point.map_or(0, |point| point.index);
         let snapshot = self.0.snapshots.current();
+        let term = self.0.raft.metrics().borrow_watched().current_term;
         StoreStats {
+            term,
             log_flushes: self.0.wal.flushes(),
             last_index: index(self.0.wal.last()),
             purged_index: index(self.0.wal.marks().purged),

@@ -5,6 +5,7 @@ mod containers;
 mod dry_run;
 mod feature_gate;
 pub(super) mod images;
+mod metrics;
 mod named;
 mod networks;
 mod nodes;

@@ -8,8 +8,8 @@ use super::{
     containers::{self, exec, files, inspect, lifecycle, stats, streams, websocket},
     dry_run, feature_gate,
     images::{self, cluster, transfer},
-    named, networks, nodes, plugins, services, swarm, swarm_router, swarm_volumes, system, tasks,
-    volumes,
+    metrics, named, networks, nodes, plugins, services, swarm, swarm_router, swarm_volumes, system,
+    tasks, volumes,
 };
 use crate::server::{
     auth::Permission::{Admin, Deploy, Exec, Inspect, Read},
@@ -43,6 +43,8 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         GET    "/version"                         Node,        Inspect => system::version;
         GET    "/info"                            Node,        Inspect => system::info;
         GET    "/events"                          Node,        Inspect => events::events;
+        GET    "/health"                          Node,        Inspect => metrics::health;
+        GET    "/metrics"                         Node,        Inspect => metrics::metrics;
         GET    "/doctor"                          Node,        Read    => system::doctor;
         GET    "/system/df"                       Node,        Read    => system::disk_usage;
         POST   "/auth"                            Node,        Admin   => system::login;

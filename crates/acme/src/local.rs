@@ -23,13 +23,7 @@ const BACKDATE: Duration = Duration::from_hours(1);
 /// Creates a root that can sign only for [`LOCAL_DOMAINS`], so that trusting it exposes no other site.
 pub fn create_root(cluster: &str, now: Timestamp) -> Result<CertifiedKey, AcmeError> {
     let key = KeyPair::generate()?;
-    let mut params = CertificateParams::default();
-    set_validity(&mut params, now, ROOT_LIFE);
-    let name = format!("Shoal local CA {cluster}");
-    params.distinguished_name.push(DnType::CommonName, name);
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+    let mut params = root_params(format!("Shoal local CA {cluster}"), now);
     let domains = LOCAL_DOMAINS.map(|domain| GeneralSubtree::DnsName(domain.to_owned()));
     let addresses = [
         CidrSubnet::from_v4_prefix([0; 4], 0),
@@ -42,8 +36,35 @@ pub fn create_root(cluster: &str, now: Timestamp) -> Result<CertifiedKey, AcmeEr
     Ok(certified(&params.self_signed(&key)?, &key))
 }
 
-/// Issues a certificate for `host` with a new key.
+/// Creates the root that signs the managers' certificates for `--api-addr`, under any name or address.
+pub fn create_api_root(cluster: &str, now: Timestamp) -> Result<CertifiedKey, AcmeError> {
+    let key = KeyPair::generate()?;
+    let params = root_params(format!("Shoal API CA {cluster}"), now);
+    Ok(certified(&params.self_signed(&key)?, &key))
+}
+
+fn root_params(name: String, now: Timestamp) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    set_validity(&mut params, now, ROOT_LIFE);
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+    params
+}
+
+/// Issues a router's certificate for `host` with a new key.
 pub fn issue(
+    root: &CertifiedKey,
+    host: &str,
+    now: Timestamp,
+) -> Result<(CertifiedKey, Validity), AcmeError> {
+    issue_as("Shoal router", root, host, now)
+}
+
+/// Issues a certificate for `host`, a name or an IP address, with the common name `subject` and a new key.
+pub fn issue_as(
+    subject: &str,
     root: &CertifiedKey,
     host: &str,
     now: Timestamp,
@@ -52,9 +73,7 @@ pub fn issue(
     let key = KeyPair::generate()?;
     let mut params = CertificateParams::new([host.to_owned()])?;
     let validity = set_validity(&mut params, now, LEAF_LIFE);
-    params
-        .distinguished_name
-        .push(DnType::CommonName, "Shoal router");
+    params.distinguished_name.push(DnType::CommonName, subject);
     params.is_ca = IsCa::ExplicitNoCa;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];

@@ -9,6 +9,7 @@
 //! Every decision is a function of one state and a time. Only the leader decides, and a decision takes effect only as a
 //! committed command, so a new leader continues from the store alone. This crate knows neither the kernel nor HTTP.
 
+pub mod access;
 mod allocate;
 mod brain;
 mod certify;

@@ -95,6 +95,8 @@ extensions! {
         5 => root_rotation: Option<RootRotation>, level NETWORKS;
         /// Docker's `ForceRotate`: a request with another value generates a new root certificate.
         6 => force_rotate: u64, level NETWORKS;
+        /// The CA of `--api-addr`, which access tokens pin. It is created with the first token.
+        7 => api_authority: Option<crate::object::CertifiedKey>, level OPERATIONS;
     }
 
     /// Extension fields of a [`Node`](crate::object::Node).

@@ -6,6 +6,7 @@ pub(crate) mod named;
 pub(crate) mod root_rotation;
 pub(crate) mod router_settings;
 pub(crate) mod runs;
+mod token;
 pub(crate) mod volume;
 
 use std::{
@@ -33,6 +34,7 @@ use crate::{
 pub use self::{certificate::*, meta::Meta, named::*, router_settings::*, volume::*};
 pub use root_rotation::RootRotation;
 pub use runs::{Run, RunOutcome, RunStep, Runs};
+pub use token::{AccessRole, Grant, InvalidGrant, TokenState};
 
 /// The settings of the swarm. There is exactly one such object.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

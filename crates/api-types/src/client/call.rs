@@ -15,7 +15,7 @@ use super::{
     error::{ClientError, Result},
     options::Filters,
 };
-use crate::wire::{ErrorBody, json};
+use crate::wire::{AccessToken, ErrorBody, json};
 
 /// The API version that this client requests. Every release of the daemon accepts it.
 pub const API_VERSION: &str = "1.51";
@@ -49,6 +49,13 @@ impl Client {
     #[must_use]
     pub fn with_headers(self, headers: HeaderMap) -> Self {
         Self { headers, ..self }
+    }
+
+    /// Sends `token` with every request. [`Endpoint::Token`] does so by itself.
+    #[must_use]
+    pub fn with_token(mut self, token: &AccessToken) -> Self {
+        add_token(&mut self.headers, token);
+        self
     }
 
     /// Calls `on_warning` with the text of the `Warning` header of each successful response that has one.
@@ -246,6 +253,9 @@ impl Request {
             header::HOST,
             HeaderValue::from_static("api.shoal.localhost"),
         );
+        if let Endpoint::Token(_, token) = &endpoint {
+            add_token(&mut headers, token);
+        }
         let agent = HeaderValue::from_static(concat!("shoal-cli/", env!("CARGO_PKG_VERSION")));
         headers.entry(header::USER_AGENT).or_insert(agent);
         let mut request = http::Request::new(self.body);
@@ -285,6 +295,13 @@ impl Request {
             status,
             body: Box::new(body),
         })
+    }
+}
+
+fn add_token(headers: &mut HeaderMap, token: &AccessToken) {
+    if let Ok(mut value) = HeaderValue::try_from(format!("Bearer {}", token.reveal())) {
+        value.set_sensitive(true);
+        headers.insert(header::AUTHORIZATION, value);
     }
 }
 

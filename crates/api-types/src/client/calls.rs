@@ -7,6 +7,7 @@ mod plugins;
 mod routes;
 mod swarm;
 mod system;
+mod tokens;
 mod volumes;
 
 use futures_util::{FutureExt, future};

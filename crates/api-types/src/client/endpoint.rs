@@ -6,8 +6,10 @@ use futures_util::future::BoxFuture;
 
 use super::{
     connection::{Connection, connect_tcp},
+    pinned,
     tls::TlsFiles,
 };
+use crate::wire::AccessToken;
 
 /// A daemon address, in the format of `DOCKER_HOST`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,6 +20,8 @@ pub enum Endpoint {
     Tcp(String),
     /// `tcp://host:port`, when certificates are given.
     Tls(String, TlsFiles),
+    /// `tcp://host:port`, when a token is given. Each request carries the token.
+    Token(String, Box<AccessToken>),
     /// A transport that the caller provides, such as SSH.
     Custom(Arc<dyn Dialer>),
 }
@@ -79,7 +83,9 @@ impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unix(path) => write!(f, "unix://{}", path.display()),
-            Self::Tcp(address) | Self::Tls(address, _) => write!(f, "tcp://{address}"),
+            Self::Tcp(address) | Self::Tls(address, _) | Self::Token(address, _) => {
+                write!(f, "tcp://{address}")
+            }
             Self::Custom(dialer) => write!(f, "{dialer}"),
         }
     }
@@ -94,6 +100,7 @@ impl Endpoint {
             Self::Unix(_) => return Err(io::ErrorKind::Unsupported.into()),
             Self::Tcp(address) => Box::pin(connect_tcp(address).await?),
             Self::Tls(address, files) => Box::pin(files.connect(address).await?),
+            Self::Token(address, token) => Box::pin(pinned::connect(address, token).await?),
             Self::Custom(dialer) => dialer.dial().await?.0,
         }))
     }

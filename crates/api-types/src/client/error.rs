@@ -72,9 +72,10 @@ impl ClientError {
     pub fn connect(endpoint: Endpoint, source: io::Error) -> Self {
         match (&endpoint, source.kind()) {
             (Endpoint::Custom(_), _) => Self::Dial(source),
-            (Endpoint::Tls(..), io::ErrorKind::InvalidData | io::ErrorKind::Other) => {
-                Self::Tls { endpoint, source }
-            }
+            (
+                Endpoint::Tls(..) | Endpoint::Token(..),
+                io::ErrorKind::InvalidData | io::ErrorKind::Other,
+            ) => Self::Tls { endpoint, source },
             (_, io::ErrorKind::PermissionDenied) => Self::Forbidden { endpoint },
             _ => Self::Unreachable { endpoint, source },
         }

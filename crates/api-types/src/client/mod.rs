@@ -10,6 +10,7 @@ mod editable;
 mod endpoint;
 mod error;
 mod options;
+mod pinned;
 mod stream;
 mod tls;
 

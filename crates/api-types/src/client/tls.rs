@@ -36,14 +36,7 @@ impl TlsFiles {
     }
 
     pub(super) async fn connect(&self, address: &str) -> io::Result<TlsStream<TcpStream>> {
-        let config = self.config()?;
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        let host = host.trim_matches(['[', ']']).to_owned();
-        let name = ServerName::try_from(host).map_err(io::Error::other)?;
-        let stream = connect_tcp(address).await?;
-        TlsConnector::from(Arc::new(config))
-            .connect(name, stream)
-            .await
+        handshake(address, self.config()?).await
     }
 
     fn config(&self) -> io::Result<ClientConfig> {
@@ -64,6 +57,19 @@ impl TlsFiles {
             .with_client_auth_cert(certificates(&self.cert)?, key)
             .map_err(in_file(&self.cert))
     }
+}
+
+pub(super) async fn handshake(
+    address: &str,
+    config: ClientConfig,
+) -> io::Result<TlsStream<TcpStream>> {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    let host = host.trim_matches(['[', ']']).to_owned();
+    let name = ServerName::try_from(host).map_err(io::Error::other)?;
+    let stream = connect_tcp(address).await?;
+    TlsConnector::from(Arc::new(config))
+        .connect(name, stream)
+        .await
 }
 
 fn certificates(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {

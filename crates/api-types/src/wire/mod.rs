@@ -27,6 +27,7 @@ mod swarm;
 mod system;
 mod task;
 mod time;
+mod token;
 mod volume;
 mod whole;
 
@@ -49,6 +50,7 @@ pub use self::{
     system::*,
     task::*,
     time::*,
+    token::*,
     volume::*,
     whole::whole,
 };

@@ -3,6 +3,7 @@
 //! Invalid input changes nothing. Every update names the version that it read, and fails if the object has changed since.
 //! `State::apply` checks the preconditions again, so two concurrent requests cannot both take a name.
 
+mod api_authority;
 mod claims;
 mod cluster;
 mod dry_run;

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, fmt, hash::Hash, sync::Arc};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{certificate::CertificateState, meta::Meta, volume::VolumeState};
+use super::{certificate::CertificateState, meta::Meta, token::TokenState, volume::VolumeState};
 use crate::{
     Id, ObjectId,
     extension::NamedExtensions,
@@ -181,6 +181,8 @@ named_kinds! {
     Volume(VolumeState): "volume", level DATA, check check_volume;
     /// The certificate of a host name or wildcard, and the progress of its order.
     Certificate(CertificateState): "certificate", level ROUTES, check check_certificate;
+    /// An access token of the API.
+    Token(TokenState): "token", level OPERATIONS, check check_token;
 }
 
 pub type VolumeId = Id<kind::Volume>;
@@ -254,6 +256,14 @@ fn check_volume(volume: &Volume) -> Result<(), InvalidObject> {
 fn check_certificate(certificate: &Certificate) -> Result<(), InvalidObject> {
     ensure(!certificate.name.is_empty(), "Name", || {
         "a certificate needs a host name".to_owned()
+    })
+}
+
+fn check_token(token: &Token) -> Result<(), InvalidObject> {
+    check_file_name(&token.name)?;
+    token.body.grant.validate().map_err(|error| InvalidObject {
+        field: error.field(),
+        message: error.to_string(),
     })
 }
 

@@ -1,0 +1,30 @@
+//! The endpoints of access tokens. Docker lacks them.
+
+use crate::{
+    client::call::{Call, Client},
+    wire,
+};
+
+impl Client {
+    /// Describes the client's own access.
+    pub fn whoami(&self) -> Call<wire::Identity> {
+        self.get(&["whoami"]).decode()
+    }
+
+    pub fn tokens(&self) -> Call<Vec<wire::Token>> {
+        self.get(&["swarm", "tokens"]).decode()
+    }
+
+    pub fn create_token(&self, spec: &wire::TokenSpec) -> Call<wire::TokenCreated> {
+        let call = self.post(&["swarm", "tokens", "create"]);
+        call.json(spec).decode()
+    }
+
+    pub fn remove_token(&self, reference: &str) -> Call<()> {
+        self.delete(&["swarm", "tokens", reference])
+    }
+
+    pub fn api_authority(&self) -> Call<wire::ApiAuthority> {
+        self.get(&["swarm", "api-authority"]).decode()
+    }
+}

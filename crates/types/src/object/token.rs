@@ -1,0 +1,159 @@
+//! Access tokens, and the access that they grant.
+
+use std::{fmt, str::FromStr};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Allow, Timestamp, spec::check_name};
+
+/// The maximum number of entries in [`Grant::allow`].
+const MAX_ALLOW: usize = 64;
+
+/// The role of an API client. Each role includes the roles before it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum AccessRole {
+    /// Lists and inspects objects, and reads events and metrics.
+    #[default]
+    Discover,
+    /// Also reads logs and usage history.
+    Read,
+    /// Also changes one stack.
+    Deploy,
+    /// Equivalent to root on every node.
+    Admin,
+}
+
+impl AccessRole {
+    pub const ALL: [Self; 4] = [Self::Discover, Self::Read, Self::Deploy, Self::Admin];
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Discover => "discover",
+            Self::Read => "read",
+            Self::Deploy => "deploy",
+            Self::Admin => "admin",
+        }
+    }
+}
+
+impl fmt::Display for AccessRole {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+impl FromStr for AccessRole {
+    type Err = InvalidGrant;
+
+    fn from_str(text: &str) -> Result<Self, InvalidGrant> {
+        let found = Self::ALL.into_iter().find(|role| role.as_str() == text);
+        found.ok_or(InvalidGrant::UnknownRole)
+    }
+}
+
+/// The access that a client has.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Grant {
+    pub role: AccessRole,
+    /// The only stack that the client can see and change. `None` means all stacks.
+    pub stack: Option<String>,
+    /// The exceptions to the restrictions of the deploy role.
+    pub allow: Vec<Allow>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidGrant {
+    #[error("the role must be discover, read, deploy or admin")]
+    UnknownRole,
+    #[error("the deploy role needs a stack: add --stack NAME")]
+    MissingStack,
+    #[error("the admin role cannot be limited to a stack: remove --stack, or use the deploy role")]
+    AdminWithStack,
+    #[error(
+        "the stack name must have 1 to 63 letters, digits, '-' and '_', with a letter or digit at both ends"
+    )]
+    StackName,
+    #[error("--allow applies only to the deploy role")]
+    AllowWithoutDeploy,
+    #[error("a token can have at most {MAX_ALLOW} values of --allow")]
+    TooManyAllowed,
+}
+
+impl InvalidGrant {
+    /// Returns the name of the invalid field in the API.
+    pub fn field(self) -> &'static str {
+        match self {
+            Self::UnknownRole => "Role",
+            Self::MissingStack | Self::AdminWithStack | Self::StackName => "Stack",
+            Self::AllowWithoutDeploy | Self::TooManyAllowed => "Allow",
+        }
+    }
+}
+
+impl Grant {
+    pub const ADMIN: Self = Self::of(AccessRole::Admin);
+    pub const DISCOVER: Self = Self::of(AccessRole::Discover);
+
+    /// Returns the grant of `role` for all stacks.
+    pub const fn of(role: AccessRole) -> Self {
+        Self {
+            role,
+            stack: None,
+            allow: Vec::new(),
+        }
+    }
+
+    pub fn validate(&self) -> Result<(), InvalidGrant> {
+        match (self.role, &self.stack) {
+            (AccessRole::Deploy, None) => Err(InvalidGrant::MissingStack),
+            (AccessRole::Admin, Some(_)) => Err(InvalidGrant::AdminWithStack),
+            (_, Some(stack)) if check_name(stack).is_err() => Err(InvalidGrant::StackName),
+            (AccessRole::Deploy, _) if self.allow.len() > MAX_ALLOW => {
+                Err(InvalidGrant::TooManyAllowed)
+            }
+            (role, _) if role != AccessRole::Deploy && !self.allow.is_empty() => {
+                Err(InvalidGrant::AllowWithoutDeploy)
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The body of a [`Token`](super::Token). The token's text is never stored.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TokenState {
+    /// The SHA-256 of the token.
+    pub digest: [u8; 32],
+    pub grant: Grant,
+    /// `None` if the token does not expire.
+    pub expires_at: Option<Timestamp>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{AccessRole::*, InvalidGrant::*, *};
+
+    #[test]
+    fn a_grant_needs_the_options_of_its_role() {
+        for (role, stack, allowed, expected) in [
+            (Admin, None, 0, Ok(())),
+            (Read, None, 0, Ok(())),
+            (Discover, Some("shop"), 0, Ok(())),
+            (Deploy, Some("shop"), MAX_ALLOW, Ok(())),
+            (Deploy, None, 0, Err(MissingStack)),
+            (Admin, Some("shop"), 0, Err(AdminWithStack)),
+            (Read, Some(""), 0, Err(StackName)),
+            (Deploy, Some("a/b"), 0, Err(StackName)),
+            (Read, Some("shop"), 1, Err(AllowWithoutDeploy)),
+            (Deploy, Some("shop"), MAX_ALLOW + 1, Err(TooManyAllowed)),
+        ] {
+            let grant = Grant {
+                role,
+                stack: stack.map(str::to_owned),
+                allow: vec![Allow::Exec; allowed],
+            };
+            assert_eq!(grant.validate(), expected, "{role} {stack:?} {allowed}");
+        }
+    }
+}

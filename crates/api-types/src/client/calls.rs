@@ -3,6 +3,7 @@
 mod containers;
 mod images;
 mod networks;
+mod overview;
 mod plugins;
 mod routes;
 mod swarm;

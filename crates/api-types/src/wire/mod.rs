@@ -18,6 +18,7 @@ pub mod json;
 mod log;
 mod network;
 mod node;
+mod overview;
 mod plugin;
 mod route;
 mod secret;
@@ -41,6 +42,7 @@ pub use self::{
     log::*,
     network::*,
     node::*,
+    overview::*,
     plugin::*,
     route::*,
     secret::*,

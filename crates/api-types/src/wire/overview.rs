@@ -1,0 +1,277 @@
+//! The list of problems and the overview of a swarm. Docker lacks these objects.
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    common::{Version, object},
+    route::Route,
+    service::{JobRun, UpdateStatus},
+    time::Time,
+    volume::SwarmVolume,
+};
+
+/// The condition of a stack, service, task or node. The variants are ordered from worst to best.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Condition {
+    /// It has a critical problem, has failed, or is down.
+    Failing,
+    /// It has a problem that is not critical.
+    Warning,
+    /// It is starting, scaling, updating or reconnecting.
+    Changing,
+    Healthy,
+    /// It runs nothing, as intended: it has finished, is asleep, is scaled to zero or is drained.
+    #[default]
+    #[serde(other)]
+    Idle,
+}
+
+/// A table of the [`Overview`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OverviewTable {
+    Problems,
+    Stacks,
+    Services,
+    Tasks,
+    Nodes,
+    Routes,
+    Volumes,
+    Runs,
+}
+
+impl OverviewTable {
+    pub const ALL: [Self; 8] = [
+        Self::Problems,
+        Self::Stacks,
+        Self::Services,
+        Self::Tasks,
+        Self::Nodes,
+        Self::Routes,
+        Self::Volumes,
+        Self::Runs,
+    ];
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Problems => "problems",
+            Self::Stacks => "stacks",
+            Self::Services => "services",
+            Self::Tasks => "tasks",
+            Self::Nodes => "nodes",
+            Self::Routes => "routes",
+            Self::Volumes => "volumes",
+            Self::Runs => "runs",
+        }
+    }
+}
+
+/// The parameters of `GET /swarm/overview`. An empty or zero field is not sent.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct OverviewQuery {
+    /// The tables to fill. `search`, `sort` and `offset` apply only to the first one.
+    pub tables: Vec<OverviewTable>,
+    /// Selects the objects of one stack.
+    pub stack: String,
+    /// Selects one service by name or ID, with its problems, tasks, routes, volumes and runs.
+    pub service: String,
+    /// Selects one node by hostname or ID, with its problems and tasks.
+    pub node: String,
+    /// Selects the rows that contain this text, ignoring case.
+    pub search: String,
+    /// `name`, `condition`, `tasks`, `cpu`, `memory` or `time`; a leading `-` reverses the order. By default, the worst
+    /// condition comes first, and runs start with the newest.
+    pub sort: String,
+    pub offset: u64,
+    /// The maximum number of rows in each table. The default is 100, and the maximum 1,000.
+    pub limit: u64,
+    /// The [`Overview::tag`] of the previous response. The daemon then responds when the content differs, or after 20 seconds.
+    pub after: String,
+}
+
+object! {
+    /// Something that needs an operator's attention.
+    Problem {
+        /// Such as `node_down` or `crash_loop`. The kind and the object identify a problem.
+        kind: String = "Kind";
+        /// `critical` or `warning`.
+        severity: String = "Severity";
+        /// `swarm`, `node`, `service`, `volume`, `route`, `certificate` or `alert`.
+        object_type: String = "ObjectType";
+        /// The name of the object.
+        object: String = "Object";
+        /// The name of the affected service.
+        service: String = "Service" omitempty;
+        stack: String = "Stack" omitempty;
+        since: Time = "Since";
+        /// The symptom and its cause, on one line and without the object's name.
+        message: String = "Message";
+        /// A command that fixes or explains the problem.
+        command: String = "Command";
+    }
+
+    /// The response to `GET /swarm/overview`. Only the requested tables have rows.
+    Overview {
+        /// Identifies the content, except for `now`.
+        tag: String = "Tag";
+        /// The daemon's time.
+        now: Time = "Now";
+        /// The totals for the selected stack, service or node, or else for the swarm.
+        counts: OverviewCounts = "Counts";
+        /// The number of rows in the first table before paging.
+        total: u64 = "Total";
+        /// Critical problems come first.
+        problems: Vec<Problem> = "Problems" omitempty;
+        stacks: Vec<StackRow> = "Stacks" omitempty;
+        services: Vec<ServiceRow> = "Services" omitempty;
+        /// Tasks that have ended come last.
+        tasks: Vec<TaskRow> = "Tasks" omitempty;
+        nodes: Vec<NodeRow> = "Nodes" omitempty;
+        routes: Vec<Route> = "Routes" omitempty;
+        volumes: Vec<SwarmVolume> = "Volumes" omitempty;
+        runs: Vec<RunRow> = "Runs" omitempty;
+    }
+
+    OverviewCounts {
+        problems: u64 = "Problems";
+        stacks: u64 = "Stacks";
+        services: u64 = "Services";
+        /// Jobs are not counted here or in `desired_tasks`.
+        running_tasks: u64 = "RunningTasks";
+        desired_tasks: u64 = "DesiredTasks";
+        nodes: u64 = "Nodes";
+        ready_nodes: u64 = "ReadyNodes";
+        managers: u64 = "Managers";
+        routes: u64 = "Routes";
+        volumes: u64 = "Volumes";
+        /// The sum over the tasks. Absent until a task has been measured.
+        used: Option<Amount> = "Used" omitempty;
+        /// The sum over the nodes that are ready.
+        capacity: Amount = "Capacity";
+    }
+
+    /// An amount of CPU and memory.
+    #[derive(Copy, Eq)]
+    Amount {
+        /// Billionths of a CPU.
+        nano_cpus: u64 = "NanoCPUs";
+        memory_bytes: u64 = "MemoryBytes";
+    }
+
+    StackRow {
+        name: String = "Name";
+        condition: Condition = "Condition";
+        problems: u64 = "Problems";
+        services: u64 = "Services";
+        /// Jobs are not counted here or in `desired_tasks`.
+        running_tasks: u64 = "RunningTasks";
+        desired_tasks: u64 = "DesiredTasks";
+        /// Absent until a task has been measured.
+        used: Option<Amount> = "Used" omitempty;
+        updated_at: Time = "UpdatedAt";
+    }
+
+    ServiceRow {
+        id: String = "ID";
+        version: Version = "Version";
+        name: String = "Name";
+        stack: String = "Stack" omitempty;
+        condition: Condition = "Condition";
+        problems: u64 = "Problems";
+        /// Without the digest.
+        image: String = "Image";
+        /// `replicated`, `global`, `replicated job` or `global job`.
+        mode: String = "Mode";
+        running_tasks: u64 = "RunningTasks";
+        desired_tasks: u64 = "DesiredTasks";
+        completed_tasks: u64 = "CompletedTasks";
+        /// The running tasks that have the current spec. This is the progress of a rollout.
+        updated_tasks: u64 = "UpdatedTasks";
+        update: Option<UpdateStatus> = "UpdateStatus" omitempty;
+        /// The service has a previous spec.
+        can_roll_back: bool = "CanRollBack";
+        asleep: bool = "Asleep" omitempty;
+        /// The cron expression of a scheduled job.
+        schedule: String = "Schedule" omitempty;
+        next_run: Option<Time> = "NextRun" omitempty;
+        last_run: Option<JobRun> = "LastRun" omitempty;
+        /// The autoscaling settings, such as `min=2,max=10,cpu=70`.
+        autoscale: String = "Autoscale" omitempty;
+        /// Such as `8080->80/tcp`.
+        ports: Vec<String> = "Ports";
+        urls: Vec<String> = "URLs";
+        /// The sum over all tasks. Absent until a task has been measured.
+        used: Option<Amount> = "Used" omitempty;
+        /// The routers' recent requests per second. Absent if the service has no routes.
+        requests: Option<f32> = "Requests" omitempty;
+        /// The part of `requests` with a status of 500 or above.
+        errors: Option<f32> = "Errors" omitempty;
+        /// The limits of one task; 0 means unlimited.
+        limits: Amount = "Limits";
+        updated_at: Time = "UpdatedAt";
+    }
+
+    TaskRow {
+        id: String = "ID";
+        /// `SERVICE.SLOT`, or `SERVICE.HOSTNAME` in a global service.
+        name: String = "Name";
+        service: String = "Service";
+        condition: Condition = "Condition";
+        /// The hostname. It is empty until the task is scheduled.
+        node: String = "Node";
+        /// Without the digest.
+        image: String = "Image";
+        /// As in `GET /tasks`, or `lost` if the task was active when its node went down.
+        state: String = "State";
+        desired_state: String = "DesiredState";
+        /// When the task entered `state`.
+        since: Time = "Since";
+        error: String = "Error" omitempty;
+        /// The task has the service's current spec.
+        is_up_to_date: bool = "UpToDate";
+        container_id: String = "ContainerID" omitempty;
+        used: Option<Amount> = "Used" omitempty;
+    }
+
+    NodeRow {
+        id: String = "ID";
+        version: Version = "Version";
+        hostname: String = "Hostname";
+        condition: Condition = "Condition";
+        problems: u64 = "Problems";
+        /// `leader`, `manager` or `worker`.
+        role: String = "Role";
+        /// `ready`, `down`, `disconnected` or `unknown`.
+        state: String = "State";
+        /// `active`, `pause` or `drain`.
+        availability: String = "Availability";
+        addr: String = "Addr";
+        engine_version: String = "EngineVersion";
+        running_tasks: u64 = "RunningTasks";
+        capacity: Amount = "Capacity";
+        /// The sum of the tasks' reservations.
+        reserved: Amount = "Reserved";
+        /// The usage of the whole machine. Absent unless the node has reported it recently.
+        used: Option<Amount> = "Used" omitempty;
+        /// The used share of the data root's file system, from 0 to 100.
+        disk_percent: Option<u64> = "DiskPercent" omitempty;
+        /// When the node entered `state`.
+        since: Time = "Since";
+    }
+
+    /// A run of a scheduled job.
+    RunRow {
+        service: String = "Service";
+        stack: String = "Stack" omitempty;
+        run: JobRun = "Run";
+    }
+}
+
+impl Problem {
+    pub const CRITICAL: &str = "critical";
+    pub const WARNING: &str = "warning";
+
+    pub fn is_critical(&self) -> bool {
+        self.severity == Self::CRITICAL
+    }
+}

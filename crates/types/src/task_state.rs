@@ -135,6 +135,20 @@ pub struct TaskStatus {
     pub ports: Vec<PortConfig>,
 }
 
+impl TaskStatus {
+    /// The end of [`Self::err`] if the kernel killed the container for lack of memory. Agents of all releases report it.
+    pub const OUT_OF_MEMORY: &str = ": out of memory";
+
+    pub fn is_out_of_memory(&self) -> bool {
+        self.state == TaskState::Failed && self.err.ends_with(Self::OUT_OF_MEMORY)
+    }
+
+    /// Returns whether the task could not be started, or ended with an error.
+    pub fn has_failed(&self) -> bool {
+        matches!(self.state, TaskState::Failed | TaskState::Rejected)
+    }
+}
+
 /// The container behind a task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContainerStatus {

@@ -6,7 +6,7 @@
 //! ```
 
 use shoal_engine::{container::health::HealthStatus, runtime::Phase};
-use shoal_types::{Desired, TaskState};
+use shoal_types::{Desired, TaskState, TaskStatus};
 
 /// The state of the task's container in the runtime.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -184,7 +184,7 @@ fn ended(code: i32, oom_killed: bool, unhealthy: bool) -> Action {
     }
     let why = match (unhealthy, oom_killed) {
         (true, _) => ": dockerexec: unhealthy container",
-        (false, true) => ": out of memory",
+        (false, true) => TaskStatus::OUT_OF_MEMORY,
         (false, false) => "",
     };
     Action::Enter(Transition {

@@ -1,5 +1,6 @@
 //! The stored objects. Each has a spec, and the state that the cluster derived or observed for it.
 
+pub(crate) mod alert;
 pub(crate) mod certificate;
 mod meta;
 pub(crate) mod named;
@@ -32,6 +33,7 @@ use crate::{
 };
 
 pub use self::{certificate::*, meta::Meta, named::*, router_settings::*, volume::*};
+pub use alert::{AlertFailure, AlertFormat, AlertState, Notice};
 pub use root_rotation::RootRotation;
 pub use runs::{Run, RunOutcome, RunStep, Runs};
 pub use token::{AccessRole, Grant, InvalidGrant, TokenState};

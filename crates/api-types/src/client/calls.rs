@@ -1,5 +1,6 @@
 //! The endpoints of the API, with their request and response types. Optional query parameters are added to the returned [`Call`].
 
+mod alerts;
 mod containers;
 mod images;
 mod networks;

@@ -7,6 +7,7 @@
 //! Go's `int64` fields are `i64` here, so that a negative value is rejected with Docker's own message instead of a parse error.
 //! Durations are in nanoseconds.
 
+mod alert;
 mod common;
 mod container;
 pub mod docker_phrases;
@@ -33,6 +34,7 @@ mod volume;
 mod whole;
 
 pub use self::{
+    alert::*,
     common::{Labelled, Map, Version},
     container::*,
     error::*,

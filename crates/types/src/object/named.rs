@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, fmt, hash::Hash, sync::Arc};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{certificate::CertificateState, meta::Meta, token::TokenState, volume::VolumeState};
+use super::{alert::AlertState, certificate::CertificateState, meta::Meta, token::TokenState, volume::VolumeState};
 use crate::{
     Id, ObjectId,
     extension::NamedExtensions,
@@ -183,6 +183,8 @@ named_kinds! {
     Certificate(CertificateState): "certificate", level ROUTES, check check_certificate;
     /// An access token of the API.
     Token(TokenState): "token", level OPERATIONS, check check_token;
+    /// A webhook that is notified of problems, and the progress of its deliveries.
+    Alert(AlertState): "alert", level OPERATIONS, check check_alert;
 }
 
 pub type VolumeId = Id<kind::Volume>;
@@ -265,6 +267,10 @@ fn check_token(token: &Token) -> Result<(), InvalidObject> {
         field: error.field(),
         message: error.to_string(),
     })
+}
+
+fn check_alert(alert: &Alert) -> Result<(), InvalidObject> {
+    check_file_name(&alert.name)
 }
 
 fn check_file_name(name: &str) -> Result<(), InvalidObject> {

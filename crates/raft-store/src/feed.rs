@@ -130,6 +130,14 @@ impl Commits {
         }
     }
 
+    /// Continues with the oldest commit that the feed still has. Returns the version before that commit.
+    pub fn rewind(&mut self) -> Version {
+        if let Some(feed) = self.ring.upgrade() {
+            self.after = feed.ring.lock().floor;
+        }
+        self.after
+    }
+
     /// Returns the next commit if one is available.
     pub fn try_recv(&mut self) -> Result<Option<Arc<Commit>>, RecvError> {
         let feed = self.ring.upgrade().ok_or(RecvError::Closed)?;
@@ -196,6 +204,9 @@ mod tests {
         assert_eq!(since(11), Ok(vec![12, 13, 14]));
         assert_eq!(since(14), Ok(vec![]));
         assert_eq!(since(10), Err(RecvError::Lagged { now: Version(14) }));
+        let mut receiver = feed.receiver(None);
+        assert_eq!(receiver.rewind(), Version(11));
+        assert_eq!(receiver.try_recv(), Ok(Some(Arc::new(commit(12)))));
         feed.reset(Version(30));
         assert!(since(14).is_err() && since(30) == Ok(vec![]));
     }

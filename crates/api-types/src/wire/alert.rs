@@ -35,4 +35,3 @@ object! {
         error: String = "Error" omitempty;
     }
 }
-

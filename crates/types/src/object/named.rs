@@ -7,7 +7,10 @@ use std::{collections::BTreeMap, fmt, hash::Hash, sync::Arc};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{alert::AlertState, certificate::CertificateState, meta::Meta, token::TokenState, volume::VolumeState};
+use super::{
+    alert::AlertState, certificate::CertificateState, meta::Meta, token::TokenState,
+    volume::VolumeState,
+};
 use crate::{
     Id, ObjectId,
     extension::NamedExtensions,

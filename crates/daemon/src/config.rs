@@ -45,6 +45,8 @@ pub struct Config {
     pub vxlan_nodes_only: bool,
     /// Below this share of free disk space, the daemon removes build cache and unused task images. 0 disables that.
     pub min_free_percent: u8,
+    /// The time between samples of the containers' usage.
+    pub usage_interval: std::time::Duration,
     pub logging: LogConfig,
     /// The commit that the program was built from, for `version`.
     pub commit: &'static str,

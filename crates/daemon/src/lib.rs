@@ -297,6 +297,7 @@ async fn start_agent(
         log: config.log_driver.clone(),
         defaults: config.containers.clone(),
         networks: config.networks.clone(),
+        usage_interval: config.usage_interval,
         socket,
     });
     Ok(Agent::start(AgentConfig {

@@ -46,6 +46,7 @@ impl Engine {
         self.inner
             .containers()
             .insert(id, name, Row::Managed(owner));
+        self.inner.samples.added.notify_one();
         let engine = self.clone();
         Registration { engine, id }
     }

@@ -19,6 +19,7 @@ use crate::{
     network::Networks,
     plugins::store::Plugins,
     row::Row,
+    sampling::store::Samples,
     standalone::records::Records,
     table::Table,
     tools::Tools,
@@ -53,6 +54,7 @@ pub(crate) struct Inner {
     /// Held by the thread that serves such a request.
     pub(crate) volume_transfer: Mutex<()>,
     pub(crate) kept_images: Mutex<KeptImages>,
+    pub(crate) samples: Samples,
 }
 
 /// The images that services need on this node, whether or not a container uses them.

@@ -33,6 +33,7 @@ pub async fn fake_engine(dir: &Path) -> Engine {
         networks: Default::default(),
         host_subnets: Vec::new(),
         socket: None,
+        usage_interval: shoal_types::wire::NodeUsage::INTERVAL,
     });
     engine.expect("the directory is writable")
 }

@@ -30,11 +30,13 @@ mod json_file;
 mod links;
 mod log_drivers;
 mod logs;
+mod machine;
 mod names;
 pub mod network;
 mod owner;
 pub mod plugins;
 mod row;
+mod sampling;
 mod shutdown;
 mod snapshot;
 mod spawn;
@@ -67,6 +69,7 @@ pub use self::{
     image_config::{image_config, image_labels},
     log_drivers::LogSource,
     logs::LogRecord,
+    machine::Machine,
     owner::{Command, Ended, Owner, Stage, Update, WaitFor},
     shutdown::Ending,
     snapshot::Snapshot,
@@ -77,7 +80,7 @@ pub use self::{
     startup::{EngineConfig, OpenError},
     streams::PendingStreams,
     top::Top,
-    usage::{Packets, Traffic, Usage},
+    usage::{Packets, Reading, Traffic, Usage},
 };
 // Other crates reach these through the engine.
 pub use {shoal_image as image, shoal_network as datapath, shoal_runtime as runtime};

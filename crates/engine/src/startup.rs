@@ -1,6 +1,6 @@
 //! Opens the engine, and adopts the containers of the previous daemon.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use parking_lot::{Mutex, RwLock};
 use shoal_image::ImageStore;
@@ -22,6 +22,7 @@ use crate::{
     network::{NetworkDefaults, Networks, error::NetworkError},
     plugins::store::Plugins,
     row::Row,
+    sampling::store::Samples,
     standalone::{
         Desired, GoalState, Run,
         entry::Entry,
@@ -51,6 +52,8 @@ pub struct EngineConfig {
     pub host_subnets: Vec<shoal_types::spec::Ipv4Net>,
     /// The API socket, for containers that mount Docker's socket.
     pub socket: Option<PathBuf>,
+    /// The time between samples of the containers' usage.
+    pub usage_interval: Duration,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -125,6 +128,7 @@ impl Engine {
             execs: Execs::default(),
             exec_ended: Notify::new(),
             kept_images: Mutex::default(),
+            samples: Samples::new(config.usage_interval),
             volume_request: Mutex::default(),
             volume_transfer: Mutex::default(),
         });
@@ -144,6 +148,9 @@ impl Engine {
         inner.workers.lock().spawn(resume);
         let dropped_lines = inner.tools.runtime.clone().report_dropped_lines();
         inner.workers.lock().spawn(dropped_lines);
+        if !engine.is_in_memory() {
+            inner.workers.lock().spawn(engine.clone().sample_forever());
+        }
         Ok(engine)
     }
 
@@ -199,6 +206,7 @@ impl Inner {
     pub(crate) fn spawn_worker(self: Arc<Self>, entry: Arc<Entry>, is_new: bool) {
         let (name, row) = (entry.name(), Row::Standalone(entry.clone()));
         self.containers().insert(entry.id, name, row);
+        self.samples.added.notify_one();
         let mut worker = Worker::new(self.clone(), entry, is_new);
         let mut workers = self.workers.lock();
         // Frees the workers that have finished.

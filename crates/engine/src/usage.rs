@@ -1,11 +1,15 @@
 //! Resource usage statistics of running containers.
 
-use std::{collections::BTreeMap, fs};
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::{Path, PathBuf},
+};
 
-use shoal_runtime::{OperationError, Phase, Statistics};
+use shoal_runtime::{Detail, OperationError, Phase, Started, Statistics};
 use shoal_types::{ContainerId, Timestamp};
 
-use crate::{clock, engine::Engine, error::EngineError};
+use crate::{clock, engine::Engine, error::EngineError, machine::Machine};
 
 /// The cumulative resource usage of a container.
 #[derive(Debug, Clone, PartialEq)]
@@ -16,6 +20,16 @@ pub struct Usage {
     pub machine_time: u64,
     /// The machine's memory in bytes.
     pub machine_memory: u64,
+    /// Traffic by interface name in the container. Empty on the host network.
+    pub interfaces: BTreeMap<String, Traffic>,
+}
+
+/// The counters of one of the running containers.
+#[derive(Debug)]
+pub struct Reading {
+    pub id: ContainerId,
+    pub started_at: Timestamp,
+    pub own: Statistics,
     /// Traffic by interface name in the container. Empty on the host network.
     pub interfaces: BTreeMap<String, Traffic>,
 }
@@ -49,42 +63,67 @@ impl Engine {
             Err(OperationError::NotFound(_) | OperationError::State(_)) => return Ok(None),
             own => own.map_err(EngineError::failed)?,
         };
-        let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
-        let namespace = |process: &str| fs::read_link(format!("/proc/{process}/ns/net")).ok();
-        let pid = started.pid.to_string();
-        let interfaces = if namespace(&pid) == namespace("self") {
-            BTreeMap::new()
-        } else {
-            interfaces(&read(&format!("/proc/{pid}/net/dev")))
-        };
+        let machine = Machine::read();
         Ok(Some(Usage {
             at: clock::now(),
             own,
-            machine_time: machine_time(&read("/proc/stat")),
-            machine_memory: machine_memory(&read("/proc/meminfo")),
-            interfaces,
+            machine_time: machine.total_time,
+            machine_memory: machine.memory_total,
+            interfaces: traffic(started.pid, network_namespace("self").as_deref()),
         }))
+    }
+
+    /// Reads the counters of all running containers, except build steps.
+    pub async fn read_running(&self, detail: Detail) -> Result<Vec<Reading>, EngineError> {
+        let runtime = self.runtime().clone();
+        let states = runtime.list().await.map_err(EngineError::failed)?;
+        let running: Vec<(ContainerId, Started)> = {
+            let containers = self.inner.containers();
+            let running = states.into_iter().filter_map(|state| match state.phase {
+                Phase::Running(started) => Some((state.id.parse::<ContainerId>().ok()?, started)),
+                _ => None,
+            });
+            running
+                .filter(|(id, _)| containers.row(id).is_some())
+                .collect()
+        };
+        if running.is_empty() || self.is_in_memory() {
+            return Ok(Vec::new());
+        }
+        let read = move || -> Result<Vec<Reading>, OperationError> {
+            let ids: Vec<&str> = running.iter().map(|(id, _)| id.as_str()).collect();
+            let all = runtime.read_statistics(&ids, detail)?;
+            let host = network_namespace("self");
+            // A container without CPU time has exited since it was listed.
+            let alive = running
+                .iter()
+                .zip(all)
+                .filter(|(_, own)| own.processor.total > 0);
+            let readings = alive.map(|((id, started), own)| Reading {
+                id: *id,
+                started_at: clock::from_jiff(started.started_at),
+                own,
+                interfaces: traffic(started.pid, host.as_deref()),
+            });
+            Ok(readings.collect())
+        };
+        let readings = tokio::task::spawn_blocking(read).await;
+        readings
+            .map_err(EngineError::failed)?
+            .map_err(EngineError::failed)
     }
 }
 
-/// Sums user, nice, system, idle, iowait, irq and softirq from the first line of `/proc/stat`, which counts hundredths of a
-/// second (proc_stat(5)). The later columns are left out.
-fn machine_time(stat: &str) -> u64 {
-    const TICK: u64 = 10_000_000;
-    let line = stat.lines().next().unwrap_or_default();
-    let ticks = line.split_whitespace().skip(1).take(7);
-    ticks
-        .filter_map(|ticks| ticks.parse::<u64>().ok())
-        .sum::<u64>()
-        * TICK
+fn network_namespace(process: &str) -> Option<PathBuf> {
+    fs::read_link(format!("/proc/{process}/ns/net")).ok()
 }
 
-fn machine_memory(meminfo: &str) -> u64 {
-    let total = meminfo
-        .lines()
-        .find_map(|line| line.strip_prefix("MemTotal:"));
-    let kilobytes = total.and_then(|total| total.split_whitespace().next()?.parse::<u64>().ok());
-    kilobytes.unwrap_or(0) * 1024
+/// Returns the traffic in the network namespace of `pid`, unless that is the namespace `host`.
+fn traffic(pid: u32, host: Option<&Path>) -> BTreeMap<String, Traffic> {
+    if network_namespace(&pid.to_string()).as_deref() == host {
+        return BTreeMap::new();
+    }
+    interfaces(&fs::read_to_string(format!("/proc/{pid}/net/dev")).unwrap_or_default())
 }
 
 /// Parses `/proc/net/dev`: two header lines, then one line per interface with eight receive and eight transmit counters.
@@ -126,13 +165,5 @@ mod tests {
         assert_eq!(all.len(), 1);
         assert_eq!((received.bytes, received.dropped), (100, 3));
         assert_eq!((sent.packets, sent.errors, sent.dropped), (4, 5, 6));
-        assert_eq!(
-            machine_time("cpu  1 2 3 4 5 6 7 100 100 100\ncpu0 9\n"),
-            280_000_000
-        );
-        assert_eq!(
-            machine_memory("MemTotal:       2 kB\nMemFree: 1 kB\n"),
-            2048
-        );
     }
 }

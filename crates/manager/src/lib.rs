@@ -34,6 +34,7 @@ mod schedule;
 #[cfg(test)]
 mod testing;
 mod transfer;
+mod usage;
 mod volumes;
 
 pub use certify::own_certificate_expiry;
@@ -52,6 +53,7 @@ pub use shoal_raft_store::{
     Applied, Commit, Commits, DataKey, KeyError, ObjectChange, RaftTuning, RecvError, State,
     StoreStats,
 };
+pub use usage::{ClusterUsage, NodeReport, ServiceHistory};
 pub use volumes::claimable_volumes;
 
 use shoal_types::text::error_chain;

@@ -222,6 +222,7 @@ impl Manager {
             store: port.store.clone(),
             quorum: port.quorum.subscribe(),
             claims: port.claims.clone(),
+            hub: port.hub.clone(),
         }
     }
 

@@ -50,6 +50,7 @@ use crate::{
         container_id,
         worker::{Assignment, LocalStatus, WorkerContext},
     },
+    usage::Reporter,
     volumes,
 };
 
@@ -253,6 +254,10 @@ impl Agent {
             find_config: Box::new(move |name| engine.networks().config_for_swarm(name)),
             applied: self.inner.applied.subscribe(),
             wanted: self.inner.wanted.subscribe(),
+            usage: Some(Reporter {
+                engine: self.inner.engine.clone(),
+                assignments: self.inner.assignments.subscribe(),
+            }),
             serve: Box::new(on_request),
             image_dialer: self.inner.context.images.dialer.clone(),
             last_error: self.inner.trouble.clone(),

@@ -20,6 +20,7 @@ mod router;
 mod saved;
 mod session;
 mod task;
+mod usage;
 mod volumes;
 
 /// The types of the desired networks.

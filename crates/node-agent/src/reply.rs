@@ -1,4 +1,4 @@
-//! Answers a manager's request for a task's logs, the container API, an image or a volume, on a new connection.
+//! Answers a manager's request for a task's logs, the container API, a usage history, an image or a volume, on a new connection.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -16,7 +16,7 @@ use shoal_transport::{
 use shoal_types::{
     TaskId,
     text::error_chain,
-    wire::{self, ImageFetch, LogFrame, Open, Purpose, VolumeFrame},
+    wire::{self, History, ImageFetch, LogFrame, Open, Purpose, VolumeFrame},
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -83,6 +83,13 @@ pub(crate) async fn answer(
                 debug!(image, error, "failed to report an image fetch");
             }
         }
+        Open::History { containers, period } => {
+            let history = engine.history(&containers, period);
+            if let Err(error) = send_history(&dialer, ticket, &history).await {
+                let error = error_chain(&error);
+                debug!(error, "failed to send a usage history to the manager");
+            }
+        }
         Open::Containers => match dial_back(&dialer, ticket).await {
             Ok(stream) => serve(stream),
             Err(error) => {
@@ -101,6 +108,15 @@ async fn dial_back(dialer: &Dialer, ticket: u64) -> Result<Stream, ReplyError> {
     let dial = dialer.dial_for(Purpose::Reply { ticket });
     let stream = time::timeout(DIAL_TIMEOUT, dial).await;
     Ok(stream.map_err(|_elapsed| ReplyError::Timeout)??)
+}
+
+async fn send_history(dialer: &Dialer, ticket: u64, history: &History) -> Result<(), ReplyError> {
+    let stream = dial_back(dialer, ticket).await?;
+    let (mut to_manager, mut from_manager) = session::open::<History, History, _>(stream);
+    to_manager.send(history).await?;
+    // Closing first could discard the answer.
+    let _closed = time::timeout(DIAL_TIMEOUT, from_manager.receive()).await;
+    Ok(())
 }
 
 async fn send_image(

@@ -6,6 +6,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use shoal_transport::{
     backoff::Backoff,
@@ -18,12 +19,16 @@ use shoal_types::{
     text::error_chain,
     wire::{AgentMessage, Assignments, ChangesError, ManagerMessage, ManagerPeer, Open},
 };
-use tokio::{sync::watch, time};
+use tokio::{
+    sync::{Notify, watch},
+    time,
+};
 use tracing::{debug, info, warn};
 
 use crate::{
     network::per_node::{self, FindConfig},
     outbox::Outbox,
+    usage::Reporter,
 };
 
 /// The shortest and the longest pause between connection attempts. A node counts as down after a few seconds, so the longest
@@ -96,6 +101,8 @@ pub(crate) struct Session {
     pub(crate) applied: watch::Receiver<Applied>,
     /// Every change is sent as [`AgentMessage::Wanted`].
     pub(crate) wanted: watch::Receiver<Vec<ServiceId>>,
+    /// Its reports are sent to managers that ask for them.
+    pub(crate) usage: Option<Reporter>,
     /// Starts serving a manager's request for logs or the container API. Must not block.
     pub(crate) serve: Box<dyn Fn(u64, Open) + Send + Sync>,
     /// Holds the dialer while the session's manager serves images.
@@ -184,6 +191,8 @@ impl Session {
         // The last acknowledgement that was sent to this manager.
         let mut known = Applied::default();
         self.wanted.mark_unchanged();
+        let heartbeats = Arc::new(Notify::new());
+        let mut reports = stream::pending().boxed();
         loop {
             let applied = self.applied.borrow_and_update().clone();
             if applied != known {
@@ -207,6 +216,11 @@ impl Session {
                             info!(heartbeat_ms, "the manager set the heartbeat period");
                             heartbeat = beats(period);
                         }
+                        ManagerMessage::WantsUsage => {
+                            if let Some(usage) = self.usage.clone() {
+                                reports = usage.reports(heartbeats.clone());
+                            }
+                        }
                         message => self.receive(message)?,
                     }
                     continue;
@@ -217,8 +231,10 @@ impl Session {
                         return Err(SessionError::Hung);
                     }
                     unanswered += 1;
+                    heartbeats.notify_one();
                     AgentMessage::Heartbeat
                 }
+                Some(usage) = reports.next() => AgentMessage::Usage(Box::new(usage)),
                 Ok(()) = self.applied.changed() => continue,
                 Ok(()) = self.wanted.changed() => AgentMessage::Wanted(self.wanted.borrow_and_update().clone()),
                 Ok(()) = self.description.changed() => {
@@ -278,7 +294,7 @@ impl Session {
             ManagerMessage::ServesImages => {
                 self.image_dialer.send_replace(Some(self.dialer.clone()));
             }
-            ManagerMessage::Welcome { .. } => {}
+            ManagerMessage::Welcome { .. } | ManagerMessage::WantsUsage => {}
         }
         Ok(())
     }
@@ -380,6 +396,7 @@ mod tests {
             find_config: Box::new(|_| None),
             applied: watch::channel(Applied::default()).1,
             wanted: watch::channel(Vec::new()).1,
+            usage: None,
             serve: Box::new(|ticket, open| panic!("{ticket}: {open:?}")),
             image_dialer: watch::Sender::new(None),
             last_error: Arc::default(),

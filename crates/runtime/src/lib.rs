@@ -33,7 +33,9 @@ mod supervisor;
 mod sys;
 
 pub use capability::capability_names;
-pub use cgroup::{BlockStatistic, CpuStatistics, LimitSupport, MemoryStatistics, Statistics};
+pub use cgroup::{
+    BlockStatistic, CpuStatistics, Detail, LimitSupport, MemoryStatistics, Statistics,
+};
 pub use child::{needs_population, open_subpath, recover_population};
 pub use client::{Changes, ContainerOutput, ContainerRoot, FakeSupervisor, Population};
 pub use client::{

@@ -227,6 +227,13 @@ pub enum Change {
         spec_version: Version,
         asleep: bool,
     },
+    /// Sets the replicas of an autoscaled service. Rejected if the spec is no longer at `spec_version`.
+    ScaleService {
+        #[serde(serialize_with = "shoal_types::format::variant_since_operations")]
+        id: ServiceId,
+        spec_version: Version,
+        replicas: u64,
+    },
 }
 
 impl Change {

@@ -128,6 +128,8 @@ extensions! {
         5 => runs: Runs, level DATA;
         /// The service runs no tasks, because its routes have been idle.
         6 => asleep: bool, level ROUTES;
+        /// The number of replicas that autoscaling chose. It is outside the spec, so that a rollback is not affected.
+        7 => scaled_to: Option<u64>, level OPERATIONS;
     }
 
     /// Extension fields of a [`ServiceSpec`](crate::spec::ServiceSpec).
@@ -145,6 +147,7 @@ extensions! {
         5 => schedule: Option<crate::spec::Schedule>, level DATA;
         /// The routes that the service's labels define.
         6 => routes: Vec<crate::spec::Route>, level ROUTES;
+        7 => autoscale: Option<crate::spec::Autoscale>, level OPERATIONS;
         /// Set if a deploy token stored the spec. Tasks copy it when they are created.
         8 => confined: Option<crate::Confined>, level OPERATIONS;
     }

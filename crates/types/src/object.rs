@@ -28,7 +28,7 @@ use crate::{
     format,
     spec::{
         Availability, EndpointMode, GenericResource, Ipv4Net, NetworkSpec, NodeSpec, Platform,
-        PortConfig, Role, ServiceSpec, TaskSpec,
+        PortConfig, Role, ServiceMode, ServiceSpec, TaskSpec,
     },
 };
 
@@ -290,6 +290,23 @@ pub struct Service {
     pub err: String,
     #[serde(with = "format::since_6")]
     pub extensions: ServiceExtensions,
+}
+
+impl Service {
+    /// Returns the number of replicas after autoscaling, or `None` unless the mode is replicated. A service that is asleep
+    /// runs this many when it wakes.
+    pub fn replicas(&self) -> Option<u64> {
+        let ServiceMode::Replicated { replicas } = self.spec.mode else {
+            return None;
+        };
+        Some(match &self.spec.extensions.autoscale {
+            // A service that a user has scaled to zero stays stopped.
+            Some(autoscale) if replicas > 0 => {
+                autoscale.bound(self.extensions.scaled_to.unwrap_or(replicas))
+            }
+            _ => replicas,
+        })
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -12,7 +12,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ClusterId, Generation, NodeId, RaftId, ServiceId, TaskId, TaskState, TaskStatus, Timestamp,
+    ClusterId, ContainerId, Generation, NodeId, RaftId, ServiceId, TaskId, TaskState, TaskStatus,
+    Timestamp,
     object::NodeDescription,
     spec::{Availability, Role},
 };
@@ -21,6 +22,7 @@ mod assignments;
 mod changes;
 mod images;
 pub(crate) mod router;
+mod usage;
 mod volume;
 
 pub use self::{
@@ -33,6 +35,9 @@ pub use self::{
     router::{
         RouteAssignment, RouteBackend, RoutedService, RouterAssignment, RouterCertificate,
         RouterRemovals, RouterStatus,
+    },
+    usage::{
+        History, HistoryPoint, MachineUsage, NodeUsage, Period, RequestRates, Sample, TaskUsage,
     },
     volume::{ImageFetch, VolumeAction, VolumeFrame, VolumeRequest},
 };
@@ -175,6 +180,11 @@ pub enum Open {
     Volume(VolumeRequest),
     /// The target of a volume move gets an image, and answers with one [`VolumeFrame`]. Needs feature level `DATA`.
     FetchImage(ImageFetch),
+    /// One [`History`], summed over these containers. Sent only to nodes that support feature level `OPERATIONS`.
+    History {
+        containers: Vec<ContainerId>,
+        period: Period,
+    },
 }
 
 /// Selects the records of a task's output.
@@ -227,6 +237,8 @@ pub enum AgentMessage {
     /// These services have an `idle` route, and the node's router has had requests for them since the last report. It is
     /// sent once a second, and at once when a request is held. Needs feature level `ROUTES`.
     Wanted(Vec<ServiceId>),
+    /// The node's newest measurements. Sent only after [`ManagerMessage::WantsUsage`].
+    Usage(Box<NodeUsage>),
 }
 
 /// From the dispatcher to an agent.
@@ -252,4 +264,7 @@ pub enum ManagerMessage {
     Elsewhere { leader: Option<ManagerPeer> },
     /// This manager accepts [`Purpose::Image`]. It follows the first `Welcome` if the agent supports the feature level `DATA`.
     ServesImages,
+    /// This manager accepts [`AgentMessage::Usage`]. It follows the first `Welcome` if the agent supports the feature level
+    /// `OPERATIONS`.
+    WantsUsage,
 }

@@ -10,6 +10,7 @@ mod routes;
 mod swarm;
 mod system;
 mod tokens;
+mod usage;
 mod volumes;
 
 use futures_util::{FutureExt, future};

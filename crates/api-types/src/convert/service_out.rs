@@ -45,7 +45,19 @@ pub fn service(
         service_status: None,
         job_status: job.then(|| job_status(service)),
         asleep: service.extensions.asleep,
+        autoscale: autoscale_status(service),
     }
+}
+
+fn autoscale_status(service: &Service) -> Option<wire::AutoscaleStatus> {
+    let autoscale = service.spec.extensions.autoscale?;
+    Some(wire::AutoscaleStatus {
+        replicas: service.replicas()?,
+        min: autoscale.min,
+        max: autoscale.max,
+        cpu_percent: autoscale.cpu,
+        requests_per_second: autoscale.requests,
+    })
 }
 
 fn job_status(service: &Service) -> wire::JobStatus {

@@ -30,6 +30,7 @@ mod system;
 mod task;
 mod time;
 mod token;
+mod usage;
 mod volume;
 mod whole;
 
@@ -55,6 +56,7 @@ pub use self::{
     task::*,
     time::*,
     token::*,
+    usage::*,
     volume::*,
     whole::whole,
 };

@@ -4,6 +4,7 @@ use super::{
     common::{Map, Version, object},
     json::base64_bytes,
     time::Time,
+    usage::AutoscaleStatus,
 };
 
 object! {
@@ -22,6 +23,8 @@ object! {
         job_status: Option<JobStatus> = "JobStatus" omitempty;
         /// The service is scaled to zero until its routes get a request. Docker lacks this field.
         asleep: bool = "Asleep" omitempty;
+        /// Present if the service is autoscaled. Docker lacks this field.
+        autoscale: Option<AutoscaleStatus> = "Autoscale" omitempty;
     }
 
     /// The desired state of a service.

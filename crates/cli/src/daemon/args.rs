@@ -168,6 +168,9 @@ pub(super) struct DaemonArgs {
     /// Unused address range for the links between the host and its networks (default: a /20 in 169.254.0.0/16)
     #[arg(long, value_name = "string", value_parser = values::uplink_pool)]
     pub(super) uplink_pool: Option<Ipv4Net>,
+    /// Seconds between samples of the containers' usage. Tests shorten it; all nodes should use the same value
+    #[arg(long, hide = true, value_name = "seconds", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    pub(super) usage_interval: u64,
     /// Run containers in user namespaces, with the subordinate IDs of "default", USER or USER:GROUP
     #[arg(long, value_name = "string")]
     pub(super) userns_remap: Option<String>,

@@ -51,6 +51,7 @@ pub(super) fn resolve(merged: &Merged) -> Result<Config> {
         seccomp_profile: args.seccomp_profile.clone(),
         networks: networks(args, &mut warnings)?,
         min_free_percent: args.min_free_disk,
+        usage_interval: std::time::Duration::from_secs(args.usage_interval),
         uplink_pool: args.uplink_pool,
         userland_proxy: args.userland_proxy.unwrap_or(true),
         vxlan_nodes_only: args.vxlan_nodes_only,

@@ -4,7 +4,6 @@ use shoal_manager::ObjectChange;
 use shoal_types::{
     NodeId, Timestamp,
     object::{AnyNamed, Certificate, Node, Service},
-    spec::ServiceMode,
 };
 
 use super::container_events::new_event;
@@ -171,10 +170,7 @@ fn service_changes(before: Option<&Service>, after: Option<&Service>) -> Map {
     if let (Some(old), Some(new)) = (before, after) {
         let image = |s: &Service| s.spec.task.container.image.clone();
         pair(&mut out, "image", &image(old), &image(new));
-        let replicas = |s: &Service| match s.spec.mode {
-            ServiceMode::Replicated { replicas } => replicas.to_string(),
-            _ => String::new(),
-        };
+        let replicas = |s: &Service| s.replicas().map(|n| n.to_string()).unwrap_or_default();
         pair(&mut out, "replicas", &replicas(old), &replicas(new));
         let asleep = |s: &Service| s.extensions.asleep.to_string();
         pair(&mut out, "asleep", &asleep(old), &asleep(new));

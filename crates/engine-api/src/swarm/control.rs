@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use futures_util::{future::BoxFuture, stream::BoxStream};
-use shoal_manager::{ObjectChange, State, StoreStats};
+use shoal_manager::{ClusterUsage, ObjectChange, ServiceHistory, State, StoreStats};
 use shoal_types::{
     NetworkId, NodeId, ServiceId, Timestamp, Version,
     object::{AnyNamed, RouterSettings},
     spec::{NetworkSpec, NodeSpec, ServiceSpec},
+    wire::Period,
 };
 
 pub use shoal_manager::{ClusterSettings, ControlError, RootSettings, Rotation};
@@ -70,6 +71,15 @@ pub trait Control: Send + Sync + 'static {
     /// Starts a run of a scheduled job, and returns its number.
     fn run_service(&self, id: ServiceId) -> BoxFuture<'_, ControlResult<u64>>;
     fn remove_service(&self, id: ServiceId) -> BoxFuture<'_, ControlResult<()>>;
+
+    /// Returns the recent measurements of the nodes and their tasks. Only the leader has them.
+    fn usage(&self) -> ClusterUsage {
+        ClusterUsage::default()
+    }
+    /// Collects the history of a service's tasks from their nodes. This works only on the leader.
+    fn service_history(&self, _id: ServiceId, _period: Period) -> BoxFuture<'_, ServiceHistory> {
+        Box::pin(std::future::ready(ServiceHistory::default()))
+    }
 
     fn update_node(
         &self,

@@ -7,11 +7,12 @@ use futures_util::{
     future::BoxFuture,
     stream::{self, BoxStream},
 };
-use shoal_manager::{RecvError, State, StoreStats};
+use shoal_manager::{ClusterUsage, RecvError, ServiceHistory, State, StoreStats};
 use shoal_types::{
     NetworkId, NodeId, ServiceId, Version,
     object::{AnyNamed, RouterSettings},
     spec::{NetworkSpec, NodeSpec, ServiceSpec},
+    wire::Period,
 };
 use tokio_stream::wrappers::WatchStream;
 
@@ -114,6 +115,14 @@ impl Control for Manager {
 
     fn remove_service(&self, id: ServiceId) -> BoxFuture<'_, ControlResult<()>> {
         done(Self::remove_service(self, id))
+    }
+
+    fn usage(&self) -> ClusterUsage {
+        Self::usage(self)
+    }
+
+    fn service_history(&self, id: ServiceId, period: Period) -> BoxFuture<'_, ServiceHistory> {
+        Self::service_history(self, id, period)
     }
 
     fn update_node(

@@ -9,7 +9,7 @@ use shoal_types::Version;
 use tokio::sync::watch;
 
 use super::{claims::Claims, error::ControlError};
-use crate::{cluster::no_quorum::NoQuorum, propose};
+use crate::{cluster::no_quorum::NoQuorum, hub::Hub, propose};
 
 /// The control API of a manager. Clones share one store.
 #[derive(Clone)]
@@ -18,6 +18,7 @@ pub struct Control {
     /// Describes the lost quorum while too few managers are reachable to elect a leader. Otherwise it holds `None`.
     pub(crate) quorum: watch::Receiver<Option<Arc<NoQuorum>>>,
     pub(crate) claims: Claims,
+    pub(crate) hub: Arc<Hub>,
 }
 
 impl Control {

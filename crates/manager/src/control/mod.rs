@@ -16,7 +16,8 @@ mod root;
 mod router;
 mod routes;
 pub(crate) mod service;
-pub(crate) mod validate;
+pub(crate) mod usage;
+mod validate;
 mod volume;
 
 pub(crate) use self::claims::Claims;

@@ -163,6 +163,9 @@ async fn welcome<S: AsyncRead + AsyncWrite>(
     if level >= FeatureLevel::DATA {
         to_agent.send(&ManagerMessage::ServesImages).await?;
     }
+    if level >= FeatureLevel::OPERATIONS {
+        to_agent.send(&ManagerMessage::WantsUsage).await?;
+    }
     Ok((session, period, level))
 }
 
@@ -281,6 +284,7 @@ async fn receive_messages<S: AsyncRead>(
             AgentMessage::Busy { generation, tasks } => {
                 hub.sessions.note_applied(session, generation, tasks);
             }
+            AgentMessage::Usage(usage) => hub.note_usage(session.node, *usage),
             AgentMessage::Wanted(services) => {
                 hub.idle.lock().note_wanted(services);
                 // This runs the leader's loop, which also decides sleep and wake.

@@ -10,11 +10,12 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use shoal_raft_store::State;
-use shoal_transport::stream::Stream;
+use shoal_transport::{clock, stream::Stream};
 use shoal_types::{
     NodeId,
-    wire::{Assignments, Open},
+    wire::{Assignments, NodeUsage, Open},
 };
+use tokio::sync::watch;
 
 use self::{reports::Reports, sessions::Sessions, tickets::Tickets};
 use crate::{
@@ -22,6 +23,7 @@ use crate::{
     dispatch::assignments::{SharedParts, assignments_with},
     liveness::LivenessConfig,
     routing::IdleServices,
+    usage::{ClusterUsage, NodeReport},
 };
 
 pub(crate) use self::{reports::Report, session::Session};
@@ -32,6 +34,8 @@ pub(crate) struct Hub {
     pub(crate) reports: Reports,
     pub(crate) tickets: Tickets,
     pub(crate) idle: Mutex<IdleServices>,
+    /// Changes with every report. It may hold outdated ones, which [`Self::recent_usage`] omits.
+    pub(crate) usage: watch::Sender<ClusterUsage>,
     shared: Mutex<SharedParts>,
 }
 
@@ -44,6 +48,7 @@ impl Hub {
             tickets: Tickets::default(),
             idle: Mutex::default(),
             shared: Mutex::default(),
+            usage: watch::Sender::default(),
         }
     }
 
@@ -58,6 +63,23 @@ impl Hub {
         self.reports.clear();
         *self.idle.lock() = IdleServices::default();
         *self.shared.lock() = SharedParts::default();
+        self.usage.send_replace(ClusterUsage::default());
+    }
+
+    pub(crate) fn note_usage(&self, node: NodeId, usage: NodeUsage) {
+        let report = NodeReport {
+            usage,
+            received_at: clock::now(),
+            received_steady: self.clock.steady(),
+        };
+        self.usage.send_modify(|usage| usage.insert(node, report));
+    }
+
+    /// Returns the recent reports of the nodes.
+    pub(crate) fn recent_usage(&self) -> ClusterUsage {
+        let mut usage = self.usage.borrow().clone();
+        usage.expire(self.clock.steady());
+        usage
     }
 
     /// Asks the agent of `node` to open a stream. Returns `None` if it is not connected, or does not answer in time.

@@ -24,7 +24,6 @@ use std::{collections::BTreeSet, sync::Arc};
 use shoal_types::{
     Desired,
     object::{Task, TaskSlot},
-    spec::ServiceMode,
 };
 
 use self::slot::{SlotTasks, sort_by_slot};
@@ -47,10 +46,10 @@ pub(crate) fn decide(view: &ServiceView<'_>) -> ServicePlan {
     }
     let tasks = sort_by_slot(&view.tasks);
     let slots = SlotTasks::all(&tasks);
-    let selection = match view.service.spec.mode {
+    let selection = match view.service.replicas() {
         _idle if view.service.extensions.asleep => replicated::choose(view, &slots, 0),
-        ServiceMode::Replicated { replicas } => replicated::choose(view, &slots, replicas),
-        _global => global::choose(view, &slots),
+        Some(replicas) => replicated::choose(view, &slots, replicas),
+        None => global::choose(view, &slots),
     };
     for (slot, desired) in &selection.surplus {
         for task in slot.tasks {

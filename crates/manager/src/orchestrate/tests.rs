@@ -12,7 +12,7 @@ use shoal_raft_store::{Change, Command, State};
 use shoal_types::{
     NodeId, ServiceId, Slot, TaskId, TaskState, Timestamp, Version,
     object::{NodeState, Service, UpdateState},
-    spec::{Availability, FailureAction, RestartCondition, UpdateOrder},
+    spec::{Availability, FailureAction, RestartCondition, ServiceMode, UpdateOrder},
 };
 
 use super::*;

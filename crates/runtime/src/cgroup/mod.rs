@@ -19,6 +19,6 @@ mod write;
 pub(crate) use self::error::CgroupError;
 pub(crate) use self::group::Cgroup;
 pub(crate) use self::host::CgroupHost;
-pub use self::statistics::{BlockStatistic, CpuStatistics, MemoryStatistics, Statistics};
+pub use self::statistics::{BlockStatistic, CpuStatistics, Detail, MemoryStatistics, Statistics};
 pub use self::support::LimitSupport;
 pub(crate) use self::write::{io_weight, shares_to_weight, with_current};

@@ -54,8 +54,32 @@ pub struct MemoryStatistics {
     pub limit: Option<u64>,
     /// How often the limit was reached.
     pub failures: u64,
+    /// The number of processes that the OOM killer has ended.
+    pub oom_kills: u64,
     /// All of `memory.stat`, by the kernel's own names.
     pub details: BTreeMap<String, u64>,
+}
+
+impl MemoryStatistics {
+    /// Returns a value of `memory.stat`, including child groups, by its names with cgroup v1 and v2.
+    pub fn detail(&self, v1: &str, v2: &str) -> u64 {
+        let value = self.details.get(v1).or_else(|| self.details.get(v2));
+        value.copied().unwrap_or(0)
+    }
+
+    /// Returns the usage without the inactive page cache.
+    pub fn working_set(&self) -> u64 {
+        let inactive = self.detail("total_inactive_file", "inactive_file");
+        self.usage.saturating_sub(inactive)
+    }
+}
+
+/// Selects the values of [`Statistics`] to read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Detail {
+    Full,
+    /// Only the total CPU time, the throttled periods, the working set and the OOM kills.
+    Brief,
 }
 
 /// One I/O counter of a block device.
@@ -83,6 +107,43 @@ impl Statistics {
             pids_limit: number(files.either("pids", "pids.max", "pids.max")),
             block_bytes,
             block_operations,
+        }
+    }
+
+    /// Reads the values of [`Detail::Brief`], which takes a third of the files.
+    pub(crate) fn brief(group: &Cgroup) -> Self {
+        let files = Files(group);
+        let text = |controller: &str, v1: &str, v2: &str| {
+            files.either(controller, v1, v2).unwrap_or_default()
+        };
+        let (cpu, memory) = (
+            text("cpu", "cpu.stat", "cpu.stat"),
+            text("memory", "memory.stat", "memory.stat"),
+        );
+        let of_v2 = || {
+            let microseconds = value_of(&cpu, "usage_usec")
+                .or_else(|| value_of(&group.read_v2("cpu.stat")?, "usage_usec"));
+            Some(microseconds?.saturating_mul(1000))
+        };
+        let inactive = |key: &str| Some((key.to_owned(), value_of(&memory, key)?));
+        let inactive = inactive("total_inactive_file").or_else(|| inactive("inactive_file"));
+        let usage = files.either("memory", "memory.usage_in_bytes", "memory.current");
+        Self {
+            processor: CpuStatistics {
+                total: number(files.v1("cpuacct", "cpuacct.usage"))
+                    .or_else(of_v2)
+                    .unwrap_or(0),
+                periods: value_of(&cpu, "nr_periods").unwrap_or(0),
+                throttled_periods: value_of(&cpu, "nr_throttled").unwrap_or(0),
+                ..CpuStatistics::default()
+            },
+            memory: MemoryStatistics {
+                usage: number(usage).unwrap_or(0),
+                oom_kills: files.oom_kills(),
+                details: inactive.into_iter().collect(),
+                ..MemoryStatistics::default()
+            },
+            ..Self::default()
         }
     }
 }
@@ -141,8 +202,14 @@ impl Files<'_> {
             failures: failures
                 .or_else(|| events().get("max").copied())
                 .unwrap_or(0),
+            oom_kills: self.oom_kills(),
             details: keys(&details.unwrap_or_default()),
         }
+    }
+
+    fn oom_kills(&self) -> u64 {
+        let events = self.either("memory", "memory.oom_control", "memory.events");
+        value_of(&events.unwrap_or_default(), "oom_kill").unwrap_or(0)
     }
 
     fn block(&self) -> (Vec<BlockStatistic>, Vec<BlockStatistic>) {
@@ -193,6 +260,12 @@ fn keys(text: &str) -> BTreeMap<String, u64> {
         Some((name.to_owned(), value.trim().parse().ok()?))
     };
     text.lines().filter_map(pair).collect()
+}
+
+/// Returns one number from lines of a name and a number.
+fn value_of(text: &str, name: &str) -> Option<u64> {
+    let value = |line: &str| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok();
+    text.lines().find_map(value)
 }
 
 fn device(text: &str) -> Option<(u64, u64)> {
@@ -272,8 +345,8 @@ mod tests {
                 ("memory.current", "4096\n"),
                 ("memory.peak", "8192\n"),
                 ("memory.max", "max\n"),
-                ("memory.events", "low 0\nmax 5\noom_kill 0\n"),
-                ("memory.stat", "anon 12\nfile 34\n"),
+                ("memory.events", "low 0\nmax 5\noom 1\noom_kill 2\n"),
+                ("memory.stat", "anon 12\nfile 34\ninactive_file 30\n"),
                 ("pids.current", "3\n"),
                 ("pids.max", "77\n"),
                 (
@@ -297,7 +370,11 @@ mod tests {
                 ("memory.max_usage_in_bytes", "8192\n"),
                 ("memory.limit_in_bytes", "9223372036854771712\n"),
                 ("memory.failcnt", "5\n"),
-                ("memory.stat", "anon 12\nfile 34\n"),
+                (
+                    "memory.oom_control",
+                    "oom_kill_disable 0\nunder_oom 0\noom_kill 2\n",
+                ),
+                ("memory.stat", "anon 12\nfile 34\ninactive_file 30\n"),
                 ("pids.current", "3\n"),
                 ("pids.max", "77\n"),
                 (
@@ -310,15 +387,28 @@ mod tests {
                 ),
             ],
         );
-        let of_v2 = Statistics::of(&Cgroup {
+        let unified = Cgroup {
             v2: Some(unified),
             v1: Vec::new(),
-        });
+        };
         let names = "cpu,cpuacct,memory,pids,blkio".to_owned();
-        let mut of_v1 = Statistics::of(&Cgroup {
+        let v1 = Cgroup {
             v2: None,
             v1: vec![(names, v1)],
-        });
+        };
+        let (mut of_v1, of_v2) = (Statistics::of(&v1), Statistics::of(&unified));
+        for read in [
+            &Statistics::brief(&v1),
+            &Statistics::brief(&unified),
+            &of_v2,
+        ] {
+            let (cpu, memory) = (&read.processor, &read.memory);
+            assert_eq!(
+                (cpu.total, cpu.periods, cpu.throttled_periods),
+                (3000, 9, 8)
+            );
+            assert_eq!((memory.working_set(), memory.oom_kills), (4066, 2));
+        }
         assert_eq!(
             std::mem::take(&mut of_v1.processor.per_processor),
             [1000, 2000]

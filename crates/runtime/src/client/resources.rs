@@ -7,7 +7,7 @@ use tokio::task::spawn_blocking;
 use super::error::OperationError;
 use super::executor::join;
 use super::runtime::Runtime;
-use crate::cgroup::{Cgroup, CgroupError, CgroupHost, Statistics};
+use crate::cgroup::{Cgroup, CgroupError, CgroupHost, Detail, Statistics};
 use crate::errors::chain;
 use crate::paths::ContainerPaths;
 use crate::state::Phase;
@@ -28,6 +28,24 @@ impl Runtime {
     pub async fn statistics(&self, id: &str) -> Result<Statistics, OperationError> {
         let work = |_: &CgroupHost, _: &str, group: &Cgroup| Ok(Statistics::of(group));
         self.with_groups(id, work).await
+    }
+
+    /// Reads the usage of many containers, in their order. This blocks. The values of a container that has exited are 0.
+    pub fn read_statistics(
+        &self,
+        ids: &[&str],
+        detail: Detail,
+    ) -> Result<Vec<Statistics>, OperationError> {
+        let host = CgroupHost::find(&self.inner.config.cgroup_parent);
+        let host = host.map_err(|error| OperationError::Step(chain(&error)))?;
+        let read = |id: &&str| {
+            let group = host.of(&self.inner.paths.container(id).group());
+            match detail {
+                Detail::Full => Statistics::of(&group),
+                Detail::Brief => Statistics::brief(&group),
+            }
+        };
+        Ok(ids.iter().map(read).collect())
     }
 
     /// Changes a container's limits (`linux.resources` of the OCI spec) until it exits. A limit that is `None` is left

@@ -1,5 +1,6 @@
 //! Specs: the desired state that users set. Everything else is derived from them.
 
+mod autoscale;
 mod cidr;
 mod constraint;
 mod container;
@@ -15,6 +16,7 @@ mod service;
 mod volume;
 pub(crate) mod volume_policy;
 
+pub use autoscale::{Autoscale, AutoscaleError};
 pub use cidr::{Cidr, ParseCidrError};
 pub use constraint::{Constraint, ConstraintError};
 pub use container::{

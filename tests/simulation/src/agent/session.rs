@@ -177,7 +177,9 @@ impl World {
                 self.agent(host).preferred = leader;
                 self.session_ends(host, known);
             }
-            ManagerMessage::Open { .. } | ManagerMessage::ServesImages => {}
+            ManagerMessage::Open { .. }
+            | ManagerMessage::ServesImages
+            | ManagerMessage::WantsUsage => {}
         }
     }
 }

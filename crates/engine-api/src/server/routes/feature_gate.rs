@@ -40,6 +40,15 @@ pub(crate) async fn routes(
     leader.send().await
 }
 
+/// Forwards a request that always needs [`FeatureLevel::OPERATIONS`].
+pub(crate) async fn operations(
+    backend: Backend,
+    Extension(leader): Extension<LeaderRequest>,
+) -> ApiResult<Response> {
+    require(&backend, FeatureLevel::OPERATIONS)?;
+    leader.send().await
+}
+
 /// Forwards the request for the list of routes. While a node lacks routes, the list is empty.
 pub(crate) async fn route_list(
     backend: Backend,

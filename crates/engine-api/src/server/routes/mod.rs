@@ -21,4 +21,5 @@ mod swarm_volumes;
 mod system;
 pub(super) mod table;
 mod tasks;
+mod usage;
 mod volumes;

@@ -109,7 +109,7 @@ pub(super) fn status(state: &Cluster, service: &Service) -> wire::ServiceStatus 
     }
     let desired = match service.spec.mode {
         _ if service.extensions.asleep => 0,
-        ServiceMode::Replicated { replicas } => replicas,
+        ServiceMode::Replicated { replicas } => service.replicas().unwrap_or(replicas),
         ServiceMode::Global => total,
         ServiceMode::ReplicatedJob { max_concurrent, .. } => max_concurrent,
         ServiceMode::GlobalJob => {

@@ -9,7 +9,7 @@ use super::{
     dry_run, feature_gate,
     images::{self, cluster, transfer},
     metrics, named, networks, nodes, plugins, services, swarm, swarm_router, swarm_volumes, system,
-    tasks, volumes,
+    tasks, usage, volumes,
 };
 use crate::server::{
     auth::Permission::{Admin, Deploy, Exec, Inspect, Read},
@@ -57,6 +57,7 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         GET    "/containers/{id}/json"            Container,   Inspect => inspect::inspect;
         GET    "/containers/{id}/{link}/json"     Container,   Inspect => inspect::inspect_link;
         GET    "/containers/{id}/stats"           Container,   Inspect => stats::stats;
+        GET    "/containers/{id}/history"         Container,   Read    => usage::container_history;
         GET    "/containers/{id}/logs"            Container,   Read    => logs::container;
         GET    "/containers/{id}/top"             Container,   Read    => lifecycle::top;
         POST   "/containers/{id}/start"           Container,   Admin   => lifecycle::start;
@@ -166,6 +167,8 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         POST   "/services/{id}/update"  both(cluster::forward_spec), Deploy  => services::update;
         POST   "/services/{id}/run"     both(feature_gate::data),    Deploy  => services::run;
         GET    "/services/{id}/image-copies"      Cluster,     Inspect => cluster::copies;
+        GET    "/services/{id}/usage"   both(feature_gate::operations), Inspect => usage::service_usage;
+        GET    "/services/{id}/history" both(feature_gate::operations), Read    => usage::service_history;
         GET    "/services/{id}/logs"              Leader,      Read    => logs::service;
 
         GET    "/tasks"                           Cluster,     Inspect => tasks::list;

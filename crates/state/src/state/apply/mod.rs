@@ -93,6 +93,11 @@ fn apply_change(tx: &mut Transaction<'_>, change: &Change) -> Result<(), Rejecti
             spec_version,
             asleep,
         } => service::set_asleep(tx, *id, *spec_version, *asleep)?,
+        Change::ScaleService {
+            id,
+            spec_version,
+            replicas,
+        } => service::scale(tx, *id, *spec_version, *replicas)?,
         Change::RemoveService { id } => service::remove(tx, *id)?,
 
         Change::CreateTask(task) => task::create(tx, task)?,

@@ -81,6 +81,10 @@ fn replace_spec(
     update(tx, before, |service| {
         // The new spec runs at once, so that a failed update is noticed.
         service.extensions.asleep = false;
+        // Autoscaling continues across updates, unless the user sets another number of replicas.
+        if spec.extensions.autoscale.is_none() || spec.mode != service.spec.mode {
+            service.extensions.scaled_to = None;
+        }
         service.previous = Some(PreviousSpec {
             spec: Box::new(mem::replace(&mut service.spec, spec)),
             version: mem::replace(&mut service.spec_version, spec_version),
@@ -133,6 +137,19 @@ pub(super) fn set_asleep(
 ) -> Result<(), Rejection> {
     let service = tx.service_at(id, spec_version)?.clone();
     update(tx, service, |service| service.extensions.asleep = asleep);
+    Ok(())
+}
+
+pub(super) fn scale(
+    tx: &mut Transaction<'_>,
+    id: ServiceId,
+    spec_version: Version,
+    replicas: u64,
+) -> Result<(), Rejection> {
+    let service = tx.service_at(id, spec_version)?.clone();
+    update(tx, service, |service| {
+        service.extensions.scaled_to = Some(replicas);
+    });
     Ok(())
 }
 

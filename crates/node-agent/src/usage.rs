@@ -1,0 +1,79 @@
+//! Builds the usage reports that the agent sends to the leader.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use futures_util::{
+    StreamExt,
+    stream::{self, BoxStream},
+};
+use shoal_engine::{Engine, Machine, clock};
+use shoal_types::wire::{Assignments, MachineUsage, NodeUsage};
+use tokio::{
+    sync::{Notify, watch},
+    time::Instant,
+};
+
+use crate::task::container_id;
+
+/// The sources of a node's usage reports.
+#[derive(Clone)]
+pub(crate) struct Reporter {
+    pub(crate) engine: Engine,
+    pub(crate) assignments: watch::Receiver<Option<Arc<Assignments>>>,
+}
+
+/// The time of a report, and the machine's CPU time in nanoseconds at that time.
+type Previous = Option<(Instant, u64)>;
+
+impl Reporter {
+    /// Yields a report at once, and after each round of samples. A node without containers has no such rounds. It reports
+    /// with the first of its `heartbeats` after an interval, so that it needs no timer.
+    pub(crate) fn reports(self, heartbeats: Arc<Notify>) -> BoxStream<'static, NodeUsage> {
+        let start: (Self, Arc<Notify>, Previous) = (self, heartbeats, None);
+        let next = |(reporter, heartbeats, previous): (Self, Arc<Notify>, Previous)| async move {
+            if let Some((at, _)) = previous {
+                // The margin lets the samples arrive first.
+                let due = at + reporter.engine.sampling_interval().mul_f32(1.1);
+                let overdue = async {
+                    while Instant::now() < due {
+                        heartbeats.notified().await;
+                    }
+                };
+                tokio::select! {
+                    () = reporter.engine.next_samples() => {}
+                    () = overdue => {}
+                }
+            }
+            let machine = Machine::read();
+            let previous_next = Some((Instant::now(), machine.busy_time));
+            let report = reporter.report(&machine, previous);
+            Some((report, (reporter, heartbeats, previous_next)))
+        };
+        stream::unfold(start, next).boxed()
+    }
+
+    fn report(&self, machine: &Machine, previous: Previous) -> NodeUsage {
+        let engine = &self.engine;
+        let assignments = self.assignments.borrow().clone().unwrap_or_default();
+        let tasks = assignments.tasks.iter();
+        let tasks = tasks.filter_map(|t| Some((t.id, engine.sampled_usage(container_id(&t.id))?)));
+        let disk = engine.images().disk_space().ok();
+        let cpus = previous.map_or(0.0, |(at, busy_time)| {
+            let busy = Duration::from_nanos(machine.busy_time.saturating_sub(busy_time));
+            busy.as_secs_f32() / at.elapsed().as_secs_f32().max(0.1)
+        });
+        NodeUsage {
+            at: clock::now(),
+            interval: engine.sampling_interval(),
+            machine: MachineUsage {
+                cpus,
+                load: machine.load,
+                memory_bytes: machine.memory_used,
+                disk_used_bytes: disk.map_or(0, |disk| disk.total.saturating_sub(disk.free)),
+                disk_total_bytes: disk.map_or(0, |disk| disk.total),
+            },
+            tasks: tasks.collect(),
+            requests: BTreeMap::new(),
+        }
+    }
+}

@@ -498,6 +498,11 @@ impl Cluster {
         }
     }
 
+    /// Makes the current inventory the one that the hosts must return to. Call it before the swarm is formed.
+    pub fn reset_baseline(&mut self) {
+        self.before = self.inventory();
+    }
+
     /// The hosts have another release from here on than they began with.
     pub fn is_upgraded(&mut self) {
         for before in &mut self.before {

@@ -95,6 +95,7 @@ mod schedules;
 mod services;
 mod sessions;
 mod slow_disk;
+mod soak_slow;
 mod stack;
 mod stack_checks;
 mod state;

@@ -67,6 +67,9 @@ pub enum OpenError {
 }
 
 impl Engine {
+    /// The name of the API socket with the role `discover`, in [`EngineConfig::volatile`].
+    pub const DISCOVER_SOCKET: &str = "discover.sock";
+
     /// Opens the engine and adopts the containers of the previous daemon. After a reboot, applies their restart policies.
     pub fn open(mut config: EngineConfig) -> Result<Self, OpenError> {
         if config.runtime.is_fake() {
@@ -78,6 +81,7 @@ impl Engine {
         let volumes = Arc::new(config.volumes);
         let stand_ins = StandIns {
             socket: config.socket,
+            discover: config.volatile.join(Self::DISCOVER_SOCKET),
             volumes: volumes.dir().to_owned(),
             containers: config.runtime.containers_dir(),
         };
@@ -154,18 +158,23 @@ impl Engine {
         Ok(engine)
     }
 
-    /// Replaces the previous daemon's API socket in the containers that mount it.
+    /// Returns the path of the API socket with the role `discover`.
+    pub fn discover_socket(&self) -> PathBuf {
+        self.inner.tools.stand_ins.discover.clone()
+    }
+
+    /// Replaces the previous daemon's API sockets in the containers that mount them.
     pub async fn renew_socket(&self) {
         let tools = &self.inner.tools;
-        let Some(socket) = tools.stand_ins.socket.as_ref() else {
-            return;
-        };
-        if let Err(error) = tools.runtime.renew(socket).await {
-            let error = error_chain(&error);
-            warn!(
-                error,
-                "failed to remount the API socket in running containers; restart the containers that mount it"
-            );
+        let stand_ins = &tools.stand_ins;
+        for socket in stand_ins.socket.iter().chain([&stand_ins.discover]) {
+            if let Err(error) = tools.runtime.renew(socket).await {
+                let error = error_chain(&error);
+                warn!(
+                    error,
+                    "failed to remount the API socket in running containers; restart the containers that mount it"
+                );
+            }
         }
     }
 }

@@ -455,6 +455,8 @@ impl Brain {
                 let run = service.extensions.runs.active();
                 task.extensions.run = run.map_or(0, |run| run.number);
                 task.extensions.routes = TaskRoute::of(&service.spec.extensions.routes);
+                let confined = &service.spec.extensions.confined;
+                task.extensions.confined.clone_from(confined);
                 new_tasks.push(task);
                 return;
             }

@@ -15,6 +15,7 @@ mod brain;
 mod certify;
 mod clock;
 mod cluster;
+mod confine;
 mod control;
 mod dispatch;
 mod draft;
@@ -39,6 +40,7 @@ mod volumes;
 
 pub use certify::own_certificate_expiry;
 pub use cluster::{ImageGrant, ImageRead, Missing, NoQuorum};
+pub use confine::{Confinement, Refusal};
 pub use control::{
     ClusterSettings, Control, ControlError, DryRun, RootSettings, Rotation, Unavailable,
     new_unlock_key,

@@ -12,8 +12,11 @@ use std::{
 };
 
 use serde_json::{Map, Value};
+use sha2::{Digest, Sha256};
 use shoal_transport::codec;
-use shoal_types::{TaskId, TaskStatus, image::ImageRole, spec::PortConfig, wire::Assignments};
+use shoal_types::{
+    ContainerId, TaskId, TaskStatus, image::ImageRole, spec::PortConfig, wire::Assignments,
+};
 use tracing::warn;
 
 #[derive(Debug, thiserror::Error)]
@@ -35,6 +38,8 @@ pub(crate) struct Saved {
     ports: PathBuf,
     /// One file per task with the `HostConfig` fields that `update` has changed, as JSON.
     updated: PathBuf,
+    /// One file for each image that a registry has granted to a stack. It holds the image's reference.
+    granted: PathBuf,
     /// The id of the boot in which the state was last written.
     boot: PathBuf,
 }
@@ -48,6 +53,7 @@ impl Saved {
             ended: directory.join("ended"),
             ports: directory.join("ports"),
             updated: directory.join("updated"),
+            granted: directory.join("granted"),
             boot: volatile.join("agent-boot"),
         }
     }
@@ -159,6 +165,34 @@ impl Saved {
     ) -> Result<(), SaveError> {
         let json = Value::Object(fields.clone()).to_string();
         write_below(&self.updated, task, json.as_bytes())
+    }
+
+    fn grant_path(&self, stack: &str, image: &str) -> PathBuf {
+        let digest = Sha256::digest(format!("{image} {stack}"));
+        self.granted
+            .join(ContainerId::from_random(digest.into()).as_str())
+    }
+
+    pub(crate) fn is_granted(&self, stack: &str, image: &str) -> bool {
+        self.grant_path(stack, image).exists()
+    }
+
+    /// Records that a registry has granted `image` to `stack`, and deletes the records of the images that are not `present`.
+    pub(crate) fn store_granted(
+        &self,
+        stack: &str,
+        image: &str,
+        present: impl Fn(&str) -> bool,
+    ) -> Result<(), SaveError> {
+        for entry in fs::read_dir(&self.granted).into_iter().flatten().flatten() {
+            if fs::read_to_string(entry.path()).is_ok_and(|image| !present(&image)) {
+                // The next call tries again.
+                let _ = fs::remove_file(entry.path());
+            }
+        }
+        let path = self.grant_path(stack, image);
+        let written = fs::create_dir_all(&self.granted).and_then(|()| fs::write(&path, image));
+        written.map_err(|source| SaveError::Write(path, source))
     }
 
     fn of_tasks(&self) -> [&Path; 4] {

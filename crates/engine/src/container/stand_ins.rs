@@ -14,6 +14,8 @@ const CONTAINERS: &str = "/var/lib/docker/containers";
 pub struct StandIns {
     /// The API socket, if the daemon listens on one.
     pub socket: Option<PathBuf>,
+    /// The API socket with the role `discover`.
+    pub discover: PathBuf,
     /// The parent directory of all volumes.
     pub volumes: PathBuf,
     /// The directory with `ID/ID-json.log` for each container.
@@ -73,6 +75,7 @@ mod tests {
     fn dockers_places_are_filled_where_the_host_has_none() {
         let own = StandIns {
             socket: Some("/run/shoal/shoal.sock".into()),
+            discover: PathBuf::new(),
             volumes: "/var/lib/shoal/volumes".into(),
             containers: "/logs".into(),
         };

@@ -10,7 +10,7 @@ use shoal_types::{
 };
 
 use super::{error::ControlError, handle::Control, validate};
-use crate::allocate;
+use crate::{allocate, confine::inherit_mark};
 
 impl Control {
     pub async fn create_service(&self, spec: ServiceSpec) -> Result<ServiceId, ControlError> {
@@ -25,14 +25,16 @@ impl Control {
         &self,
         id: ServiceId,
         version: Version,
-        spec: ServiceSpec,
+        mut spec: ServiceSpec,
     ) -> Result<Applied, ControlError> {
         let state = self.basis().await?;
-        if spec.name != state.existing_service(id)?.spec.name {
+        let stored = &state.existing_service(id)?.spec;
+        if spec.name != stored.name {
             return Err(ControlError::NotSupported {
                 message: "renaming services is not supported".to_owned(),
             });
         }
+        inherit_mark(stored, &mut spec);
         validate::service(&state, Some(id), &spec)?;
         let spec = Box::new(spec);
         self.propose(Change::UpdateServiceSpec { id, version, spec })

@@ -16,14 +16,12 @@ use std::{
 use shoal_engine::datapath::GroupName;
 use shoal_types::{
     object::Task,
+    spec::stack_of,
     wire::{Assignments, NetworkAssignment, NetworkService},
 };
 
 use super::nodes::Serving;
 use crate::task::container_id;
-
-/// Docker's label on the services of a stack.
-const STACK: &str = "com.docker.stack.namespace";
 
 /// The names of one network.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -95,7 +93,7 @@ impl Names {
 
 /// Returns the task's stack, or an empty string.
 pub(crate) fn stack(task: &Task) -> &str {
-    task.service_labels.get(STACK).map_or("", String::as_str)
+    stack_of(&task.service_labels).unwrap_or_default()
 }
 
 fn stack_of_service_named(service: &NetworkService) -> &str {
@@ -248,7 +246,7 @@ mod tests {
             search(&task, &set(["b", "a", "shop_default"])),
             order([1, 2, 3])
         );
-        let label = (STACK.to_owned(), "shop".to_owned());
+        let label = (shoal_types::spec::STACK_LABEL.to_owned(), "shop".to_owned());
         task.service_labels.extend([label]);
         assert_eq!(stack(&task), "shop");
         assert_eq!(

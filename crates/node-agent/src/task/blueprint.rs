@@ -10,7 +10,7 @@ use shoal_engine::{
 };
 use shoal_types::{
     object::{NodeDescription, Task},
-    spec::{ContainerSpec, TaskSpec},
+    spec::{ContainerSpec, STACK_LABEL, TaskSpec},
     template::{self, TemplateError},
     wire::Assignments,
 };
@@ -114,6 +114,9 @@ pub(crate) fn subject(
 pub(crate) fn labels(task: &Task, image: Option<&Image>) -> BTreeMap<String, String> {
     let mut labels = image_labels(image);
     labels.extend(task.spec.container.labels.clone());
+    if let Some(mark) = &task.extensions.confined {
+        labels.insert(STACK_LABEL.to_owned(), mark.stack.clone());
+    }
     let node = task.node.map(|node| node.to_string()).unwrap_or_default();
     let own = [
         ("com.docker.swarm.node.id", node),

@@ -3,6 +3,7 @@
 //! `machine` decides the next step and `worker` performs it. The other modules translate a task into the engine's types.
 
 pub(crate) mod blueprint;
+pub(crate) mod confined;
 pub(crate) mod files;
 pub(crate) mod machine;
 pub(crate) mod mounts;

@@ -14,7 +14,7 @@ use shoal_engine::{
 use shoal_types::{
     ContainerId, TaskId,
     object::{NodeDescription, Task},
-    spec::{Bind, MountKind},
+    spec::{Bind, MountKind, STACK_LABEL},
     template,
 };
 
@@ -62,10 +62,16 @@ pub(crate) fn mounts(
                     let pairs = pairs.map(|(key, value)| Ok((key.clone(), expand(value)?)));
                     pairs.collect::<Result<_, template::TemplateError>>()
                 };
+                let mut labels: BTreeMap<String, String> = expand_all(labels)?;
+                if let Some(mark) = &task.extensions.confined
+                    && mark.volumes.contains(name)
+                {
+                    labels.insert(STACK_LABEL.to_owned(), mark.stack.clone());
+                }
                 MountSource::Volume(VolumeUse {
                     driver: mount.kind.plugin().unwrap_or_default().to_owned(),
                     no_copy: *no_copy,
-                    labels: expand_all(labels)?,
+                    labels,
                     options: expand_all(driver_options)?,
                     subpath: expand(subpath)?,
                     ..volume(task, &target, expand(name)?)

@@ -22,7 +22,7 @@ use tracing::{info, warn};
 use super::{Assignment, Worker};
 use crate::images::FetchError;
 use crate::task::{
-    blueprint,
+    blueprint, confined,
     files::{self, FilesError},
     pull_progress::{FIRST_REPORT, PullProgress, REPORT_INTERVAL_MAX},
 };
@@ -64,10 +64,13 @@ impl Worker {
             fake.create(self.container.id().as_str());
             return Ok(());
         }
+        let (engine, saved) = (&self.context.engine, &self.context.saved);
+        let granted = confined::check_images(engine, saved, task).await?;
         let image = self.image(task).await?;
         if let Some(files) = self.files(task).await? {
             Box::pin(self.create_from(task, &image, files)).await?;
         }
+        confined::record_images(&self.context.engine, &self.context.saved, task, &granted);
         // The state change that follows wakes the watchers.
         self.local().image = Some(Arc::clone(&image));
         Ok(())
@@ -83,7 +86,7 @@ impl Worker {
         let (set, from_manager) = self.context.newest();
         self.container.events.subject =
             Arc::new(blueprint::subject(task, Some(image), &set, &node));
-        let blueprint =
+        let mut blueprint =
             blueprint::blueprint(task, Some(image), &node).map_err(StepError::permanent)?;
         let wants = |other: &Arc<Task>| other.id == task.id && other.desired.wants_run();
         let is_confirmed = from_manager && set.tasks.iter().any(wants);
@@ -94,6 +97,7 @@ impl Worker {
         if let Some(problem) = crate::network::per_node::problem(task, &set) {
             return Err(StepError::Permanent(problem));
         }
+        confined::restrict(&self.context.engine, task, &mut blueprint).await?;
         let volumes = self.context.engine.volumes();
         for volume in crate::volumes::claim(volumes, task, &blueprint, is_confirmed).await? {
             self.container

@@ -1,0 +1,16 @@
+//! Decides whether a deploy token may store an object. Without these checks, the right to deploy is root access to every node.
+//!
+//! The whole object is checked, not the difference from the stored one: a new image in a service that has a bind mount gives
+//! access to the host too. Specs are destructured without `..`, so a new field does not compile until it is judged here.
+
+mod mark;
+mod mounts;
+mod names;
+mod network;
+mod rules;
+mod service;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use self::mark::inherit_mark;
+pub use self::rules::{Confinement, Refusal};

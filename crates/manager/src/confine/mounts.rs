@@ -1,0 +1,105 @@
+//! Checks the mounts of a container.
+
+use shoal_raft_store::State;
+use shoal_types::{
+    Allow,
+    spec::{Bind, LOCAL_DRIVER, Mount, MountKind, Tmpfs, stack_of},
+    template,
+};
+
+use super::rules::{Checked, Confinement, has_prefix};
+
+const FIELD: &str = "TaskTemplate.ContainerSpec.Mounts";
+
+impl Confinement<'_> {
+    pub(super) fn mount(self, state: &State, mount: &Mount, discover_socket: bool) -> Checked {
+        let Mount {
+            kind,
+            target: _,
+            read_only,
+        } = mount;
+        match kind {
+            MountKind::Bind(bind) if discover_socket && bind.is_api_socket() => {
+                self.require(&Allow::Discover, FIELD, "mount the discover socket")
+            }
+            MountKind::Bind(Bind {
+                source,
+                propagation: _,
+                non_recursive: _,
+                create_mountpoint: _,
+            }) => {
+                let (path, read_only) = (source.clone(), *read_only);
+                self.require(&Allow::Bind { path, read_only }, FIELD, "mount a host path")
+            }
+            MountKind::Tmpfs(Tmpfs {
+                size_bytes: _,
+                mode: _,
+                options: _,
+            }) => Ok(()),
+            // The node checks the image.
+            MountKind::Image { image, subpath } => {
+                self.literal(image).and_then(|()| self.literal(subpath))
+            }
+            MountKind::Volume {
+                name,
+                no_copy: _,
+                labels,
+                driver_options,
+                subpath,
+            }
+            | MountKind::PluginVolume {
+                driver: _,
+                name,
+                no_copy: _,
+                labels,
+                driver_options,
+                subpath,
+            } => {
+                // The local driver's options can describe a bind mount or a disk. Only a quota is harmless.
+                if kind.plugin().is_some() || driver_options.keys().any(|key| key != "size") {
+                    let driver = kind.plugin().unwrap_or(LOCAL_DRIVER);
+                    let needed = Allow::VolumeDriver(driver.to_owned());
+                    self.require(&needed, FIELD, "use a volume driver or its options")?;
+                }
+                self.literal(subpath)?;
+                self.inner_labels(FIELD, labels)?;
+                self.volume_name(state, name)
+            }
+        }
+    }
+
+    /// Refuses a template, whose result is unknown until a task exists.
+    fn literal(self, text: &str) -> Checked {
+        if !text.contains("{{") {
+            return Ok(());
+        }
+        let action = format_args!("use the template {text} in a mount");
+        Err(self.refusal(FIELD, action, "write the value itself"))
+    }
+
+    /// Checks the name of a volume. Its node checks the stored label.
+    fn volume_name(self, state: &State, name: &str) -> Checked {
+        let needed = Allow::Volume(name.to_owned());
+        if name.is_empty() || self.allows(&needed) {
+            return Ok(());
+        }
+        let slot = |expression: &str| (expression == ".Task.Slot").then(String::new).ok_or(());
+        if template::fill(name, || (), slot).is_err() {
+            let action = format_args!("use the template {name} as the name of a volume");
+            return Err(self.refusal(FIELD, action, "only {{.Task.Slot}} is allowed"));
+        }
+        // A task that merely names another stack's volume could claim it, or cause its move.
+        let is_foreign = |mount: &Mount| {
+            matches!(
+                &mount.kind,
+                MountKind::Volume { name: other, labels, .. } | MountKind::PluginVolume { name: other, labels, .. }
+                    if other == name && stack_of(labels).is_some_and(|stack| stack != self.stack)
+            )
+        };
+        let mut mounts = state.services().flat_map(|s| &s.spec.task.container.mounts);
+        if has_prefix(name, self.stack) && !mounts.any(is_foreign) {
+            return Ok(());
+        }
+        self.require(&needed, FIELD, "mount a volume outside the stack")
+    }
+}

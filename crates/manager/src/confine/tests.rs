@@ -1,0 +1,340 @@
+use std::collections::BTreeSet;
+
+use shoal_raft_store::{Change, Command, State};
+use shoal_types::{
+    Allow, ConfigId, Id, SecretId, Timestamp, Version,
+    object::{Config, File, Kind, Secret},
+    spec::{
+        Bind, FileReference, InterfaceSysctl, LanDriver, LogDriver, Mount, MountKind,
+        NetworkAttachmentSpec, NetworkSpec, PortConfig, Protocol, PublishMode, Route, STACK_LABEL,
+        SeccompMode, ServiceMode, ServiceSpec, SwarmLan,
+    },
+};
+
+use super::{Confinement, inherit_mark, rules::Labels};
+use crate::testing;
+
+type Edit = fn(&mut ServiceSpec);
+
+fn pairs(pairs: &[(&str, &str)]) -> Labels {
+    pairs.iter().map(|&(k, v)| (k.into(), v.into())).collect()
+}
+
+fn of_stack(stack: &str) -> Labels {
+    pairs(&[(STACK_LABEL, stack)])
+}
+
+fn spec(stack: &str, name: &str) -> ServiceSpec {
+    let mut spec = testing::service_spec(name, ServiceMode::Replicated { replicas: 1 });
+    spec.labels = of_stack(stack);
+    spec
+}
+
+/// Joins the network `front`, which belongs to no stack.
+fn join(spec: &mut ServiceSpec, aliases: &[&str]) {
+    spec.task.networks.push(NetworkAttachmentSpec {
+        network: testing::network_id(3),
+        aliases: aliases.iter().map(|&alias| alias.to_owned()).collect(),
+    });
+}
+
+fn mount(spec: &mut ServiceSpec, kind: MountKind) {
+    let (target, read_only) = ("/data".into(), false);
+    let mounts = &mut spec.task.container.mounts;
+    mounts.push(Mount {
+        kind,
+        target,
+        read_only,
+    });
+}
+
+fn bind(source: &str) -> MountKind {
+    MountKind::Bind(Bind {
+        source: source.into(),
+        propagation: String::new(),
+        non_recursive: false,
+        create_mountpoint: false,
+    })
+}
+
+fn volume(name: &str, labels: Labels, options: &[(&str, &str)]) -> MountKind {
+    MountKind::Volume {
+        name: name.to_owned(),
+        no_copy: false,
+        labels,
+        driver_options: pairs(options),
+        subpath: String::new(),
+    }
+}
+
+fn plain(name: &str) -> MountKind {
+    volume(name, Labels::new(), &[])
+}
+
+/// Refers to object `n` under a name that looks like one of the stack's own.
+fn file<K>(n: u8) -> FileReference<Id<K>> {
+    FileReference {
+        id: Id::from_random([n; 17]),
+        name: "shop_key".to_owned(),
+        target: "key".to_owned(),
+        uid: String::new(),
+        gid: String::new(),
+        mode: 0o444,
+    }
+}
+
+fn publish(spec: &mut ServiceSpec, published: u16) {
+    spec.endpoint.ports.push(PortConfig {
+        name: String::new(),
+        protocol: Protocol::Tcp,
+        target: 80,
+        published,
+        mode: PublishMode::Ingress,
+    });
+}
+
+fn log(spec: &mut ServiceSpec, name: &str, options: &[(&str, &str)]) {
+    let (name, options) = (name.to_owned(), pairs(options));
+    spec.task.log_driver = Some(LogDriver { name, options });
+}
+
+fn route(spec: &mut ServiceSpec, text: &str) {
+    spec.extensions.routes.push(Route::parse("", text).unwrap());
+}
+
+/// The stack `blog` has a service in `front`, and the stack `shop_eu` has a volume. Secret and config 1 belong to `shop`, and
+/// secret and config 2 to `blog`.
+fn state() -> State {
+    let mut changes = testing::cluster_changes();
+    for (n, stack, name) in [(1, "shop", "shop_key"), (2, "blog", "shop_lookalike")] {
+        let mut secret = Secret::new(SecretId::from_random([n; 17]), name, File::new("s"));
+        let mut config = Config::new(ConfigId::from_random([n; 17]), name, File::new("c"));
+        (secret.labels, config.labels) = (of_stack(stack), of_stack(stack));
+        changes.extend([Change::create_named(secret), Change::create_named(config)]);
+    }
+    let (mut blog, mut eu) = (spec("blog", "blog_web"), spec("shop_eu", "shop_eu_db"));
+    join(&mut blog, &["postgres", "web"]);
+    mount(&mut eu, volume("shop_eu_data", of_stack("shop_eu"), &[]));
+    for (n, spec) in [(1, blog), (2, eu)] {
+        let (id, spec) = (testing::service_id(n), Box::new(spec));
+        changes.push(Change::CreateService { id, spec });
+    }
+    let (mut state, at) = (State::default(), Timestamp::EPOCH);
+    state.apply(Version(1), &Command { at, changes }).unwrap();
+    state
+}
+
+fn exceptions(text: &str) -> Vec<Allow> {
+    text.split_whitespace()
+        .map(|one| one.parse().unwrap())
+        .collect()
+}
+
+fn shop(allow: &[Allow]) -> Confinement<'_> {
+    Confinement {
+        stack: "shop",
+        allow,
+    }
+}
+
+fn check(allow: &str, edit: Edit) -> Result<(), String> {
+    let mut spec = spec("shop", "shop_web");
+    edit(&mut spec);
+    let checked = shop(&exceptions(allow)).service(&state(), &spec);
+    checked.map_err(|refusal| refusal.to_string())
+}
+
+#[test]
+fn an_ordinary_service_needs_no_exception() {
+    let ordinary: Edit = |s| {
+        mount(s, plain(""));
+        mount(s, plain("shop_data_{{.Task.Slot}}"));
+        mount(s, volume("shop_data", of_stack("shop"), &[("size", "1g")]));
+        log(s, "", &[("max-size", "1m")]);
+        route(s, "shop.example.com:80,auth=shop_key");
+        let container = &mut s.task.container;
+        container.secrets.push(file(1));
+        container.configs.push(file(1));
+        container.cap_add.push("cap_net_bind_service".to_owned());
+        container.hostname = "{{.Service.Name}}-{{.Task.Slot}}".to_owned();
+        container.oom_score_adj = 500;
+    };
+    assert_eq!(check("", ordinary), Ok(()));
+    assert_eq!(
+        check("network=front", |s| join(s, &["store", "web"])),
+        Ok(())
+    );
+}
+
+#[test]
+fn each_refusal_names_the_exception_that_lifts_it() {
+    let cases: &[(&str, Edit)] = &[
+        ("bind=/", |s| mount(s, bind("/"))),
+        ("bind=/run/docker.sock", |s| {
+            mount(s, bind("/run/docker.sock"))
+        }),
+        ("discover", |s| {
+            mount(s, bind("/run/docker.sock"));
+            s.task.extensions.discover_socket = true;
+        }),
+        ("bind=/run", |s| {
+            mount(s, bind("/run"));
+            s.task.extensions.discover_socket = true;
+        }),
+        ("volume-driver=local", |s| {
+            mount(s, volume("", Labels::new(), &[("o", "bind")]))
+        }),
+        ("volume-driver=nfs", |s| {
+            mount(s, plain("shop_data").with_driver("nfs"))
+        }),
+        ("volume=blog_data", |s| mount(s, plain("blog_data"))),
+        ("volume=shop_eu_data", |s| mount(s, plain("shop_eu_data"))),
+        ("cap=SYS_ADMIN", |s| {
+            s.task.container.cap_add.push("CAP_SYS_ADMIN".to_owned())
+        }),
+        ("cap=ALL", |s| {
+            s.task.container.cap_add.push("all".to_owned())
+        }),
+        ("security-opt", |s| {
+            s.task.container.privileges.seccomp = SeccompMode::Unconfined
+        }),
+        ("security-opt", |s| {
+            s.task.container.privileges.apparmor_disabled = true
+        }),
+        ("sysctl=a.b", |s| {
+            s.task.container.sysctls = pairs(&[("a.b", "1")])
+        }),
+        ("sysctl=net.ipv4.conf.IFNAME.x", |s| {
+            let list = InterfaceSysctl::parse_list("net.ipv4.conf.IFNAME.x=1").unwrap();
+            s.task.extensions.interface_sysctls = [(testing::network_id(3), list)].into();
+        }),
+        ("oom-score-adj", |s| s.task.container.oom_score_adj = -1),
+        ("network=host", |s| s.task.host_network = true),
+        ("network=front", |s| join(s, &[])),
+        ("port=22", |s| publish(s, 22)),
+        ("port=auto", |s| publish(s, 0)),
+        ("log-driver=gelf", |s| log(s, "gelf", &[])),
+        ("log-driver=syslog", |s| {
+            log(s, "", &[("syslog-address", "unix:///a")])
+        }),
+        ("secret=shop_lookalike", |s| {
+            s.task.container.secrets.push(file(2))
+        }),
+        ("config=shop_lookalike", |s| {
+            s.task.container.configs.push(file(2))
+        }),
+        ("secret=shop_lookalike", |s| {
+            route(s, "a.example.com:80,cert=shop_lookalike")
+        }),
+        ("host=*.example.com", |s| route(s, "*.example.com:80")),
+        ("alias=example.com", |s| {
+            s.task.container.hostname = "example.com".to_owned()
+        }),
+    ];
+    for (allow, edit) in cases {
+        let refusal = check("", *edit).expect_err(allow);
+        assert!(refusal.ends_with(&format!("--allow {allow}")), "{refusal}");
+        assert_eq!(check(allow, *edit), Ok(()), "{allow}");
+    }
+}
+
+#[test]
+fn names_and_labels_cannot_impersonate_another_stack() {
+    let cases: &[(&str, Edit)] = &[
+        ("set the label", |s| s.labels.clear()),
+        ("set the label", |s| s.labels = of_stack("blog")),
+        ("set the label", |s| {
+            s.task.container.labels = of_stack("blog")
+        }),
+        ("set the label", |s| {
+            mount(s, volume("shop_a", of_stack("blog"), &[]))
+        }),
+        ("must start with shop_", |s| s.name = "blog_db".to_owned()),
+        ("prefix of another stack", |s| {
+            s.name = "shop_eu_web".to_owned()
+        }),
+        ("only {{.Task.Slot}}", |s| {
+            mount(s, plain("shop_{{.Service.Labels.a}}"))
+        }),
+        ("write the value itself", |s| {
+            let (image, subpath) = ("{{.Service.Labels.a}}".to_owned(), String::new());
+            mount(s, MountKind::Image { image, subpath });
+        }),
+        ("alias=blog_web", |s| join(s, &["BLOG_web", "web"])),
+        ("alias=blog_later", |s| join(s, &["blog_later", "web"])),
+        ("alias=postgres", |s| join(s, &["postgres", "web"])),
+        ("alias=tasks.web", |s| join(s, &["tasks.web", "web"])),
+        ("alias=web", |s| {
+            join(s, &[]);
+            s.task.container.hostname = "web".to_owned();
+        }),
+        ("alias={{.service.labels.a}}", |s| {
+            join(s, &["web"]);
+            s.task.container.hostname = "{{.Service.Labels.a}}".to_owned();
+        }),
+        ("resolves in the stack shop_us", |s| {
+            s.name = "shop_us_web".to_owned();
+            join(s, &["web"]);
+        }),
+    ];
+    for (expected, edit) in cases {
+        let refusal = check("network=front", *edit).expect_err(expected);
+        assert!(refusal.contains(expected), "{expected}: {refusal}");
+    }
+}
+
+#[test]
+fn a_new_network_is_an_overlay_of_the_stack() {
+    let state = state();
+    let check = |allow: &str, edit: fn(&mut NetworkSpec)| {
+        let mut spec = NetworkSpec {
+            name: "shop_back".to_owned(),
+            labels: of_stack("shop"),
+            driver_options: pairs(&[(NetworkSpec::ENCRYPTED, "")]),
+            ..NetworkSpec::default()
+        };
+        edit(&mut spec);
+        let checked = shop(&exceptions(allow)).network(&state, &spec);
+        checked.err().map(|refusal| refusal.field)
+    };
+    assert_eq!(check("", |_| {}), None);
+    assert_eq!(check("", |n| n.labels.clear()), Some("Labels"));
+    assert_eq!(check("", |n| n.name = "edge".to_owned()), Some("Name"));
+    assert_eq!(check("network=edge", |n| n.name = "edge".to_owned()), None);
+    assert_eq!(check("", |n| n.ingress = true), Some("Ingress"));
+    let vxlan = |n: &mut NetworkSpec| n.driver_options = pairs(&[(NetworkSpec::VXLAN_IDS, "7")]);
+    assert_eq!(check("", vxlan), Some("Options"));
+    let subnet = |n: &mut NetworkSpec| n.ipam.subnet = "10.0.0.0/9".parse().ok();
+    assert_eq!(check("", subnet), Some("IPAM.Config.Subnet"));
+    assert_eq!(check("subnet", subnet), None);
+    let lan = |n: &mut NetworkSpec| {
+        n.extensions.lan = Some(SwarmLan::PerNode {
+            driver: LanDriver::Macvlan,
+            config: "lan".to_owned(),
+            resolved: None,
+        });
+    };
+    assert_eq!(check("subnet", lan), Some("Driver"));
+    let secret = shop(&[]).new_object(&state, Kind::Secret, "blog_key", &of_stack("shop"));
+    assert!(secret.is_err());
+}
+
+#[test]
+fn a_mark_lasts_until_an_administrator_replaces_the_volume_or_image() {
+    let mut stored = spec("shop", "shop_web");
+    for name in ["", "shop_data", "shared"] {
+        mount(&mut stored, plain(name));
+    }
+    let mut scaled = stored.clone();
+    shop(&exceptions("volume=shared")).mark(&mut stored);
+    let mark = stored.extensions.confined.clone().unwrap();
+    assert_eq!(mark.volumes, BTreeSet::from(["shop_data".to_owned()]));
+    assert_eq!(mark.images, BTreeSet::from(["shoal/hello".to_owned()]));
+
+    let mut replaced = spec("shop", "shop_web");
+    "other".clone_into(&mut replaced.task.container.image);
+    inherit_mark(&stored, &mut scaled);
+    inherit_mark(&stored, &mut replaced);
+    assert_eq!(scaled.extensions.confined, Some(mark));
+    assert_eq!(replaced.extensions.confined, None);
+}

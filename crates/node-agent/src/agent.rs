@@ -255,6 +255,7 @@ impl Agent {
             applied: self.inner.applied.subscribe(),
             wanted: self.inner.wanted.subscribe(),
             usage: Some(Reporter {
+                requests: router::RequestMeter::new(self.inner.requests.clone()),
                 engine: self.inner.engine.clone(),
                 assignments: self.inner.assignments.subscribe(),
             }),

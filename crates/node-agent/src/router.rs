@@ -4,6 +4,7 @@
 
 mod log;
 mod networks;
+mod rates;
 mod table;
 mod traffic;
 
@@ -37,7 +38,7 @@ use tokio::{
 use tracing::{info, warn};
 
 use self::networks::{Networks, NetworksError};
-pub(crate) use self::{log::read_log, table::Target, traffic::Traffic};
+pub(crate) use self::{log::read_log, rates::RequestMeter, table::Target, traffic::Traffic};
 use crate::session::Applied;
 
 /// The name of the router's directory in the exec root.

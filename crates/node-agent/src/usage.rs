@@ -7,19 +7,20 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use shoal_engine::{Engine, Machine, clock};
-use shoal_types::wire::{Assignments, MachineUsage, NodeUsage};
+use shoal_types::{ServiceId, wire::{Assignments, MachineUsage, NodeUsage, RequestRates}};
 use tokio::{
     sync::{Notify, watch},
     time::Instant,
 };
 
-use crate::task::container_id;
+use crate::{router::RequestMeter, task::container_id};
 
 /// The sources of a node's usage reports.
 #[derive(Clone)]
 pub(crate) struct Reporter {
     pub(crate) engine: Engine,
     pub(crate) assignments: watch::Receiver<Option<Arc<Assignments>>>,
+    pub(crate) requests: RequestMeter,
 }
 
 /// The time of a report, and the machine's CPU time in nanoseconds at that time.
@@ -30,7 +31,7 @@ impl Reporter {
     /// with the first of its `heartbeats` after an interval, so that it needs no timer.
     pub(crate) fn reports(self, heartbeats: Arc<Notify>) -> BoxStream<'static, NodeUsage> {
         let start: (Self, Arc<Notify>, Previous) = (self, heartbeats, None);
-        let next = |(reporter, heartbeats, previous): (Self, Arc<Notify>, Previous)| async move {
+        let next = |(mut reporter, heartbeats, previous): (Self, Arc<Notify>, Previous)| async move {
             if let Some((at, _)) = previous {
                 // The margin lets the samples arrive first.
                 let due = at + reporter.engine.sampling_interval().mul_f32(1.1);
@@ -44,15 +45,16 @@ impl Reporter {
                     () = overdue => {}
                 }
             }
+            let requests = reporter.requests.rates().await;
             let machine = Machine::read();
             let previous_next = Some((Instant::now(), machine.busy_time));
-            let report = reporter.report(&machine, previous);
+            let report = reporter.report(&machine, previous, requests);
             Some((report, (reporter, heartbeats, previous_next)))
         };
         stream::unfold(start, next).boxed()
     }
 
-    fn report(&self, machine: &Machine, previous: Previous) -> NodeUsage {
+    fn report(&self, machine: &Machine, previous: Previous, requests: BTreeMap<ServiceId, RequestRates>) -> NodeUsage {
         let engine = &self.engine;
         let assignments = self.assignments.borrow().clone().unwrap_or_default();
         let tasks = assignments.tasks.iter();
@@ -73,7 +75,7 @@ impl Reporter {
                 disk_total_bytes: disk.map_or(0, |disk| disk.total),
             },
             tasks: tasks.collect(),
-            requests: BTreeMap::new(),
+            requests,
         }
     }
 }

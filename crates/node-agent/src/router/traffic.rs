@@ -62,7 +62,7 @@ impl Traffic {
     }
 
     /// Workers are not trusted, so callers take all names from the target and only numbers from the counters.
-    async fn read(&self) -> Option<(Target, Counters)> {
+    pub(super) async fn read(&self) -> Option<(Target, Counters)> {
         let target = self.targets.borrow().clone();
         let target = target.filter(|target| target.router().is_some())?;
         let (reply, replied) = oneshot::channel();
@@ -74,7 +74,7 @@ impl Traffic {
     }
 }
 
-fn key(service: &RoutedService, assigned: &RouteAssignment) -> RouteKey {
+pub(super) fn key(service: &RoutedService, assigned: &RouteAssignment) -> RouteKey {
     RouteKey {
         id: service.id.to_string(),
         host: assigned.route.host.clone(),

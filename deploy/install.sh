@@ -120,7 +120,7 @@ for shell in bash zsh fish; do "$binary" completion "$shell" >"$pages/$shell"; d
     place 644 "$pages/bash" "$share/bash-completion/completions/shoal"
     place 644 "$pages/zsh" "$share/zsh/site-functions/_shoal"
     place 644 "$pages/fish" "$share/fish/vendor_completions.d/shoal.fish"
-    for page in "$here/firewall.md" "$manual"/{LICENSE,README.md,docs/*.md}; do
+    for page in "$here/firewall.md" "$here"/monitoring/* "$manual"/{LICENSE,README.md,docs/*.md}; do
         [ ! -f "$page" ] || place 644 "$page" "$share/doc/shoal/${page##*/}"
     done
 } >/dev/null

@@ -64,6 +64,7 @@ name=shoal-$version-linux-$machine
 mkdir "$work/$name"
 install -m 755 "$binary" "$work/$name/shoal"
 cp deploy/{install.sh,uninstall.sh,docker-compat.sh,shoal.service,firewall.md} LICENSE README.md "$work/$name/"
+cp -r deploy/monitoring "$work/$name/"
 mkdir "$work/$name/docs"
 cp docs/*.md "$work/$name/docs/"
 tar -C "$work" --owner=0 --group=0 --sort=name -czf "$OUT/$name.tar.gz" "$name"

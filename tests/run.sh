@@ -84,6 +84,12 @@ unpack server openssh-server sudo
 unpack rclone rclone fuse3
 # For tests/cluster/tests/lan_programs.rs.
 unpack lan keepalived avahi-daemon
+# For tests/cluster/src/prometheus.rs. Newer releases have promtool in a separate package.
+[ -d "${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/prometheus" ] || {
+    apt-get update -qq
+    mapfile -t promtool < <(apt-cache depends prometheus | sed -n 's/^ *[A-Za-z]*: \(promtool\)$/\1/p' | sort -u)
+    unpack prometheus prometheus "${promtool[@]}"
+}
 # For the loop devices of tests/cluster/src/file_system.rs.
 unpack file-systems xfsprogs btrfs-progs
 

@@ -7,7 +7,10 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use shoal_engine::{Engine, Machine, clock};
-use shoal_types::{ServiceId, wire::{Assignments, MachineUsage, NodeUsage, RequestRates}};
+use shoal_types::{
+    ServiceId,
+    wire::{Assignments, MachineUsage, NodeUsage, RequestRates},
+};
 use tokio::{
     sync::{Notify, watch},
     time::Instant,
@@ -54,7 +57,12 @@ impl Reporter {
         stream::unfold(start, next).boxed()
     }
 
-    fn report(&self, machine: &Machine, previous: Previous, requests: BTreeMap<ServiceId, RequestRates>) -> NodeUsage {
+    fn report(
+        &self,
+        machine: &Machine,
+        previous: Previous,
+        requests: BTreeMap<ServiceId, RequestRates>,
+    ) -> NodeUsage {
         let engine = &self.engine;
         let assignments = self.assignments.borrow().clone().unwrap_or_default();
         let tasks = assignments.tasks.iter();

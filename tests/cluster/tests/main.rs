@@ -62,6 +62,7 @@ mod lines;
 mod locked;
 mod log_drivers;
 mod logs;
+mod metrics;
 mod network_mesh;
 mod network_ports;
 mod node_add;

@@ -1,0 +1,34 @@
+//! The HTML of the page. Every view is a pure function of API types.
+//!
+//! `maud` escapes every interpolated value, and no view uses `PreEscaped`. The content security policy forbids inline styles, so
+//! meters and charts are SVG elements whose sizes are attributes.
+
+mod actions;
+mod chart;
+mod context;
+mod events;
+mod format;
+mod icons;
+mod layout;
+mod nodes;
+mod output;
+mod overview;
+mod page;
+mod problems;
+mod routes;
+mod runs;
+mod service;
+mod services;
+mod stacks;
+mod table;
+mod tasks;
+#[cfg(test)]
+mod tests;
+mod volumes;
+mod widgets;
+
+pub(crate) use self::{
+    layout::{body, document, notice, sign_in},
+    output::log_line,
+    page::{Data, Frame, LogLine, Page, SignIn},
+};

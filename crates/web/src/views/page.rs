@@ -1,0 +1,53 @@
+//! The input of the views.
+
+use shoal_api_types::wire;
+
+use crate::location::Location;
+
+/// The address of a page and the viewer who requested it.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Frame {
+    pub(crate) location: Location,
+    /// The views offer only the actions that this identity may perform. Its name is empty if the viewer has no token.
+    pub(crate) viewer: wire::Identity,
+}
+
+/// The data of one view.
+#[derive(Debug, Clone)]
+pub(crate) enum Page {
+    Loaded(Box<Data>),
+    /// The data could not be loaded. `status` is an HTTP status.
+    Error {
+        status: u16,
+        message: String,
+    },
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Data {
+    /// The response to [`Location::overview_query`].
+    pub(crate) overview: wire::Overview,
+    /// The usage of the service in the service view, if it could be loaded.
+    pub(crate) history: Option<wire::UsageHistory>,
+    /// The recent events in the events view, oldest first.
+    pub(crate) events: Vec<wire::Event>,
+}
+
+/// One line of a task's output.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct LogLine {
+    pub(crate) time: wire::Time,
+    /// The task's name, such as `web.1`.
+    pub(crate) task: String,
+    pub(crate) stderr: bool,
+    pub(crate) text: String,
+}
+
+/// The page for a viewer who is not signed in.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum SignIn<'a> {
+    /// A form for a token, with the reason why the last one was refused.
+    Token { error: Option<&'a str> },
+    /// The page of `shoal web`, whose link works only once.
+    LinkUsed,
+}

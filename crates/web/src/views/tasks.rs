@@ -1,0 +1,64 @@
+//! The tasks of a service or a node.
+
+use maud::{Markup, html};
+use shoal_api_types::wire::{Condition, TaskRow};
+
+use super::{
+    context::Context,
+    icons::Icon,
+    table::{self, Column},
+    widgets,
+};
+use crate::location::{Location, View};
+
+pub(super) fn card(context: &Context) -> Markup {
+    let on_node = context.location.view == View::Node;
+    let columns = [
+        Column::new("Task").sorted("name"),
+        Column::text("Status").sorted("condition"),
+        Column::text(if on_node { "Service" } else { "Node" }),
+        Column::text("Image"),
+        Column::CPU,
+        Column::MEMORY,
+        Column::number("Changed").sorted("time"),
+        Column::CONTROLS,
+    ];
+    let rows = context.overview.tasks.iter().map(|task| {
+        let [cpu, memory] = widgets::usage(task.used);
+        let cells = vec![
+            html! { span.muted[task.desired_state != "running"] title=(task.id) { (task.name) } },
+            html! { (widgets::state(task.condition, &task.state)) (widgets::detail(Condition::Idle, &task.error)) },
+            match (on_node, context.viewer.stack.is_empty()) {
+                (true, _) => widgets::link(View::Service, &task.service),
+                (false, true) => widgets::link(View::Node, &task.node),
+                (false, false) => html! { (task.node) },
+            },
+            html! {
+                span.muted { (task.image) }
+                @if task.state == "running" && !task.is_up_to_date { span.tag { "outdated" } }
+            },
+            cpu,
+            memory,
+            context.time(task.since),
+            shell_link(context, task),
+        ];
+        (format!("task-{}", task.id), cells)
+    });
+    let mut content = table::table(Some(context), &columns, rows.collect());
+    if content.0.is_empty() {
+        content = html! { p.banner.muted { "No tasks." } };
+    }
+    widgets::card("Tasks", None, content)
+}
+
+fn shell_link(context: &Context, task: &TaskRow) -> Markup {
+    let location = Location {
+        task: task.id.clone(),
+        ..View::Shell.of(&task.service)
+    };
+    html! {
+        @if context.viewer.can_exec && task.state == "running" {
+            a.button.quiet href=(location) aria-label={ "Shell in " (task.name) } { (Icon::SHELL) "Shell" }
+        }
+    }
+}

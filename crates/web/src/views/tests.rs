@@ -1,0 +1,268 @@
+//! Renders every view from one sample swarm.
+
+use shoal_api_types::wire::{self, Condition};
+use shoal_types::{Timestamp, object::AccessRole};
+
+use super::*;
+use crate::location::{Location, View};
+
+const HOSTILE: &str = r#""'><img src=x onerror=alert(1)>"#;
+
+fn at(seconds: i64) -> wire::Time {
+    Timestamp::from_unix(1_800_000_000 + seconds, 0).into()
+}
+
+/// A swarm with one object of each kind, in which every free-text field is `text`.
+fn sample(text: &str) -> Data {
+    let text = || text.to_owned();
+    let node = || wire::VolumeNode {
+        id: text(),
+        hostname: text(),
+    };
+    let overview = wire::Overview {
+        now: at(0),
+        total: 1,
+        problems: vec![wire::Problem {
+            kind: text(),
+            severity: text(),
+            object_type: "service".into(),
+            object: text(),
+            message: text(),
+            command: text(),
+            ..Default::default()
+        }],
+        stacks: vec![wire::StackRow {
+            name: text(),
+            ..Default::default()
+        }],
+        services: vec![wire::ServiceRow {
+            id: text(),
+            name: text(),
+            stack: text(),
+            image: text(),
+            mode: "replicated".into(),
+            desired_tasks: 4,
+            updated_tasks: 1,
+            can_roll_back: true,
+            update: Some(wire::UpdateStatus {
+                state: "paused".into(),
+                message: text(),
+                ..Default::default()
+            }),
+            ports: vec![text()],
+            urls: vec![format!("https://{}", text())],
+            ..Default::default()
+        }],
+        tasks: vec![wire::TaskRow {
+            id: text(),
+            name: text(),
+            service: text(),
+            node: text(),
+            image: text(),
+            state: "running".into(),
+            error: text(),
+            container_id: text(),
+            ..Default::default()
+        }],
+        nodes: vec![wire::NodeRow {
+            id: text(),
+            hostname: text(),
+            addr: text(),
+            engine_version: text(),
+            availability: "active".into(),
+            ..Default::default()
+        }],
+        routes: vec![wire::Route {
+            url: format!("javascript:{}", text()),
+            redirect: text(),
+            service: text(),
+            reasons: vec![text()],
+            ..Default::default()
+        }],
+        volumes: vec![wire::SwarmVolume {
+            name: text(),
+            copies: vec![wire::VolumeCopy {
+                node: node(),
+                kind: text(),
+            }],
+            services: vec![text()],
+            moving: Some(wire::VolumeMove {
+                to: node(),
+                phase: text(),
+            }),
+            move_error: text(),
+            ..Default::default()
+        }],
+        runs: vec![wire::RunRow {
+            service: text(),
+            ..Default::default()
+        }],
+        ..Default::default()
+    };
+    let attributes = ["name", "error", "image.new"].map(|key| (key.to_owned(), text()));
+    let event = wire::Event {
+        kind: "service".into(),
+        action: text(),
+        actor: wire::Actor {
+            id: text(),
+            attributes: attributes.into(),
+        },
+        ..Default::default()
+    };
+    let history = wire::UsageHistory {
+        step_seconds: 10,
+        points: vec![wire::UsagePoint {
+            time: at(-5),
+            ..Default::default()
+        }],
+        missing_nodes: vec![text()],
+    };
+    Data {
+        overview,
+        history: Some(history),
+        events: vec![event],
+    }
+}
+
+fn frame(location: Location, role: AccessRole) -> Frame {
+    let viewer = wire::Identity {
+        name: location.name.clone(),
+        role,
+        can_exec: role == AccessRole::Admin,
+        ..Default::default()
+    };
+    Frame { location, viewer }
+}
+
+fn render(location: Location, role: AccessRole, data: Data) -> String {
+    document(&frame(location, role), &Page::Loaded(Box::new(data))).into_string()
+}
+
+#[test]
+fn hostile_text_stays_text_and_nothing_is_inline() {
+    let mut pages = Vec::from(View::ALL.map(|view| {
+        let location = Location {
+            task: HOSTILE.into(),
+            search: HOSTILE.into(),
+            sort: HOSTILE.into(),
+            ..view.of(HOSTILE)
+        };
+        render(location, AccessRole::Admin, sample(HOSTILE))
+    }));
+    let line = LogLine {
+        task: HOSTILE.into(),
+        text: HOSTILE.into(),
+        ..Default::default()
+    };
+    let error = Page::Error {
+        status: 500,
+        message: HOSTILE.into(),
+    };
+    let others = [
+        log_line(&line),
+        notice(false, HOSTILE),
+        sign_in(SignIn::Token {
+            error: Some(HOSTILE),
+        }),
+        body(&Frame::default(), &error),
+    ];
+    pages.extend(others.map(maud::Markup::into_string));
+    for page in pages {
+        assert!(page.contains("&quot;'&gt;&lt;img src=x"), "{page}");
+        assert!(!page.contains("Not found"), "{page}");
+        for forbidden in [
+            "<img src=x",
+            "href=\"javascript:",
+            "href=\"/",
+            " style=",
+            "<style",
+        ] {
+            assert!(!page.contains(forbidden), "{forbidden} in {page}");
+        }
+    }
+}
+
+#[test]
+fn a_viewer_is_offered_only_the_actions_of_its_role() {
+    for (role, expected) in [
+        (AccessRole::Discover, &[][..]),
+        (AccessRole::Read, &["logs?"]),
+        (
+            AccessRole::Deploy,
+            &["logs?", "service scale", "--force", "service rollback"],
+        ),
+        (
+            AccessRole::Admin,
+            &[
+                "logs?",
+                "service scale",
+                "--force",
+                "service rollback",
+                "shell?",
+                "availability drain",
+            ],
+        ),
+    ] {
+        let pages =
+            [View::Service, View::Nodes].map(|view| render(view.of("web"), role, sample("web")));
+        let pages = pages.concat();
+        let mut offered = vec![
+            "logs?",
+            "service scale",
+            "--force",
+            "service rollback",
+            "shell?",
+            "availability drain",
+        ];
+        offered.retain(|action| pages.contains(action));
+        assert_eq!(offered, expected, "{role}");
+    }
+}
+
+#[test]
+fn a_view_without_rows_says_why() {
+    for view in View::ALL {
+        let page = render(view.of("web"), AccessRole::Admin, Data::default());
+        assert!(page.contains("empty") && !page.contains("<table"), "{page}");
+    }
+    let search = Location {
+        search: "db".into(),
+        ..View::Services.list()
+    };
+    assert!(render(search, AccessRole::Read, Data::default()).contains("No row contains “db”"));
+}
+
+#[test]
+fn paging_keeps_the_search_and_sorting_returns_to_the_first_page() {
+    let mut data = sample("web");
+    data.overview.total = 250;
+    let location = Location {
+        search: "w".into(),
+        sort: "cpu".into(),
+        page: 1,
+        ..View::Services.list()
+    };
+    let page = render(location, AccessRole::Read, data);
+    for expected in [
+        "101–200 of 250",
+        r#"href="services?q=w&amp;sort=cpu" rel="prev""#,
+        r#"href="services?q=w&amp;sort=cpu&amp;page=2" rel="next""#,
+        r#"aria-sort="descending"><a href="services?q=w&amp;sort=-cpu">"#,
+    ] {
+        assert!(page.contains(expected), "{expected} in {page}");
+    }
+}
+
+#[test]
+fn a_rollout_shows_its_progress_until_it_completes() {
+    let page = |state: &str| {
+        let mut data = sample("web");
+        let service = &mut data.overview.services[0];
+        service.condition = Condition::Changing;
+        service.update.get_or_insert_default().state = state.into();
+        render(View::Service.of("web"), AccessRole::Read, data)
+    };
+    assert!(page("updating").contains("1 of 4 tasks up to date"));
+    assert!(page("updating").contains(r#"width="25%""#));
+    assert!(!page("completed").contains("up to date"));
+}

@@ -21,6 +21,7 @@ mod build_lent;
 mod build_steps;
 mod certificates;
 mod cluster_images;
+mod comparison;
 mod confinement;
 mod container_files;
 mod container_networks;

@@ -40,6 +40,9 @@ pub(crate) enum SystemCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct EventsArgs {
+    /// Show the swarm events after the one with this cursor; 0 shows all stored events
+    #[arg(long, value_name = "string", default_value = "")]
+    after: String,
     /// Filter output based on conditions provided
     #[arg(short, long, value_name = "filter")]
     filter: Vec<Filter>,
@@ -75,6 +78,7 @@ pub(crate) async fn events(session: &Session, args: &EventsArgs) -> Result {
         since: logs::point_in_time(&args.since, now, "since")?,
         until: logs::point_in_time(&args.until, now, "until")?,
         filters: opts::filters(&args.filter),
+        after: args.after.clone(),
     };
     let mut events = session.api.events(&options).await?;
     if let Some(template) = template {
@@ -83,7 +87,16 @@ pub(crate) async fn events(session: &Session, args: &EventsArgs) -> Result {
             output::line(inspect::fill_with(&template, &event, event_fields(&event))?)?;
         }
     } else {
-        while let Some(event) = events.try_next().await? {
+        while let Some(mut event) = events.try_next().await? {
+            // The lines that Docker also has stay as they are.
+            if event.kind == "task" || !args.after.is_empty() {
+                let attributes = &mut event.actor.attributes;
+                attributes.insert("cursor".to_owned(), event.cursor.clone());
+                // A task's error can quote the output of a container.
+                if let Some(error) = attributes.get_mut("error") {
+                    *error = output::printable::one_line(error).into_owned();
+                }
+            }
             output::line(event_line(&event, TimeZone::system()))?;
         }
     }
@@ -98,6 +111,7 @@ fn event_fields(event: &Value) -> Value {
         "ID": text("id"),
         "From": text("from"),
         "Scope": text("scope"),
+        "Cursor": text("cursor"),
         "Time": event["time"].as_i64().unwrap_or_default(),
         "TimeNano": event["timeNano"].as_i64().unwrap_or_default(),
         "Type": "",

@@ -70,6 +70,8 @@ pub struct EventOptions {
     pub since: String,
     /// A Unix time with an optional fraction, or empty to stream without end.
     pub until: String,
+    /// Streams only the swarm events after the one with this cursor, unless it is empty.
+    pub after: String,
 }
 
 /// Selects secrets or configs, which share the same calls and types.

@@ -20,6 +20,8 @@ object! {
         time: i64 = "time" omitempty;
         /// Nanoseconds since the epoch.
         time_nano: i64 = "timeNano" omitempty;
+        /// The position of a swarm event, for the parameter `after`. It is the same on all managers. Docker lacks it.
+        cursor: String = "cursor" omitempty;
     }
 
     /// The object that an event is about.

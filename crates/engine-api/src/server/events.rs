@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::response::Response;
-use futures_util::{StreamExt, future, stream};
+use futures_util::{FutureExt, StreamExt, future, stream};
 use http::{HeaderMap, header};
 use shoal_engine::clock::now;
 use shoal_types::Timestamp;
@@ -13,10 +13,12 @@ use tokio_stream::wrappers::BroadcastStream;
 use super::{
     backend::Backend,
     error::{ApiError, ApiResult},
+    event_replay::{Cursor, GAP, Replay},
     filters::Filters,
     query::Query,
     routes::images::names::repository,
     stream::response,
+    swarm_events::{NODE_ID, SERVICE_ID, SERVICE_NAME},
     version::ApiVersion,
 };
 use crate::wire::{Event, json};
@@ -40,10 +42,13 @@ const FILTERS: &[&str] = &[
     "scope",
     "plugin",
     "builder",
+    "task",
 ];
 
 /// Streams the stored events from `since`, then new events until `until`. As in Docker, `until` alone includes all stored events,
 /// and a request with neither includes none.
+///
+/// Docker lacks task events and the parameter `after`, which resumes the swarm events at a cursor.
 pub(crate) async fn events(
     backend: Backend,
     version: ApiVersion,
@@ -66,12 +71,35 @@ pub(crate) async fn events(
     backend.journal.catch_up().await;
     let nothing = end.map_or(Timestamp(i64::MAX), |_| Timestamp::EPOCH);
     let (past, live) = backend.journal.read(since.unwrap_or(nothing));
+    let replay = Replay {
+        after: cursor(&query)?,
+        since: since.or_else(|| end.map(|_| Timestamp::EPOCH)),
+        with_tasks: filters.get("type").iter().any(|kind| kind == "task")
+            || !filters.get("task").is_empty(),
+    };
+    let control = match replay.after {
+        Some(_) => Some(backend.manager()?),
+        None => backend.membership.control().filter(|_| replay.with_tasks),
+    };
+    let replayed = match &control {
+        Some(control) => replay.start(&**control, deadline(end).boxed()).await?,
+        None => stream::empty().boxed(),
+    };
+    // A replay replaces the journal's events from commits.
+    let (is_replayed, is_resumed) = (control.is_some(), replay.after.is_some());
+    let is_needed = move |event: &Event| !is_replayed || event.cursor.is_empty();
     // Events that a slow reader missed are lost, as in Docker.
     let live = BroadcastStream::new(live).filter_map(|event| future::ready(event.ok()));
     // The response head is sent at once, because the first event may be hours away.
-    let events = stream::iter(past)
+    let recorded = stream::iter(past)
         .chain(live.chain(stream::pending()).take_until(deadline(end)))
-        .filter(move |event| future::ready(in_time(event, end) && wanted(&filters, event)))
+        .filter(move |event| future::ready(is_needed(event)));
+    // The journal's other events have no cursor, so a resumed stream omits them.
+    let recorded = recorded.take(if is_resumed { 0 } else { usize::MAX });
+    let events = stream::select(recorded, replayed.map(Arc::new))
+        .filter(move |event| {
+            future::ready(event.kind == GAP || (in_time(event, end) && wanted(&filters, event)))
+        })
         .filter(move |event| {
             future::ready(!(is_old && event.kind == "image" && event.action == "create"))
         })
@@ -80,6 +108,14 @@ pub(crate) async fn events(
     let separator: &[u8] = if media_type == JSON_SEQ { b"\x1e" } else { b"" };
     let records = events.map(move |event| [separator, &json::to_bytes(&event)[..]].concat().into());
     Ok(response(media_type, records))
+}
+
+fn cursor(query: &Query) -> ApiResult<Option<Cursor>> {
+    let text = Some(query.text("after")).filter(|text| !text.is_empty());
+    text.map(str::parse).transpose().map_err(|_| {
+        let message = "invalid value for \"after\": expected the cursor of an event, such as 1042.3, or 0";
+        ApiError::bad_request(message).with_field("after")
+    })
 }
 
 /// Returns the first stream format that the client accepts. Clients of API 1.52 name one.
@@ -109,8 +145,14 @@ async fn deadline(end: Option<Timestamp>) {
 
 fn wanted(filters: &Filters, event: &Event) -> bool {
     let actor = &event.actor;
+    let has = |key: &str, wanted: &str| actor.attributes.get(key).is_some_and(|v| v == wanted);
     let of_kind = |kind: &str| {
         filters.any(kind, |wanted| {
+            match (event.kind.as_str(), kind) {
+                ("task", "service") => return has(SERVICE_NAME, wanted) || has(SERVICE_ID, wanted),
+                ("task", "node") => return has(NODE_ID, wanted),
+                _ => {}
+            }
             event.kind == kind
                 && (actor.id.starts_with(wanted)
                     || actor

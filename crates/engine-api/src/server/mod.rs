@@ -12,6 +12,7 @@ mod container_events;
 mod drain;
 mod engine_errors;
 mod error;
+mod event_replay;
 mod events;
 mod filters;
 mod find;

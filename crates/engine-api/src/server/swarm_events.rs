@@ -2,8 +2,9 @@
 
 use shoal_manager::ObjectChange;
 use shoal_types::{
-    NodeId, Timestamp,
-    object::{AnyNamed, Certificate, Node, Service},
+    NodeId, Timestamp, Version,
+    object::{AnyNamed, Certificate, Node, Service, Task, TaskSlot},
+    spec::{STACK_LABEL, stack_of},
 };
 
 use super::container_events::new_event;
@@ -12,13 +13,69 @@ use crate::{
     wire::{Event, Map, Time},
 };
 
+pub(super) const SERVICE_NAME: &str = "com.docker.swarm.service.name";
+pub(super) const SERVICE_ID: &str = "com.docker.swarm.service.id";
+pub(super) const NODE_ID: &str = "com.docker.swarm.node.id";
+
 /// Returns the events of one commit. As in Docker, tasks and the cluster object have none.
 pub(super) fn of_change(change: &Change) -> Vec<Event> {
-    change
-        .objects
-        .iter()
-        .filter_map(|object| of_object(object, change.at))
-        .collect()
+    let objects = change.objects.iter().enumerate();
+    of_objects(change.version, change.at, objects, false)
+}
+
+/// Returns the events of a commit's changes, which come with their positions in the commit.
+pub(super) fn of_objects<'a>(
+    version: Version,
+    at: Timestamp,
+    objects: impl Iterator<Item = (usize, &'a ObjectChange)>,
+    with_tasks: bool,
+) -> Vec<Event> {
+    let events = objects.filter_map(|(position, object)| {
+        let mut event = match object {
+            ObjectChange::Task { before, after } if with_tasks => {
+                of_task(before.as_deref(), after.as_deref(), at)?
+            }
+            _ => of_object(object, at)?,
+        };
+        event.cursor = format!("{}.{position}", version.0);
+        Some(event)
+    });
+    events.collect()
+}
+
+/// Returns the event for a task that was created or removed, or whose state changed. The action is then the new state.
+fn of_task(before: Option<&Task>, after: Option<&Task>, at: Timestamp) -> Option<Event> {
+    let (task, action) = match (before, after) {
+        (None, Some(task)) => (task, "create"),
+        (Some(task), None) => (task, "remove"),
+        (Some(old), Some(new)) if old.status.state != new.status.state => {
+            (new, new.status.state.as_str())
+        }
+        _ => return None,
+    };
+    let (service, status) = (&task.service_name, &task.status);
+    let name = match &task.slot {
+        TaskSlot::Slot(slot) => format!("{service}.{slot}"),
+        TaskSlot::Node(node) => format!("{service}.{node}"),
+    };
+    let ended = status.container.as_ref().filter(|_| status.state.is_terminal());
+    let exit_code = ended.map(|container| container.exit_code.to_string());
+    let node = task.meant_node().map(|node| node.to_string());
+    let stack = stack_of(&task.service_labels).map(str::to_owned);
+    let attributes = [
+        ("name", name),
+        ("image", task.spec.container.image.clone()),
+        ("error", status.err.clone()),
+        ("exitCode", exit_code.unwrap_or_default()),
+        (SERVICE_NAME, service.clone()),
+        (SERVICE_ID, task.service.to_string()),
+        (NODE_ID, node.unwrap_or_default()),
+        (STACK_LABEL, stack.unwrap_or_default()),
+    ];
+    let set = attributes.into_iter().filter(|(_, value)| !value.is_empty());
+    let attributes = set.map(|(key, value)| (key.to_owned(), value)).collect();
+    let id = task.id.to_string();
+    Some(new_event("task", action, id, attributes, "swarm", at))
 }
 
 fn of_object(object: &ObjectChange, at: Timestamp) -> Option<Event> {

@@ -18,6 +18,7 @@ pub type ControlResult<T> = Result<T, ControlError>;
 /// The time and the changes of one commit.
 #[derive(Debug, Clone)]
 pub struct Change {
+    pub version: Version,
     pub at: Timestamp,
     pub objects: Vec<ObjectChange>,
 }
@@ -35,6 +36,10 @@ pub trait Control: Send + Sync + 'static {
         self.state()
     }
     fn changes(&self) -> Changes;
+    /// Returns a receiver for the stored commits after a version and for all later ones, if the manager stores commits.
+    fn commits_after(&self, _version: Version) -> Option<Commits> {
+        None
+    }
     /// Yields once immediately, and then whenever the leader may have changed. It ends when the manager stops.
     fn leadership(&self) -> BoxStream<'static, ()> {
         Box::pin(futures_util::stream::pending())

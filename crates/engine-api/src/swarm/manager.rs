@@ -42,6 +42,7 @@ impl Control for Manager {
                 match commits.recv().await {
                     Ok(commit) => {
                         let change = Change {
+                            version: commit.version,
                             at: commit.at,
                             objects: commit.changes.clone(),
                         };
@@ -54,6 +55,10 @@ impl Control for Manager {
             }
         })
         .boxed()
+    }
+
+    fn commits_after(&self, version: Version) -> Option<Commits> {
+        Some(self.changes_after(version))
     }
 
     fn leadership(&self) -> BoxStream<'static, ()> {

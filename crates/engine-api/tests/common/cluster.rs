@@ -143,7 +143,7 @@ impl MemoryCluster {
         let at = now();
         let (_, objects) = inner.state.apply(version, &Command { at, changes })?;
         // Nobody may be listening.
-        drop(self.shared.commits.send(Commit { at, objects }));
+        drop(self.shared.commits.send(Commit { version, at, objects }));
         Ok(version)
     }
 

@@ -30,6 +30,7 @@ impl Client {
     pub fn events(&self, options: &EventOptions) -> Call<JsonStream<wire::Event>> {
         let call = self.get(&["events"]).query("since", &options.since);
         call.query("until", &options.until)
+            .query("after", &options.after)
             .filters(&options.filters)
             .lines()
     }

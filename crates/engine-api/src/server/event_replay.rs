@@ -161,7 +161,11 @@ mod tests {
     use std::sync::Arc;
 
     use shoal_manager::ObjectChange;
-    use shoal_types::{Id, TaskState, object::Task, spec::TaskSpec};
+    use shoal_types::{
+        Id, TaskState,
+        object::Task,
+        spec::{ContainerSpec, TaskSpec},
+    };
 
     use super::*;
 
@@ -171,7 +175,7 @@ mod tests {
         let mut task = Task::new(
             Id::from_random(id),
             Id::from_random(id),
-            TaskSpec::new(Default::default()),
+            TaskSpec::new(ContainerSpec::new("app")),
         );
         let before = Arc::new(task.clone());
         task.status.state = TaskState::Failed;
@@ -197,7 +201,9 @@ mod tests {
                 with_tasks,
             };
             let events = replay.events(&commit).into_iter();
-            events.map(|e| format!("{} {}", e.cursor, e.action)).collect()
+            events
+                .map(|e| format!("{} {}", e.cursor, e.action))
+                .collect()
         };
         assert_eq!(shown("6", true), ["7.0 create", "7.2 failed", "7.3 remove"]);
         assert_eq!(shown("7.0", true), ["7.2 failed", "7.3 remove"]);

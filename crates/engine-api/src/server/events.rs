@@ -113,7 +113,8 @@ pub(crate) async fn events(
 fn cursor(query: &Query) -> ApiResult<Option<Cursor>> {
     let text = Some(query.text("after")).filter(|text| !text.is_empty());
     text.map(str::parse).transpose().map_err(|_| {
-        let message = "invalid value for \"after\": expected the cursor of an event, such as 1042.3, or 0";
+        let message =
+            "invalid value for \"after\": expected the cursor of an event, such as 1042.3, or 0";
         ApiError::bad_request(message).with_field("after")
     })
 }

@@ -103,6 +103,11 @@ impl LeaderRequest {
         &mut self.parts.headers
     }
 
+    /// Makes a read fail without a quorum, instead of being served from this manager's state.
+    pub(crate) fn require_leader(&mut self) {
+        self.allows_stale_read = false;
+    }
+
     /// Gives the leader more time to respond.
     pub(crate) fn extend_timeout(&mut self, extra: Duration) {
         self.response_timeout = self.response_timeout.saturating_add(extra);

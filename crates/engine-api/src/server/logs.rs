@@ -6,19 +6,23 @@
 mod details;
 mod lines;
 mod merge;
+mod relay;
 mod resume;
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
-use axum::{extract::Path, response::Response};
+use axum::{Extension, extract::Path, response::Response};
 use bytes::Bytes;
 use futures_util::{
     Stream, StreamExt, TryStreamExt,
     stream::{self, SelectAll},
 };
 use http::StatusCode;
-use shoal_engine::{Snapshot, standalone::Status};
+use shoal_engine::{Snapshot, clock::now, standalone::Status};
+use shoal_manager::State;
 use shoal_types::{
+    format::FeatureLevel,
+    object::{Service, Task},
     spec::{LogDriver, TaskSpec},
     wire::LogOptions,
 };
@@ -26,17 +30,18 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use self::{
     lines::{Format, Line, Lines, encode, lines},
-    merge::{Merge, follow, in_order, with_output},
+    merge::{Merge, Source, follow, in_order, with_output},
 };
 use super::{
     backend::Backend,
     error::{ApiError, ApiResult},
     find,
     hijack::media_type,
+    leader_proxy::LeaderRequest,
     query::Query,
     stream::response,
 };
-use crate::swarm::Result;
+use crate::swarm::{Changes, Control, Result};
 
 pub(crate) async fn container(
     backend: Backend,
@@ -98,15 +103,71 @@ pub(super) async fn write_all(
     true
 }
 
+/// Returns this manager's state if it can follow the logs itself, so that the stream outlives the leader.
+fn state_for_following(backend: &Backend, query: &Query) -> Option<Arc<State>> {
+    let state = backend.membership.control()?.local_state();
+    (query.flag("follow") && state.supports(FeatureLevel::OPERATIONS)).then_some(state)
+}
+
+fn source(backend: &Backend, is_relayed: bool) -> Source {
+    Source {
+        membership: backend.membership.clone(),
+        is_relayed,
+    }
+}
+
+/// Serves a task's logs on the node that receives the request.
+pub(crate) async fn follow_task(
+    backend: Backend,
+    Path(id): Path<String>,
+    query: Query,
+    Extension(mut leader): Extension<LeaderRequest>,
+) -> ApiResult<Response> {
+    if let Some(state) = state_for_following(&backend, &query)
+        && let Ok(task) = find::task(&state, &id)
+    {
+        return task_logs(source(&backend, true), task, &query).await;
+    }
+    leader.require_leader();
+    leader.send().await
+}
+
+/// Serves a service's logs on the node that receives the request.
+pub(crate) async fn follow_service(
+    backend: Backend,
+    Path(id): Path<String>,
+    query: Query,
+    Extension(mut leader): Extension<LeaderRequest>,
+) -> ApiResult<Response> {
+    if let Some(manager) = backend.membership.control()
+        && let changes = manager.changes()
+        && let Some(state) = state_for_following(&backend, &query)
+        && let Ok(service) = find::service(&state, &id)
+    {
+        let source = source(&backend, true);
+        return service_logs(source, manager, changes, &state, service, &query).await;
+    }
+    leader.require_leader();
+    leader.send().await
+}
+
 pub(crate) async fn task(
     backend: Backend,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<Response> {
-    let (request, format) = options(&query)?;
-    let manager = backend.manager()?;
-    let state = manager.state().await?;
+    let (request, _) = options(&query)?;
+    let state = backend.manager()?.state().await?;
     let task = find::task(&state, &id)?;
+    if query.flag("records") {
+        let records = backend.membership.task_logs(task.id, request).await?;
+        return Ok(relay::respond(records));
+    }
+    task_logs(source(&backend, false), task, &query).await
+}
+
+async fn task_logs(source: Source, task: &Task, query: &Query) -> ApiResult<Response> {
+    let (request, format) = options(query)?;
     readable(keeps_output(&task.spec))?;
     let format = Format {
         tty: task.spec.container.tty,
@@ -114,7 +175,11 @@ pub(crate) async fn task(
     };
     let lines: Lines = match task.node {
         Some(node) => {
-            let records = backend.membership.task_logs(task.id, request).await?;
+            let began = now();
+            let mut records = source.open(task.id, request).await?;
+            if request.follow {
+                records = source.resumed(task.id, records, request, Some(began));
+            }
             Box::pin(lines(records, details::of_task(task, node)))
         }
         None => Box::pin(stream::empty()),
@@ -127,12 +192,26 @@ pub(crate) async fn service(
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<Response> {
-    let (request, format) = options(&query)?;
+    options(&query)?;
     let manager = backend.manager()?;
     // Subscribes before listing, so that no task is missed.
     let changes = manager.changes();
     let state = manager.state().await?;
     let service = find::service(&state, &id)?;
+    let source = source(&backend, false);
+    service_logs(source, manager, changes, &state, service, &query).await
+}
+
+/// `changes` must have been subscribed to before `state` was read.
+async fn service_logs(
+    source: Source,
+    manager: Arc<dyn Control>,
+    changes: Changes,
+    state: &State,
+    service: &Service,
+    query: &Query,
+) -> ApiResult<Response> {
+    let (request, format) = options(query)?;
     // Tasks from before logging was disabled still have readable logs.
     let mut tasks = state.tasks_of(service.id);
     readable(keeps_output(&service.spec.task) || tasks.any(|task| keeps_output(&task.spec)))?;
@@ -141,14 +220,14 @@ pub(crate) async fn service(
         ..format
     };
     let mut merge = Merge {
-        membership: backend.membership.clone(),
+        source,
         request,
         service: service.id,
         open: SelectAll::new(),
         seen: BTreeSet::new(),
     };
     let mut opened = Vec::new();
-    for task in with_output(&state, service.id) {
+    for task in with_output(state, service.id) {
         if let Some(lines) = merge.open(task).await {
             opened.push(lines);
         }

@@ -58,7 +58,10 @@ fn of_task(before: Option<&Task>, after: Option<&Task>, at: Timestamp) -> Option
         TaskSlot::Slot(slot) => format!("{service}.{slot}"),
         TaskSlot::Node(node) => format!("{service}.{node}"),
     };
-    let ended = status.container.as_ref().filter(|_| status.state.is_terminal());
+    let ended = status
+        .container
+        .as_ref()
+        .filter(|_| status.state.is_terminal());
     let exit_code = ended.map(|container| container.exit_code.to_string());
     let node = task.meant_node().map(|node| node.to_string());
     let stack = stack_of(&task.service_labels).map(str::to_owned);
@@ -72,7 +75,9 @@ fn of_task(before: Option<&Task>, after: Option<&Task>, at: Timestamp) -> Option
         (NODE_ID, node.unwrap_or_default()),
         (STACK_LABEL, stack.unwrap_or_default()),
     ];
-    let set = attributes.into_iter().filter(|(_, value)| !value.is_empty());
+    let set = attributes
+        .into_iter()
+        .filter(|(_, value)| !value.is_empty());
     let attributes = set.map(|(key, value)| (key.to_owned(), value)).collect();
     let id = task.id.to_string();
     Some(new_event("task", action, id, attributes, "swarm", at))

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::{future::BoxFuture, stream::BoxStream};
-use shoal_manager::{ClusterUsage, ObjectChange, ServiceHistory, State, StoreStats};
+use shoal_manager::{ClusterUsage, Commits, ObjectChange, ServiceHistory, State, StoreStats};
 use shoal_types::{
     NetworkId, NodeId, ServiceId, Timestamp, Version,
     object::{AnyNamed, RouterSettings},

@@ -7,7 +7,7 @@ use futures_util::{
     future::BoxFuture,
     stream::{self, BoxStream},
 };
-use shoal_manager::{ClusterUsage, RecvError, ServiceHistory, State, StoreStats};
+use shoal_manager::{ClusterUsage, Commits, RecvError, ServiceHistory, State, StoreStats};
 use shoal_types::{
     NetworkId, NodeId, ServiceId, Version,
     object::{AnyNamed, RouterSettings},

@@ -143,7 +143,11 @@ impl MemoryCluster {
         let at = now();
         let (_, objects) = inner.state.apply(version, &Command { at, changes })?;
         // Nobody may be listening.
-        drop(self.shared.commits.send(Commit { version, at, objects }));
+        drop(self.shared.commits.send(Commit {
+            version,
+            at,
+            objects,
+        }));
         Ok(version)
     }
 

@@ -7,22 +7,59 @@ use std::{
 
 use futures_util::{
     Stream, StreamExt,
+    future::BoxFuture,
     stream::{self, SelectAll},
 };
 use shoal_engine::{LogRecord, clock::now, runtime::Stream as OutputStream};
 use shoal_manager::State;
-use shoal_types::{ServiceId, TaskId, object::Task, wire::LogOptions};
+use shoal_types::{ServiceId, TaskId, Timestamp, object::Task, wire::LogOptions};
 
 use super::{
     details,
     lines::{Line, Lines, error_text, lines},
-    resume,
+    relay, resume,
 };
-use crate::swarm::{Changes, Control, Membership, Result, SwarmError};
+use crate::swarm::{Changes, Control, LogRecords, Membership, Result, SwarmError};
+
+/// Opens the records of tasks.
+#[derive(Clone)]
+pub(super) struct Source {
+    pub(super) membership: Arc<dyn Membership>,
+    /// Reads through the current leader. Otherwise this node must be the leader.
+    pub(super) is_relayed: bool,
+}
+
+impl Source {
+    pub(super) fn open(
+        &self,
+        task: TaskId,
+        request: LogOptions,
+    ) -> BoxFuture<'static, Result<LogRecords>> {
+        let membership = self.membership.clone();
+        if self.is_relayed {
+            return Box::pin(relay::open(membership, task, request));
+        }
+        Box::pin(async move { membership.task_logs(task, request).await })
+    }
+
+    /// Continues `records` after an outage. See [`resume::resumed`].
+    pub(super) fn resumed(
+        &self,
+        task: TaskId,
+        records: LogRecords,
+        request: LogOptions,
+        began: Option<Timestamp>,
+    ) -> LogRecords {
+        let source = self.clone();
+        resume::resumed(records, request, began, move |request| {
+            source.open(task, request)
+        })
+    }
+}
 
 /// The tasks of a service, each opened once.
 pub(super) struct Merge {
-    pub(super) membership: Arc<dyn Membership>,
+    pub(super) source: Source,
     pub(super) request: LogOptions,
     pub(super) service: ServiceId,
     pub(super) open: SelectAll<Lines>,
@@ -38,17 +75,13 @@ impl Merge {
         }
         let origin = details::of_task(task, node);
         let asked_at = now();
-        let opened = self.membership.task_logs(task.id, self.request).await;
+        let opened = self.source.open(task.id, self.request).await;
         let began = opened.is_ok().then_some(asked_at);
         let records = opened.unwrap_or_else(|error| Box::pin(stream::iter([Err(error)])));
         if !self.request.follow {
             return Some(Box::pin(lines(records, origin)));
         }
-        let (membership, task) = (self.membership.clone(), task.id);
-        let records = resume::resumed(records, self.request, began, move |request| {
-            let membership = membership.clone();
-            async move { membership.task_logs(task, request).await }
-        });
+        let records = self.source.resumed(task.id, records, self.request, began);
         let lines = lines(records, origin.clone());
         // An error would end Docker's client, which may be following other tasks.
         Some(Box::pin(lines.map(move |line| {
@@ -110,10 +143,12 @@ pub(super) fn in_order(streams: Vec<Lines>) -> impl Stream<Item = Result<Line>> 
 
 /// Also follows new tasks, until the service is removed and its tasks have ended.
 pub(super) fn follow(
-    merge: Merge,
+    mut merge: Merge,
     control: Arc<dyn Control>,
     changes: Changes,
 ) -> impl Stream<Item = Result<Line>> + Send {
+    // All lines of a task that starts later are new.
+    merge.request.tail = None;
     stream::unfold(
         (merge, control, Some(changes)),
         |(mut merge, control, mut changes)| async move {
@@ -133,7 +168,7 @@ pub(super) fn follow(
                             changes = None;
                             continue;
                         }
-                        let Ok(state) = control.state().await else { continue };
+                        let state = control.local_state();
                         if state.service(&merge.service).is_none() {
                             changes = None;
                         }

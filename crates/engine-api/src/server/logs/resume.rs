@@ -1,4 +1,4 @@
-//! Follows a task's logs across an outage of its node, such as a daemon restart.
+//! Follows a task's logs across an outage of its node or a change of leader.
 
 use std::time::Duration;
 
@@ -13,6 +13,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 const TRIES: u32 = 90;
 /// A stream that lasted this long before an error counts as a success.
 const WORKED: Duration = Duration::from_secs(5);
+/// An outage is reported only if it lasts this long, so that an election or a daemon restart adds no line.
+const REPORT_AFTER: Duration = Duration::from_secs(15);
 
 struct Reading<Open> {
     open: Open,
@@ -21,10 +23,20 @@ struct Reading<Open> {
     records: Option<LogRecords>,
     /// Counted from the last success.
     tries: u32,
+    /// The time from which the next failure is reported; `None` once the current outage has been reported.
+    report_at: Option<Instant>,
+    /// How long the next outage may last before it is reported.
+    delay: Duration,
 }
 
-/// Returns `records`, and after an error continues with `open`. No line is repeated, and each outage yields one error. `began` is
-/// when the records were requested, unless that failed.
+impl<Open> Reading<Open> {
+    fn should_report(&mut self) -> bool {
+        self.report_at.take_if(|at| *at <= Instant::now()).is_some()
+    }
+}
+
+/// Returns `records`, and after an error continues with `open`. No line is repeated, and each lasting outage yields one error.
+/// `began` is when the records were requested. It is `None` if that failed, which is reported at once.
 pub(super) fn resumed<Open, Opening>(
     records: LogRecords,
     request: LogOptions,
@@ -47,6 +59,8 @@ where
         request,
         records: Some(records),
         tries: 0,
+        report_at: None,
+        delay: began.map_or(Duration::ZERO, |_| REPORT_AFTER),
     };
     Box::pin(stream::unfold(reading, |mut reading| async move {
         loop {
@@ -60,6 +74,7 @@ where
                 match opening.await {
                     Ok(records) => reading.records = Some(records),
                     Err(SwarmError::Missing(_)) => return None,
+                    Err(error) if reading.should_report() => return Some((Err(error), reading)),
                     Err(_) => {}
                 }
                 continue;
@@ -80,6 +95,10 @@ where
                         reading.tries = 0;
                     }
                     if reading.tries == 0 {
+                        let delay = std::mem::replace(&mut reading.delay, REPORT_AFTER);
+                        reading.report_at = Some(Instant::now() + delay);
+                    }
+                    if reading.should_report() {
                         return Some((Err(error), reading));
                     }
                 }
@@ -133,9 +152,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn reading_goes_on_behind_the_last_line() {
+        assert_eq!(read_with_outage(3).await, [Some(2), Some(3), Some(4)]);
+        let long = read_with_outage(40).await;
+        assert_eq!(long, [Some(2), None, Some(3), Some(4)]);
+    }
+
+    async fn read_with_outage(failed_tries: u32) -> Vec<Option<i64>> {
         let asked = AtomicU32::new(0);
         let open = move |request: LogOptions| {
-            let is_back = asked.fetch_add(1, Ordering::Relaxed) > 2;
+            let is_back = asked.fetch_add(1, Ordering::Relaxed) >= failed_tries;
             async move {
                 assert_eq!(request.tail, None);
                 let rest = (request.since.unwrap().0..=4).map(line).map(Ok);
@@ -143,8 +168,7 @@ mod tests {
             }
         };
         let first = stream::iter([Ok(line(2)), Err(away())]).boxed();
-        let read = times(resumed(first, REQUEST, Some(Timestamp(9)), open)).await;
-        assert_eq!(read, [Some(2), None, Some(3), Some(4)]);
+        times(resumed(first, REQUEST, Some(Timestamp(9)), open)).await
     }
 
     #[tokio::test(start_paused = true)]
@@ -156,13 +180,14 @@ mod tests {
             };
             stream::once(later).boxed()
         };
-        let records = resumed(
-            silent(),
-            REQUEST,
-            None,
-            move |_| async move { Ok(silent()) },
-        );
-        assert_eq!(times(records.take(200).boxed()).await, [None; 200]);
+        let asked = AtomicU32::new(0);
+        let open = move |_| {
+            let is_last = asked.fetch_add(1, Ordering::Relaxed) == 200;
+            let last = is_last.then(|| stream::iter([Ok(line(1))]).boxed());
+            std::future::ready(Ok(last.unwrap_or_else(silent)))
+        };
+        let records = resumed(silent(), REQUEST, Some(Timestamp(0)), open);
+        assert_eq!(times(records).await, [Some(1)]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -169,11 +169,11 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         GET    "/services/{id}/image-copies"      Cluster,     Inspect => cluster::copies;
         GET    "/services/{id}/usage"   both(feature_gate::operations), Inspect => usage::service_usage;
         GET    "/services/{id}/history" both(feature_gate::operations), Read    => usage::service_history;
-        GET    "/services/{id}/logs"              Leader,      Read    => logs::service;
+        GET    "/services/{id}/logs"    both(logs::follow_service), Read    => logs::service;
 
         GET    "/tasks"                           Cluster,     Inspect => tasks::list;
         GET    "/tasks/{id}"                      Cluster,     Inspect => tasks::inspect;
-        GET    "/tasks/{id}/logs"                 Leader,      Read    => logs::task;
+        GET    "/tasks/{id}/logs"       both(logs::follow_task), Read    => logs::task;
 
         GET    "/secrets"                         Cluster,     Inspect => named::list::<kind::Secret>;
         POST   "/secrets/create"                  Cluster,     Deploy  => named::create::<kind::Secret>;

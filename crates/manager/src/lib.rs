@@ -27,6 +27,7 @@ mod init;
 mod liveness;
 mod manager;
 mod orchestrate;
+mod problems;
 mod propose;
 mod reconcile;
 mod root_rotation;
@@ -50,6 +51,7 @@ pub use liveness::LivenessConfig;
 pub use manager::{
     ContainersError, Leader, LogsError, Manager, ManagerConfig, OpenError, TakeOverError, Tuning,
 };
+pub use problems::{Problem, ProblemKind, Problems, abandoned_tasks};
 // The types in the results of `Control`, so that its users need not depend on the store.
 pub use shoal_raft_store::{
     Applied, Commit, Commits, DataKey, KeyError, ObjectChange, RaftTuning, RecvError, State,

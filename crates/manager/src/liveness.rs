@@ -117,7 +117,7 @@ impl Contact {
 }
 
 /// Returns the status message shown to users for a node in this state.
-fn message(state: NodeState, farewell: Option<Farewell>) -> &'static str {
+pub(crate) fn message(state: NodeState, farewell: Option<Farewell>) -> &'static str {
     match (state, farewell) {
         (NodeState::Down, Some(Farewell::Shutdown)) => "the machine was shut down",
         (NodeState::Down, Some(Farewell::Leave)) => "the node has left the swarm",

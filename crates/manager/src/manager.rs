@@ -33,7 +33,7 @@ use crate::{
     hub::Hub,
     init::{self, InitError, InitOptions},
     liveness::LivenessConfig,
-    propose, reconcile, transfer,
+    problems, propose, reconcile, transfer,
 };
 
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -125,6 +125,11 @@ impl Manager {
                 stop.clone(),
             ));
             tasks.spawn(transfer::run(
+                port.store.clone(),
+                port.hub.clone(),
+                stop.clone(),
+            ));
+            tasks.spawn(problems::run(
                 port.store.clone(),
                 port.hub.clone(),
                 stop.clone(),

@@ -35,6 +35,15 @@ pub struct ServiceHistory {
     pub missing_nodes: Vec<String>,
 }
 
+impl NodeReport {
+    /// Returns the used share of the data root's file system, from 0 to 100.
+    pub fn disk_percent(&self) -> Option<u64> {
+        let machine = &self.usage.machine;
+        let used = machine.disk_used_bytes.saturating_mul(100);
+        used.checked_div(machine.disk_total_bytes)
+    }
+}
+
 impl ClusterUsage {
     pub fn insert(&mut self, node: NodeId, report: NodeReport) {
         self.nodes.insert(node, Arc::new(report));

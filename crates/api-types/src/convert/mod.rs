@@ -27,8 +27,8 @@ pub use self::{
     normalize::kept_spec,
     service::service_spec,
     service_out::{
-        generic_resources, health_check, port_config, service, service_spec_out, task_spec_out,
-        ulimit,
+        generic_resources, health_check, job_status, port_config, service, service_spec_out,
+        task_spec_out, ulimit, update_status,
     },
     swarm::{
         CERTIFICATE_LIFE, parse_unlock_key, snapshots, swarm, swarm_spec, tls_info, unlock_key,

@@ -60,7 +60,7 @@ fn autoscale_status(service: &Service) -> Option<wire::AutoscaleStatus> {
     })
 }
 
-fn job_status(service: &Service) -> wire::JobStatus {
+pub fn job_status(service: &Service) -> wire::JobStatus {
     if let Some(schedule) = &service.spec.extensions.schedule {
         return super::schedule::job_status(service, schedule);
     }
@@ -184,7 +184,7 @@ pub fn port_config(port: &PortConfig) -> wire::PortConfig {
     }
 }
 
-fn update_status(status: &UpdateStatus) -> wire::UpdateStatus {
+pub fn update_status(status: &UpdateStatus) -> wire::UpdateStatus {
     wire::UpdateStatus {
         state: status.state.as_str().to_owned(),
         started_at: Some(status.started_at.into()),

@@ -79,8 +79,8 @@ pub struct OverviewQuery {
     pub node: String,
     /// Selects the rows that contain this text, ignoring case.
     pub search: String,
-    /// `name`, `condition`, `tasks`, `cpu`, `memory` or `time`; a leading `-` reverses the order. By default, the worst
-    /// condition comes first, and runs start with the newest.
+    /// `name`, `condition` (worst first), `tasks`, `cpu`, `memory` (largest first) or `time` (newest first). A leading `-`
+    /// reverses the order. The default is `condition`, and `time` for runs.
     pub sort: String,
     pub offset: u64,
     /// The maximum number of rows in each table. The default is 100, and the maximum 1,000.
@@ -134,6 +134,8 @@ object! {
 
     OverviewCounts {
         problems: u64 = "Problems";
+        /// The number of problems that the caller may see, whatever is selected.
+        all_problems: u64 = "AllProblems";
         stacks: u64 = "Stacks";
         services: u64 = "Services";
         /// Jobs are not counted here or in `desired_tasks`.

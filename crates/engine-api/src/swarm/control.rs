@@ -3,13 +3,16 @@
 use std::sync::Arc;
 
 use futures_util::{future::BoxFuture, stream::BoxStream};
-use shoal_manager::{ClusterUsage, Commits, ObjectChange, ServiceHistory, State, StoreStats};
+use shoal_manager::{
+    ClusterUsage, Commits, NoQuorum, ObjectChange, Problems, ServiceHistory, State, StoreStats,
+};
 use shoal_types::{
     NetworkId, NodeId, ServiceId, Timestamp, Version,
     object::{AnyNamed, RouterSettings},
     spec::{NetworkSpec, NodeSpec, ServiceSpec},
     wire::Period,
 };
+use tokio::sync::watch;
 
 pub use shoal_manager::{ClusterSettings, ControlError, RootSettings, Rotation};
 
@@ -46,6 +49,14 @@ pub trait Control: Send + Sync + 'static {
     }
     /// Returns this manager's state, which may lag behind the leader's.
     fn local_state(&self) -> Arc<State>;
+    /// Returns a receiver of the current problems. It holds `None` unless this manager is the leader.
+    fn problems(&self) -> watch::Receiver<Option<Arc<Problems>>> {
+        watch::channel(Some(Arc::default())).1
+    }
+    /// Returns the unreachable managers while there is no quorum.
+    fn no_quorum(&self) -> Option<Arc<NoQuorum>> {
+        None
+    }
     /// Returns the metrics of this manager's Raft log, if it has one.
     fn raft_stats(&self) -> Option<StoreStats> {
         None

@@ -7,13 +7,16 @@ use futures_util::{
     future::BoxFuture,
     stream::{self, BoxStream},
 };
-use shoal_manager::{ClusterUsage, Commits, RecvError, ServiceHistory, State, StoreStats};
+use shoal_manager::{
+    ClusterUsage, Commits, NoQuorum, Problems, RecvError, ServiceHistory, State, StoreStats,
+};
 use shoal_types::{
     NetworkId, NodeId, ServiceId, Version,
     object::{AnyNamed, RouterSettings},
     spec::{NetworkSpec, NodeSpec, ServiceSpec},
     wire::Period,
 };
+use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 
 use super::control::{Change, Changes, ClusterSettings, Control, ControlResult, Rotation};
@@ -71,6 +74,14 @@ impl Control for Manager {
 
     fn raft_stats(&self) -> Option<StoreStats> {
         Some(Self::raft_stats(self))
+    }
+
+    fn problems(&self) -> watch::Receiver<Option<Arc<Problems>>> {
+        Self::problems(self)
+    }
+
+    fn no_quorum(&self) -> Option<Arc<NoQuorum>> {
+        Self::no_quorum(self)
     }
 
     fn update_cluster(

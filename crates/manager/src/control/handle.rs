@@ -9,7 +9,7 @@ use shoal_types::Version;
 use tokio::sync::watch;
 
 use super::{claims::Claims, error::ControlError};
-use crate::{cluster::no_quorum::NoQuorum, hub::Hub, propose};
+use crate::{cluster::no_quorum::NoQuorum, hub::Hub, problems::Problems, propose};
 
 /// The control API of a manager. Clones share one store.
 #[derive(Clone)]
@@ -66,6 +66,16 @@ impl Control {
     /// Returns a receiver that changes when the leader changes.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.store.leadership()
+    }
+
+    /// Returns a receiver of the current problems. It holds `None` unless this manager is the leader.
+    pub fn problems(&self) -> watch::Receiver<Option<Arc<Problems>>> {
+        self.hub.problems.subscribe()
+    }
+
+    /// Returns the unreachable managers while there is no quorum.
+    pub fn no_quorum(&self) -> Option<Arc<NoQuorum>> {
+        self.quorum.borrow().clone()
     }
 
     /// Receives every commit from now on.

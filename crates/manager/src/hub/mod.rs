@@ -22,6 +22,7 @@ use crate::{
     clock::Clock,
     dispatch::assignments::{SharedParts, assignments_with},
     liveness::LivenessConfig,
+    problems::Problems,
     routing::IdleServices,
     usage::{ClusterUsage, NodeReport},
 };
@@ -36,6 +37,8 @@ pub(crate) struct Hub {
     pub(crate) idle: Mutex<IdleServices>,
     /// Changes with every report. It may hold outdated ones, which [`Self::recent_usage`] omits.
     pub(crate) usage: watch::Sender<ClusterUsage>,
+    /// `None` unless this manager is the leader.
+    pub(crate) problems: watch::Sender<Option<Arc<Problems>>>,
     shared: Mutex<SharedParts>,
 }
 
@@ -47,6 +50,7 @@ impl Hub {
             reports: Reports::default(),
             tickets: Tickets::default(),
             idle: Mutex::default(),
+            problems: watch::Sender::default(),
             shared: Mutex::default(),
             usage: watch::Sender::default(),
         }

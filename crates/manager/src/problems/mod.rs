@@ -1,0 +1,21 @@
+//! The list of problems: everything that needs an operator's attention, each with its cause and a command that helps.
+//!
+//! [`Tracker::update`](tracker::Tracker::update) is a pure function of the state, the measurements and the time. The
+//! leader's loop in `run` publishes its result, which the API, the alerts and the metrics read.
+
+mod cluster;
+mod failures;
+mod findings;
+mod problem;
+mod routes;
+mod run;
+mod services;
+#[cfg(test)]
+mod tests;
+mod tracker;
+
+pub(crate) use self::run::run;
+pub use self::{
+    problem::{Problem, ProblemKind, Problems},
+    services::abandoned_tasks,
+};

@@ -1,0 +1,114 @@
+//! A problem and its kinds.
+
+use shoal_types::Timestamp;
+
+use crate::cluster::NoQuorum;
+
+macro_rules! kinds {
+    ($($variant:ident: $name:literal, $object_type:literal, critical $is_critical:literal;)+) => {
+        /// The names of the kinds are part of the API, the alerts and the metrics.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum ProblemKind { $($variant),+ }
+
+        impl ProblemKind {
+            pub const ALL: &[Self] = &[$(Self::$variant),+];
+
+            pub fn as_str(self) -> &'static str {
+                match self { $(Self::$variant => $name),+ }
+            }
+
+            /// Returns the type of [`Problem::object`].
+            pub fn object_type(self) -> &'static str {
+                match self { $(Self::$variant => $object_type),+ }
+            }
+
+            /// Returns whether something has stopped working, or data is at risk.
+            pub fn is_critical(self) -> bool {
+                match self { $(Self::$variant => $is_critical),+ }
+            }
+        }
+    };
+}
+
+// Problems are listed in this order: critical ones first, and causes before their symptoms.
+kinds! {
+    QuorumLost: "quorum_lost", "swarm", critical true;
+    NodeDown: "node_down", "node", critical true;
+    RouterFailed: "router_failed", "node", critical true;
+    VolumeWaiting: "volume_waiting", "volume", critical true;
+    VolumeLeftBehind: "volume_left_behind", "volume", critical true;
+    CrashLoop: "crash_loop", "service", critical true;
+    ReplicasMissing: "replicas_missing", "service", critical true;
+    RunFailed: "run_failed", "service", critical true;
+    RouteUnavailable: "route_unavailable", "route", critical true;
+    CertificateMissing: "certificate_missing", "certificate", critical true;
+    QuorumAtRisk: "quorum_at_risk", "swarm", critical false;
+    DiskFull: "disk_full", "node", critical false;
+    ClockSkew: "clock_skew", "node", critical false;
+    OutOfMemory: "out_of_memory", "service", critical false;
+    Throttled: "throttled", "service", critical false;
+    UpdatePaused: "update_paused", "service", critical false;
+    RolledBack: "rolled_back", "service", critical false;
+    RunMissed: "run_missed", "service", critical false;
+    CertificateExpiring: "certificate_expiring", "certificate", critical false;
+    AlertFailing: "alert_failing", "alert", critical false;
+}
+
+impl ProblemKind {
+    pub fn severity(self) -> &'static str {
+        if self.is_critical() {
+            "critical"
+        } else {
+            "warning"
+        }
+    }
+}
+
+/// Something that needs an operator's attention. Its kind and object identify it, and its message may change.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Problem {
+    pub kind: ProblemKind,
+    /// The name of the object.
+    pub object: String,
+    /// The name of the affected service, or empty.
+    pub service: String,
+    /// The stack of the affected service, or empty.
+    pub stack: String,
+    pub since: Timestamp,
+    /// The symptom and its cause, on one line and without the object's name.
+    pub message: String,
+    /// A shell command that fixes or explains the problem.
+    pub command: String,
+}
+
+impl Problem {
+    /// The object of the problems that concern the whole swarm.
+    pub(super) const SWARM: &str = "swarm";
+
+    /// Returns the identity of the problem, such as `node_down/node2`. It is the same on every leader.
+    pub fn key(&self) -> String {
+        format!("{}/{}", self.kind.as_str(), self.object)
+    }
+
+    /// Returns the only problem that a manager can report without a leader.
+    pub fn quorum_lost(lost: &NoQuorum, since: Timestamp) -> Self {
+        Self {
+            kind: ProblemKind::QuorumLost,
+            object: Self::SWARM.to_owned(),
+            service: String::new(),
+            stack: String::new(),
+            since,
+            message: lost.to_string(),
+            command: "shoal node ls".to_owned(),
+        }
+    }
+}
+
+/// The leader's current list.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Problems {
+    /// Ordered by kind and object.
+    pub list: Vec<Problem>,
+    /// False early in a leader's term, when the absence of a problem does not prove that it has ended.
+    pub is_complete: bool,
+}

@@ -1,0 +1,126 @@
+//! The leader's loop that publishes and logs the problems. It holds no policy, and may be dropped at any await.
+
+use std::{sync::Arc, time::Duration};
+
+use shoal_raft_store::{Commit, Commits, RecvError, Store};
+use shoal_transport::clock;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    problem::{Problem, Problems},
+    tracker::Tracker,
+};
+use crate::{hub::Hub, reconcile::Pace};
+
+/// The delay before a pass, which reads all tasks. Commits that arrive meanwhile share the pass.
+const COMMIT_DELAY: Duration = Duration::from_millis(250);
+/// The same delay for measurements, which change more slowly.
+const USAGE_DELAY: Duration = Duration::from_secs(2);
+
+/// Keeps `hub.problems` up to date until `stop` is cancelled.
+pub(crate) async fn run(store: Store, hub: Arc<Hub>, stop: CancellationToken) {
+    let mut leadership = store.leadership();
+    loop {
+        let is_leader = leadership.borrow_and_update().is_leader();
+        let is_over = tokio::select! {
+            () = lead(&store, &hub), if is_leader => true,
+            changed = leadership.changed() => changed.is_err(),
+            () = stop.cancelled() => true,
+        };
+        hub.problems.send_if_modified(|list| list.take().is_some());
+        if is_over {
+            return;
+        }
+    }
+}
+
+/// Runs one term. Returns when the store is closed.
+async fn lead(store: &Store, hub: &Hub) {
+    let state = store.state();
+    let mut feed = store.changes_after(state.version());
+    let started_at = clock::now().max(state.clock());
+    let mut pace = Pace::new(started_at, hub.clock.steady());
+    let mut usage = hub.usage.subscribe();
+    let mut tracker = Tracker::new(&state, started_at);
+    // The loop must not keep an old state in memory.
+    drop(state);
+    while drain(&mut feed, &mut tracker) {
+        let pause = {
+            usage.mark_unchanged();
+            let state = store.state();
+            let now = pace.advance(hub.clock.steady(), clock::now().max(state.clock()));
+            let (problems, wake_at) = tracker.update(&state, &hub.recent_usage(), now);
+            publish(hub, problems);
+            wake_at.map(|at| at.since(now))
+        };
+        let measured = async {
+            // The sender is part of the hub, so this cannot fail.
+            let _ = usage.changed().await;
+            sleep(USAGE_DELAY).await;
+        };
+        // All arms are cancel-safe: the next pass reads the newest state and measurements.
+        tokio::select! {
+            next = feed.recv() => if let Ok(commit) = next { observe(&mut tracker, &commit); },
+            () = measured => {}
+            () = sleep(pause.unwrap_or_default()), if pause.is_some() => {}
+        }
+        sleep(COMMIT_DELAY).await;
+    }
+}
+
+fn observe(tracker: &mut Tracker, commit: &Commit) {
+    for change in &commit.changes {
+        tracker.observe(change);
+    }
+}
+
+/// Passes all pending commits to `tracker`. Returns false if the store is closed.
+fn drain(feed: &mut Commits, tracker: &mut Tracker) -> bool {
+    loop {
+        match feed.try_recv() {
+            Ok(Some(commit)) => observe(tracker, &commit),
+            Ok(None) => return true,
+            Err(RecvError::Lagged { .. }) => {}
+            Err(RecvError::Closed) => return false,
+        }
+    }
+}
+
+fn publish(hub: &Hub, problems: Problems) {
+    let previous = hub.problems.borrow().clone();
+    if previous.as_deref() == Some(&problems) {
+        return;
+    }
+    let before = previous.as_ref().map_or(&[][..], |previous| &previous.list);
+    for problem in only_in(&problems.list, before) {
+        let Problem {
+            object,
+            message,
+            command,
+            ..
+        } = problem;
+        tracing::warn!(
+            kind = problem.kind.as_str(),
+            command,
+            "problem: {object}: {message}"
+        );
+    }
+    for problem in only_in(before, &problems.list) {
+        tracing::info!(
+            kind = problem.kind.as_str(),
+            "problem resolved: {}",
+            problem.object
+        );
+    }
+    hub.problems.send_replace(Some(Arc::new(problems)));
+}
+
+/// Returns the problems of `list` that the sorted list `other` lacks.
+fn only_in<'a>(list: &'a [Problem], other: &'a [Problem]) -> impl Iterator<Item = &'a Problem> {
+    list.iter().filter(move |problem| {
+        let key = (problem.kind, &problem.object);
+        let found = other.binary_search_by(|known| (known.kind, &known.object).cmp(&key));
+        found.is_err()
+    })
+}

@@ -1,0 +1,3 @@
+mod kinds;
+mod properties;
+mod world;

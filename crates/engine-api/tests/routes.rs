@@ -2,7 +2,11 @@
 
 use std::sync::Arc;
 
-use shoal_engine_api::{Api, Permission, serve_stream};
+use shoal_engine_api::{Api, serve_stream};
+use shoal_types::{
+    Allow,
+    object::{AccessRole, Grant},
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::common::{MemoryNode, TestServer, raw};
@@ -20,25 +24,38 @@ async fn status(api: Api, request: &str) -> u16 {
 
 #[tokio::test]
 async fn a_request_is_denied_exactly_if_its_caller_lacks_the_permission() {
-    use Permission::{Admin, Deploy, Exec, Inspect, Read};
     let engine = Arc::new(MemoryNode::new()).backend();
+    let deploy = |allow| Grant {
+        role: AccessRole::Deploy,
+        stack: Some("shop".to_owned()),
+        allow,
+    };
+    // Each grant has the permissions of those before it.
+    let grants = [
+        Grant::DISCOVER,
+        Grant::of(AccessRole::Read),
+        deploy(Vec::new()),
+        deploy(vec![Allow::Exec]),
+        Grant::ADMIN,
+    ];
     for api in [Api::new(engine.clone()), Api::for_managers(engine)] {
         for (request, required) in [
-            ("GET /v1.44/services", Inspect),
-            ("GET /images/team/app/json", Inspect),
-            ("GET /services/web/logs", Read),
-            ("DELETE /networks/net", Deploy),
-            ("GET /containers/web.1/archive", Exec),
-            ("HEAD /containers/web.1/export", Exec),
-            ("GET /images/team/app/get", Admin),
-            ("GET /swarm", Admin),
+            ("GET /v1.44/services", 0),
+            ("GET /services/web/logs", 1),
+            ("DELETE /networks/net", 2),
+            ("GET /containers/web.1/archive", 3),
+            ("HEAD /containers/web.1/export", 3),
+            ("GET /images/team/app/get", 4),
+            ("GET /swarm", 4),
         ] {
-            for granted in [Inspect, Read, Deploy, Exec, Admin] {
-                let status = status(api.clone().restricted_to(granted), request).await;
-                let context = format!("{request} with {granted:?}: {status}");
-                assert_eq!(status == 403, granted < required, "{context}");
+            for (rank, grant) in grants.iter().enumerate() {
+                let status = status(api.clone().with_grant(grant.clone()), request).await;
+                let context = format!("{request} with {grant:?}: {status}");
+                assert_eq!(status == 403, rank < required, "{context}");
             }
         }
+        let discover = api.with_grant(Grant::DISCOVER);
+        assert_ne!(status(discover, "GET /images/team/app/json").await, 403);
     }
 }
 

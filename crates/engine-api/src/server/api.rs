@@ -1,19 +1,28 @@
 //! The entry point for requests.
 
+use std::sync::Arc;
+
 use axum::{extract::Request, response::Response};
+use http::{HeaderValue, StatusCode, header};
+use shoal_types::object::Grant;
 
 use super::{
-    auth::{Caller, Origin, Permission},
+    auth::{Caller, Origin},
     backend::Backend,
     router::Router,
-    routes, version,
+    routes,
+    token_client::TokenClient,
+    version,
 };
+use crate::swarm::BoxDuplex;
 
 /// The API as served to one kind of caller. Cheap to clone.
 #[derive(Clone)]
 pub struct Api {
     router: Router,
     caller: Caller,
+    /// If set, each request needs a token, which replaces `caller`.
+    tokens: Option<Arc<TokenClient>>,
 }
 
 impl Api {
@@ -34,30 +43,51 @@ impl Api {
         routes.retain(|route| matches!(route.path, "/metrics" | "/health"));
         Self {
             router: Router::new(&backend, routes),
-            caller: Caller {
-                origin: Origin::Client,
-                granted: Permission::Inspect,
-            },
+            caller: Caller::new(Origin::Client, Grant::DISCOVER),
+            tokens: None,
         }
     }
 
-    /// Rejects, with 403, the requests that need more than `granted`.
+    /// Limits the callers to `grant`, also on the nodes that their requests are forwarded to.
     #[must_use]
-    pub fn restricted_to(mut self, granted: Permission) -> Self {
-        self.caller.granted = granted;
+    pub fn with_grant(mut self, grant: Grant) -> Self {
+        self.caller = Caller::new(self.caller.origin, grant);
         self
     }
 
+    /// Returns the API for one connection whose requests need a token, and the stream on which to serve it.
+    pub(super) fn for_token_client(&self, io: BoxDuplex) -> (Self, BoxDuplex) {
+        let membership = self.router.backend().membership.clone();
+        let (client, io) = TokenClient::open(membership, io);
+        let mut api = self.clone();
+        api.tokens = Some(client);
+        (api, io)
+    }
+
     fn for_origin(backend: &Backend, origin: Origin) -> Self {
-        let granted = Permission::Admin;
         Self {
             router: Router::new(backend, routes::table::routes()),
-            caller: Caller { origin, granted },
+            caller: Caller::new(origin, Grant::ADMIN),
+            tokens: None,
         }
     }
 
     pub(super) async fn answer(&self, request: Request) -> Response {
-        version::negotiate(request, |request| self.router.call(self.caller, request)).await
+        let caller = match (&self.tokens, self.caller.origin) {
+            (Some(client), _) => Some(client.authenticate(request.headers()).await),
+            (None, Origin::Manager) => Caller::forwarded(request.headers()),
+            (None, Origin::Client) => None,
+        };
+        let caller = caller.unwrap_or_else(|| self.caller.clone());
+        let mut response =
+            version::negotiate(request, |request| self.router.call(caller, request)).await;
+        if self.tokens.is_some() && response.status() == StatusCode::UNAUTHORIZED {
+            // Each further attempt costs the client a TLS handshake.
+            let headers = response.headers_mut();
+            headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
+            headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+        }
+        response
     }
 }
 

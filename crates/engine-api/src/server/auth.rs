@@ -1,25 +1,30 @@
-//! The identity of a caller, and the permissions that routes require.
+//! The identity of a caller, and how it is passed to other nodes.
+//!
+//! Only a cluster at `FeatureLevel::OPERATIONS` has restricted callers, and an older node cannot connect to such a cluster. So
+//! every node that receives [`IDENTITY`] enforces it.
 
-use http::StatusCode;
+use std::sync::Arc;
+
+use axum::extract::FromRequestParts;
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header, request::Parts};
+use serde::{Deserialize, Serialize};
+pub(crate) use shoal_manager::access::Permission;
+use shoal_manager::{
+    State,
+    access::{self, Denial, Object, ObjectKind, Target},
+};
+use shoal_types::{
+    Id, Timestamp,
+    object::{AccessRole, Grant, Token, kind},
+    spec::stack_of,
+};
 
 use super::error::{ApiError, ApiResult};
+use crate::wire::Map;
 
-/// The access that a route requires. Each permission includes those before it.
-///
-/// The HTTP method does not imply a permission: `GET /swarm` returns the join tokens.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Permission {
-    /// List and inspect objects, and follow events.
-    Inspect,
-    /// Read logs, process lists, image histories and the content of configs.
-    Read,
-    /// Create, update and remove services and their networks, secrets and configs.
-    Deploy,
-    /// Run processes in containers, attach to containers and access their files.
-    Exec,
-    /// Everything else. Equivalent to root on the node.
-    Admin,
-}
+/// The caller of a forwarded request, as JSON in base64. Without this header, the caller is an admin without a token.
+const IDENTITY: HeaderName = HeaderName::from_static("x-shoal-identity");
 
 /// Where a request comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,20 +35,208 @@ pub(super) enum Origin {
     Manager,
 }
 
-/// The sender of a request. The router adds it to the extensions of every request.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Serialize, Deserialize)]
+struct Identity {
+    grant: Grant,
+    token: Option<TokenUsed>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct TokenUsed {
+    id: String,
+    name: String,
+    expires_at: Option<Timestamp>,
+}
+
+/// The sender of a request. The router adds it to every request, and handlers take it as an argument.
+#[derive(Debug, Clone)]
 pub(crate) struct Caller {
     pub(super) origin: Origin,
-    pub(super) granted: Permission,
+    identity: Arc<Identity>,
+    /// Set if authentication failed. The router returns this error for every route.
+    failure: Option<Arc<ApiError>>,
 }
 
 impl Caller {
-    /// Fails with 403 unless the caller has the `required` permission.
-    pub(super) fn authorize(self, required: Permission) -> ApiResult<()> {
-        if self.granted >= required {
-            return Ok(());
+    pub(super) fn new(origin: Origin, grant: Grant) -> Self {
+        Self::of(origin, Identity { grant, token: None })
+    }
+
+    pub(super) fn with_token(token: &Token) -> Self {
+        let identity = Identity {
+            grant: token.body.grant.clone(),
+            token: Some(TokenUsed {
+                id: token.id.to_string(),
+                name: token.name.clone(),
+                expires_at: token.body.expires_at,
+            }),
+        };
+        Self::of(Origin::Client, identity)
+    }
+
+    pub(super) fn unauthenticated(origin: Origin, error: ApiError) -> Self {
+        Self {
+            failure: Some(Arc::new(error)),
+            ..Self::new(origin, Grant::DISCOVER)
         }
-        let message = format!("access denied: the request requires the {required:?} permission");
-        Err(ApiError::new(StatusCode::FORBIDDEN, message))
+    }
+
+    fn of(origin: Origin, identity: Identity) -> Self {
+        Self {
+            origin,
+            identity: Arc::new(identity),
+            failure: None,
+        }
+    }
+
+    /// Returns the caller that a manager has named in a forwarded request.
+    pub(super) fn forwarded(headers: &HeaderMap) -> Option<Self> {
+        let json = BASE64_STANDARD.decode(headers.get(IDENTITY)?.as_bytes());
+        let identity = json
+            .ok()
+            .and_then(|json| serde_json::from_slice(&json).ok());
+        let Some(identity) = identity else {
+            let message = "this node cannot read the caller's grant: upgrade the node";
+            let error = ApiError::new(StatusCode::FORBIDDEN, message);
+            return Some(Self::unauthenticated(Origin::Manager, error));
+        };
+        Some(Self::of(Origin::Manager, identity))
+    }
+
+    /// Replaces the credentials in `headers` with this caller's identity, so that a forwarded request has no more access than
+    /// the caller, and no token reaches another node.
+    pub(super) fn sign(&self, headers: &mut HeaderMap) {
+        headers.remove(header::AUTHORIZATION);
+        headers.remove(IDENTITY);
+        if self.is_admin() && self.identity.token.is_none() {
+            return;
+        }
+        // An empty value is refused by the receiver.
+        let json = serde_json::to_vec(&*self.identity).unwrap_or_default();
+        let value = HeaderValue::try_from(BASE64_STANDARD.encode(json));
+        headers.insert(
+            IDENTITY,
+            value.unwrap_or_else(|_| HeaderValue::from_static("")),
+        );
+    }
+
+    pub(crate) fn grant(&self) -> &Grant {
+        &self.identity.grant
+    }
+
+    pub(crate) fn is_admin(&self) -> bool {
+        self.grant().role == AccessRole::Admin
+    }
+
+    /// Returns the stack that the caller is limited to.
+    pub(crate) fn stack(&self) -> Option<&str> {
+        self.grant().stack.as_deref()
+    }
+
+    pub(crate) fn token_name(&self) -> Option<&str> {
+        Some(&self.identity.token.as_ref()?.name)
+    }
+
+    pub(crate) fn expires_at(&self) -> Option<Timestamp> {
+        self.identity.token.as_ref()?.expires_at
+    }
+
+    /// Returns whether the caller may see the service or task that has these labels.
+    pub(crate) fn sees(&self, labels: &Map) -> bool {
+        self.stack().is_none() || self.sees_stack(stack_of(labels))
+    }
+
+    /// Returns whether the caller may see the services of `stack`, or those without a stack.
+    pub(crate) fn sees_stack(&self, stack: Option<&str>) -> bool {
+        let (kind, name) = (ObjectKind::Service, "");
+        let target = Target::Object(Object { kind, name, stack });
+        self.authorize(Permission::Inspect, target).is_ok()
+    }
+
+    /// Returns whether the caller may see an object that stacks can share.
+    pub(crate) fn sees_object(&self, kind: ObjectKind, name: &str, labels: &Map) -> bool {
+        let stack = stack_of(labels);
+        let target = Target::Object(Object { kind, name, stack });
+        self.authorize(Permission::Inspect, target).is_ok()
+    }
+
+    /// Returns whether responses may contain environments, the content of configs, and the options of drivers.
+    pub(crate) fn sees_secrets(&self) -> bool {
+        access::sees_secrets(self.grant())
+    }
+
+    pub(crate) fn authorize(&self, permission: Permission, target: Target<'_>) -> ApiResult<()> {
+        if let Some(failure) = &self.failure {
+            return Err(ApiError::clone(failure));
+        }
+        Ok(access::decide(self.grant(), permission, target)?)
+    }
+
+    /// Fails if the caller's token is not in `state`. The manager that authenticated the caller may have missed the revocation.
+    pub(super) fn check_revocation(&self, state: &State) -> ApiResult<()> {
+        let Some(token) = &self.identity.token else {
+            return Ok(());
+        };
+        let id = token.id.parse::<Id<kind::Token>>().ok();
+        id.and_then(|id| state.get(id))
+            .ok_or(Denial::UnknownToken)?;
+        Ok(())
+    }
+}
+
+impl<S: Sync> FromRequestParts<S> for Caller {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> ApiResult<Self> {
+        let caller = parts.extensions.get::<Self>().cloned();
+        caller.ok_or_else(|| Denial::NoToken.into())
+    }
+}
+
+impl From<Denial> for ApiError {
+    fn from(denial: Denial) -> Self {
+        let status = if denial.is_unauthenticated() {
+            StatusCode::UNAUTHORIZED
+        } else {
+            StatusCode::FORBIDDEN
+        };
+        Self::new(status, denial.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn headers(identity: &'static str) -> HeaderMap {
+        let pairs = [
+            (header::AUTHORIZATION, HeaderValue::from_static("Bearer x")),
+            (IDENTITY, HeaderValue::from_static(identity)),
+        ];
+        pairs.into_iter().collect()
+    }
+
+    #[test]
+    fn a_forwarded_request_has_the_grant_of_its_caller_and_no_credentials() {
+        let grant = Grant {
+            role: AccessRole::Deploy,
+            stack: Some("shop".to_owned()),
+            allow: vec!["bind=/srv/ü".parse().unwrap()],
+        };
+        let mut sent = headers("from the client");
+        Caller::new(Origin::Client, grant.clone()).sign(&mut sent);
+        assert_eq!(sent.len(), 1);
+        assert_eq!(Caller::forwarded(&sent).unwrap().grant(), &grant);
+
+        Caller::new(Origin::Client, Grant::ADMIN).sign(&mut sent);
+        assert!(sent.is_empty());
+    }
+
+    #[test]
+    fn an_unreadable_identity_has_no_access() {
+        for identity in ["", "!", "e30="] {
+            let caller = Caller::forwarded(&headers(identity)).unwrap();
+            assert!(caller.authorize(Permission::Inspect, Target::Own).is_err());
+        }
     }
 }

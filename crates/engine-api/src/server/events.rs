@@ -11,12 +11,14 @@ use tokio::time::{Duration, sleep};
 use tokio_stream::wrappers::BroadcastStream;
 
 use super::{
+    auth::Caller,
     backend::Backend,
     error::{ApiError, ApiResult},
     event_replay::{Cursor, GAP, Replay},
     filters::Filters,
     query::Query,
     routes::images::names::repository,
+    stack_events::StackEvents,
     stream::response,
     swarm_events::{NODE_ID, SERVICE_ID, SERVICE_NAME},
     version::ApiVersion,
@@ -51,6 +53,7 @@ const FILTERS: &[&str] = &[
 /// Docker lacks task events and the parameter `after`, which resumes the swarm events at a cursor.
 pub(crate) async fn events(
     backend: Backend,
+    caller: Caller,
     version: ApiVersion,
     headers: HeaderMap,
     query: Query,
@@ -90,6 +93,7 @@ pub(crate) async fn events(
     let is_needed = move |event: &Event| !is_replayed || event.cursor.is_empty();
     // Events that a slow reader missed are lost, as in Docker.
     let live = BroadcastStream::new(live).filter_map(|event| future::ready(event.ok()));
+    let mut visible = StackEvents::new(&backend, caller);
     // The response head is sent at once, because the first event may be hours away.
     let recorded = stream::iter(past)
         .chain(live.chain(stream::pending()).take_until(deadline(end)))
@@ -103,6 +107,7 @@ pub(crate) async fn events(
         .filter(move |event| {
             future::ready(!(is_old && event.kind == "image" && event.action == "create"))
         })
+        .filter(move |event| future::ready(visible.contains(event)))
         .map(Arc::unwrap_or_clone);
     let media_type = media_type(&headers);
     let separator: &[u8] = if media_type == JSON_SEQ { b"\x1e" } else { b"" };

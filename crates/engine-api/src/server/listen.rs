@@ -21,6 +21,7 @@ use super::{
     connection_limit::{Connection, Connections},
     first_line::FirstLine,
 };
+use crate::swarm::BoxDuplex;
 
 /// The delay after `accept` fails, for example for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -52,7 +53,24 @@ impl Listener for TcpListener {
 }
 
 /// Serves `api` over HTTP/1.1 or cleartext HTTP/2 until `stop` is cancelled, then closes the open connections.
-pub async fn serve<L: Listener>(mut listener: L, api: Api, stop: CancellationToken) {
+pub async fn serve<L: Listener>(listener: L, api: Api, stop: CancellationToken) {
+    accept(listener, api, stop, |api, io| (api.clone(), io)).await;
+}
+
+/// Like [`serve`], but each request needs an access token, which decides the caller's access.
+pub async fn serve_tokens<L>(listener: L, api: Api, stop: CancellationToken)
+where
+    L: Listener<Io = BoxDuplex>,
+{
+    accept(listener, api, stop, Api::for_token_client).await;
+}
+
+async fn accept<L: Listener>(
+    mut listener: L,
+    api: Api,
+    stop: CancellationToken,
+    prepare: fn(&Api, L::Io) -> (Api, L::Io),
+) {
     let mut connections = JoinSet::new();
     let mut tracked = Connections::new();
     loop {
@@ -62,7 +80,8 @@ pub async fn serve<L: Listener>(mut listener: L, api: Api, stop: CancellationTok
             accepted = listener.accept() => match accepted {
                 Ok(io) => {
                     let slot = tracked.register();
-                    let (api, stop, close) = (api.clone(), stop.clone(), slot.close.clone());
+                    let (api, io) = prepare(&api, io);
+                    let (stop, close) = (stop.clone(), slot.close.clone());
                     connections.spawn(async move {
                         // Only idle connections are cancelled.
                         close.run_until_cancelled(connection(io, api, stop, Some(slot))).await;

@@ -27,19 +27,22 @@ mod node_proxy;
 mod progress;
 mod proxy;
 mod query;
+mod redact;
 mod request_counts;
 mod route;
 mod router;
 mod routes;
+mod stack_events;
 mod stream;
+mod subject;
 mod swarm_events;
 mod time_zone;
+mod token_client;
 mod upgrade;
 mod version;
 
 pub use self::{
     api::Api,
-    auth::Permission,
     backend::Backend,
-    listen::{Listener, serve, serve_stream},
+    listen::{Listener, serve, serve_stream, serve_tokens},
 };

@@ -2,11 +2,19 @@
 
 use std::sync::Arc;
 
-use axum::{extract::Request, response::Response};
+use axum::{
+    extract::{FromRequestParts, Path, Request},
+    response::{IntoResponse, Response},
+};
 use futures_util::future::BoxFuture;
-use http::Method;
+use http::{Method, request::Parts};
 
-use super::{auth::Permission, backend::Backend};
+use super::{
+    auth::{Caller, Permission},
+    backend::Backend,
+    error::{ApiError, ApiResult},
+    subject::{self, Subject},
+};
 
 /// Selects the node that serves a client's request.
 pub(super) enum Scope {
@@ -37,6 +45,7 @@ pub(super) struct Route {
     pub(super) path: &'static str,
     pub(super) scope: Scope,
     pub(super) permission: Permission,
+    pub(super) subject: Subject,
     pub(super) handler: Handler,
 }
 
@@ -53,9 +62,50 @@ impl Route {
             path,
             scope,
             permission,
+            subject: Subject::AllStacks,
             handler: Handler::new(handler),
         }
     }
+
+    /// Opens the route to callers that are limited to one stack.
+    ///
+    /// The check of a stored object precedes the handler on the leader, because a follower may not know the object yet.
+    pub(super) fn about(mut self, subject: Subject) -> Self {
+        self.subject = subject;
+        if !subject.is_stored() {
+            return self;
+        }
+        let (inner, permission) = (self.handler, self.permission);
+        self.handler = Handler(Arc::new(
+            move |backend: Backend, request: Request| -> BoxFuture<'static, Response> {
+                let inner = inner.clone();
+                Box::pin(async move {
+                    let (mut parts, body) = request.into_parts();
+                    match check_object(&backend, &mut parts, permission, subject).await {
+                        Ok(()) => inner.call(&backend, Request::from_parts(parts, body)).await,
+                        Err(error) => error.into_response(),
+                    }
+                })
+            },
+        ));
+        self
+    }
+}
+
+async fn check_object(
+    backend: &Backend,
+    parts: &mut Parts,
+    permission: Permission,
+    subject: Subject,
+) -> ApiResult<()> {
+    let caller = Caller::from_request_parts(parts, &()).await?;
+    if caller.stack().is_none() {
+        return Ok(());
+    }
+    let reference = Path::<String>::from_request_parts(parts, &()).await;
+    let Path(reference) = reference.map_err(|error| ApiError::bad_request(error.to_string()))?;
+    let state = backend.manager()?.basis().await?;
+    subject::check_stored(&state, &caller, permission, subject, &reference)
 }
 
 /// A type-erased axum handler.

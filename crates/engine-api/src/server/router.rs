@@ -22,6 +22,7 @@ use super::{
     node_proxy, proxy,
     query::{self, Query},
     route::{Route, Scope},
+    subject::{self, Subject},
 };
 
 /// The route table, ready to serve requests. Cheap to clone.
@@ -29,6 +30,7 @@ use super::{
 pub(crate) struct Router(Arc<Matchers>);
 
 struct Matchers {
+    backend: Backend,
     /// One matcher per method, so that `POST /networks/create` does not hide a network named `create` from `GET`.
     by_method: HashMap<Method, axum::Router>,
     /// The routes whose path contains `{*name}`.
@@ -73,9 +75,14 @@ impl Router {
             by_method.insert(Method::HEAD, head.fallback_service(get));
         }
         Self(Arc::new(Matchers {
+            backend: backend.clone(),
             by_method,
             wildcards,
         }))
+    }
+
+    pub(super) fn backend(&self) -> &Backend {
+        &self.0.backend
     }
 
     /// Serves a request whose path has no version prefix.
@@ -91,6 +98,7 @@ impl Router {
         if let Some(path) = wildcards.find_map(|route| escape_name(route, method, path)) {
             *request.uri_mut() = proxy::with_path(request.uri(), &path);
         }
+        caller.sign(request.headers_mut());
         request.extensions_mut().insert(caller);
         request.extensions_mut().insert(self.clone());
         let Ok(response) = matcher.clone().oneshot(request).await;
@@ -104,10 +112,38 @@ async fn dispatch(
     caller: Caller,
     request: Request,
 ) -> ApiResult<Response> {
-    caller.authorize(route.permission)?;
+    caller.authorize(route.permission, route.subject.target())?;
     match caller.origin {
-        Origin::Client => serve_client(backend, route, request).await,
-        Origin::Manager => serve_manager(backend, route, request).await,
+        Origin::Client => {
+            if caller.stack().is_some() {
+                let reference = raw_segment(route, &request, "{id}").to_owned();
+                Box::pin(check_subject(backend, route, &caller, &reference)).await?;
+            }
+            serve_client(backend, route, request).await
+        }
+        Origin::Manager => serve_manager(backend, route, &caller, request).await,
+    }
+}
+
+/// Checks the object that a client names, before a handler other than the leader's can use it.
+async fn check_subject(
+    backend: &Backend,
+    route: &Route,
+    caller: &Caller,
+    reference: &str,
+) -> ApiResult<()> {
+    let (permission, subject) = (route.permission, route.subject);
+    if matches!(subject, Subject::Container | Subject::ExecProcess) {
+        return subject::check_container(backend, caller, permission, subject, reference).await;
+    }
+    if !subject.is_stored() || !matches!(route.scope, Scope::NodeAndCluster(_)) {
+        return Ok(());
+    }
+    let (state, reference) = (backend.manager()?.local_state(), query::of_path(reference));
+    match subject::check_stored(&state, caller, permission, subject, &reference) {
+        // The leader may know the object already, and checks it again.
+        Err(error) if error.status == StatusCode::NOT_FOUND => Ok(()),
+        checked => checked,
     }
 }
 
@@ -157,7 +193,12 @@ async fn serve_client(
 }
 
 /// Serves a request that a manager has forwarded. It is never forwarded to the leader again, so it cannot loop.
-async fn serve_manager(backend: &Backend, route: &Route, request: Request) -> ApiResult<Response> {
+async fn serve_manager(
+    backend: &Backend,
+    route: &Route,
+    caller: &Caller,
+    request: Request,
+) -> ApiResult<Response> {
     if let Some(node) = node_proxy::target(request.headers()) {
         return node_proxy::send_to_node(backend, node, request).await;
     }
@@ -168,6 +209,9 @@ async fn serve_manager(backend: &Backend, route: &Route, request: Request) -> Ap
         | Scope::Volume
         | Scope::SelectedNode => route.handler.call(backend, request).await,
         Scope::Cluster | Scope::Leader | Scope::NodeAndCluster(_) => {
+            if let Some(control) = backend.membership.control() {
+                caller.check_revocation(&control.local_state())?;
+            }
             leader_proxy::serve_forwarded(backend, &route.handler, request).await
         }
     })
@@ -192,9 +236,13 @@ async fn locate(backend: &Backend, route: &Route, request: &mut Request) -> Opti
 
 /// Returns the decoded segment of the request's path that matches `parameter`.
 fn segment(route: &Route, request: &Request, parameter: &str) -> String {
+    query::of_path(raw_segment(route, request, parameter))
+}
+
+fn raw_segment<'a>(route: &Route, request: &'a Request, parameter: &str) -> &'a str {
     let mut pairs = route.path.split('/').zip(request.uri().path().split('/'));
     let found = pairs.find(|(part, _)| *part == parameter);
-    found.map_or_else(String::new, |(_, value)| query::of_path(value))
+    found.map_or("", |(_, value)| value)
 }
 
 /// If the request matches a route with `{*name}`, returns its path with the slashes in the name escaped. axum supports

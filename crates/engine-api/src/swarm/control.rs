@@ -57,6 +57,13 @@ pub trait Control: Send + Sync + 'static {
     fn no_quorum(&self) -> Option<Arc<NoQuorum>> {
         None
     }
+    /// Returns whether the local state has every commit that this manager had stored before it started.
+    fn is_caught_up(&self) -> bool {
+        true
+    }
+
+    /// Returns the certificate of the CA of `--api-addr` in PEM. Creates the CA if the cluster has none.
+    fn api_authority(&self) -> BoxFuture<'_, ControlResult<String>>;
     /// Returns the metrics of this manager's Raft log, if it has one.
     fn raft_stats(&self) -> Option<StoreStats> {
         None

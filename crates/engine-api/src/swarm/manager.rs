@@ -84,6 +84,14 @@ impl Control for Manager {
         Self::no_quorum(self)
     }
 
+    fn is_caught_up(&self) -> bool {
+        Self::is_caught_up(self)
+    }
+
+    fn api_authority(&self) -> BoxFuture<'_, ControlResult<String>> {
+        Box::pin(Self::api_authority(self))
+    }
+
     fn update_cluster(
         &self,
         version: Version,

@@ -349,6 +349,11 @@ impl Control for MemoryCluster {
         Arc::new(self.now())
     }
 
+    fn api_authority(&self) -> BoxFuture<'_, ControlResult<String>> {
+        let pem = "-----BEGIN CERTIFICATE-----\nAQID\n-----END CERTIFICATE-----\n";
+        async { Ok(pem.to_owned()) }.boxed()
+    }
+
     fn rotate(&self, version: Version, which: Rotation) -> BoxFuture<'_, ControlResult<()>> {
         async move {
             let mut cluster = (**self.now().cluster().unwrap()).clone();

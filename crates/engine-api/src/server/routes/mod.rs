@@ -21,5 +21,6 @@ mod swarm_volumes;
 mod system;
 pub(super) mod table;
 mod tasks;
+mod tokens;
 mod usage;
 mod volumes;

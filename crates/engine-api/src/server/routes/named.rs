@@ -11,7 +11,14 @@ use shoal_types::{
 
 use crate::{
     convert::SpecError,
-    server::{backend::Backend, body::Json, error::ApiResult, find, query::Query},
+    server::{
+        auth::Caller,
+        backend::Backend,
+        body::Json,
+        error::{ApiError, ApiResult},
+        find,
+        query::Query,
+    },
     wire,
 };
 
@@ -29,10 +36,16 @@ pub(crate) trait Resource: NamedKind {
     /// name.
     fn update(old: &Named<Self>, spec: Self::Spec, replace: bool) -> ApiResult<Named<Self>>;
     fn inspect(object: &Named<Self>) -> Self::Inspect;
+
+    /// Returns the object as `caller` may see it, or `None` if it is hidden from the caller.
+    fn inspect_as(object: &Named<Self>, caller: &Caller) -> Option<Self::Inspect> {
+        caller.sees(&object.labels).then(|| Self::inspect(object))
+    }
 }
 
 pub(crate) async fn list<K: Resource>(
     backend: Backend,
+    caller: Caller,
     query: Query,
 ) -> ApiResult<Json<Vec<K::Inspect>>> {
     let manager = backend.manager()?;
@@ -45,15 +58,20 @@ pub(crate) async fn list<K: Resource>(
             && filters.prefix("id", object.id.as_str())
             && filters.labels("label", &object.labels)
     });
-    Ok(Json(objects.map(|object| K::inspect(object)).collect()))
+    let objects = objects.filter_map(|object| K::inspect_as(object, &caller));
+    Ok(Json(objects.collect()))
 }
 
 pub(crate) async fn inspect<K: Resource>(
     backend: Backend,
+    caller: Caller,
     Path(id): Path<String>,
 ) -> ApiResult<Json<K::Inspect>> {
     let state = backend.manager()?.state().await?;
-    Ok(Json(K::inspect(find::named::<K>(&state, &id)?)))
+    let shown = K::inspect_as(find::named::<K>(&state, &id)?, &caller);
+    Ok(Json(shown.ok_or_else(|| {
+        ApiError::not_found(K::KIND.as_str(), &id)
+    })?))
 }
 
 pub(crate) async fn create<K: Resource>(

@@ -1,5 +1,6 @@
 //! The API's representation of secrets and configs. The handlers are in [`super::named`].
 
+use shoal_manager::access::ObjectKind;
 use shoal_types::{
     Id,
     object::{File, Kind, Named, NamedKind, kind},
@@ -8,7 +9,10 @@ use shoal_types::{
 use super::named::Resource;
 use crate::{
     convert::{self, SpecError},
-    server::error::{ApiError, ApiResult},
+    server::{
+        auth::Caller,
+        error::{ApiError, ApiResult},
+    },
     wire,
 };
 
@@ -68,6 +72,21 @@ impl<K: FileKind> Resource for K {
         }
         spec.name.clone_from(&old.name);
         Self::create(Id::from_random(rand::random()), spec)
+    }
+
+    /// Omits the data of a config unless the caller may see credentials. The records of `shoal deploy` contain environments.
+    fn inspect_as(object: &Named<K>, caller: &Caller) -> Option<wire::Secret> {
+        let kind = if K::IS_SECRET {
+            ObjectKind::Secret
+        } else {
+            ObjectKind::Config
+        };
+        let is_visible = caller.sees_object(kind, &object.name, &object.labels);
+        let mut shown = is_visible.then(|| Self::inspect(object))?;
+        if !caller.sees_secrets() {
+            shown.spec.data.clear();
+        }
+        Some(shown)
     }
 
     /// Omits the data of a secret.

@@ -20,12 +20,13 @@ use super::{
 use crate::{
     convert,
     server::{
+        auth::Caller,
         backend::Backend,
         body::{Json, registry_auth},
         error::{ApiError, ApiResult},
         find, names,
         query::Query,
-        time_zone,
+        redact, time_zone,
     },
     wire,
 };
@@ -49,7 +50,11 @@ impl convert::Resolve for Resolve<'_> {
     }
 }
 
-pub(crate) async fn list(backend: Backend, query: Query) -> ApiResult<Json<Vec<wire::Service>>> {
+pub(crate) async fn list(
+    backend: Backend,
+    caller: Caller,
+    query: Query,
+) -> ApiResult<Json<Vec<wire::Service>>> {
     let manager = backend.manager()?;
     let filters = query.filters(FILTERS)?;
     filters.one_of(
@@ -59,7 +64,8 @@ pub(crate) async fn list(backend: Backend, query: Query) -> ApiResult<Json<Vec<w
     filters.one_of("runtime", &["container", "plugin"])?;
     let state = manager.state().await?;
     let services = state.services().filter(|service| {
-        filters.prefix("id", service.id.as_str())
+        caller.sees(&service.spec.labels)
+            && filters.prefix("id", service.id.as_str())
             && filters.prefix("name", &service.spec.name)
             && filters.labels("label", &service.spec.labels)
             && filters.exact("mode", mode_name(service.spec.mode))
@@ -68,7 +74,7 @@ pub(crate) async fn list(backend: Backend, query: Query) -> ApiResult<Json<Vec<w
     let with_status = query.flag("status");
     let services = services.map(|service| wire::Service {
         service_status: with_status.then(|| status(&state, service)),
-        ..show(&state, service, false)
+        ..redact::service(&caller, show(&state, service, false))
     });
     Ok(Json(services.collect()))
 }
@@ -128,12 +134,14 @@ pub(super) fn status(state: &Cluster, service: &Service) -> wire::ServiceStatus 
 
 pub(crate) async fn inspect(
     backend: Backend,
+    caller: Caller,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<Json<wire::Service>> {
     let state = backend.manager()?.state().await?;
     let service = find::service(&state, &id)?;
-    Ok(Json(show(&state, service, query.flag("insertDefaults"))))
+    let shown = show(&state, service, query.flag("insertDefaults"));
+    Ok(Json(redact::service(&caller, shown)))
 }
 
 pub(crate) async fn create(

@@ -15,6 +15,7 @@ use super::{
 use crate::{
     convert,
     server::{
+        auth::Caller,
         backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},
@@ -23,13 +24,18 @@ use crate::{
     wire,
 };
 
-pub(crate) async fn routes(backend: Backend, query: Query) -> ApiResult<Json<Vec<wire::Route>>> {
+pub(crate) async fn routes(
+    backend: Backend,
+    caller: Caller,
+    query: Query,
+) -> ApiResult<Json<Vec<wire::Route>>> {
     let manager = backend.manager()?;
     let filters = query.filters(&["host", "service", "stack"])?;
     let state = manager.state().await?;
     let wanted = state.routes().filter(|(service, route)| {
         let stack = service.spec.labels.get(STACK_LABEL);
-        filters.any("host", |host| host.eq_ignore_ascii_case(&route.host))
+        caller.sees(&service.spec.labels)
+            && filters.any("host", |host| host.eq_ignore_ascii_case(&route.host))
             && filters.any("service", |name| {
                 name == service.spec.name || name == service.id.as_str()
             })

@@ -1,4 +1,6 @@
 //! The route table: every endpoint of the API, with its scope and the permission that it requires.
+//!
+//! A [`Subject`] in parentheses opens a route to callers that are limited to one stack.
 
 use http::Method;
 use shoal_types::object::kind;
@@ -9,7 +11,7 @@ use super::{
     dry_run, feature_gate,
     images::{self, cluster, transfer},
     metrics, named, networks, nodes, plugins, services, swarm, swarm_router, swarm_volumes, system,
-    tasks, usage, volumes,
+    tasks, tokens, usage, volumes,
 };
 use crate::server::{
     auth::Permission::{Admin, Deploy, Exec, Inspect, Read},
@@ -23,11 +25,12 @@ use crate::server::{
             Volume,
         },
     },
+    subject::Subject,
 };
 
 macro_rules! routes {
-    ($($method:ident $path:literal $scope:expr, $permission:ident => $handler:expr;)*) => {
-        vec![$(Route::new(Method::$method, $path, $scope, $permission, $handler)),*]
+    ($($method:ident $path:literal $scope:expr, $permission:ident $(($subject:ident))? => $handler:expr;)*) => {
+        vec![$(Route::new(Method::$method, $path, $scope, $permission, $handler)$(.about(Subject::$subject))?),*]
     };
 }
 
@@ -39,27 +42,28 @@ pub(in crate::server) fn routes() -> Vec<Route> {
     // Answers 501, so that a missing Docker feature is not mistaken for a typo.
     let unsupported = |feature: &'static str| move || async move { ApiError::not_yet(feature) };
     routes! {
-        GET    "/_ping"                           Node,        Inspect => system::ping;
-        GET    "/version"                         Node,        Inspect => system::version;
-        GET    "/info"                            Node,        Inspect => system::info;
-        GET    "/events"                          Node,        Inspect => events::events;
-        GET    "/health"                          Node,        Inspect => metrics::health;
+        GET    "/_ping"                           Node,        Inspect(Shared) => system::ping;
+        GET    "/version"                         Node,        Inspect(Shared) => system::version;
+        GET    "/info"                            Node,        Inspect(Shared) => system::info;
+        GET    "/events"                          Node,        Inspect(Filtered) => events::events;
+        GET    "/health"                          Node,        Inspect(Shared) => metrics::health;
         GET    "/metrics"                         Node,        Inspect => metrics::metrics;
+        GET    "/whoami"                          Node,        Inspect(Shared) => tokens::whoami;
         GET    "/doctor"                          Node,        Read    => system::doctor;
-        GET    "/system/df"                       Node,        Read    => system::disk_usage;
+        GET    "/system/df"                       Node,        Admin   => system::disk_usage;
         POST   "/auth"                            Node,        Admin   => system::login;
 
-        GET    "/containers/json"                 Node,        Inspect => containers::list;
+        GET    "/containers/json"                 Node,        Inspect(Filtered) => containers::list;
         POST   "/containers/create"               Node,        Admin   => lifecycle::create;
         POST   "/containers/prune"                Node,        Admin   => lifecycle::prune;
         DELETE "/containers/{id}"                 Container,   Admin   => lifecycle::remove;
         DELETE "/containers/{id}/{link}"          Container,   Admin   => lifecycle::unlink;
-        GET    "/containers/{id}/json"            Container,   Inspect => inspect::inspect;
+        GET    "/containers/{id}/json"            Container,   Inspect(Container) => inspect::inspect;
         GET    "/containers/{id}/{link}/json"     Container,   Inspect => inspect::inspect_link;
-        GET    "/containers/{id}/stats"           Container,   Inspect => stats::stats;
-        GET    "/containers/{id}/history"         Container,   Read    => usage::container_history;
-        GET    "/containers/{id}/logs"            Container,   Read    => logs::container;
-        GET    "/containers/{id}/top"             Container,   Read    => lifecycle::top;
+        GET    "/containers/{id}/stats"           Container,   Inspect(Container) => stats::stats;
+        GET    "/containers/{id}/history"         Container,   Read(Container) => usage::container_history;
+        GET    "/containers/{id}/logs"            Container,   Read(Container) => logs::container;
+        GET    "/containers/{id}/top"             Container,   Read(Container) => lifecycle::top;
         POST   "/containers/{id}/start"           Container,   Admin   => lifecycle::start;
         POST   "/containers/{id}/stop"            Container,   Admin   => lifecycle::stop;
         POST   "/containers/{id}/restart"         Container,   Admin   => lifecycle::restart;
@@ -69,18 +73,18 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         POST   "/containers/{id}/rename"          Container,   Admin   => lifecycle::rename;
         POST   "/containers/{id}/update"          Container,   Admin   => lifecycle::update;
         POST   "/containers/{id}/wait"            Container,   Admin   => lifecycle::wait;
-        POST   "/containers/{id}/attach"          Container,   Exec    => streams::attach;
-        GET    "/containers/{id}/attach/ws"       Container,   Exec    => websocket::attach;
-        POST   "/containers/{id}/resize"          Container,   Exec    => streams::resize;
-        GET    "/containers/{id}/changes"         Container,   Exec    => files::changes;
-        GET    "/containers/{id}/export"          Container,   Exec    => files::export;
-        GET    "/containers/{id}/archive"         Container,   Exec    => files::copy_out;
-        HEAD   "/containers/{id}/archive"         Container,   Exec    => files::stat;
-        PUT    "/containers/{id}/archive"         Container,   Exec    => files::copy_in;
-        POST   "/containers/{id}/exec"            Container,   Exec    => exec::create_exec;
-        POST   "/exec/{id}/start"                 ExecProcess, Exec    => streams::start_exec;
-        POST   "/exec/{id}/resize"                ExecProcess, Exec    => streams::resize_exec;
-        GET    "/exec/{id}/json"                  ExecProcess, Exec    => exec::inspect_exec;
+        POST   "/containers/{id}/attach"          Container,   Exec(Container) => streams::attach;
+        GET    "/containers/{id}/attach/ws"       Container,   Exec(Container) => websocket::attach;
+        POST   "/containers/{id}/resize"          Container,   Exec(Container) => streams::resize;
+        GET    "/containers/{id}/changes"         Container,   Exec(Container) => files::changes;
+        GET    "/containers/{id}/export"          Container,   Exec(Container) => files::export;
+        GET    "/containers/{id}/archive"         Container,   Exec(Container) => files::copy_out;
+        HEAD   "/containers/{id}/archive"         Container,   Exec(Container) => files::stat;
+        PUT    "/containers/{id}/archive"         Container,   Exec(Container) => files::copy_in;
+        POST   "/containers/{id}/exec"            Container,   Exec(Container) => exec::create_exec;
+        POST   "/exec/{id}/start"                 ExecProcess, Exec(ExecProcess) => streams::start_exec;
+        POST   "/exec/{id}/resize"                ExecProcess, Exec(ExecProcess) => streams::resize_exec;
+        GET    "/exec/{id}/json"                  ExecProcess, Exec(ExecProcess) => exec::inspect_exec;
         POST   "/commit"                          Node,        Admin   => files::commit;
 
         GET    "/images/json"                     Node,        Inspect => images::list;
@@ -91,7 +95,7 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         POST   "/images/prune"                    Node,        Admin   => images::prune;
         DELETE "/images/{*name}"                  Node,        Admin   => images::remove;
         GET    "/images/{*name}/json"             Node,        Inspect => images::inspect;
-        GET    "/images/{*name}/history"          Node,        Read    => images::history;
+        GET    "/images/{*name}/history"          Node,        Admin   => images::history;
         GET    "/images/{*name}/attestations"     Node,        Read    => images::attestations;
         GET    "/images/{*name}/get"              Node,        Admin   => transfer::save_one;
         POST   "/images/{*name}/tag"              Node,        Admin   => images::tag;
@@ -105,30 +109,30 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         POST   "/grpc"                            Node,        Admin   => build::grpc;
         POST   "/session"                         Node,        Admin   => build::session;
 
-        GET    "/volumes"                         Node,        Inspect => volumes::list;
+        GET    "/volumes"                         Node,        Inspect(Filtered) => volumes::list;
         POST   "/volumes/create"                  Node,        Admin   => volumes::create;
         POST   "/volumes/prune"                   Node,        Admin   => volumes::prune;
-        GET    "/volumes/{name}"                  Node,        Inspect => volumes::inspect;
+        GET    "/volumes/{name}"                  Node,        Inspect(Filtered) => volumes::inspect;
         DELETE "/volumes/{name}"                  Node,        Admin   => volumes::remove;
         PUT    "/volumes/{name}"                  Node,        Admin   => unsupported("updating volumes");
         GET    "/volumes/{name}/export"           Volume,      Admin   => volumes::export;
         POST   "/volumes/{name}/import"           Volume,      Admin   => volumes::import;
 
-        GET    "/networks"                both(networks::node::list),    Inspect => networks::swarm::list;
-        GET    "/networks/"               both(networks::node::list),    Inspect => networks::swarm::list;
-        POST   "/networks/create"         both(networks::node::create),  Deploy  => networks::swarm::create;
+        GET    "/networks"                both(networks::node::list),    Inspect(Filtered) => networks::swarm::list;
+        GET    "/networks/"               both(networks::node::list),    Inspect(Filtered) => networks::swarm::list;
+        POST   "/networks/create"         both(networks::node::create),  Deploy(Filtered) => networks::swarm::create;
         POST   "/networks/prune"          both(networks::node::prune),   Admin   => networks::swarm::prune;
-        GET    "/networks/{id}"           both(networks::node::inspect), Inspect => networks::swarm::inspect;
-        DELETE "/networks/{id}"           both(networks::node::remove),  Deploy  => networks::swarm::remove;
+        GET    "/networks/{id}"           both(networks::node::inspect), Inspect(Network) => networks::swarm::inspect;
+        DELETE "/networks/{id}"           both(networks::node::remove),  Deploy(Network) => networks::swarm::remove;
         POST   "/networks/{id}/connect"   Node,                          Admin   => networks::connect::connect;
         POST   "/networks/{id}/disconnect" Node,                          Admin   => networks::connect::disconnect;
 
-        GET    "/plugins"                         Node,        Inspect => plugins::list;
+        GET    "/plugins"                         Node,        Admin   => plugins::list;
         GET    "/plugins/privileges"              Node,        Admin   => plugins::privileges;
         POST   "/plugins/pull"                    Node,        Admin   => plugins::pull;
         POST   "/plugins/create"                  Node,        Admin   => unsupported("creating plugins");
         DELETE "/plugins/{*name}"                 Node,        Admin   => plugins::remove;
-        GET    "/plugins/{*name}/json"            Node,        Inspect => plugins::inspect;
+        GET    "/plugins/{*name}/json"            Node,        Admin   => plugins::inspect;
         POST   "/plugins/{*name}/enable"          Node,        Admin   => plugins::enable;
         POST   "/plugins/{*name}/disable"         Node,        Admin   => plugins::disable;
         POST   "/plugins/{*name}/set"             Node,        Admin   => plugins::set;
@@ -142,7 +146,7 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         GET    "/swarm"                           Cluster,     Admin   => swarm::inspect;
         GET    "/swarm/unlockkey"                 Cluster,     Admin   => swarm::unlock_key;
         POST   "/swarm/update"             both(feature_gate::options), Admin   => swarm::update;
-        POST   "/swarm/check"                     Cluster,     Deploy  => dry_run::check;
+        POST   "/swarm/check"                     Cluster,     Deploy(Filtered) => dry_run::check;
 
         GET    "/swarm/volumes"                both(feature_gate::data), Inspect => swarm_volumes::list;
         GET    "/swarm/volumes/{name}"         Leader,                   Inspect => swarm_volumes::inspect;
@@ -150,42 +154,47 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         POST   "/swarm/volumes/{name}/home"    both(feature_gate::data), Admin   => swarm_volumes::set_home;
         POST   "/swarm/volumes/{name}/release" both(feature_gate::data), Admin   => swarm_volumes::release;
 
-        GET    "/swarm/routes"    both(feature_gate::route_list), Inspect => swarm_router::routes;
-        GET    "/swarm/router"        both(feature_gate::routes), Inspect => swarm_router::inspect;
+        GET    "/swarm/routes"    both(feature_gate::route_list), Inspect(Filtered) => swarm_router::routes;
+        GET    "/swarm/router"        both(feature_gate::routes), Inspect(Shared) => swarm_router::inspect;
         POST   "/swarm/router/update" both(feature_gate::routes), Admin   => swarm_router::update;
         GET    "/swarm/router/logs"   SelectedNode,               Read    => swarm_router::logs;
 
-        GET    "/nodes"                           Cluster,     Inspect => nodes::list;
-        GET    "/nodes/{id}"                      Cluster,     Inspect => nodes::inspect;
+        GET    "/swarm/tokens"         both(feature_gate::operations), Admin   => tokens::list;
+        POST   "/swarm/tokens/create"  both(feature_gate::operations), Admin   => tokens::create;
+        DELETE "/swarm/tokens/{id}"    both(feature_gate::operations), Admin   => tokens::remove;
+        GET    "/swarm/api-authority"  both(feature_gate::operations), Inspect(Shared) => tokens::authority;
+
+        GET    "/nodes"                           Cluster,     Inspect(Shared) => nodes::list;
+        GET    "/nodes/{id}"                      Cluster,     Inspect(Shared) => nodes::inspect;
         DELETE "/nodes/{id}"                      Cluster,     Admin   => nodes::remove;
         POST   "/nodes/{id}/update"               Cluster,     Admin   => nodes::update;
 
-        GET    "/services"                        Cluster,     Inspect => services::list;
-        POST   "/services/create"       both(cluster::forward_spec), Deploy  => services::create;
-        GET    "/services/{id}"                   Cluster,     Inspect => services::inspect;
-        DELETE "/services/{id}"                   Cluster,     Deploy  => services::remove;
-        POST   "/services/{id}/update"  both(cluster::forward_spec), Deploy  => services::update;
-        POST   "/services/{id}/run"     both(feature_gate::data),    Deploy  => services::run;
-        GET    "/services/{id}/image-copies"      Cluster,     Inspect => cluster::copies;
-        GET    "/services/{id}/usage"   both(feature_gate::operations), Inspect => usage::service_usage;
-        GET    "/services/{id}/history" both(feature_gate::operations), Read    => usage::service_history;
-        GET    "/services/{id}/logs"    both(logs::follow_service), Read    => logs::service;
+        GET    "/services"                        Cluster,     Inspect(Filtered) => services::list;
+        POST   "/services/create"       both(cluster::forward_spec), Deploy(Filtered) => services::create;
+        GET    "/services/{id}"                   Cluster,     Inspect(Service) => services::inspect;
+        DELETE "/services/{id}"                   Cluster,     Deploy(Service) => services::remove;
+        POST   "/services/{id}/update"  both(cluster::forward_spec), Deploy(Service) => services::update;
+        POST   "/services/{id}/run"     both(feature_gate::data),    Deploy(Service) => services::run;
+        GET    "/services/{id}/image-copies"      Cluster,     Inspect(Service) => cluster::copies;
+        GET    "/services/{id}/usage"   both(feature_gate::operations), Inspect(Service) => usage::service_usage;
+        GET    "/services/{id}/history" both(feature_gate::operations), Read(Service) => usage::service_history;
+        GET    "/services/{id}/logs"    both(logs::follow_service), Read(Service) => logs::service;
 
-        GET    "/tasks"                           Cluster,     Inspect => tasks::list;
-        GET    "/tasks/{id}"                      Cluster,     Inspect => tasks::inspect;
-        GET    "/tasks/{id}/logs"       both(logs::follow_task), Read    => logs::task;
+        GET    "/tasks"                           Cluster,     Inspect(Filtered) => tasks::list;
+        GET    "/tasks/{id}"                      Cluster,     Inspect(Task) => tasks::inspect;
+        GET    "/tasks/{id}/logs"       both(logs::follow_task), Read(Task) => logs::task;
 
-        GET    "/secrets"                         Cluster,     Inspect => named::list::<kind::Secret>;
-        POST   "/secrets/create"                  Cluster,     Deploy  => named::create::<kind::Secret>;
-        GET    "/secrets/{id}"                    Cluster,     Inspect => named::inspect::<kind::Secret>;
-        DELETE "/secrets/{id}"                    Cluster,     Deploy  => named::remove::<kind::Secret>;
-        POST   "/secrets/{id}/update" both(feature_gate::replacement), Deploy  => named::update::<kind::Secret>;
+        GET    "/secrets"                         Cluster,     Inspect(Filtered) => named::list::<kind::Secret>;
+        POST   "/secrets/create"                  Cluster,     Deploy(Filtered) => named::create::<kind::Secret>;
+        GET    "/secrets/{id}"                    Cluster,     Inspect(Secret) => named::inspect::<kind::Secret>;
+        DELETE "/secrets/{id}"                    Cluster,     Deploy(Secret) => named::remove::<kind::Secret>;
+        POST   "/secrets/{id}/update" both(feature_gate::replacement), Deploy(Secret) => named::update::<kind::Secret>;
 
-        GET    "/configs"                         Cluster,     Read    => named::list::<kind::Config>;
-        POST   "/configs/create"                  Cluster,     Deploy  => named::create::<kind::Config>;
-        GET    "/configs/{id}"                    Cluster,     Read    => named::inspect::<kind::Config>;
-        DELETE "/configs/{id}"                    Cluster,     Deploy  => named::remove::<kind::Config>;
-        POST   "/configs/{id}/update" both(feature_gate::replacement), Deploy  => named::update::<kind::Config>;
+        GET    "/configs"                         Cluster,     Inspect(Filtered) => named::list::<kind::Config>;
+        POST   "/configs/create"                  Cluster,     Deploy(Filtered) => named::create::<kind::Config>;
+        GET    "/configs/{id}"                    Cluster,     Inspect(Config) => named::inspect::<kind::Config>;
+        DELETE "/configs/{id}"                    Cluster,     Deploy(Config) => named::remove::<kind::Config>;
+        POST   "/configs/{id}/update" both(feature_gate::replacement), Deploy(Config) => named::update::<kind::Config>;
     }
 }
 

@@ -9,7 +9,8 @@ use shoal_types::object::{NodeState, Task};
 use crate::{
     convert,
     server::{
-        backend::Backend, body::Json, error::ApiResult, filters::Filters, find, query::Query,
+        auth::Caller, backend::Backend, body::Json, error::ApiResult, filters::Filters, find,
+        query::Query, redact,
     },
     wire,
 };
@@ -25,7 +26,11 @@ const FILTERS: &[&str] = &[
     "_up-to-date",
 ];
 
-pub(crate) async fn list(backend: Backend, query: Query) -> ApiResult<Json<Vec<wire::Task>>> {
+pub(crate) async fn list(
+    backend: Backend,
+    caller: Caller,
+    query: Query,
+) -> ApiResult<Json<Vec<wire::Task>>> {
     let manager = backend.manager()?;
     let filters = query.filters(FILTERS)?;
     // As in Docker, `accepted` is valid but matches no task.
@@ -49,6 +54,7 @@ pub(crate) async fn list(backend: Backend, query: Query) -> ApiResult<Json<Vec<w
             && nodes
                 .as_ref()
                 .is_none_or(|ids| task.meant_node().is_some_and(|n| ids.contains(&n)))
+            && caller.sees(&task.service_labels)
             && filters.prefix("id", task.id.as_str())
             && filters.exact("desired-state", task.desired.as_state().as_str())
             && filters.labels("label", &task.service_labels)
@@ -62,7 +68,8 @@ pub(crate) async fn list(backend: Backend, query: Query) -> ApiResult<Json<Vec<w
         _ => state.tasks().collect(),
     };
     let tasks = tasks.into_iter().filter(|task| wanted(task));
-    Ok(Json(tasks.map(|task| show(&state, task)).collect()))
+    let tasks = tasks.map(|task| redact::task(&caller, show(&state, task)));
+    Ok(Json(tasks.collect()))
 }
 
 /// Resolves the values of the filter `key` to IDs. Returns `None` if the filter is absent.
@@ -113,8 +120,10 @@ fn show(state: &Cluster, task: &Task) -> wire::Task {
 
 pub(crate) async fn inspect(
     backend: Backend,
+    caller: Caller,
     Path(id): Path<String>,
 ) -> ApiResult<Json<wire::Task>> {
     let state = backend.manager()?.state().await?;
-    Ok(Json(show(&state, find::task(&state, &id)?)))
+    let shown = show(&state, find::task(&state, &id)?);
+    Ok(Json(redact::task(&caller, shown)))
 }

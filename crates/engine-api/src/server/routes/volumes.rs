@@ -14,6 +14,7 @@ use shoal_engine::{
     blueprint::VolumeUse,
     volumes::{ANONYMOUS_LABEL, Volume},
 };
+use shoal_manager::access::ObjectKind;
 use shoal_types::{
     ContainerId,
     spec::{LOCAL_DRIVER, names_driver},
@@ -21,6 +22,7 @@ use shoal_types::{
 
 use crate::{
     server::{
+        auth::Caller,
         backend::Backend,
         body::{Json, reader},
         error::{ApiError, ApiResult},
@@ -32,7 +34,11 @@ use crate::{
     wire,
 };
 
-pub(crate) async fn list(backend: Backend, query: Query) -> ApiResult<Json<wire::VolumeList>> {
+pub(crate) async fn list(
+    backend: Backend,
+    caller: Caller,
+    query: Query,
+) -> ApiResult<Json<wire::VolumeList>> {
     let filters = query.filters(&["dangling", "driver", "label", "name"])?;
     let dangling = filters.flag("dangling")?;
     let (volumes, warnings) = backend.engine.list_all_volumes().await?;
@@ -46,7 +52,8 @@ pub(crate) async fn list(backend: Backend, query: Query) -> ApiResult<Json<wire:
             && filters.labels("label", &volume.labels)
             && dangling.is_none_or(|wanted| wanted != users.contains_key(&volume.name))
     };
-    let volumes = volumes.into_iter().filter(wanted).map(shown);
+    let volumes = volumes.into_iter().filter(wanted);
+    let volumes = volumes.filter_map(|volume| shown_to(&caller, volume));
     Ok(Json(wire::VolumeList {
         volumes: volumes.collect(),
         warnings: (!warnings.is_empty()).then_some(warnings),
@@ -55,10 +62,23 @@ pub(crate) async fn list(backend: Backend, query: Query) -> ApiResult<Json<wire:
 
 pub(crate) async fn inspect(
     backend: Backend,
+    caller: Caller,
     Path(name): Path<String>,
 ) -> ApiResult<Json<wire::Volume>> {
     let volume = backend.engine.inspect_volume(&name).await;
-    Ok(Json(shown(volume.map_err(|error| about(&name, error))?)))
+    let volume = shown_to(&caller, volume.map_err(|error| about(&name, error))?);
+    Ok(Json(
+        volume.ok_or_else(|| ApiError::not_found("volume", &name))?,
+    ))
+}
+
+/// Returns `None` if the volume is hidden from `caller`. Mount options may contain a password.
+fn shown_to(caller: &Caller, mut volume: Volume) -> Option<wire::Volume> {
+    if !caller.sees_secrets() {
+        volume.options.clear();
+    }
+    let is_visible = caller.sees_object(ObjectKind::Volume, &volume.name, &volume.labels);
+    is_visible.then(|| shown(volume))
 }
 
 /// Adds the details for clients to an error about the volume `name`.

@@ -6,10 +6,12 @@ use axum::{
 };
 use http::StatusCode;
 use shoal_engine::{Snapshot, runtime::ExecStart, standalone::Status};
+use shoal_manager::access::Target;
 
 use super::streams::{console_size, detach_keys};
 use crate::{
     server::{
+        auth::{Caller, Permission},
         backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},
@@ -19,9 +21,13 @@ use crate::{
 
 pub(crate) async fn create_exec(
     backend: Backend,
+    caller: Caller,
     Path(id): Path<String>,
     Json(request): Json<wire::ExecCreate>,
 ) -> ApiResult<Response> {
+    if request.privileged {
+        caller.authorize(Permission::Admin, Target::Cluster)?;
+    }
     let container = backend.engine.inspect(&id).await?;
     match container.status() {
         Status::Running => {}

@@ -22,12 +22,16 @@ use super::{
 };
 use crate::{
     convert::{self, set},
-    server::{backend::Backend, body::Json, error::ApiResult, query::Query, version::ApiVersion},
+    server::{
+        auth::Caller, backend::Backend, body::Json, error::ApiResult, query::Query, redact,
+        version::ApiVersion,
+    },
     wire,
 };
 
 pub(crate) async fn inspect(
     backend: Backend,
+    caller: Caller,
     Path(id): Path<String>,
     version: ApiVersion,
     query: Query,
@@ -44,12 +48,17 @@ pub(crate) async fn inspect(
     show_files(&mut shown, &backend, container);
     shown.exec_ids =
         Some(backend.engine.execs_of(container.id())).filter(|execs| !execs.is_empty());
+    if !caller.sees_secrets() {
+        redact::container(&mut shown);
+        return Ok(Json(wire::json::to_value(&shown)));
+    }
     Ok(Json(with_request(shown, container)))
 }
 
 /// Inspects a linked container by the name `CONTAINER/ALIAS`.
 pub(crate) async fn inspect_link(
     backend: Backend,
+    caller: Caller,
     Path((owner, alias)): Path<(String, String)>,
     version: ApiVersion,
     query: Query,
@@ -59,7 +68,7 @@ pub(crate) async fn inspect_link(
     let mut linked = links::names(&backend, &containers).into_iter();
     let linked = linked.find(|(_, names)| names.contains(&name));
     let (id, _) = linked.ok_or_else(|| EngineError::NotFound(format!("{owner}/{alias}")))?;
-    inspect(backend, Path(id), version, query).await
+    inspect(backend, caller, Path(id), version, query).await
 }
 
 /// Fills in the host paths of the container's files.

@@ -17,6 +17,7 @@ use super::{
 };
 use crate::{
     server::{
+        auth::Caller,
         backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},
@@ -47,6 +48,7 @@ const FILTERS: &[&str] = &[
 
 pub(crate) async fn list(
     backend: Backend,
+    caller: Caller,
     version: ApiVersion,
     query: Query,
 ) -> ApiResult<Json<Vec<wire::ContainerSummary>>> {
@@ -94,6 +96,10 @@ pub(crate) async fn list(
     let before = created(&backend, &filters, "before").await?;
     let since = created(&backend, &filters, "since").await?;
     let mut containers = backend.engine.containers(selection).await?;
+    if caller.stack().is_some() {
+        containers
+            .retain(|container| container.is_managed && caller.sees(&container.spec().labels));
+    }
     let linked = links::names(&backend, &containers);
     containers.retain(|container| {
         let has = |(range, protocol): &(RangeInclusive<u16>, Protocol), is_published: bool| {

@@ -21,6 +21,7 @@ use self::names::{check_platform, check_target, familiar, with_tag};
 use crate::{
     convert,
     server::{
+        auth::Caller,
         backend::Backend,
         body::Json,
         engine_errors::{remove_error, tag_error},
@@ -166,6 +167,7 @@ pub(crate) fn usage(backend: &Backend) -> (Vec<wire::ImageSummary>, i64) {
 
 pub(crate) async fn inspect(
     backend: Backend,
+    caller: Caller,
     version: ApiVersion,
     Path(name): Path<String>,
     query: Query,
@@ -175,6 +177,9 @@ pub(crate) async fn inspect(
     let mut image = convert::image_inspect(&*backend.engine.inspect_image(&name)?, storage);
     if has_virtual_size(version) {
         image.virtual_size = image.size;
+    }
+    if !caller.sees_secrets() {
+        image.config.env = None;
     }
     Ok(Json(image))
 }

@@ -37,10 +37,11 @@ use crate::{
 
 pub(crate) async fn list(
     backend: Backend,
+    caller: Caller,
     Extension(leader): Extension<LeaderRequest>,
     query: Query,
 ) -> ApiResult<Response> {
-    let Some(engine) = backend.real_engine() else {
+    let Some(engine) = local_engine(&backend, &caller) else {
         return leader.send().await;
     };
     let add_local = |mut all: Vec<wire::NetworkInspect>| async {
@@ -67,11 +68,14 @@ pub(crate) async fn inspect(
     backend: Backend,
     Extension(leader): Extension<LeaderRequest>,
     Extension(router): Extension<Router>,
-    Extension(caller): Extension<Caller>,
+    caller: Caller,
     Path(reference): Path<String>,
     version: ApiVersion,
     query: Query,
 ) -> ApiResult<Response> {
+    if caller.stack().is_some() {
+        return leader.send().await;
+    }
     let add_members = |mut network: wire::NetworkInspect| async {
         network.containers = Some(network_members(&backend, &network.id).await?);
         Ok(network)
@@ -125,13 +129,16 @@ fn create_overlay(local: &LocalNetwork) -> Request {
 
 pub(crate) async fn create(
     backend: Backend,
+    caller: Caller,
     Extension(leader): Extension<LeaderRequest>,
 ) -> ApiResult<Response> {
     let Ok(request) = json::from_slice::<wire::NetworkCreate>(leader.body()) else {
         return leader.send().await;
     };
-    let (Some(engine), Some(driver)) = (backend.real_engine(), convert::local_driver(&request))
-    else {
+    let (Some(engine), Some(driver)) = (
+        local_engine(&backend, &caller),
+        convert::local_driver(&request),
+    ) else {
         if LanDriver::named(&request.driver).is_some() {
             feature_gate::require(&backend, FeatureLevel::NETWORKS)?;
         }
@@ -152,11 +159,14 @@ pub(crate) async fn create(
 
 pub(crate) async fn remove(
     backend: Backend,
+    caller: Caller,
     Extension(mut leader): Extension<LeaderRequest>,
     Path(reference): Path<String>,
 ) -> ApiResult<Response> {
-    let (Some(engine), Some(network)) = (backend.real_engine(), find(&backend, &reference).await)
-    else {
+    let (Some(engine), Some(network)) = (
+        local_engine(&backend, &caller),
+        find(&backend, &reference).await,
+    ) else {
         if let Some(control) = backend.membership.control() {
             leader.extend_timeout(removal_timeout(&control.local_state()));
         }
@@ -197,6 +207,11 @@ pub(crate) async fn prune(
         return Ok(Json(prune_local(wire::NetworksPruned::default()).await?).into_response());
     }
     amend(&leader, prune_local).await
+}
+
+/// Returns the engine, unless the caller is limited to a stack. Such a caller has no access to local networks.
+fn local_engine(backend: &Backend, caller: &Caller) -> Option<shoal_engine::Engine> {
+    backend.real_engine().filter(|_| caller.stack().is_none())
 }
 
 /// Sends the request to the leader and, if it succeeds, applies `change` to the JSON body of the response.

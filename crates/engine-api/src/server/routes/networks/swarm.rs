@@ -11,7 +11,7 @@ use axum::{
 };
 use futures_util::StreamExt;
 use http::StatusCode;
-use shoal_manager::State as Cluster;
+use shoal_manager::{State as Cluster, access::ObjectKind};
 use shoal_types::{
     Desired, NetworkId, TaskState,
     object::{Network, Node, NodeState, Task},
@@ -23,6 +23,7 @@ use super::view::{ListFilter, PruneFilter};
 use crate::{
     convert,
     server::{
+        auth::Caller,
         backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},
@@ -40,21 +41,29 @@ const STOP_MARGIN: Duration = Duration::from_secs(20);
 
 pub(crate) async fn list(
     backend: Backend,
+    caller: Caller,
     query: Query,
 ) -> ApiResult<Json<Vec<wire::NetworkInspect>>> {
     let filter = ListFilter::parse(&query)?;
     let builtin = convert::builtin_networks().into_iter();
-    let builtin = builtin.filter(|network| filter.matches(network, true, || true));
+    let sees =
+        |name: &str, labels: &wire::Map| caller.sees_object(ObjectKind::Network, name, labels);
+    let builtin = builtin.filter(|network| {
+        sees(&network.name, &wire::Map::new()) && filter.matches(network, true, || true)
+    });
     let Ok(manager) = backend.manager() else {
         let networks = assigned(&backend).into_iter();
         // A worker knows only the networks that it uses.
         let networks = networks.filter(|network| {
             filter.matches(network, convert::is_predefined(&network.name), || true)
         });
+        let networks = networks.filter(|_| caller.stack().is_none());
         return Ok(Json(networks.chain(builtin).collect()));
     };
     let state = manager.state().await?;
-    let networks = state.networks().filter_map(|network| {
+    let networks = state.networks();
+    let networks = networks.filter(|network| sees(&network.spec.name, &network.spec.labels));
+    let networks = networks.filter_map(|network| {
         let shown = convert::network_inspect(network);
         filter
             .matches(&shown, network.predefined, || is_used(&state, network))
@@ -100,6 +109,7 @@ fn is_used(state: &Cluster, network: &Network) -> bool {
 
 pub(crate) async fn inspect(
     backend: Backend,
+    caller: Caller,
     Path(id): Path<String>,
     version: ApiVersion,
     query: Query,
@@ -114,7 +124,9 @@ pub(crate) async fn inspect(
             _ => return Err(ApiError::not_found("network", &id)),
         }
 
-        network.containers = Some(network_members(&backend, &network.id).await?);
+        if caller.stack().is_none() {
+            network.containers = Some(network_members(&backend, &network.id).await?);
+        }
         return Ok(Json(network));
     }
     if !matches!(scope, "" | "swarm") {
@@ -129,6 +141,10 @@ pub(crate) async fn inspect(
     };
     let state = manager.state().await?;
     let network = find::network(&state, &id)?;
+    if !caller.sees(&network.spec.labels) {
+        // The members of a shared network belong to other stacks.
+        return Ok(Json(convert::network_inspect(network)));
+    }
     let is_verbose = query.flag("verbose");
     let mut shown = wire::NetworkInspect {
         containers: Some(network_members(&backend, network.id.as_str()).await?),

@@ -1,0 +1,170 @@
+//! Authenticates the requests on a connection to `--api-addr`, and closes the connection when one of its tokens ends.
+//!
+//! Closing the connection ends every kind of stream: events, logs, builds and exec sessions.
+
+use std::{
+    io,
+    pin::Pin,
+    sync::{Arc, Weak},
+    task::{Context, Poll},
+};
+
+use http::{HeaderMap, header};
+use parking_lot::Mutex;
+use shoal_engine::clock::now;
+use shoal_manager::access::{self, Denial};
+use shoal_types::object::Token;
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    time::{Duration, sleep},
+};
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+
+use super::{
+    auth::{Caller, Origin},
+    error::{ApiError, ApiResult},
+};
+use crate::{
+    swarm::{BoxDuplex, Membership},
+    wire::AccessToken,
+};
+
+/// How often the tokens of an open connection are checked. Polling also notices a demotion and a change of the clock.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a follower waits for an unknown token, which the leader may have just created.
+const REPLICATION_DELAY: Duration = Duration::from_millis(200);
+
+pub(super) struct TokenClient {
+    membership: Arc<dyn Membership>,
+    /// The digests of the valid tokens that the connection has used.
+    digests: Mutex<Vec<[u8; 32]>>,
+    ended: CancellationToken,
+}
+
+impl TokenClient {
+    /// Returns the client, and the stream on which it must be served.
+    pub(super) fn open(membership: Arc<dyn Membership>, io: BoxDuplex) -> (Arc<Self>, BoxDuplex) {
+        let client = Arc::new(Self {
+            membership,
+            digests: Mutex::default(),
+            ended: CancellationToken::new(),
+        });
+        let io = Revocable {
+            io,
+            ended: Box::pin(client.ended.clone().cancelled_owned()),
+            client: client.clone(),
+        };
+        (client, Box::new(io))
+    }
+
+    pub(super) async fn authenticate(self: &Arc<Self>, headers: &HeaderMap) -> Caller {
+        let found = async {
+            let digest = bearer(headers)?.digest();
+            if let Ok(token) = self.find(&digest) {
+                return Ok(token);
+            }
+            sleep(REPLICATION_DELAY).await;
+            self.find(&digest)
+        };
+        match found.await {
+            Ok(token) => {
+                self.watch(token.body.digest);
+                Caller::with_token(&token)
+            }
+            Err(error) => Caller::unauthenticated(Origin::Client, error),
+        }
+    }
+
+    fn find(&self, digest: &[u8; 32]) -> ApiResult<Arc<Token>> {
+        // Until a restarted manager has replayed its log, its state may contain revoked tokens.
+        let control = self.membership.control().filter(|c| c.is_caught_up());
+        let control = control.ok_or_else(|| {
+            ApiError::unavailable("this node cannot check tokens now: use another manager")
+        })?;
+        let state = control.local_state();
+        Ok(access::authenticate(&state, digest, now())?.clone())
+    }
+
+    fn watch(self: &Arc<Self>, digest: [u8; 32]) {
+        let mut digests = self.digests.lock();
+        if digests.is_empty() {
+            tokio::spawn(end_with_tokens(Arc::downgrade(self)));
+        }
+        if !digests.contains(&digest) {
+            digests.push(digest);
+        }
+    }
+}
+
+async fn end_with_tokens(client: Weak<TokenClient>) {
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let Some(client) = client.upgrade() else {
+            return;
+        };
+        let digests = client.digests.lock().clone();
+        if digests.iter().any(|digest| client.find(digest).is_err()) {
+            client.ended.cancel();
+            return;
+        }
+    }
+}
+
+fn bearer(headers: &HeaderMap) -> Result<AccessToken, Denial> {
+    let value = headers.get(header::AUTHORIZATION).ok_or(Denial::NoToken)?;
+    match value.to_str().unwrap_or_default().split_once(' ') {
+        Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => {
+            token.parse().map_err(|_| Denial::UnknownToken)
+        }
+        _ => Err(Denial::NoToken),
+    }
+}
+
+/// A stream that fails once a token of its client has ended.
+struct Revocable {
+    io: BoxDuplex,
+    ended: Pin<Box<WaitForCancellationFutureOwned>>,
+    client: Arc<TokenClient>,
+}
+
+fn revoked<T>() -> Poll<io::Result<T>> {
+    let message = "the token has expired or been revoked";
+    Poll::Ready(Err(io::Error::new(
+        io::ErrorKind::ConnectionAborted,
+        message,
+    )))
+}
+
+impl AsyncRead for Revocable {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.client.ended.is_cancelled() || self.ended.as_mut().poll(cx).is_ready() {
+            return revoked();
+        }
+        Pin::new(&mut self.io).poll_read(cx, buf)
+    }
+}
+
+impl AsyncWrite for Revocable {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        if self.client.ended.is_cancelled() {
+            return revoked();
+        }
+        Pin::new(&mut self.io).poll_write(cx, buf)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_shutdown(cx)
+    }
+}

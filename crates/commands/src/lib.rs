@@ -12,6 +12,7 @@
     reason = "Docker's JSON represents sets as maps of empty objects"
 )]
 
+mod alert;
 mod build;
 mod cli;
 mod complete;
@@ -139,6 +140,7 @@ async fn run(session: &Session, command: TopCommand) -> Result {
     use container::ContainerCommand;
     use image::ImageCommand;
     match command {
+        TopCommand::Alert(command) => alert::run(session, command).await,
         TopCommand::Builder(command) => build::cache::run(session, command).await,
         TopCommand::Config(command) => object::run_config(session, command).await,
         TopCommand::Container(command) => container::run(session, command).await,

@@ -10,6 +10,7 @@
 //! committed command, so a new leader continues from the store alone. This crate knows neither the kernel nor HTTP.
 
 pub mod access;
+mod alerts;
 mod allocate;
 mod brain;
 mod certify;
@@ -39,6 +40,7 @@ mod transfer;
 mod usage;
 mod volumes;
 
+pub use alerts::{DeliveryError, alert_receiver, test_alert};
 pub use certify::own_certificate_expiry;
 pub use cluster::{ImageGrant, ImageRead, Missing, NoQuorum};
 pub use confine::{Confinement, Refusal};

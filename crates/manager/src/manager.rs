@@ -25,7 +25,7 @@ use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    certify,
+    alerts, certify,
     clock::Clock,
     cluster::{self, ImageRead, MemberAddress, NoQuorum, Port, TlsPeers},
     control::{Claims, Control},
@@ -136,6 +136,7 @@ impl Manager {
             ));
             tasks.spawn(cluster::keep_roles(port.clone(), stop.clone()));
             tasks.spawn(cluster::watch_quorum(port.clone(), stop.clone()));
+            tasks.spawn(alerts::run(port.clone(), config.node, stop.clone()));
             let manager = Self(Arc::new(Inner {
                 node: config.node,
                 raft: config.raft,

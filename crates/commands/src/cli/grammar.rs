@@ -69,6 +69,9 @@ pub(crate) struct Global {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TopCommand {
+    /// Manage the webhooks that are notified of problems
+    #[command(subcommand)]
+    Alert(crate::alert::AlertCommand),
     /// Manage builds
     #[command(subcommand)]
     Builder(BuilderCommand),

@@ -27,7 +27,7 @@ pub(crate) use self::{
     member::answer as answer_member,
     peers::TlsPeers,
     port::{Port, is_manager},
-    quorum::watch as watch_quorum,
+    quorum::{has_leader, watch as watch_quorum},
     roles::run as keep_roles,
     serve::{check_revoked, log_session},
 };

@@ -80,7 +80,7 @@ async fn monitor(port: &Port) {
 }
 
 /// Returns whether this manager is the leader or has recently heard from it.
-async fn has_leader(port: &Port, leadership: Leadership) -> bool {
+pub(crate) async fn has_leader(port: &Port, leadership: Leadership) -> bool {
     match leadership {
         Leadership::Leader { .. } => true,
         Leadership::Follower { leader: None } => false,

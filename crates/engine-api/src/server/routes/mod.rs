@@ -1,5 +1,6 @@
 //! The handlers of the API, and the [`table`] that maps requests to them.
 
+mod alerts;
 mod build;
 mod containers;
 mod dry_run;

@@ -6,7 +6,7 @@ use http::Method;
 use shoal_types::object::kind;
 
 use super::{
-    build,
+    alerts, build,
     containers::{self, exec, files, inspect, lifecycle, stats, streams, websocket},
     dry_run, feature_gate,
     images::{self, cluster, transfer},
@@ -158,6 +158,11 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         GET    "/swarm/router"        both(feature_gate::routes), Inspect(Shared) => swarm_router::inspect;
         POST   "/swarm/router/update" both(feature_gate::routes), Admin   => swarm_router::update;
         GET    "/swarm/router/logs"   SelectedNode,               Read    => swarm_router::logs;
+
+        GET    "/swarm/alerts"           both(feature_gate::operations), Read  => alerts::list;
+        POST   "/swarm/alerts/create"    both(feature_gate::operations), Admin => alerts::create;
+        DELETE "/swarm/alerts/{id}"      both(feature_gate::operations), Admin => alerts::remove;
+        POST   "/swarm/alerts/{id}/test" both(feature_gate::operations), Admin => alerts::test;
 
         GET    "/swarm/tokens"         both(feature_gate::operations), Admin   => tokens::list;
         POST   "/swarm/tokens/create"  both(feature_gate::operations), Admin   => tokens::create;

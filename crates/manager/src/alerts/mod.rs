@@ -1,0 +1,11 @@
+//! Sends the list of problems to webhooks, at least once. `notifier` decides, `payload` formats, and the rest does the IO.
+
+mod deliver;
+mod notifier;
+mod payload;
+mod run;
+#[cfg(test)]
+mod simulation;
+
+pub use self::deliver::{DeliveryError, alert_receiver, test_alert};
+pub(crate) use self::run::run;

@@ -1,0 +1,176 @@
+//! Decides what one alert sends, and when. It does no IO.
+//!
+//! The notices of the alert's state are an outbox. The caller commits the state before and after each delivery, so a new
+//! leader repeats at most the delivery that was in progress, and also reports problems that ended during the election.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use shoal_types::{
+    Timestamp,
+    object::{AlertFailure, AlertFormat, AlertState, Notice},
+};
+
+/// The most problems that an alert tracks. One more notice reports that there are others.
+pub(super) const MAX_NOTICES: usize = 200;
+const OVERFLOW: &str = "too_many_problems";
+/// A change waits this many ticks for related changes, such as the problems that follow the loss of a node.
+const GATHER_TICKS: u32 = 2;
+/// The least number of ticks between two groups of changes.
+const GROUP_TICKS: u32 = 10;
+const MAX_BACKOFF_TICKS: u32 = 60;
+/// The number of consecutive failed deliveries after which the alert counts as failing.
+const FAILURE_THRESHOLD: u32 = 3;
+
+#[derive(Clone, Copy)]
+pub(super) struct View<'a> {
+    /// The current problems of all stacks.
+    pub(super) problems: &'a [Notice],
+    /// A new leader's list may lack problems that still exist.
+    pub(super) is_complete: bool,
+    pub(super) now: Now,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Now {
+    /// The monotonic time, for timers.
+    pub(super) elapsed: Duration,
+    /// The wall clock, for the times that are reported.
+    pub(super) at: Timestamp,
+}
+
+pub(super) struct Notifier {
+    state: AlertState,
+    /// The unit of all timers, normally a second.
+    tick: Duration,
+    /// The time since which the notices have differed from the problems.
+    changed_at: Option<Duration>,
+    next_group: Duration,
+    next_repeat: Duration,
+    next_attempt: Duration,
+    failures: u32,
+    first_failure: Option<Timestamp>,
+}
+
+impl Notifier {
+    pub(super) fn new(state: AlertState, tick: Duration) -> Self {
+        Self {
+            first_failure: state.failure.as_ref().map(|failure| failure.since),
+            state,
+            tick,
+            changed_at: None,
+            next_group: Duration::ZERO,
+            next_repeat: Duration::ZERO,
+            next_attempt: Duration::ZERO,
+            failures: 0,
+        }
+    }
+
+    /// Returns the state to commit.
+    pub(super) fn state(&self) -> &AlertState {
+        &self.state
+    }
+
+    /// Returns the notices to send, if a request is due. Call [`Self::delivered`] or [`Self::failed`] before the next step.
+    pub(super) fn step(&mut self, view: View<'_>) -> Option<Vec<Notice>> {
+        let (now, format) = (view.now.elapsed, self.state.format);
+        if format != AlertFormat::Heartbeat {
+            self.record(view);
+        }
+        if now < self.next_attempt {
+            return None;
+        }
+        let notices = &self.state.notices;
+        let pending = notices.iter().filter(|notice| !notice.is_delivered);
+        let has_pending = pending.clone().next().is_some();
+        let repeats = now >= self.next_repeat;
+        match format {
+            AlertFormat::Heartbeat => repeats.then(Vec::new),
+            // Alertmanager stores nothing, and resolves the alerts that are not repeated.
+            AlertFormat::Alertmanager => {
+                (has_pending || (repeats && !notices.is_empty())).then(|| notices.clone())
+            }
+            AlertFormat::Json | AlertFormat::Slack | AlertFormat::Text => {
+                has_pending.then(|| pending.cloned().collect())
+            }
+        }
+    }
+
+    pub(super) fn delivered(&mut self, now: Now) {
+        (self.failures, self.first_failure) = (0, None);
+        self.next_repeat = now.elapsed + self.state.interval;
+        self.state.failure = None;
+        self.state.notices.retain_mut(|notice| {
+            notice.is_delivered = true;
+            notice.ended.is_none()
+        });
+    }
+
+    pub(super) fn failed(&mut self, message: String, now: Now) {
+        let ticks = 2_u32.saturating_pow(self.failures).min(MAX_BACKOFF_TICKS);
+        self.next_attempt = now.elapsed + self.tick * ticks;
+        self.failures = self.failures.saturating_add(1);
+        let since = *self.first_failure.get_or_insert(now.at);
+        if self.failures >= FAILURE_THRESHOLD {
+            self.state.failure = Some(AlertFailure { since, message });
+        }
+    }
+
+    /// Moves the changes of the problems into the outbox, in groups.
+    fn record(&mut self, view: View<'_>) {
+        let now = view.now.elapsed;
+        let notices = merge(&self.state, view);
+        if notices == self.state.notices {
+            self.changed_at = None;
+            return;
+        }
+        let changed_at = *self.changed_at.get_or_insert(now);
+        if now >= self.next_group.max(changed_at + self.tick * GATHER_TICKS) {
+            self.state.notices = notices;
+            self.changed_at = None;
+            self.next_group = now + self.tick * GROUP_TICKS;
+        }
+    }
+}
+
+fn key(notice: &Notice) -> (&str, &str) {
+    (&notice.kind, &notice.object)
+}
+
+/// Returns the alert's notices, updated with the problems that have begun or ended. A changed message is not a change.
+fn merge(alert: &AlertState, view: View<'_>) -> Vec<Notice> {
+    let in_scope = |problem: &&Notice| alert.stack.is_empty() || problem.stack == alert.stack;
+    let overflow = Notice {
+        kind: OVERFLOW.to_owned(),
+        object: "cluster".to_owned(),
+        stack: alert.stack.clone(),
+        severity: "critical".to_owned(),
+        message: format!("has more than {MAX_NOTICES} problems; the others are not reported"),
+        command: "shoal status".to_owned(),
+        since: view.now.at,
+        ..Notice::default()
+    };
+    let mut problems: Vec<&Notice> = view.problems.iter().filter(in_scope).collect();
+    if problems.len() > MAX_NOTICES {
+        problems.push(&overflow);
+    }
+    let mut new: BTreeSet<_> = problems.iter().map(|problem| key(problem)).collect();
+    let mut notices = Vec::new();
+    for notice in &alert.notices {
+        let ended = if new.remove(&key(notice)) {
+            None
+        } else {
+            notice.ended.or(view.is_complete.then_some(view.now.at))
+        };
+        notices.push(Notice {
+            ended,
+            is_delivered: notice.is_delivered && ended == notice.ended,
+            ..notice.clone()
+        });
+    }
+    let others = notices.iter().filter(|notice| notice.kind != OVERFLOW);
+    let room = MAX_NOTICES.saturating_sub(others.count());
+    problems.retain(|problem| new.remove(&key(problem)));
+    let overflow = problems.pop_if(|problem| problem.kind == OVERFLOW);
+    notices.extend(problems.into_iter().take(room).chain(overflow).cloned());
+    notices
+}

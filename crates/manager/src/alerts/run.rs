@@ -1,0 +1,198 @@
+//! Runs a loop for each alert, on every manager. Nothing runs while the cluster has no alert.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use shoal_raft_store::{Change, Leadership, State};
+use shoal_transport::clock;
+use shoal_types::{
+    Id, NodeId, Timestamp,
+    object::{Alert, AlertFormat, AlertState, Cluster, Notice, kind},
+};
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    deliver::{cluster_id, deliver},
+    notifier::{Notifier, Now, View},
+};
+use crate::{
+    cluster::{Port, has_leader},
+    problems::Problem,
+    propose,
+};
+
+/// A manager reports that it has no leader after this many ticks.
+const NO_LEADER_TICKS: u32 = 30;
+/// The longest message or command, in characters. Notices are stored in the cluster's state.
+const MAX_TEXT: usize = 500;
+
+pub(crate) async fn run(port: Arc<Port>, node: NodeId, stop: CancellationToken) {
+    let mut states = port.store.watch();
+    let (mut running, mut loops) = (BTreeSet::new(), FuturesUnordered::new());
+    loop {
+        for alert in states.borrow_and_update().list::<kind::Alert>() {
+            if running.insert(alert.id) {
+                loops.push(Box::pin(serve(&port, node, alert.clone())));
+            }
+        }
+        // All arms are cancel-safe.
+        tokio::select! {
+            Some(id) = loops.next() => { running.remove(&id); }
+            changed = states.changed() => if changed.is_err() { return },
+            () = stop.cancelled() => return,
+        }
+    }
+}
+
+/// Serves one alert until it is removed. A slow receiver delays only its own alert.
+async fn serve(port: &Port, node: NodeId, alert: Arc<Alert>) -> Id<kind::Alert> {
+    let sender = Sender {
+        port,
+        alert: &alert,
+        started: Instant::now(),
+    };
+    let mut leading: Option<(Leadership, Notifier)> = None;
+    // Nothing can be committed without a leader, so this outbox is only in memory.
+    let own_state = AlertState {
+        notices: Vec::new(),
+        failure: None,
+        ..alert.body.clone()
+    };
+    let mut own = Notifier::new(own_state, tick(&port.store.state()));
+    let mut leaderless_since = None;
+    loop {
+        // A leader's state is complete once it announces its term, so read the term first.
+        let leadership = *port.store.leadership().borrow();
+        let Some(stored) = port.store.state().get(alert.id).cloned() else {
+            return alert.id;
+        };
+        let tick = tick(&port.store.state());
+        leading.take_if(|(term, _)| *term != leadership);
+        if leadership.is_leader() {
+            let (_, notifier) = leading
+                .get_or_insert_with(|| (leadership, Notifier::new(stored.body.clone(), tick)));
+            sender.lead(notifier, leadership).await;
+        }
+        // A heartbeat from a manager without a leader would hide the outage.
+        if alert.body.format != AlertFormat::Heartbeat {
+            let now = sender.now();
+            let since = leaderless_since.unwrap_or(now);
+            leaderless_since = (!has_leader(port, leadership).await).then_some(since);
+            let problem = leaderless_since
+                .filter(|since: &Now| now.elapsed >= since.elapsed + tick * NO_LEADER_TICKS)
+                .map(|since| no_leader(port, node, since.at));
+            let view = View {
+                problems: problem.as_slice(),
+                is_complete: true,
+                now,
+            };
+            if let Some(notices) = own.step(view) {
+                sender.send(&mut own, &notices).await;
+            }
+        }
+        sleep(tick).await;
+    }
+}
+
+/// Returns a second, or less in a cluster that detects failures faster than by default.
+fn tick(state: &State) -> Duration {
+    let period = state.cluster().map(|cluster| cluster.heartbeat_period);
+    let period = period.unwrap_or(Cluster::HEARTBEAT_PERIOD);
+    (period / 5).clamp(Duration::from_millis(100), Duration::from_secs(1))
+}
+
+struct Sender<'a> {
+    port: &'a Port,
+    alert: &'a Alert,
+    started: Instant,
+}
+
+impl Sender<'_> {
+    fn now(&self) -> Now {
+        Now {
+            elapsed: self.started.elapsed(),
+            at: clock::now(),
+        }
+    }
+
+    async fn lead(&self, notifier: &mut Notifier, term: Leadership) {
+        let current = self.port.hub.problems.borrow().clone();
+        let list = current.iter().flat_map(|problems| &problems.list);
+        let problems: Vec<Notice> = list.map(notice).collect();
+        let due = notifier.step(View {
+            problems: &problems,
+            is_complete: current.is_some_and(|problems| problems.is_complete),
+            now: self.now(),
+        });
+        self.commit(notifier.state(), term).await;
+        if let Some(notices) = due {
+            self.send(notifier, &notices).await;
+            self.commit(notifier.state(), term).await;
+        }
+    }
+
+    async fn send(&self, notifier: &mut Notifier, notices: &[Notice]) {
+        let cluster = cluster_id(&self.port.store.state());
+        match Box::pin(deliver(&cluster, self.alert, notices)).await {
+            Ok(()) => notifier.delivered(self.now()),
+            Err(error) => {
+                let (alert, error) = (&self.alert.name, error.to_string());
+                tracing::warn!(alert, error, "failed to deliver an alert");
+                notifier.failed(error, self.now());
+            }
+        }
+    }
+
+    /// Stores `body` if it has changed. A failure does not stop deliveries, because a full disk must still be reported; the
+    /// next tick tries again.
+    async fn commit(&self, body: &AlertState, term: Leadership) {
+        let store = &self.port.store;
+        let stored = store.state().get(self.alert.id).cloned();
+        let is_leader = *store.leadership().borrow() == term;
+        let Some(stored) = stored.filter(|stored| is_leader && stored.body != *body) else {
+            return;
+        };
+        let mut alert = Alert::clone(&stored);
+        alert.body = body.clone();
+        let change = Change::update_named(stored.meta.version, alert.into());
+        if let Err(error) = store.propose(propose::command(vec![change])).await {
+            let alert = &stored.name;
+            tracing::debug!(alert, %error, "failed to store the progress of an alert");
+        }
+    }
+}
+
+fn notice(problem: &Problem) -> Notice {
+    Notice {
+        kind: problem.kind.as_str().to_owned(),
+        object: one_line(&problem.object),
+        stack: one_line(&problem.stack),
+        severity: problem.kind.severity().to_owned(),
+        message: one_line(&problem.message),
+        command: one_line(&problem.command),
+        since: problem.since,
+        ..Notice::default()
+    }
+}
+
+fn no_leader(port: &Port, node: NodeId, since: Timestamp) -> Notice {
+    let state = port.store.state();
+    let hostname = state.node(&node).map(|node| &node.description.hostname);
+    let cause = port.quorum.borrow().as_ref().map(ToString::to_string);
+    let cause = cause.as_deref().unwrap_or("No election has succeeded");
+    Notice {
+        kind: "no_leader".to_owned(),
+        object: hostname.map_or_else(|| node.to_string(), |name| one_line(name)),
+        severity: "critical".to_owned(),
+        message: one_line(&format!("this manager cannot reach a leader. {cause}")),
+        command: "shoal status".to_owned(),
+        since,
+        ..Notice::default()
+    }
+}
+
+fn one_line(text: &str) -> String {
+    let visible = |c: char| if c.is_control() { ' ' } else { c };
+    text.chars().take(MAX_TEXT).map(visible).collect()
+}

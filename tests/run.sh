@@ -90,6 +90,8 @@ unpack lan keepalived avahi-daemon
     mapfile -t promtool < <(apt-cache depends prometheus | sed -n 's/^ *[A-Za-z]*: \(promtool\)$/\1/p' | sort -u)
     unpack prometheus prometheus "${promtool[@]}"
 }
+# For tests/cluster/src/webhook.rs.
+unpack alertmanager prometheus-alertmanager
 # For the loop devices of tests/cluster/src/file_system.rs.
 unpack file-systems xfsprogs btrfs-progs
 

@@ -3,6 +3,7 @@
 //! Shoal and dockerd run in the same topology and receive the same requests, one side after the other.
 
 mod agents;
+mod alert;
 mod creates;
 mod etcd;
 mod failover;
@@ -47,6 +48,8 @@ pub(crate) enum Case {
     Hiccup,
     /// A worker loses power.
     Loss,
+    /// The loss of a worker reaches a webhook.
+    Alert,
     /// The network is partitioned and healed.
     Heal,
     /// Requests between containers of two nodes.
@@ -235,6 +238,7 @@ async fn one_swarm(
             Case::Images,
             Case::Hiccup,
             Case::Loss,
+            Case::Alert,
             Case::Heal,
             Case::Traffic,
             Case::Volume,
@@ -272,6 +276,7 @@ async fn one_swarm(
                 hiccup::measure(&mut machines, trials, limit).await
             }
             Case::Loss => loss::measure(&mut machines, plan.trials(side, 20, 3)).await,
+            Case::Alert => alert::measure(&mut machines, plan.trials(side, 10, 0)).await,
             Case::Heal => {
                 let trials = plan.trials(side, 20, 0);
                 let limit = Deadline::after(Duration::from_mins(6));

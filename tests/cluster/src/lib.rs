@@ -33,6 +33,7 @@ mod routing;
 mod runbook;
 mod servers;
 mod wait;
+mod webhook;
 
 pub use cluster::{Cluster, NodeLine, Role, TaskLine};
 pub use command::Output;
@@ -52,3 +53,4 @@ pub use registry::{REGISTRY, Registry};
 pub use runbook::{Runbook, another_build};
 pub use servers::{Server, Servers};
 pub use wait::{DEADLINE, wait_for, wait_up_to};
+pub use webhook::{Alertmanager, Received, Webhook};

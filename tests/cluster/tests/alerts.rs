@@ -39,7 +39,10 @@ fn each_format_is_delivered_and_a_failing_alert_is_reported_without_its_url() {
     contains_all(&request.head, &["POST ", "content-type: application/json"]);
     let body: Value = serde_json::from_str(&request.body).unwrap();
     let problem = &body["problems"][0];
-    assert_eq!([&problem["status"], &problem["object"]], ["firing", "broken"]);
+    assert_eq!(
+        [&problem["status"], &problem["object"]],
+        ["firing", "broken"]
+    );
     hook.wait("/slack", r#"{"text":"Shoal alert slack: "#);
     hook.wait("/text", "\n    shoal alert test broken");
     let beats = || hook.requests("/pulse").len();
@@ -89,7 +92,9 @@ fn alertmanager_receives_an_alert_although_the_leader_is_killed_meanwhile() {
     // Alertmanager does not run yet, so the first leader cannot deliver the alert.
     cluster.host_mut(3).cut_power();
     let firing = || try_shoal(cluster.host(1), "alert ls --format {{.Firing}}").stdout;
-    wait_for("a pending alert", firing, |n| !["", "0"].contains(&n.trim()));
+    wait_for("a pending alert", firing, |n| {
+        !["", "0"].contains(&n.trim())
+    });
     let leader = cluster.leader(0);
     cluster.host_mut(leader).kill_daemon();
 

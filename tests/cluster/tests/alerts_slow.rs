@@ -20,7 +20,9 @@ fn a_lost_node_is_reported_once_and_the_next_leader_resolves_it() {
     let firing = format!("[critical] {worker}: ");
     hook.wait("/", &firing);
     let list = || shoal(cluster.host(0), "alert ls --format {{.Name}}={{.Status}}");
-    wait_for("the delivery's commit", list, |list| list.contains("ops=ok"));
+    wait_for("the delivery's commit", list, |list| {
+        list.contains("ops=ok")
+    });
     let leader = cluster.leader(0);
     cluster.host_mut(leader).kill_daemon();
     cluster.host_mut(leader).start();

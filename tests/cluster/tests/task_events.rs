@@ -78,7 +78,10 @@ fn events_resume_on_any_manager_and_logs_continue_when_the_leader_is_killed() {
     let counter = Counter::start(&cluster, via, node);
     let before = stored(cluster.host(leader), "--after 0");
     let last = before.last().unwrap();
-    assert_eq!([&before[0]["Action"], &last["Action"]], ["create", "running"]);
+    assert_eq!(
+        [&before[0]["Action"], &last["Action"]],
+        ["create", "running"]
+    );
 
     cluster.host_mut(leader).kill_daemon();
     cluster.wait_new_leader(via, leader);

@@ -60,7 +60,8 @@ impl Reach {
     pub(crate) fn of(matches: &ArgMatches) -> Self {
         match matches.subcommand() {
             Some((
-                "alert" | "config" | "deploy" | "node" | "route" | "router" | "secret" | "service" | "stack",
+                "alert" | "config" | "deploy" | "node" | "route" | "router" | "secret" | "service"
+                | "stack",
                 _,
             )) => Self::Cluster,
             Some(("system", system)) if system.subcommand_name() == Some("dial-stdio") => {

@@ -33,6 +33,7 @@ use self::{
     merge::{Merge, Source, follow, in_order, with_output},
 };
 use super::{
+    auth::Caller,
     backend::Backend,
     error::{ApiError, ApiResult},
     find,
@@ -119,12 +120,14 @@ fn source(backend: &Backend, is_relayed: bool) -> Source {
 /// Serves a task's logs on the node that receives the request.
 pub(crate) async fn follow_task(
     backend: Backend,
+    caller: Caller,
     Path(id): Path<String>,
     query: Query,
     Extension(mut leader): Extension<LeaderRequest>,
 ) -> ApiResult<Response> {
     if let Some(state) = state_for_following(&backend, &query)
         && let Ok(task) = find::task(&state, &id)
+        && caller.sees(&task.service_labels)
     {
         return task_logs(source(&backend, true), task, &query).await;
     }
@@ -135,6 +138,7 @@ pub(crate) async fn follow_task(
 /// Serves a service's logs on the node that receives the request.
 pub(crate) async fn follow_service(
     backend: Backend,
+    caller: Caller,
     Path(id): Path<String>,
     query: Query,
     Extension(mut leader): Extension<LeaderRequest>,
@@ -143,6 +147,7 @@ pub(crate) async fn follow_service(
         && let changes = manager.changes()
         && let Some(state) = state_for_following(&backend, &query)
         && let Ok(service) = find::service(&state, &id)
+        && caller.sees(&service.spec.labels)
     {
         let source = source(&backend, true);
         return service_logs(source, manager, changes, &state, service, &query).await;

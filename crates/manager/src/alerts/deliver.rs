@@ -26,7 +26,10 @@ pub enum DeliveryError {
     #[error("failed to reach {receiver}: {cause}")]
     Unreachable { receiver: String, cause: String },
     #[error("{receiver} responded with {status}")]
-    Refused { receiver: String, status: StatusCode },
+    Refused {
+        receiver: String,
+        status: StatusCode,
+    },
 }
 
 /// Validates an alert's URL, and returns the part that may be shown: the scheme, host and port.
@@ -126,7 +129,14 @@ mod tests {
         let shown = alert_receiver("https://user:secret@hooks.test:8443/secret?key=secret");
         assert_eq!(shown.unwrap(), "https://hooks.test:8443");
         let long = format!("http://a.test/{}", "x".repeat(MAX_URL));
-        for url in ["", "a.test", "file:///x", "http://", "http://a.test/\n", &long] {
+        for url in [
+            "",
+            "a.test",
+            "file:///x",
+            "http://",
+            "http://a.test/\n",
+            &long,
+        ] {
             assert!(alert_receiver(url).is_err(), "{url}");
         }
     }

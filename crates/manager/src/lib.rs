@@ -12,6 +12,7 @@
 pub mod access;
 mod alerts;
 mod allocate;
+mod autoscale;
 mod brain;
 mod certify;
 mod clock;

@@ -11,7 +11,7 @@ use shoal_types::{TaskState, Timestamp};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::{brain::Brain, hub::Hub, propose};
+use crate::{autoscale, brain::Brain, hub::Hub, propose};
 
 /// The interval between full passes, which repair the effects of missed events.
 pub const RESYNC: Duration = Duration::from_secs(30);
@@ -33,6 +33,7 @@ pub(crate) async fn run(store: Store, hub: Arc<Hub>, stop: CancellationToken) {
             tokio::select! {
                 () = lead(&store, &hub) => {}
                 () = hub.sessions.pulse() => {}
+                () = autoscale::run(&store, &hub) => {}
                 _ = leadership.changed() => {}
                 () = stop.cancelled() => return,
             }

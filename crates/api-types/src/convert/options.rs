@@ -5,11 +5,14 @@
 
 use std::{collections::BTreeMap, fmt::Display, time::Duration};
 
-use shoal_types::spec::{Route, ServiceSpec, VolumePolicy};
+use shoal_types::spec::{Autoscale, Route, ServiceSpec, VolumePolicy};
 
 use super::error::{Result, SpecError};
 
 const PREFIX: &str = "shoal.";
+
+/// The bounds and targets of autoscaling.
+pub const AUTOSCALE: &str = Autoscale::LABEL;
 
 /// The limit up to which the restart delay doubles while tasks keep failing.
 pub const RESTART_MAX_DELAY: &str = "shoal.restart.max-delay";
@@ -27,6 +30,7 @@ pub const WRITERS: &str = ServiceSpec::WRITERS_LABEL;
 
 /// The labels that are options.
 const KNOWN: &[&str] = &[
+    AUTOSCALE,
     SCHEDULE,
     SCHEDULE_LATE,
     SCHEDULE_OVERLAP,
@@ -43,6 +47,8 @@ pub(super) type Labels = BTreeMap<String, String>;
 pub(super) fn apply(spec: &mut ServiceSpec) -> Result<()> {
     spec.labels.remove(ServiceSpec::RESERVED_LABEL);
     spec.extensions.restart_max_delay = duration(&spec.labels, RESTART_MAX_DELAY)?;
+    let autoscale = spec.labels.get(AUTOSCALE).map(|text| text.parse::<Autoscale>());
+    spec.extensions.autoscale = autoscale.transpose().map_err(|error| invalid(AUTOSCALE, error))?;
     spec.extensions.volume_policy = volume_policy(&spec.labels)?;
     let single_writer = choice(&spec.labels, WRITERS, &[("one", true), ("many", false)])?;
     spec.extensions.single_writer = single_writer.unwrap_or(false);

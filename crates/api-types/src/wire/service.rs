@@ -435,6 +435,14 @@ impl TaskSpec {
     }
 }
 
+impl Service {
+    /// The desired number of replicas of a replicated service, after autoscaling.
+    pub fn replicas(&self) -> Option<u64> {
+        let scaled = self.autoscale.map(|autoscale| autoscale.replicas);
+        scaled.or_else(|| self.spec.mode.replicas())
+    }
+}
+
 impl ServiceMode {
     pub fn is_job(&self) -> bool {
         self.replicated_job.is_some() || self.global_job.is_some()

@@ -35,6 +35,9 @@ pub(crate) const DEFAULTS: [(&str, &str); 16] = [
 /// The flags that both commands share.
 #[derive(Debug, Args, Default)]
 pub(crate) struct Common {
+    /// Adjust the replicas to the load, as in min=2,max=10,cpu=70 or max=10,requests=100; "off" disables it
+    #[arg(long, value_name = "options")]
+    pub(crate) autoscale: Option<String>,
     /// Add Linux capabilities
     #[arg(long, value_name = "list")]
     pub(crate) cap_add: Vec<String>,

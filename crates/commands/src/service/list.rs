@@ -94,6 +94,8 @@ fn replicas(service: &Service) -> String {
             job.total_completions.unwrap_or(0)
         });
         format!("{running}/{desired} ({completed}/{total} completed)")
+    } else if let Some(autoscale) = service.autoscale {
+        format!("{running}/{desired} (auto {}-{})", autoscale.min, autoscale.max)
     } else if mode.replicated.is_some() && max > 0 {
         format!("{running}/{desired} (max {max} per node)")
     } else {

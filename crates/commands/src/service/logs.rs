@@ -83,11 +83,10 @@ fn in_slot(mut tasks: Vec<Task>, name: &str) -> Option<Task> {
 pub(super) async fn run(session: &Session, args: &LogsArgs) -> Result {
     let api = &session.api;
     let (task_id, spec, highest_slot) = match api.service(&args.target, false).await {
-        Ok(service) => (
-            None,
-            service.spec.task_template,
-            service.spec.mode.replicas().unwrap_or(0),
-        ),
+        Ok(service) => {
+            let replicas = service.replicas().unwrap_or(0);
+            (None, service.spec.task_template, replicas)
+        }
         Err(error) if error.is_not_found() => {
             let task = match api.task(&args.target).await {
                 Err(error) if error.is_not_found() => named_task(api, &args.target).await?,

@@ -236,6 +236,13 @@ async fn scale(api: &Client, scales: &[String], flags: WaitFlags) -> Result {
 
 async fn scale_one(api: &Client, service: &str, count: u64) -> Result {
     let mut service = api.edit_service(service).await?;
+    if let Some(autoscale) = service.autoscale.filter(|_| count > 0) {
+        let (name, min, max) = (&service.spec.name, autoscale.min, autoscale.max);
+        output::note(format!(
+            "WARNING: autoscaling keeps {name} between {min} and {max} replicas; for a fixed number, run \
+             \"shoal service update --autoscale off --replicas {count} {name}\""
+        ));
+    }
     let mode = &mut service.spec.mode;
     if let Some(replicated) = &mut mode.replicated {
         replicated.replicas = Some(count);

@@ -76,7 +76,14 @@ fn show(service: &Service, networks: &[String], now: Timestamp) -> String {
         human::capitalized(list::mode(&spec.mode)),
     );
     if spec.mode.replicated.is_some() {
-        page.line(" Replicas:\t", spec.mode.replicas().unwrap_or(0));
+        page.line(" Replicas:\t", service.replicas().unwrap_or(0));
+    }
+    if let Some(autoscale) = service.autoscale {
+        let cpu = autoscale.cpu_percent.map(|percent| format!("{percent}% CPU"));
+        let requests = autoscale.requests_per_second.map(|rate| format!("{rate} requests/s"));
+        let targets: Vec<String> = cpu.into_iter().chain(requests).collect();
+        let (min, max, targets) = (autoscale.min, autoscale.max, targets.join(" and "));
+        page.line(" Autoscale:\t", format!("{min} to {max} replicas, at {targets} per task"));
     }
     if let Some(status) = schedule::status(service) {
         runs(&mut page, status);

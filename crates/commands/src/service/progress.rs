@@ -156,7 +156,7 @@ pub(super) fn view(
 ) -> Result<Progress> {
     let mode = &service.spec.mode;
     let mut view = if mode.replicated.is_some() {
-        let replicas = mode.replicas().filter(|_| !service.asleep);
+        let replicas = service.replicas().filter(|_| !service.asleep);
         replicated(replicas.unwrap_or(0), tasks, active, rollback)
     } else if mode.global.is_some() {
         global(tasks, active, rollback)

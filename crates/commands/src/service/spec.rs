@@ -186,6 +186,7 @@ fn apply_volume_options(labels: &mut BTreeMap<String, String>, common: &Common) 
 /// Applies the flags that mean the same in `create` and `update`. An omitted flag changes nothing.
 pub(super) fn apply_common(spec: &mut ServiceSpec, common: &Common) {
     apply_restart_max_delay(spec, common);
+    apply_autoscale(spec, common);
     common.schedule.apply(&mut spec.labels);
     apply_volume_options(&mut spec.labels, common);
     let container = spec.container_mut();
@@ -249,6 +250,15 @@ fn apply_resources(task: &mut TaskSpec, common: &Common) {
         assign(&mut resources.swap_bytes, common.memory_swap.map(i64::from));
         assign(&mut resources.memory_swappiness, common.memory_swappiness);
     }
+}
+
+fn apply_autoscale(spec: &mut ServiceSpec, common: &Common) {
+    let label = options::AUTOSCALE;
+    match common.autoscale.as_deref() {
+        Some("off") => spec.labels.remove(label),
+        Some(settings) => spec.labels.insert(label.to_owned(), settings.to_owned()),
+        None => None,
+    };
 }
 
 fn apply_restart_max_delay(spec: &mut ServiceSpec, common: &Common) {

@@ -4,6 +4,7 @@
 //! `State::apply` checks the preconditions again, so two concurrent requests cannot both take a name.
 
 mod api_authority;
+mod autoscale;
 mod claims;
 mod cluster;
 mod dry_run;

@@ -15,7 +15,7 @@ use shoal_types::{
     },
 };
 
-use super::{error::ControlError, routes};
+use super::{autoscale, error::ControlError, routes};
 use crate::{allocate::publishes_ingress, schedule::Constraint};
 
 /// The kernel's `HOST_NAME_MAX`.
@@ -37,6 +37,7 @@ pub(crate) fn service(state: &State, id: Option<ServiceId>, spec: &ServiceSpec) 
     networks(state, spec)?;
     files(state, spec)?;
     port_conflicts(state, id, spec)?;
+    autoscale::validate(state, spec)?;
     routes::validate(state, id, spec)
 }
 

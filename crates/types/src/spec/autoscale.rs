@@ -40,6 +40,8 @@ pub enum AutoscaleError {
 }
 
 impl Autoscale {
+    /// The service label that holds the settings.
+    pub const LABEL: &str = "shoal.autoscale";
     const MAX_REPLICAS: u32 = 10_000;
     const DOWN_DELAYS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_hours(24);
 

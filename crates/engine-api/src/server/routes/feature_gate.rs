@@ -110,6 +110,14 @@ pub(super) fn check_routes(backend: &Backend, spec: &wire::ServiceSpec) -> ApiRe
     require(backend, FeatureLevel::ROUTES)
 }
 
+/// Requires [`FeatureLevel::OPERATIONS`] if the spec has the label for autoscaling.
+pub(super) fn check_autoscale(backend: &Backend, spec: &wire::ServiceSpec) -> ApiResult<()> {
+    if spec.labels.contains_key(options::AUTOSCALE) {
+        return require(backend, FeatureLevel::OPERATIONS);
+    }
+    Ok(())
+}
+
 /// Requires [`FeatureLevel::NETWORKS`] if the spec mounts a volume that has a plugin or a size quota.
 pub(super) fn check_volumes(backend: &Backend, spec: &wire::ServiceSpec) -> ApiResult<()> {
     let containers = spec.task_template.container_spec.iter();

@@ -1,4 +1,7 @@
-//! `shoal stats`: the live resource usage of containers.
+//! `shoal stats`: the live resource usage of containers, or of all tasks of services.
+
+mod history;
+mod services;
 
 use std::time::Duration;
 
@@ -8,9 +11,11 @@ use shoal_api_types::{
     client::Client,
     wire::{MemoryStats, Stats},
 };
+use shoal_types::wire::Period;
 use tokio::{sync::mpsc, time};
 use tokio_util::task::AbortOnDropHandle;
 
+use self::services::{RunningTask, Services};
 use super::find;
 use crate::{
     error::{CliError, Result},
@@ -21,11 +26,14 @@ use crate::{
 
 #[derive(Debug, Args)]
 pub(crate) struct StatsArgs {
-    /// Show all containers (default shows just running)
+    /// Show all containers (default shows just running); with --format, all tasks of a service
     #[arg(short, long)]
     all: bool,
     #[command(flatten)]
     format: TableFormat,
+    /// Print the recorded usage of one container or service over the last "hour" or "day"
+    #[arg(long, value_name = "period", value_parser = ["hour", "day"], hide_possible_values = true)]
+    history: Option<String>,
     /// Print the statistics once and exit
     #[arg(long)]
     no_stream: bool,
@@ -52,6 +60,24 @@ const COLUMNS: Columns = Columns {
     table: "{{.ID}}\t{{.Name}}\t{{.CPUPerc}}\t{{.MemUsage}}\t{{.MemPerc}}\t{{.NetIO}}\t{{.BlockIO}}\t{{.PIDs}}",
 };
 
+const TASK_COLUMNS: Columns = Columns {
+    kind: COLUMNS.kind,
+    titles: &[
+        ("Container", "CONTAINER"),
+        ("Name", "NAME"),
+        ("Node", "NODE"),
+        ("ID", "CONTAINER ID"),
+        ("CPUPerc", "CPU %"),
+        ("Throttled", "THROTTLED"),
+        ("MemUsage", "MEM USAGE / LIMIT"),
+        ("MemPerc", "MEM %"),
+        ("NetIO", "NET I/O"),
+        ("BlockIO", "BLOCK I/O"),
+        ("PIDs", "PIDS"),
+    ],
+    table: "{{.Name}}\t{{.Node}}\t{{.CPUPerc}}\t{{.Throttled}}\t{{.MemUsage}}\t{{.NetIO}}\t{{.PIDs}}",
+};
+
 /// The interval at which the table is printed and the list of containers is updated.
 const TICK: Duration = Duration::from_millis(500);
 
@@ -60,15 +86,29 @@ const SAMPLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) async fn stats(session: &Session, args: &StatsArgs) -> Result {
     let api = &session.api;
+    if let Some(period) = &args.history {
+        let period = if period == "day" { Period::Day } else { Period::Hour };
+        return history::run(api, &args.containers, period, &args.format).await;
+    }
     let format = session.config.format(&args.format, false, "statsFormat");
-    let page = |usage: &[Usage]| {
-        let rows: Vec<Row> = usage.iter().map(|f| f.row(!args.no_trunc)).collect();
-        let width = output::columns().filter(|_| !args.no_trunc);
-        table::fitted(&format, false, &COLUMNS, &rows, width)
+    // Scripts that pass a format expect one row per argument.
+    let mut services = None;
+    if format.is_empty() || args.all {
+        services = Services::find(api, &args.containers).await;
+    }
+    let is_listed = services.is_some() || args.containers.is_empty();
+    let page = |usage: &[Usage], tasks: Option<&[RunningTask]>| {
+        let (truncate, width) = (!args.no_trunc, output::columns().filter(|_| !args.no_trunc));
+        let Some(tasks) = tasks else {
+            let rows: Vec<Row> = usage.iter().map(|usage| usage.row(truncate)).collect();
+            return table::fitted(&format, false, &COLUMNS, &rows, width);
+        };
+        let rows: Vec<Row> = tasks.iter().map(|task| task_row(task, usage, truncate)).collect();
+        table::fitted(&format, false, &TASK_COLUMNS, &rows, width)
     };
-    let mut names = args.containers.clone();
-    if names.is_empty() {
-        names = container_ids(api, args.all).await?;
+    let (mut names, mut tasks) = (args.containers.clone(), None);
+    if is_listed {
+        (names, tasks) = list(api, services.as_mut(), args.all).await?;
     }
     if args.no_stream {
         let fetch = |name| find::or_task(api, name, |container| api.container_stats(container));
@@ -78,15 +118,15 @@ pub(super) async fn stats(session: &Session, args: &StatsArgs) -> Result {
             match answer {
                 Ok(latest) => usage.push(Usage::new(name, Some(latest))),
                 // The container may have been removed since it was listed.
-                Err(_) if args.containers.is_empty() => {}
+                Err(_) if is_listed => {}
                 Err(error) => errors.push(error),
             }
         }
         CliError::all(errors)?;
-        return if usage.is_empty() {
+        return if usage.is_empty() && tasks.is_none() {
             Ok(())
         } else {
-            output::write(page(&usage)?)
+            output::write(page(&usage, tasks.as_deref())?)
         };
     }
 
@@ -110,7 +150,7 @@ pub(super) async fn stats(session: &Session, args: &StatsArgs) -> Result {
                 let known = watched.iter_mut().find(|known| known.usage.name == name);
                 match (known, latest) {
                     (Some(known), Ok(latest)) => known.usage.set(latest),
-                    (Some(_), Err(error)) if !args.containers.is_empty() => return Err(error),
+                    (Some(_), Err(error)) if !is_listed => return Err(error),
                     _ => {}
                 }
                 continue;
@@ -121,13 +161,14 @@ pub(super) async fn stats(session: &Session, args: &StatsArgs) -> Result {
         if is_first && begin.elapsed() < SAMPLE_TIMEOUT {
             continue;
         }
-        if args.containers.is_empty() {
-            let ids = container_ids(api, args.all).await?;
+        if is_listed {
+            let ids;
+            (ids, tasks) = list(api, services.as_mut(), args.all).await?;
             watched.retain(|known| ids.contains(&known.usage.name));
             watch(&mut watched, ids);
         }
         let usage: Vec<Usage> = watched.iter().map(|known| known.usage.clone()).collect();
-        show(&page(&usage)?)?;
+        show(&page(&usage, tasks.as_deref())?)?;
     }
 }
 
@@ -145,10 +186,34 @@ fn show(page: &str) -> Result {
     output::write(frame)
 }
 
-/// Returns the IDs of the running containers, or of all containers.
-async fn container_ids(api: &Client, all: bool) -> Result<Vec<String>> {
-    let containers = api.containers(all).await?.into_iter();
-    Ok(containers.map(|container| container.id).collect())
+/// Returns the containers and the tasks of `services`. Without services, returns the running containers, or all containers.
+async fn list(
+    api: &Client,
+    services: Option<&mut Services>,
+    all: bool,
+) -> Result<(Vec<String>, Option<Vec<RunningTask>>)> {
+    let Some(services) = services else {
+        let containers = api.containers(all).await?.into_iter();
+        return Ok((containers.map(|container| container.id).collect(), None));
+    };
+    let tasks = services.tasks(api).await?;
+    let containers = tasks.iter().map(|task| task.container.clone()).collect();
+    Ok((containers, Some(tasks)))
+}
+
+fn task_row(task: &RunningTask, usage: &[Usage], truncate: bool) -> Row {
+    let unknown = Usage::new(task.container.clone(), None);
+    let own = usage.iter().find(|usage| usage.name == task.container);
+    let own = own.unwrap_or(&unknown);
+    let throttled = own.latest.as_ref().map(|stats| {
+        let [now, before] = [&stats.cpu_stats, &stats.precpu_stats].map(|cpu| &cpu.throttling_data);
+        let throttled = now.throttled_periods.saturating_sub(before.throttled_periods);
+        format!("{:.0}%", ratio(throttled, now.periods.saturating_sub(before.periods)) * 100.0)
+    });
+    own.row(truncate)
+        .with("Name", &task.name)
+        .with("Node", &task.node)
+        .with("Throttled", throttled.as_deref().unwrap_or("--"))
 }
 
 /// A container's name, and its next sample. `None` means that no sample arrived in time.

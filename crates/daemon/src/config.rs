@@ -22,6 +22,8 @@ pub struct Config {
     pub tls: Option<ApiTls>,
     /// Where `/metrics` and `/health` are served without authentication.
     pub metrics_addr: Option<SocketAddr>,
+    /// The container labels that `/metrics` exports in addition to Docker's own.
+    pub metrics_labels: Vec<String>,
     /// The group that owns the API's Unix sockets, if it exists.
     pub socket_group: String,
     /// Create a single-node swarm without a cluster port, unless the node is already in a swarm.

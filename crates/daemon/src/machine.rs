@@ -45,6 +45,7 @@ pub(crate) fn read(
         version: env!("CARGO_PKG_VERSION").to_owned(),
         commit: config.commit.to_owned(),
         log_driver: config.log_driver.name.clone(),
+        metrics_labels: config.metrics_labels.clone(),
         proxies: [shown.http, shown.https, shown.no_proxy],
         address_pools: config.networks.pools.clone(),
         seccomp_profile: config.seccomp_profile.clone(),

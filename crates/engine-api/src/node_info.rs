@@ -29,6 +29,8 @@ pub struct NodeInfo {
     /// Labels of the engine.
     pub labels: BTreeMap<String, String>,
     pub debug: bool,
+    /// The container labels that `/metrics` exports in addition to Docker's own.
+    pub metrics_labels: Vec<String>,
     /// The default log driver.
     pub log_driver: String,
     /// Name of the default OCI runtime; empty for Shoal's own.

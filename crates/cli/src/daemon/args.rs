@@ -119,6 +119,9 @@ pub(super) struct DaemonArgs {
     /// Address and port for /metrics and /health, which are served without authentication
     #[arg(long, value_name = "string")]
     pub(super) metrics_addr: Option<String>,
+    /// Container label to add to the container metrics, in addition to com.docker.*
+    #[arg(long, value_name = "list")]
+    pub(super) metrics_label: Vec<String>,
     /// Percentage of free disk space below which build cache and unused task images are removed; 0 disables the cleanup
     #[arg(long, value_name = "percent", default_value_t = 15, value_parser = clap::value_parser!(u8).range(0..=50))]
     pub(super) min_free_disk: u8,

@@ -53,6 +53,7 @@ pub(super) const SUPPORTED: &[(&str, &str, Form)] = &[
     ("log-level", "log-level", Form::Text),
     ("log-opts", "log-opt", Form::Map),
     ("metrics-addr", "metrics-addr", Form::Text),
+    ("metrics-labels", "metrics-label", Form::List),
     ("min-free-disk", "min-free-disk", Form::Number),
     ("mtu", "mtu", Form::Number),
     ("no-new-privileges", "no-new-privileges", Form::Bool),

@@ -38,6 +38,7 @@ pub(super) fn resolve(merged: &Merged) -> Result<Config> {
         pidfile: args.pidfile.clone(),
         addresses: addresses(&args.host)?,
         tls: tls(args)?,
+        metrics_labels: args.metrics_label.clone(),
         metrics_addr: metrics_addr(args.metrics_addr.as_deref().unwrap_or_default())?,
         socket_group: args.group.clone(),
         local: args.local,

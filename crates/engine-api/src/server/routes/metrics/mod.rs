@@ -1,6 +1,7 @@
 //! `/metrics` and `/health`. Both describe only the node that receives the request.
 
 mod cluster;
+mod containers;
 mod node;
 mod text;
 
@@ -47,6 +48,7 @@ pub(crate) async fn metrics(backend: Backend) -> ApiResult<Response> {
     if let SwarmState::Active(swarm) = &swarm {
         cluster::write(swarm, &mut out);
     }
+    containers::write(&backend, &mut out).await?;
     let body = Bytes::from_owner(Scrape {
         text: out.into_text(),
         _permit: permit,

@@ -1,15 +1,16 @@
 //! The leader's view of the measurements that agents report.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use shoal_types::{
     NodeId, ServiceId, Timestamp,
     object::Task,
-    wire::{History, NodeUsage, RequestRates, TaskUsage},
+    wire::{History, NodeUsage, RequestRates, Sample, TaskUsage},
 };
 
 /// A report expires after this many of its node's sampling intervals, or of default intervals if those are longer.
 const MAX_AGE_INTERVALS: u32 = 4;
+const MAX_INTERVAL: Duration = Duration::from_hours(1);
 
 /// The newest report of each node. Cloning copies one pointer per node.
 #[derive(Debug, Clone, Default)]
@@ -45,7 +46,22 @@ impl NodeReport {
 }
 
 impl ClusterUsage {
-    pub fn insert(&mut self, node: NodeId, report: NodeReport) {
+    /// Replaces the report of `node`. Values that no node can measure are replaced, because sums and JSON cannot hold them.
+    pub fn insert(&mut self, node: NodeId, mut report: NodeReport) {
+        let usage = &mut report.usage;
+        usage.interval = usage.interval.min(MAX_INTERVAL);
+        limit([&mut usage.machine.cpus, &mut usage.machine.load]);
+        for task in usage.tasks.values_mut() {
+            limit_sample(&mut task.newest);
+            limit([&mut task.sustained_throttling]);
+        }
+        for rates in usage.requests.values_mut() {
+            limit([&mut rates.requests, &mut rates.errors]);
+        }
+        // Removed nodes are forgotten here, so that the map is bounded.
+        if !self.nodes.contains_key(&node) {
+            self.expire(report.received_steady);
+        }
         self.nodes.insert(node, Arc::new(report));
     }
 
@@ -53,7 +69,12 @@ impl ClusterUsage {
     pub(crate) fn expire(&mut self, now: Timestamp) {
         self.nodes.retain(|_, report| {
             let interval = report.usage.interval.max(NodeUsage::INTERVAL);
-            now.since(report.received_steady) <= interval.saturating_mul(MAX_AGE_INTERVALS)
+            let age = now.since(report.received_steady);
+            // The other routers take over the requests of a lost one, which would be counted twice.
+            if age > 2 * interval && !report.usage.requests.is_empty() {
+                Arc::make_mut(report).usage.requests.clear();
+            }
+            age <= MAX_AGE_INTERVALS * interval
         });
     }
 
@@ -75,5 +96,54 @@ impl ClusterUsage {
             requests: sum.requests + rates.requests,
             errors: sum.errors + rates.errors,
         })
+    }
+}
+
+pub(crate) fn limit_sample(sample: &mut Sample) {
+    let Sample {
+        cpus,
+        throttled,
+        memory,
+        received,
+        sent,
+    } = sample;
+    limit([cpus, throttled, memory, received, sent]);
+}
+
+/// Replaces negative, huge and undefined values with 0.
+fn limit<const N: usize>(values: [&mut f32; N]) {
+    for value in values {
+        if !(0.0..1e15).contains(&*value) {
+            *value = 0.0;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{node_id, service_id};
+
+    #[test]
+    fn impossible_values_and_outdated_reports_are_dropped() {
+        let mut usage = ClusterUsage::default();
+        for (n, requests) in [(1, 5.0), (2, f32::NAN), (3, f32::INFINITY), (4, -1.0)] {
+            let mut report = NodeReport::default();
+            let rates = RequestRates {
+                requests,
+                errors: 0.0,
+            };
+            report.usage.requests.insert(service_id(1), rates);
+            usage.insert(node_id(n), report);
+        }
+        for (seconds, requests, is_known) in [(20, 5.0, true), (21, 0.0, true), (41, 0.0, false)] {
+            usage.expire(Timestamp::from_unix(seconds, 0));
+            let expected = RequestRates {
+                requests,
+                errors: 0.0,
+            };
+            assert_eq!(usage.requests(service_id(1)), expected);
+            assert_eq!(usage.node(node_id(1)).is_some(), is_known);
+        }
     }
 }

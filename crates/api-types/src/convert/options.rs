@@ -47,8 +47,13 @@ pub(super) type Labels = BTreeMap<String, String>;
 pub(super) fn apply(spec: &mut ServiceSpec) -> Result<()> {
     spec.labels.remove(ServiceSpec::RESERVED_LABEL);
     spec.extensions.restart_max_delay = duration(&spec.labels, RESTART_MAX_DELAY)?;
-    let autoscale = spec.labels.get(AUTOSCALE).map(|text| text.parse::<Autoscale>());
-    spec.extensions.autoscale = autoscale.transpose().map_err(|error| invalid(AUTOSCALE, error))?;
+    let autoscale = spec
+        .labels
+        .get(AUTOSCALE)
+        .map(|text| text.parse::<Autoscale>());
+    spec.extensions.autoscale = autoscale
+        .transpose()
+        .map_err(|error| invalid(AUTOSCALE, error))?;
     spec.extensions.volume_policy = volume_policy(&spec.labels)?;
     let single_writer = choice(&spec.labels, WRITERS, &[("one", true), ("many", false)])?;
     spec.extensions.single_writer = single_writer.unwrap_or(false);

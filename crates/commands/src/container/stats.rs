@@ -87,7 +87,11 @@ const SAMPLE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) async fn stats(session: &Session, args: &StatsArgs) -> Result {
     let api = &session.api;
     if let Some(period) = &args.history {
-        let period = if period == "day" { Period::Day } else { Period::Hour };
+        let period = if period == "day" {
+            Period::Day
+        } else {
+            Period::Hour
+        };
         return history::run(api, &args.containers, period, &args.format).await;
     }
     let format = session.config.format(&args.format, false, "statsFormat");
@@ -103,7 +107,10 @@ pub(super) async fn stats(session: &Session, args: &StatsArgs) -> Result {
             let rows: Vec<Row> = usage.iter().map(|usage| usage.row(truncate)).collect();
             return table::fitted(&format, false, &COLUMNS, &rows, width);
         };
-        let rows: Vec<Row> = tasks.iter().map(|task| task_row(task, usage, truncate)).collect();
+        let rows: Vec<Row> = tasks
+            .iter()
+            .map(|task| task_row(task, usage, truncate))
+            .collect();
         table::fitted(&format, false, &TASK_COLUMNS, &rows, width)
     };
     let (mut names, mut tasks) = (args.containers.clone(), None);
@@ -207,8 +214,13 @@ fn task_row(task: &RunningTask, usage: &[Usage], truncate: bool) -> Row {
     let own = own.unwrap_or(&unknown);
     let throttled = own.latest.as_ref().map(|stats| {
         let [now, before] = [&stats.cpu_stats, &stats.precpu_stats].map(|cpu| &cpu.throttling_data);
-        let throttled = now.throttled_periods.saturating_sub(before.throttled_periods);
-        format!("{:.0}%", ratio(throttled, now.periods.saturating_sub(before.periods)) * 100.0)
+        let throttled = now
+            .throttled_periods
+            .saturating_sub(before.throttled_periods);
+        format!(
+            "{:.0}%",
+            ratio(throttled, now.periods.saturating_sub(before.periods)) * 100.0
+        )
     });
     own.row(truncate)
         .with("Name", &task.name)

@@ -95,7 +95,10 @@ fn replicas(service: &Service) -> String {
         });
         format!("{running}/{desired} ({completed}/{total} completed)")
     } else if let Some(autoscale) = service.autoscale {
-        format!("{running}/{desired} (auto {}-{})", autoscale.min, autoscale.max)
+        format!(
+            "{running}/{desired} (auto {}-{})",
+            autoscale.min, autoscale.max
+        )
     } else if mode.replicated.is_some() && max > 0 {
         format!("{running}/{desired} (max {max} per node)")
     } else {

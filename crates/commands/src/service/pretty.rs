@@ -79,11 +79,18 @@ fn show(service: &Service, networks: &[String], now: Timestamp) -> String {
         page.line(" Replicas:\t", service.replicas().unwrap_or(0));
     }
     if let Some(autoscale) = service.autoscale {
-        let cpu = autoscale.cpu_percent.map(|percent| format!("{percent}% CPU"));
-        let requests = autoscale.requests_per_second.map(|rate| format!("{rate} requests/s"));
+        let cpu = autoscale
+            .cpu_percent
+            .map(|percent| format!("{percent}% CPU"));
+        let requests = autoscale
+            .requests_per_second
+            .map(|rate| format!("{rate} requests/s"));
         let targets: Vec<String> = cpu.into_iter().chain(requests).collect();
         let (min, max, targets) = (autoscale.min, autoscale.max, targets.join(" and "));
-        page.line(" Autoscale:\t", format!("{min} to {max} replicas, at {targets} per task"));
+        page.line(
+            " Autoscale:\t",
+            format!("{min} to {max} replicas, at {targets} per task"),
+        );
     }
     if let Some(status) = schedule::status(service) {
         runs(&mut page, status);

@@ -29,9 +29,15 @@ pub(super) fn measure(
         (now.since(report.received_steady) <= max_age).then_some(&report.usage)
     };
     let update = service.update.as_ref().map(|update| update.state);
-    let is_updating = matches!(update, Some(UpdateState::Updating | UpdateState::RollbackStarted));
+    let is_updating = matches!(
+        update,
+        Some(UpdateState::Updating | UpdateState::RollbackStarted)
+    );
     let (mut cpus, mut sampled, mut is_complete) = (0.0, 0, true);
-    for task in state.tasks_of(service.id).filter(|task| task.desired.wants_run()) {
+    for task in state
+        .tasks_of(service.id)
+        .filter(|task| task.desired.wants_run())
+    {
         // A task that waits for a node has no load, and must not prevent its own removal.
         let Some(node) = task.node else {
             continue;
@@ -52,7 +58,9 @@ pub(super) fn measure(
         let mut requests = 0.0;
         for node in state.router_nodes() {
             let status = &node.description.extensions.router;
-            if node.status.state == NodeState::Down || matches!(status, Some(RouterStatus::Failed { .. })) {
+            if node.status.state == NodeState::Down
+                || matches!(status, Some(RouterStatus::Failed { .. }))
+            {
                 continue;
             }
             match recent(node.id).and_then(|report| report.requests.get(&service.id)) {
@@ -163,7 +171,10 @@ mod tests {
         ] {
             let mut usage = ClusterUsage::default();
             usage.insert(testing::node_id(1), report(1, now));
-            usage.insert(testing::node_id(2), report(2, now.before(Duration::from_secs(age))));
+            usage.insert(
+                testing::node_id(2),
+                report(2, now.before(Duration::from_secs(age))),
+            );
             let expected = Load {
                 demand,
                 sampled,

@@ -47,7 +47,10 @@ impl Window {
             peaks.pop_back();
         }
         peaks.push_back((now, recommended));
-        while peaks.front().is_some_and(|(at, _)| now.since(*at) > settings.down_delay) {
+        while peaks
+            .front()
+            .is_some_and(|(at, _)| now.since(*at) > settings.down_delay)
+        {
             peaks.pop_front();
         }
         let highest = peaks.front().map_or(recommended, |(_, peak)| *peak);

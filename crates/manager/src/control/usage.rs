@@ -13,7 +13,7 @@ use shoal_types::{
 use tokio::time::timeout;
 
 use super::handle::Control;
-use crate::usage::{ClusterUsage, ServiceHistory};
+use crate::usage::{ClusterUsage, ServiceHistory, limit_sample};
 
 /// The time that a node has to send its history.
 const NODE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -50,7 +50,8 @@ impl Control {
                     continue;
                 };
                 total.history.step = history.step;
-                for (time, point) in history.points {
+                for (time, mut point) in history.points {
+                    limit_sample(&mut point.total);
                     total.history.add(time, point);
                 }
             }

@@ -26,7 +26,9 @@ const COLUMNS: Columns = Columns {
 
 pub(super) async fn run(api: &Client, names: &[String], period: Period, format: &str) -> Result {
     let [name] = names else {
-        return Err(CliError::message("--history needs exactly one container, task or service"));
+        return Err(CliError::message(
+            "--history needs exactly one container, task or service",
+        ));
     };
     let history = if let Some(id) = service_id(api, name).await {
         api.service_history(&id, period).await?
@@ -42,19 +44,30 @@ pub(super) async fn run(api: &Client, names: &[String], period: Period, format: 
         }
     };
     let zone = TimeZone::system();
-    let rows: Vec<Row> = history.points.iter().map(|point| row(point, &zone)).collect();
+    let rows: Vec<Row> = history
+        .points
+        .iter()
+        .map(|point| row(point, &zone))
+        .collect();
     table::print(format, false, &COLUMNS, &rows)?;
     if !history.missing_nodes.is_empty() {
         let nodes = history.missing_nodes.join(", ");
-        output::note(format!("WARNING: the tasks on {nodes} are missing, because no history arrived from there"));
+        output::note(format!(
+            "WARNING: the tasks on {nodes} are missing, because no history arrived from there"
+        ));
     }
     Ok(())
 }
 
 fn row(point: &UsagePoint, zone: &TimeZone) -> Row {
     let usage = point.usage;
-    let time = point.time.to_jiff().unwrap_or_default().to_zoned(zone.clone());
-    let network = [usage.received_per_second, usage.sent_per_second].map(|bytes| human::size(bytes, 3));
+    let time = point
+        .time
+        .to_jiff()
+        .unwrap_or_default()
+        .to_zoned(zone.clone());
+    let network =
+        [usage.received_per_second, usage.sent_per_second].map(|bytes| human::size(bytes, 3));
     Row::default()
         .with("Time", time.strftime("%F %T"))
         .with("Containers", point.containers)

@@ -59,12 +59,19 @@ impl Services {
         let mut tasks = api.tasks(&filters).await?;
         // A task on a lost node stays "running", but is no longer wanted.
         tasks.retain(|task| task.status.state == "running" && task.desired_state != "shutdown");
-        if tasks.iter().any(|task| !self.nodes.contains_key(&task.node_id)) {
+        if tasks
+            .iter()
+            .any(|task| !self.nodes.contains_key(&task.node_id))
+        {
             // A token that is limited to a stack may not list the nodes. Their IDs are shown instead.
             let nodes = api.nodes(&Filters::default()).await.unwrap_or_default();
             let ids = tasks.iter().map(|task| &task.node_id);
-            self.nodes = ids.map(|id| (id.clone(), output::human::short_id(id))).collect();
-            let named = nodes.into_iter().map(|node| (node.id, node.description.hostname));
+            self.nodes = ids
+                .map(|id| (id.clone(), output::human::short_id(id)))
+                .collect();
+            let named = nodes
+                .into_iter()
+                .map(|node| (node.id, node.description.hostname));
             self.nodes.extend(named);
         }
         let running = tasks.into_iter().filter_map(|task| {

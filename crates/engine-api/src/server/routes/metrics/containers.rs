@@ -137,21 +137,65 @@ const SERIES: &[Series] = series! {
 
 /// The metrics with one value per network interface.
 const NETWORK: [(&str, &str, PerInterface); 6] = [
-    ("container_network_receive_bytes_total", "Bytes received.", |t| t.received.bytes),
-    ("container_network_receive_packets_total", "Packets received.", |t| t.received.packets),
-    ("container_network_receive_errors_total", "Errors while receiving.", |t| t.received.errors),
-    ("container_network_transmit_bytes_total", "Bytes sent.", |t| t.sent.bytes),
-    ("container_network_transmit_packets_total", "Packets sent.", |t| t.sent.packets),
-    ("container_network_transmit_errors_total", "Errors while sending.", |t| t.sent.errors),
+    (
+        "container_network_receive_bytes_total",
+        "Bytes received.",
+        |t| t.received.bytes,
+    ),
+    (
+        "container_network_receive_packets_total",
+        "Packets received.",
+        |t| t.received.packets,
+    ),
+    (
+        "container_network_receive_errors_total",
+        "Errors while receiving.",
+        |t| t.received.errors,
+    ),
+    (
+        "container_network_transmit_bytes_total",
+        "Bytes sent.",
+        |t| t.sent.bytes,
+    ),
+    (
+        "container_network_transmit_packets_total",
+        "Packets sent.",
+        |t| t.sent.packets,
+    ),
+    (
+        "container_network_transmit_errors_total",
+        "Errors while sending.",
+        |t| t.sent.errors,
+    ),
 ];
 type PerInterface = fn(&Traffic) -> u64;
 
 /// The metrics with one value per block device, and the operation that each counts.
 const DISK: [(&str, &str, &str, PerDevice); 4] = [
-    ("container_fs_reads_bytes_total", "Bytes read.", "read", |s| &s.block_bytes),
-    ("container_fs_writes_bytes_total", "Bytes written.", "write", |s| &s.block_bytes),
-    ("container_fs_reads_total", "Read operations.", "read", |s| &s.block_operations),
-    ("container_fs_writes_total", "Write operations.", "write", |s| &s.block_operations),
+    (
+        "container_fs_reads_bytes_total",
+        "Bytes read.",
+        "read",
+        |s| &s.block_bytes,
+    ),
+    (
+        "container_fs_writes_bytes_total",
+        "Bytes written.",
+        "write",
+        |s| &s.block_bytes,
+    ),
+    (
+        "container_fs_reads_total",
+        "Read operations.",
+        "read",
+        |s| &s.block_operations,
+    ),
+    (
+        "container_fs_writes_total",
+        "Write operations.",
+        "write",
+        |s| &s.block_operations,
+    ),
 ];
 type PerDevice = fn(&Statistics) -> &[BlockStatistic];
 
@@ -179,8 +223,10 @@ pub(super) async fn write(backend: &Backend, out: &mut Exposition) -> ApiResult<
     });
     let containers: Vec<Container> = containers.collect();
     let machine = Machine::read();
-    out.family("machine_cpu_cores", Gauge, "Logical CPUs.").sample(&[], cpus);
-    out.family("machine_memory_bytes", Gauge, "Installed memory.").sample(&[], machine.memory_total);
+    out.family("machine_cpu_cores", Gauge, "Logical CPUs.")
+        .sample(&[], cpus);
+    out.family("machine_memory_bytes", Gauge, "Installed memory.")
+        .sample(&[], machine.memory_total);
     for series in SERIES {
         let mut family = out.family(series.name, series.kind, series.help);
         let cpu = (series.name == CPU_USAGE).then_some(("cpu", "total"));
@@ -204,7 +250,9 @@ fn of_machine(name: &str, machine: &Machine) -> Option<f64> {
         CPU_USAGE => seconds(machine.busy_time),
         "container_cpu_user_seconds_total" => seconds(machine.user_time),
         "container_cpu_system_seconds_total" => seconds(machine.busy_time - machine.user_time),
-        "container_memory_usage_bytes" => number(machine.memory_total.saturating_sub(machine.memory_free)),
+        "container_memory_usage_bytes" => {
+            number(machine.memory_total.saturating_sub(machine.memory_free))
+        }
         "container_memory_working_set_bytes" => number(machine.memory_used),
         "container_last_seen" => unix(clock::now()),
         _ => return None,
@@ -230,7 +278,10 @@ fn write_devices(containers: &[Container], out: &mut Exposition) {
                 let (major, minor) = (counter.major, counter.minor);
                 let device = devices.entry((major, minor));
                 let device = device.or_insert_with(|| device_name(major, minor));
-                family.sample(&container.labels(Some(("device", device.as_str()))), counter.value);
+                family.sample(
+                    &container.labels(Some(("device", device.as_str()))),
+                    counter.value,
+                );
             }
         }
     }
@@ -252,11 +303,17 @@ fn container_labels(labels: BTreeMap<String, String>, named: &[String]) -> Vec<(
     let mut labels: Vec<_> = labels.into_iter().filter(is_short).collect();
     labels.retain(|(key, _)| key.starts_with(DOCKER_PREFIX) || named.contains(key));
     // An image's labels must not displace or imitate those that identify the task.
-    let is_swarm = |key: &str| ["com.docker.swarm.", "com.docker.stack."].iter().any(|p| key.starts_with(p));
+    let is_swarm = |key: &str| {
+        ["com.docker.swarm.", "com.docker.stack."]
+            .iter()
+            .any(|p| key.starts_with(p))
+    };
     labels.sort_by_key(|(key, _)| (!is_swarm(key), !named.contains(key)));
     for (key, value) in labels.into_iter().take(MAX_LABELS) {
         let name = key.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
-        converted.entry(format!("container_label_{name}")).or_insert(value);
+        converted
+            .entry(format!("container_label_{name}"))
+            .or_insert(value);
     }
     converted.into_iter().collect()
 }

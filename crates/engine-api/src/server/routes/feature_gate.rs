@@ -60,6 +60,18 @@ pub(crate) async fn route_list(
     leader.send().await
 }
 
+/// Forwards a read that only the leader must support, so that it works while other nodes are too old.
+pub(crate) async fn overview(
+    backend: Backend,
+    Extension(leader): Extension<LeaderRequest>,
+) -> ApiResult<Response> {
+    let response = leader.send().await?;
+    if response.status() == http::StatusCode::NOT_FOUND {
+        require(&backend, FeatureLevel::OPERATIONS)?;
+    }
+    Ok(response)
+}
+
 /// Forwards the update of a secret or config.
 pub(crate) async fn replacement(
     backend: Backend,

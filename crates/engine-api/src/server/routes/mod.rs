@@ -10,6 +10,7 @@ mod metrics;
 mod named;
 mod networks;
 mod nodes;
+mod overview;
 mod plugins;
 mod route_labels;
 mod route_status;

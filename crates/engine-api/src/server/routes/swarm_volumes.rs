@@ -84,7 +84,7 @@ async fn target(backend: &Backend, query: &Query) -> ApiResult<NodeId> {
     }
 }
 
-fn show(state: &State, name: &str) -> wire::SwarmVolume {
+pub(super) fn show(state: &State, name: &str) -> wire::SwarmVolume {
     let claim = state.volume(name).map(|volume| &volume.body);
     let node = |id: NodeId| wire::VolumeNode {
         id: id.to_string(),

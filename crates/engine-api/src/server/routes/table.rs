@@ -10,7 +10,7 @@ use super::{
     containers::{self, exec, files, inspect, lifecycle, stats, streams, websocket},
     dry_run, feature_gate,
     images::{self, cluster, transfer},
-    metrics, named, networks, nodes, plugins, services, swarm, swarm_router, swarm_volumes, system,
+    metrics, named, networks, nodes, overview, plugins, services, swarm, swarm_router, swarm_volumes, system,
     tasks, tokens, usage, volumes,
 };
 use crate::server::{
@@ -153,6 +153,9 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         POST   "/swarm/volumes/{name}/move"    both(feature_gate::data), Admin   => swarm_volumes::start_move;
         POST   "/swarm/volumes/{name}/home"    both(feature_gate::data), Admin   => swarm_volumes::set_home;
         POST   "/swarm/volumes/{name}/release" both(feature_gate::data), Admin   => swarm_volumes::release;
+
+        GET    "/swarm/problems"    both(feature_gate::overview), Inspect(Filtered) => overview::problems;
+        GET    "/swarm/overview"    both(feature_gate::overview), Inspect(Filtered) => overview::overview;
 
         GET    "/swarm/routes"    both(feature_gate::route_list), Inspect(Filtered) => swarm_router::routes;
         GET    "/swarm/router"        both(feature_gate::routes), Inspect(Shared) => swarm_router::inspect;

@@ -1,0 +1,8 @@
+//! The list of problems and the overview. Docker lacks these endpoints.
+
+mod handlers;
+mod page;
+mod scope;
+mod tables;
+
+pub(super) use self::handlers::{overview, problems};

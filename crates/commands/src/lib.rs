@@ -48,10 +48,12 @@ mod service;
 mod session;
 mod spelling;
 mod stack;
+mod status;
 mod suggest;
 mod swarm;
 mod system;
 mod template;
+mod top;
 mod volume;
 
 use std::{ffi::OsString, process::ExitCode};
@@ -162,6 +164,7 @@ async fn run(session: &Session, command: TopCommand) -> Result {
         TopCommand::Doctor(format) => system::doctor(session, &format).await,
         TopCommand::Events(args) => system::events(session, &args).await,
         TopCommand::Info(format) => system::info(session, &format).await,
+        TopCommand::Status(args) => Box::pin(status::run(session, &args)).await,
         TopCommand::Version(format) => system::version(session, &format).await,
         TopCommand::Inspect(args) => inspect::any(&session.api, &args).await,
         TopCommand::Images(args) => image::run(session, ImageCommand::Ls(args)).await,
@@ -170,6 +173,11 @@ async fn run(session: &Session, command: TopCommand) -> Result {
         TopCommand::Login(args) => login::login(session, args).await,
         TopCommand::Logout { server } => login::logout(session, server.as_deref()),
         TopCommand::ImageShortcut(command) => image::run_shared(session, command).await,
+        TopCommand::ContainerShortcut(container::SharedCommand::Top(args))
+            if args.container.is_none() =>
+        {
+            Box::pin(top::run(session)).await
+        }
         TopCommand::ContainerShortcut(command) => container::run_shared(session, command).await,
         TopCommand::Rm(args) => container::run(session, ContainerCommand::Rm(args)).await,
         TopCommand::Ps(args) => container::run(session, ContainerCommand::Ls(args)).await,

@@ -163,6 +163,8 @@ pub(crate) enum TopCommand {
     Rmi(image::RemoveArgs),
     /// Search Docker Hub for images
     Search(image::SearchArgs),
+    /// List the problems of the swarm or of this node, and exit with status 1 if there are any
+    Status(crate::status::StatusArgs),
     #[command(flatten)]
     ContainerShortcut(container::SharedCommand),
     #[command(flatten)]

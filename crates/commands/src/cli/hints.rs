@@ -12,7 +12,6 @@ use crate::spelling::nearest;
 const COMMANDS: &[(&str, &str)] = &[
     ("apply", "deploy"),
     ("get", "ps, or service ls"),
-    ("status", "info"),
     ("ls", "ps"),
     ("list", "ps"),
     ("buildx", "build"),

@@ -198,7 +198,7 @@ fn usage_lines_are_generated_from_the_arguments() {
         ("logout", "[SERVER]"),
         ("stats", "[OPTIONS] [CONTAINER...]"),
         ("container stop", "[OPTIONS] CONTAINER [CONTAINER...]"),
-        ("container top", "CONTAINER [ps OPTIONS]"),
+        ("container top", "[CONTAINER [ps OPTIONS]]"),
         ("image build", "[OPTIONS] PATH | URL | -"),
         ("secret rm", "SECRET [SECRET...]"),
         ("config create", "[OPTIONS] CONFIG file|-"),

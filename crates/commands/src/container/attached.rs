@@ -90,7 +90,7 @@ pub(super) async fn resize(call: Call<()>, [rows, columns]: [u16; 2]) {
 }
 
 /// Keeps a container's terminal at the size of the local one. `call` returns the resize call.
-pub(super) async fn follow_window(call: impl Fn() -> Call<()>) -> Infallible {
+pub(crate) async fn follow_window(call: impl Fn() -> Call<()>) -> Infallible {
     let mut changes = platform::window_changes();
     loop {
         if let Some(size) = terminal::window() {

@@ -25,8 +25,10 @@ mod update;
 use clap::Subcommand;
 
 pub(crate) use self::{
+    attached::follow_window,
     life::{RemoveArgs, prune},
     list::{COLUMNS, PsArgs, row},
+    signals::{Signals, ended_by},
 };
 use crate::{
     error::Result, inspect, opts::ObjectFormat, output, prune::PruneFlags, session::Session,
@@ -85,8 +87,8 @@ pub(crate) enum SharedCommand {
     Stats(stats::StatsArgs),
     /// Stop one or more running containers
     Stop(life::StopArgs),
-    /// Display the running processes of a container
-    #[command(override_usage = "shoal top CONTAINER [ps OPTIONS]")]
+    /// Display the processes of a container, or without one a live overview of the swarm
+    #[command(override_usage = "shoal top [CONTAINER [ps OPTIONS]]")]
     Top(show::TopArgs),
     /// Unpause all processes within one or more containers
     Unpause(life::Containers),

@@ -23,7 +23,7 @@ pub(crate) struct PortArgs {
 #[derive(Debug, Args)]
 pub(crate) struct TopArgs {
     #[arg(value_name = "CONTAINER")]
-    container: String,
+    pub(crate) container: Option<String>,
     /// The arguments after the container are passed to ps.
     #[arg(value_name = "ps OPTIONS", num_args = 0..)]
     options: Vec<String>,
@@ -72,7 +72,12 @@ fn address(binding: &PortBinding) -> String {
 
 pub(super) async fn top(session: &Session, args: &TopArgs) -> Result {
     let (api, options) = (&session.api, args.options.join(" "));
-    let listed = find::or_task(api, &args.container, |container| {
+    let Some(container) = &args.container else {
+        return Err(CliError::Usage(
+            "name a container, or run shoal top for an overview of the swarm".to_owned(),
+        ));
+    };
+    let listed = find::or_task(api, container, |container| {
         api.container_processes(container, &options)
     })
     .await?;

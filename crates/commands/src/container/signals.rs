@@ -13,10 +13,10 @@ use crate::{
 };
 
 /// Caught signals, which no longer have their default action.
-pub(super) struct Signals(Vec<(Name, Signal)>);
+pub(crate) struct Signals(Vec<(Name, Signal)>);
 
 impl Signals {
-    pub(super) fn catch(names: &[Name]) -> Self {
+    pub(crate) fn catch(names: &[Name]) -> Self {
         let caught = names
             .iter()
             .filter_map(|name| Some((*name, platform::catch_signal(*name).ok()?)));
@@ -30,7 +30,7 @@ impl Signals {
         }
     }
 
-    pub(super) async fn next(&mut self) -> Name {
+    pub(crate) async fn next(&mut self) -> Name {
         std::future::poll_fn(|cx| {
             for (name, signal) in &mut self.0 {
                 if signal.poll_recv(cx).is_ready() {
@@ -44,7 +44,7 @@ impl Signals {
 }
 
 /// Returns the exit status that a shell reports for a process that was killed by `signal`.
-pub(super) fn ended_by(signal: Name) -> CliError {
+pub(crate) fn ended_by(signal: Name) -> CliError {
     CliError::exit(u8::try_from(128 + signal as i32).unwrap_or(u8::MAX))
 }
 

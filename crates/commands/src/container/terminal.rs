@@ -36,6 +36,6 @@ pub(super) fn check(input: bool, terminal: bool) -> Result {
 }
 
 /// The height and width of the output terminal, if there is one.
-pub(super) fn window() -> Option<[u16; 2]> {
+pub(crate) fn window() -> Option<[u16; 2]> {
     platform::window_size(io::stdout()).filter(|size| *size != [0, 0])
 }

@@ -129,6 +129,27 @@ pub(crate) fn ellipsis(text: &str, width: usize) -> String {
     cut
 }
 
+/// Breaks `text` into lines of at most `width` columns, at spaces where it has any.
+pub(crate) fn wrapped(text: &str, width: usize) -> Vec<String> {
+    let (mut lines, mut line, mut used) = (Vec::new(), String::new(), 0);
+    for c in text.chars() {
+        if used + tabs::char_width(c) > width && !line.is_empty() {
+            let space = line.rfind(' ').filter(|_| c != ' ');
+            let rest = space.map_or_else(String::new, |at| line.split_off(at + 1));
+            lines.push(line.trim_end().to_owned());
+            used = tabs::width(&rest);
+            line = rest;
+            if c == ' ' {
+                continue;
+            }
+        }
+        used += tabs::char_width(c);
+        line.push(c);
+    }
+    lines.push(line);
+    lines
+}
+
 /// Formats a task's error as one line, without the `dockerexec:` prefix.
 pub(crate) fn task_error(error: &str) -> String {
     error.replacen("dockerexec: ", "", 1).replace('\n', " ")

@@ -64,6 +64,8 @@ impl Reach {
                 | "stack",
                 _,
             )) => Self::Cluster,
+            Some(("status", _)) => Self::Cluster,
+            Some(("top", top)) if !top.contains_id("container") => Self::Cluster,
             Some(("system", system)) if system.subcommand_name() == Some("dial-stdio") => {
                 Self::Local
             }

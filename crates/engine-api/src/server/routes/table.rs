@@ -10,8 +10,8 @@ use super::{
     containers::{self, exec, files, inspect, lifecycle, stats, streams, websocket},
     dry_run, feature_gate,
     images::{self, cluster, transfer},
-    metrics, named, networks, nodes, overview, plugins, services, swarm, swarm_router, swarm_volumes, system,
-    tasks, tokens, usage, volumes,
+    metrics, named, networks, nodes, overview, plugins, services, swarm, swarm_router,
+    swarm_volumes, system, tasks, tokens, usage, volumes,
 };
 use crate::server::{
     auth::Permission::{Admin, Deploy, Exec, Inspect, Read},

@@ -74,7 +74,10 @@ pub(crate) async fn overview(
             overview.now = now().into();
             return Ok(Json(overview));
         }
-        let (version, until) = (state.version(), deadline.min(Instant::now() + USAGE_INTERVAL));
+        let (version, until) = (
+            state.version(),
+            deadline.min(Instant::now() + USAGE_INTERVAL),
+        );
         loop {
             sleep(CHECK_INTERVAL).await;
             state = manager.local_state();

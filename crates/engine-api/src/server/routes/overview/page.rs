@@ -78,7 +78,10 @@ impl Paging {
         };
         let (search, sort) = (query.text("search"), query.text("sort"));
         if search.len() > MAX_SEARCH_BYTES {
-            return Err(invalid("search", &format!("at most {MAX_SEARCH_BYTES} bytes")));
+            return Err(invalid(
+                "search",
+                &format!("at most {MAX_SEARCH_BYTES} bytes"),
+            ));
         }
         let limit = number("limit", DEFAULT_LIMIT).filter(|limit| (1..=MAX_LIMIT).contains(limit));
         Ok(Self {
@@ -91,7 +94,12 @@ impl Paging {
                 "cpu" => Sort::Cpu,
                 "memory" => Sort::Memory,
                 "time" => Sort::Time,
-                _ => return Err(invalid("sort", "name, condition, tasks, cpu, memory or time")),
+                _ => {
+                    return Err(invalid(
+                        "sort",
+                        "name, condition, tasks, cpu, memory or time",
+                    ));
+                }
             },
             is_reversed: sort.starts_with('-'),
             offset: number("offset", 0).ok_or_else(|| invalid("offset", "a number of rows"))?,
@@ -124,7 +132,11 @@ impl Paging {
         rows.sort_by(|a, b| {
             let (a, b) = (&keys[*a], &keys[*b]);
             let order = self.sort.compare(a, b);
-            let order = if self.is_reversed { order.reverse() } else { order };
+            let order = if self.is_reversed {
+                order.reverse()
+            } else {
+                order
+            };
             order.then_with(|| (a.name, Reverse(a.time)).cmp(&(b.name, Reverse(b.time))))
         });
         let page = rows.into_iter().skip(self.offset).take(self.limit);

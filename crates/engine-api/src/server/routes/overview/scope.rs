@@ -55,7 +55,11 @@ impl Selection<'_> {
         &'a self,
         state: &'a State,
     ) -> ApiResult<impl Fn(&Problem) -> bool + 'a> {
-        let (stack, service, node) = (self.stack, self.find_service(state)?, self.find_node(state)?);
+        let (stack, service, node) = (
+            self.stack,
+            self.find_service(state)?,
+            self.find_node(state)?,
+        );
         Ok(move |problem: &Problem| {
             problem.kind == ProblemKind::QuorumLost
                 || (stack.is_none_or(|stack| problem.stack == stack)
@@ -133,7 +137,10 @@ impl<'a> Summary<'a> {
             is_starting |= task.desired.wants_run() && task.status.state < TaskState::Running;
         }
         let update = service.update.as_ref().map(|update| update.state);
-        let is_updating = matches!(update, Some(UpdateState::Updating | UpdateState::RollbackStarted));
+        let is_updating = matches!(
+            update,
+            Some(UpdateState::Updating | UpdateState::RollbackStarted)
+        );
         let condition = match problems.iter().min() {
             Some(worst) => *worst,
             None if is_updating || is_starting => Condition::Changing,
@@ -198,7 +205,12 @@ impl<'a> Scope<'a> {
         });
         let services = services.map(|service| {
             let problems = by_service.get(service.spec.name.as_str());
-            Summary::new(state, usage, service, problems.map_or(&[][..], Vec::as_slice))
+            Summary::new(
+                state,
+                usage,
+                service,
+                problems.map_or(&[][..], Vec::as_slice),
+            )
         });
         let nodes = state.nodes().map(|other| &**other).filter(|other| {
             selection.stack.is_none() && node.is_none_or(|node| node.id == other.id)
@@ -213,7 +225,10 @@ impl<'a> Scope<'a> {
             state,
             usage,
             leader,
-            problems: problems.iter().filter(|problem| includes(problem)).collect(),
+            problems: problems
+                .iter()
+                .filter(|problem| includes(problem))
+                .collect(),
             services: services.collect(),
             nodes: nodes.collect(),
             node,

@@ -24,7 +24,11 @@ use crate::{
 /// The rows of one page, and the number of rows before paging.
 type Page<T> = (Vec<T>, u64);
 
-pub(super) fn overview(scope: &Scope<'_>, tables: &[OverviewTable], paging: &Paging) -> wire::Overview {
+pub(super) fn overview(
+    scope: &Scope<'_>,
+    tables: &[OverviewTable],
+    paging: &Paging,
+) -> wire::Overview {
     let mut shown = wire::Overview {
         counts: counts(scope),
         ..wire::Overview::default()
@@ -92,7 +96,9 @@ fn counts(scope: &Scope<'_>) -> wire::OverviewCounts {
 }
 
 fn stack_name(service: &Service) -> String {
-    stack_of(&service.spec.labels).unwrap_or_default().to_owned()
+    stack_of(&service.spec.labels)
+        .unwrap_or_default()
+        .to_owned()
 }
 
 fn without_digest(image: &str) -> &str {
@@ -124,7 +130,10 @@ fn problems(scope: &Scope<'_>, paging: &Paging) -> Page<wire::Problem> {
     });
     let text = |index: usize| format!("{} {}", all[index].key(), all[index].message);
     let (page, total) = paging.select(&keys.collect::<Vec<_>>(), &text);
-    (page.into_iter().map(|index| problem(all[index])).collect(), total)
+    (
+        page.into_iter().map(|index| problem(all[index])).collect(),
+        total,
+    )
 }
 
 fn stacks(scope: &Scope<'_>, paging: &Paging) -> Page<wire::StackRow> {
@@ -154,7 +163,10 @@ fn stacks(scope: &Scope<'_>, paging: &Paging) -> Page<wire::StackRow> {
         time: row.updated_at.0.unwrap_or_default(),
     });
     let (page, total) = paging.select(&keys.collect::<Vec<_>>(), &|index| all[index].name.clone());
-    (page.into_iter().map(|index| all[index].clone()).collect(), total)
+    (
+        page.into_iter().map(|index| all[index].clone()).collect(),
+        total,
+    )
 }
 
 fn services(scope: &Scope<'_>, paging: &Paging) -> Page<wire::ServiceRow> {
@@ -169,10 +181,19 @@ fn services(scope: &Scope<'_>, paging: &Paging) -> Page<wire::ServiceRow> {
     });
     let text = |index: usize| {
         let spec = &all[index].service.spec;
-        format!("{} {}", spec.name, without_digest(&spec.task.container.image))
+        format!(
+            "{} {}",
+            spec.name,
+            without_digest(&spec.task.container.image)
+        )
     };
     let (page, total) = paging.select(&keys.collect::<Vec<_>>(), &text);
-    (page.into_iter().map(|index| service_row(scope, &all[index])).collect(), total)
+    (
+        page.into_iter()
+            .map(|index| service_row(scope, &all[index]))
+            .collect(),
+        total,
+    )
 }
 
 fn service_row(scope: &Scope<'_>, summary: &Summary<'_>) -> wire::ServiceRow {
@@ -180,7 +201,9 @@ fn service_row(scope: &Scope<'_>, summary: &Summary<'_>) -> wire::ServiceRow {
     let spec = &service.spec;
     let label = |key: &str| spec.labels.get(key).cloned().unwrap_or_default();
     let updated = scope.state.tasks_of(service.id).filter(|task| {
-        task.status.state == TaskState::Running && task.desired.wants_run() && task.spec == spec.task
+        task.status.state == TaskState::Running
+            && task.desired.wants_run()
+            && task.spec == spec.task
     });
     let schedule = convert::job_status(service).schedule;
     let ports = service.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
@@ -268,7 +291,9 @@ fn task_row(scope: &Scope<'_>, service: &Service, task: &Task) -> wire::TaskRow 
         since: task.status.at.into(),
         error: task.status.err.clone(),
         is_up_to_date: task.spec == service.spec.task,
-        container_id: container.map(|container| container.id.to_string()).unwrap_or_default(),
+        container_id: container
+            .map(|container| container.id.to_string())
+            .unwrap_or_default(),
         used: used_by(scope.usage, task),
     }
 }
@@ -318,7 +343,10 @@ fn node_row(scope: &Scope<'_>, node: &Node) -> wire::NodeRow {
             add(&mut reserved, Some(reservation));
         }
     }
-    let problems = scope.problems.iter().filter(|problem| concerns_node(problem, node));
+    let problems = scope
+        .problems
+        .iter()
+        .filter(|problem| concerns_node(problem, node));
     let problems: Vec<Condition> = problems.map(|problem| condition_with(problem)).collect();
     let condition = match (problems.iter().min(), node.status.state) {
         (Some(worst), _) => *worst,
@@ -357,7 +385,11 @@ fn node_row(scope: &Scope<'_>, node: &Node) -> wire::NodeRow {
 }
 
 fn nodes(scope: &Scope<'_>, paging: &Paging) -> Page<wire::NodeRow> {
-    let all: Vec<wire::NodeRow> = scope.nodes.iter().map(|node| node_row(scope, node)).collect();
+    let all: Vec<wire::NodeRow> = scope
+        .nodes
+        .iter()
+        .map(|node| node_row(scope, node))
+        .collect();
     let keys = all.iter().map(|row| SortKey {
         group: 0,
         condition: row.condition,
@@ -368,10 +400,20 @@ fn nodes(scope: &Scope<'_>, paging: &Paging) -> Page<wire::NodeRow> {
     });
     let text = |index: usize| {
         let row = &all[index];
-        [&*row.hostname, &row.addr, &row.role, &row.state, &row.availability].join(" ")
+        [
+            &*row.hostname,
+            &row.addr,
+            &row.role,
+            &row.state,
+            &row.availability,
+        ]
+        .join(" ")
     };
     let (page, total) = paging.select(&keys.collect::<Vec<_>>(), &text);
-    (page.into_iter().map(|index| all[index].clone()).collect(), total)
+    (
+        page.into_iter().map(|index| all[index].clone()).collect(),
+        total,
+    )
 }
 
 fn routes(scope: &Scope<'_>, paging: &Paging) -> Page<wire::Route> {
@@ -413,7 +455,13 @@ fn volume_names<'a>(scope: &Scope<'a>) -> BTreeSet<&'a str> {
         return names;
     }
     for node in scope.nodes.iter().copied() {
-        names.extend(node.description.extensions.volumes.keys().map(String::as_str));
+        names.extend(
+            node.description
+                .extensions
+                .volumes
+                .keys()
+                .map(String::as_str),
+        );
     }
     if scope.node.is_none() {
         names.extend(state.volumes().map(|volume| volume.name.as_str()));
@@ -439,7 +487,9 @@ fn volumes(scope: &Scope<'_>, paging: &Paging) -> Page<wire::SwarmVolume> {
     let selected = service_names(scope);
     let row = |index: usize| {
         let mut volume = swarm_volumes::show(scope.state, all[index]);
-        volume.services.retain(|name| !scope.is_narrowed || selected.contains(name.as_str()));
+        volume
+            .services
+            .retain(|name| !scope.is_narrowed || selected.contains(name.as_str()));
         volume
     };
     (page.into_iter().map(row).collect(), total)
@@ -471,5 +521,8 @@ fn runs(scope: &Scope<'_>, paging: &Paging) -> Page<wire::RunRow> {
     }
     let text = |index: usize| format!("{} {}", all[index].service, all[index].run.state);
     let (page, total) = paging.select(&keys, &text);
-    (page.into_iter().map(|index| all[index].clone()).collect(), total)
+    (
+        page.into_iter().map(|index| all[index].clone()).collect(),
+        total,
+    )
 }

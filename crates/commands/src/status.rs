@@ -1,0 +1,240 @@
+//! `shoal status`: the list of problems, and an exit status for scripts.
+
+use clap::Args;
+use jiff::Timestamp;
+use shoal_api_types::{
+    client::{Client, ClientError, Filters},
+    wire::{Info, OverviewCounts, OverviewQuery, Problem},
+};
+
+use crate::{
+    error::{CliError, Result},
+    opts::TableFormat,
+    output::{self, Columns, Row, human, printable, table},
+    session::Session,
+};
+
+#[derive(Debug, Args)]
+pub(crate) struct StatusArgs {
+    #[command(flatten)]
+    format: TableFormat,
+    /// Only show the problems of this stack
+    #[arg(long, value_name = "string", default_value = "")]
+    stack: String,
+}
+
+const COLUMNS: Columns = Columns {
+    kind: "*formatter.problemContext",
+    titles: &[
+        ("Severity", "SEVERITY"),
+        ("Kind", "KIND"),
+        ("ObjectType", "TYPE"),
+        ("Object", "OBJECT"),
+        ("Service", "SERVICE"),
+        ("Stack", "STACK"),
+        ("Since", "SINCE"),
+        ("Message", "MESSAGE"),
+        ("Command", "COMMAND"),
+    ],
+    table: "{{.Severity}}\t{{.Kind}}\t{{.Object}}\t{{.Message}}",
+};
+
+/// The indentation of a problem's details, which is the width of the severity column.
+const INDENT: &str = "          ";
+
+pub(crate) async fn run(session: &Session, args: &StatusArgs) -> Result {
+    // A lost quorum is listed as a problem, so it needs no warning.
+    let api = session.api.clone().on_warning(|_| {});
+    let (problems, summary) = match of_swarm(&api, &args.stack).await {
+        Err(error @ CliError::Refused { status: 503, .. }) if args.stack.is_empty() => {
+            let info = api.info().await?;
+            if info.swarm.control_available {
+                return Err(error);
+            }
+            of_node(&api, &info).await?
+        }
+        found => found?,
+    };
+    if args.format.is_empty() {
+        let (width, now) = (output::columns(), Timestamp::now());
+        for problem in &problems {
+            output::line(describe(problem, width, now))?;
+        }
+        output::line(format!("{}. {summary}", count_of(problems.len() as u64)))?;
+    } else {
+        let rows: Vec<Row> = problems.iter().map(row).collect();
+        table::print(&args.format, false, &COLUMNS, &rows)?;
+    }
+    CliError::exit_with(u8::from(!problems.is_empty()))
+}
+
+/// Replaces the "page not found" of Docker and of older releases.
+pub(crate) fn explain(error: ClientError) -> CliError {
+    let error = CliError::from(error);
+    match &error {
+        CliError::Refused { status: 404, body } if body.object.is_none() => CliError::message(
+            "the daemon has no list of problems: upgrade it to the release of this client",
+        ),
+        _ => error,
+    }
+}
+
+async fn of_swarm(api: &Client, stack: &str) -> Result<(Vec<Problem>, String)> {
+    let query = OverviewQuery {
+        stack: stack.to_owned(),
+        ..OverviewQuery::default()
+    };
+    let counts = api.overview(&query).await.map_err(explain)?.counts;
+    if counts.services == 0 && !stack.is_empty() {
+        let message = format!("nothing found in stack: {stack}");
+        return Err(CliError::not_found("stack", stack, message));
+    }
+    let problems = api.problems(stack).await?;
+    let is_stale = problems.iter().any(|problem| problem.kind == "quorum_lost");
+    let prefix = if is_stale { "Last known: " } else { "" };
+    Ok((problems, format!("{prefix}{}.", totals(&counts))))
+}
+
+/// Returns `3/3 nodes ready, 2 services, 5/6 tasks running`.
+pub(crate) fn totals(counts: &OverviewCounts) -> String {
+    let nodes = match counts.nodes {
+        0 => String::new(),
+        nodes => format!("{}/{nodes} nodes ready, ", counts.ready_nodes),
+    };
+    format!(
+        "{nodes}{}, {}/{} tasks running",
+        plural(counts.services, "service"),
+        counts.running_tasks,
+        counts.desired_tasks
+    )
+}
+
+fn plural(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+pub(crate) fn count_of(problems: u64) -> String {
+    match problems {
+        0 => "No problems".to_owned(),
+        count => plural(count, "problem"),
+    }
+}
+
+/// Finds the problems that a node knows without a manager: its membership and its own containers.
+async fn of_node(api: &Client, info: &Info) -> Result<(Vec<Problem>, String)> {
+    let problem =
+        |kind: &str, object_type: &str, object: &str, message: &str, command: String| Problem {
+            kind: kind.to_owned(),
+            severity: Problem::CRITICAL.to_owned(),
+            object_type: object_type.to_owned(),
+            object: object.to_owned(),
+            message: message.to_owned(),
+            command,
+            ..Problem::default()
+        };
+    let (swarm, mut problems) = (&info.swarm, Vec::new());
+    if swarm.local_node_state == "locked" {
+        let message = "this manager is locked, and does not take part in the swarm";
+        let command = "shoal swarm unlock".to_owned();
+        problems.push(problem("node_locked", "node", &info.name, message, command));
+    } else if !swarm.error.is_empty() {
+        let command = "journalctl -u shoal -n 50".to_owned();
+        problems.push(problem(
+            "node_disconnected",
+            "node",
+            &info.name,
+            &swarm.error,
+            command,
+        ));
+    }
+    for (filter, kind, action) in [
+        (
+            ("status", "restarting"),
+            "container_restarting",
+            "logs --tail 50",
+        ),
+        (
+            ("health", "unhealthy"),
+            "container_unhealthy",
+            "inspect --format '{{json .State.Health}}'",
+        ),
+    ] {
+        let filters = Filters::default().with(filter.0, filter.1);
+        for container in api.containers(false).filters(&filters).await? {
+            let name = container.names.first().unwrap_or(&container.id);
+            let name = name.trim_start_matches('/');
+            let command = format!("shoal {action} {name}");
+            problems.push(problem(kind, "container", name, &container.status, command));
+        }
+    }
+    let role = match swarm.local_node_state.as_str() {
+        "inactive" => "This node is not part of a swarm.",
+        _ => "For the swarm's problems, run this on a manager.",
+    };
+    let running = plural(info.containers_running, "container");
+    Ok((problems, format!("{running} running on this node.\n{role}")))
+}
+
+/// Returns the lines of one problem. The command is never wrapped, so that it can be copied.
+fn describe(problem: &Problem, width: Option<usize>, now: Timestamp) -> String {
+    let mut text = format!(
+        "{:1$}",
+        printable::one_line(&problem.severity).to_uppercase(),
+        INDENT.len()
+    );
+    let title = match problem.object_type.as_str() {
+        "swarm" => problem.object.clone(),
+        object_type => format!("{object_type} {}", problem.object),
+    };
+    text.push_str(&printable::one_line(&title));
+    if let Some(since) = problem.since.to_jiff() {
+        let age = human::duration(now.as_second() - since.as_second());
+        text.push_str(&format!(", for {}", age.to_lowercase()));
+    }
+    let width = width.map_or(usize::MAX, |width| width.saturating_sub(INDENT.len()));
+    for line in human::wrapped(&printable::one_line(&problem.message), width) {
+        text.push_str(&format!("\n{INDENT}{line}"));
+    }
+    format!(
+        "{text}\n{INDENT}$ {}\n",
+        printable::one_line(&problem.command)
+    )
+}
+
+fn row(problem: &Problem) -> Row {
+    let since = problem.since.to_jiff().map(|since| since.to_string());
+    Row::default()
+        .with("Severity", &problem.severity)
+        .with("Kind", &problem.kind)
+        .with("ObjectType", &problem.object_type)
+        .with("Object", &problem.object)
+        .with("Service", &problem.service)
+        .with("Stack", &problem.stack)
+        .with("Since", since.unwrap_or_default())
+        .with("Message", &problem.message)
+        .with("Command", &problem.command)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::json::typed;
+
+    #[test]
+    fn a_problem_is_wrapped_and_escaped_but_its_command_stays_on_one_line() {
+        let problem: Problem = typed(json!({
+            "Severity": "critical", "ObjectType": "service", "Object": "web\u{1b}[2J", "Since": "2026-01-01T00:00:00Z",
+            "Message": "failed 5 times: out of memory", "Command": "shoal service update --limit-memory 32m web",
+        }));
+        let now = "2026-01-01T00:02:00Z".parse().unwrap();
+        let lines = [
+            "CRITICAL  service web\\x1b[2J, for 2 minutes",
+            "          failed 5 times: out",
+            "          of memory",
+            "          $ shoal service update --limit-memory 32m web\n",
+        ];
+        assert_eq!(describe(&problem, Some(30), now), lines.join("\n"));
+    }
+}

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use shoal_manager::{State, StoreStats};
+use shoal_manager::{Problem, ProblemKind, State, StoreStats};
 use shoal_types::{
     TaskState, Timestamp,
     object::{NodeState, RunOutcome, Service, kind},
@@ -30,6 +30,10 @@ pub(super) fn write(swarm: &ActiveSwarm, out: &mut Exposition) {
         raft(stats, &state, out);
     }
     if is_leader {
+        let current = control.problems().borrow().clone();
+        if let Some(current) = current {
+            problems(&current.list, out);
+        }
         nodes(swarm, &state, out);
         service_tasks(&state, out);
         certificates(&state, out);
@@ -64,6 +68,29 @@ fn raft(stats: StoreStats, state: &State, out: &mut Exposition) {
     let help = "Flushes of the Raft log to disk.";
     out.family("shoal_raft_log_flushes_total", Counter, help)
         .sample(&[], stats.log_flushes);
+}
+
+fn problems(list: &[Problem], out: &mut Exposition) {
+    let help = "The number of current problems of each kind.";
+    let mut family = out.family("shoal_problems", Gauge, help);
+    for &kind in ProblemKind::ALL {
+        let labels = [("kind", kind.as_str()), ("severity", kind.severity())];
+        family.sample(
+            &labels,
+            list.iter().filter(|problem| problem.kind == kind).count(),
+        );
+    }
+    let help = "When the problem began.";
+    let mut family = out.family("shoal_problem_start_timestamp_seconds", Gauge, help);
+    for problem in list {
+        let labels = [
+            ("kind", problem.kind.as_str()),
+            ("severity", problem.kind.severity()),
+            ("object", problem.object.as_str()),
+            ("stack", problem.stack.as_str()),
+        ];
+        family.sample(&labels, seconds(problem.since));
+    }
 }
 
 fn nodes(swarm: &ActiveSwarm, state: &State, out: &mut Exposition) {

@@ -103,10 +103,15 @@ impl<'a> Alertmanager<'a> {
         let config = directory.join("alertmanager.yml");
         let text = "route: {receiver: nobody}\nreceivers: [{name: nobody}]\n";
         fs::write(&config, text)?;
-        let program = cache()?.join("alertmanager/usr/bin/prometheus-alertmanager");
+        let package = cache()?.join("alertmanager");
+        let program = package.join("usr/bin/prometheus-alertmanager");
         fs::metadata(&program).context("Alertmanager is missing: run tests/run.sh --prepare")?;
+        // Debian's build reads its templates from a fixed path, so it gets a mount namespace of its own.
+        let script = r#"mount --bind "$0/usr/share" /usr/share && exec "$@""#;
         let server = network
-            .command(program)
+            .command("unshare")
+            .args(["--mount", "sh", "-c", script])
+            .args([package, program])
             .arg("--config.file")
             .arg(config)
             .arg("--storage.path")

@@ -18,7 +18,7 @@ mod router;
 mod routes;
 pub(crate) mod service;
 pub(crate) mod usage;
-mod validate;
+pub(crate) mod validate;
 mod volume;
 
 pub(crate) use self::claims::Claims;

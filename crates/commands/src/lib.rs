@@ -53,6 +53,7 @@ mod suggest;
 mod swarm;
 mod system;
 mod template;
+mod token;
 mod top;
 mod volume;
 
@@ -159,6 +160,7 @@ async fn run(session: &Session, command: TopCommand) -> Result {
         TopCommand::Stack(command) => Box::pin(stack::run(session, command)).await,
         TopCommand::Swarm(command) => swarm::run(session, command).await,
         TopCommand::System(command) => system::run(session, command).await,
+        TopCommand::Token(command) => token::run(session, command).await,
         TopCommand::Volume(command) => volume::run(session, command).await,
         TopCommand::Deploy(args) => Box::pin(stack::project::run(session, &args)).await,
         TopCommand::Doctor(format) => system::doctor(session, &format).await,

@@ -61,10 +61,13 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
     Ok(all)
 }
 
-/// Yields the connections of authenticated clients. Handshakes run concurrently, so a stalled client delays no other.
+/// Returns the TLS configuration for a connection.
+type Acceptor = Box<dyn Fn(&TcpStream) -> TlsAcceptor + Send>;
+
+/// Yields the connections that have completed a handshake. Handshakes run concurrently, so a stalled client delays no other.
 pub(crate) struct TlsListener {
     listener: TcpListener,
-    tls: ApiTls,
+    acceptor: Acceptor,
     handshakes: JoinSet<Option<BoxDuplex>>,
     /// The handshakes in the order of their start.
     order: VecDeque<AbortHandle>,
@@ -72,9 +75,13 @@ pub(crate) struct TlsListener {
 
 impl TlsListener {
     pub(crate) fn new(listener: TcpListener, tls: ApiTls) -> Self {
+        Self::with_acceptor(listener, Box::new(move |_| tls.0.clone()))
+    }
+
+    pub(crate) fn with_acceptor(listener: TcpListener, acceptor: Acceptor) -> Self {
         Self {
             listener,
-            tls,
+            acceptor,
             handshakes: JoinSet::new(),
             order: VecDeque::new(),
         }
@@ -90,7 +97,8 @@ impl TlsListener {
         // Both options are optimizations. Keepalive detects a client that disappears during a quiet stream.
         let _ = stream.set_nodelay(true);
         let _ = nix::sys::socket::setsockopt(&stream, nix::sys::socket::sockopt::KeepAlive, &true);
-        let handshake = timeout(HANDSHAKE_TIMEOUT, self.tls.0.accept(stream));
+        let acceptor = (self.acceptor)(&stream);
+        let handshake = timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream));
         self.order.push_back(self.handshakes.spawn(async move {
             match handshake.await.unwrap_or_else(|late| Err(late.into())) {
                 Ok(stream) => Some(Box::new(stream) as BoxDuplex),

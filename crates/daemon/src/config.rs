@@ -20,6 +20,8 @@ pub struct Config {
     pub addresses: Vec<Address>,
     /// If set, the TCP addresses require TLS and a client certificate.
     pub tls: Option<ApiTls>,
+    /// Where a manager serves the API with TLS to clients that have an access token.
+    pub api_addr: Option<SocketAddr>,
     /// Where `/metrics` and `/health` are served without authentication.
     pub metrics_addr: Option<SocketAddr>,
     /// The container labels that `/metrics` exports in addition to Docker's own.

@@ -27,6 +27,7 @@ mod record;
 mod reload;
 mod resolver;
 mod swarm;
+mod token_listener;
 mod uplinks;
 
 use std::{
@@ -133,6 +134,7 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
         );
     }
     let metrics = listen::bind_metrics(config.metrics_addr).await?;
+    let for_tokens = token_listener::bind(config.api_addr).await?;
     let _pidfile = Pidfile::write(&config.pidfile)?;
     let mut public: Vec<PathBuf> = addresses.iter().filter_map(Address::socket).collect();
     public.push(config.pidfile.clone());
@@ -170,7 +172,11 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
     }
 
     let membership = Arc::new(SwarmMembership { node: node.clone() });
-    let backend = api::Backend::new(node.agent().engine().clone(), membership, info.subscribe());
+    let backend = api::Backend::new(
+        node.agent().engine().clone(),
+        membership.clone(),
+        info.subscribe(),
+    );
     for_managers.get_or_init(|| api::Api::for_managers(backend.clone()));
     let mut serving = JoinSet::new();
     if let Some(listener) = metrics {
@@ -178,6 +184,10 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
         serving.spawn(api::serve(listener, api, stop.clone()));
     }
     let api = api::Api::new(backend);
+    if let Some(listener) = for_tokens {
+        let listener = token_listener::with_tls(listener, membership)?;
+        serving.spawn(api::serve_tokens(listener, api.clone(), stop.clone()));
+    }
     for listener in listeners {
         info!(address = %listener, "listening for API requests");
         serving.spawn(listener.serve(api.clone(), stop.clone()));

@@ -20,6 +20,9 @@ pub(super) struct DaemonArgs {
     /// Register an additional OCI runtime (format: NAME=PROGRAM)
     #[arg(long, value_name = "runtime")]
     pub(super) add_runtime: Vec<String>,
+    /// Address and port at which a manager serves the API with TLS to clients that have a token
+    #[arg(long, value_name = "string")]
+    pub(super) api_addr: Option<String>,
     /// Gateway address and subnet of the default bridge network, such as 10.200.0.1/24
     #[arg(long, value_name = "string", value_parser = values::bip)]
     pub(super) bip: Option<(Ipv4Addr, Ipv4Net)>,

@@ -19,6 +19,7 @@ pub(super) enum Form {
 
 /// Keys that Shoal implements: the key, its flag and its form.
 pub(super) const SUPPORTED: &[(&str, &str, Form)] = &[
+    ("api-addr", "api-addr", Form::Text),
     ("bip", "bip", Form::Text),
     ("cdi-spec-dirs", "cdi-spec-dir", Form::List),
     ("data-root", "data-root", Form::Text),

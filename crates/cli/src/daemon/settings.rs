@@ -39,7 +39,12 @@ pub(super) fn resolve(merged: &Merged) -> Result<Config> {
         addresses: addresses(&args.host)?,
         tls: tls(args)?,
         metrics_labels: args.metrics_label.clone(),
-        metrics_addr: metrics_addr(args.metrics_addr.as_deref().unwrap_or_default())?,
+        api_addr: listen_addr("api-addr", args.api_addr.as_deref(), "0.0.0.0:2376")?,
+        metrics_addr: listen_addr(
+            "metrics-addr",
+            args.metrics_addr.as_deref(),
+            "127.0.0.1:9323",
+        )?,
         socket_group: args.group.clone(),
         local: args.local,
         null_runtime: args.null_runtime,
@@ -97,8 +102,9 @@ fn addresses(hosts: &[String]) -> Result<Vec<Address>> {
     Ok(addresses)
 }
 
-/// Parses `--metrics-addr`. As in dockerd, an address without a host selects all interfaces.
-fn metrics_addr(text: &str) -> Result<Option<SocketAddr>> {
+/// Parses the address of the flag `name`. As in dockerd, an address without a host selects all interfaces.
+fn listen_addr(name: &str, text: Option<&str>, example: &str) -> Result<Option<SocketAddr>> {
+    let text = text.unwrap_or_default();
     let address = match text.split_once(':') {
         _ if text.is_empty() => return Ok(None),
         Some(("", port)) => format!("0.0.0.0:{port}"),
@@ -106,7 +112,7 @@ fn metrics_addr(text: &str) -> Result<Option<SocketAddr>> {
         _ => text.to_owned(),
     };
     let Ok(address) = address.parse() else {
-        bail!("invalid metrics-addr {text:?}: expected IP:PORT, such as 127.0.0.1:9323");
+        bail!("invalid {name} {text:?}: expected IP:PORT, such as {example}");
     };
     Ok(Some(address))
 }

@@ -121,6 +121,9 @@ pub(crate) enum TopCommand {
     /// Manage the daemon's data and show its status
     #[command(subcommand)]
     System(SystemCommand),
+    /// Manage access tokens
+    #[command(subcommand)]
+    Token(crate::token::TokenCommand),
     /// Manage volumes
     #[command(subcommand)]
     Volume(crate::volume::VolumeCommand),

@@ -7,7 +7,10 @@ use std::{
 };
 
 use clap::ArgMatches;
-use shoal_api_types::client::{Endpoint, TlsFiles};
+use shoal_api_types::{
+    client::{Endpoint, TlsFiles},
+    wire::AccessToken,
+};
 
 use super::{
     address::parse_host,
@@ -61,7 +64,7 @@ impl Reach {
         match matches.subcommand() {
             Some((
                 "alert" | "config" | "deploy" | "node" | "route" | "router" | "secret" | "service"
-                | "stack",
+                | "stack" | "token",
                 _,
             )) => Self::Cluster,
             Some(("status", _)) => Self::Cluster,
@@ -121,6 +124,11 @@ impl Target<'_> {
             Selection::Host(host) => host,
             // A remote client must not reach dockerd while Shoal's daemon is stopped.
             Selection::Default if self.reach == Reach::Local => format!("unix://{SHOAL_SOCKET}"),
+            Selection::Default if self.token()?.is_some() => {
+                return Err(CliError::message(
+                    "SHOAL_TOKEN needs the address of a manager: set SHOAL_HOST=tcp://MANAGER:2376",
+                ));
+            }
             Selection::Context(_) | Selection::Default => default_host(),
         };
         let endpoint = self.endpoint(&host, &[], self.tls_files(config))?;
@@ -187,7 +195,13 @@ impl Target<'_> {
         tls: Option<TlsFiles>,
     ) -> Result<Endpoint> {
         if !host.starts_with("ssh://") {
-            return Ok(match (parse_host(host)?, tls) {
+            let endpoint = parse_host(host)?;
+            if let Endpoint::Tcp(address) = &endpoint
+                && let Some(token) = self.token()?
+            {
+                return Ok(Endpoint::Token(secure_port(address, host), Box::new(token)));
+            }
+            return Ok(match (endpoint, tls) {
                 (Endpoint::Tcp(address), Some(files)) => {
                     Endpoint::Tls(secure_port(&address, host), files)
                 }
@@ -202,6 +216,13 @@ impl Target<'_> {
             hosts.push(Arc::new(ssh));
         }
         Ok(endpoint(hosts, "shoal"))
+    }
+
+    /// Returns the token in `SHOAL_TOKEN`. It is not a flag, because other users can read a command line.
+    fn token(&self) -> Result<Option<AccessToken>> {
+        let text = variable("SHOAL_TOKEN").filter(|_| self.reach != Reach::Local);
+        let token = text.map(|text| text.parse::<AccessToken>()).transpose();
+        token.map_err(|error| CliError::message(format!("SHOAL_TOKEN: {error}")))
     }
 
     /// Returns the certificate files, if the flags or the environment turn TLS on.

@@ -287,7 +287,7 @@ async fn cluster(api: &Client) -> Result<defaults::Cluster> {
         }
         verdict => verdict?,
     };
-    let labels = api.swarm().await?.spec.labels;
+    let labels = info.swarm.cluster.and_then(|cluster| cluster.spec.labels);
     Ok(defaults::Cluster {
         can_encrypt: verdict.can_encrypt,
         has_volume_policy: labels.is_some_and(|labels| labels.contains_key(options::VOLUMES)),

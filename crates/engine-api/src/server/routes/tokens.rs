@@ -118,7 +118,7 @@ pub(crate) async fn authority(backend: Backend) -> ApiResult<Json<wire::ApiAutho
     let cluster = state.cluster().ok_or_else(ApiError::no_swarm)?;
     let authority = cluster.extensions.api_authority.as_ref().ok_or_else(|| {
         let message = "the cluster has no API authority yet: \"shoal token create\" creates it";
-        ApiError::new(StatusCode::NOT_FOUND, message)
+        ApiError::new(StatusCode::NOT_FOUND, message).with_object("authority", "api")
     })?;
     let certificate = authority.chain.clone();
     Ok(Json(wire::ApiAuthority { certificate }))

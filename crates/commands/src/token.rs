@@ -1,0 +1,181 @@
+//! `shoal token`: the access tokens of the API.
+
+use clap::{Args, Subcommand};
+use jiff::Timestamp;
+use shoal_api_types::{
+    client::ClientError,
+    wire::{self, Time},
+};
+
+use crate::{
+    error::{CliError, Result},
+    opts::{BadValue, GoDuration, TableFormat},
+    output::{self, Columns, Row, human, table},
+    session::{Session, for_each_name},
+};
+
+const DAY_NANOS: i64 = 86_400_000_000_000;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum TokenCommand {
+    /// Print the CA certificate of --api-addr, for docker, curl and browsers
+    Ca,
+    /// Create a token and print it; it cannot be shown again
+    Create(CreateArgs),
+    /// List tokens
+    #[command(visible_alias = "list")]
+    Ls {
+        #[command(flatten)]
+        format: TableFormat,
+        /// Only display IDs
+        #[arg(short, long)]
+        quiet: bool,
+    },
+    /// Revoke one or more tokens, and close their connections
+    #[command(visible_aliases = ["remove", "revoke"])]
+    Rm {
+        #[arg(required = true, value_name = "TOKEN")]
+        names: Vec<String>,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CreateArgs {
+    /// Exception to the restrictions of the deploy role, such as exec, network=NAME or port=8080
+    #[arg(long, value_name = "list")]
+    allow: Vec<String>,
+    /// Lifetime, such as 12h or 90d (default: the token does not expire)
+    #[arg(long, value_name = "duration", value_parser = lifetime)]
+    expires: Option<i64>,
+    /// Role of the token ("discover"|"read"|"deploy"|"admin")
+    #[arg(long, value_name = "string", value_parser = ["discover", "read", "deploy", "admin"], hide_possible_values = true)]
+    role: String,
+    /// Limit the token to this stack; required for the deploy role
+    #[arg(long, value_name = "string", value_parser = stack)]
+    stack: Option<String>,
+    #[arg(value_name = "NAME")]
+    name: String,
+}
+
+/// Parses a Go duration or a number of days, and returns nanoseconds.
+fn lifetime(text: &str) -> std::result::Result<i64, BadValue> {
+    let nanos = match text.strip_suffix('d').map(str::parse::<i64>) {
+        Some(days) => days.ok().and_then(|days| days.checked_mul(DAY_NANOS)),
+        None => text.parse::<GoDuration>().ok().map(|duration| duration.0),
+    };
+    let nanos = nanos.filter(|nanos| *nanos > 0);
+    nanos.ok_or_else(|| BadValue::new("expected a positive duration, such as 12h or 90d"))
+}
+
+/// Rejects an empty name, which an unset shell variable produces, and which the API reads as all stacks.
+fn stack(text: &str) -> std::result::Result<String, BadValue> {
+    if text.is_empty() {
+        return Err(BadValue::new("expected the name of a stack"));
+    }
+    Ok(text.to_owned())
+}
+
+const COLUMNS: Columns = Columns {
+    kind: "*formatter.tokenContext",
+    titles: &[
+        ("ID", "ID"),
+        ("Name", "NAME"),
+        ("Role", "ROLE"),
+        ("Stack", "STACK"),
+        ("Allow", "ALLOW"),
+        ("CreatedAt", "CREATED"),
+        ("Expires", "EXPIRES"),
+    ],
+    table: "{{.Name}}\t{{.Role}}\t{{.Stack}}\t{{.CreatedAt}}\t{{.Expires}}\t{{.Allow}}",
+};
+
+pub(crate) async fn run(session: &Session, command: TokenCommand) -> Result {
+    let api = &session.api;
+    match command {
+        TokenCommand::Ca => output::write(api.api_authority().await.map_err(explain)?.certificate),
+        TokenCommand::Create(args) => {
+            let spec = wire::TokenSpec {
+                name: args.name,
+                role: args.role,
+                stack: args.stack.unwrap_or_default(),
+                allow: args.allow,
+                expires_in: args.expires.unwrap_or(0),
+            };
+            output::line(api.create_token(&spec).await.map_err(explain)?.token)?;
+            if output::is_terminal() {
+                output::note(
+                    "\nStore this token now: it cannot be shown again. Use it with a manager that has --api-addr:\n  \
+                     SHOAL_HOST=tcp://MANAGER:2376 SHOAL_TOKEN=TOKEN shoal service ls",
+                );
+            }
+            Ok(())
+        }
+        TokenCommand::Ls { format, quiet } => {
+            let mut tokens = api.tokens().await.map_err(explain)?;
+            tokens.sort_by(|a, b| human::natural(&a.name, &b.name));
+            let now = Timestamp::now();
+            let rows: Vec<Row> = tokens.iter().map(|token| row(token, now)).collect();
+            let format: &str = if quiet && format.is_empty() {
+                "{{.ID}}"
+            } else {
+                &format
+            };
+            table::print(format, quiet, &COLUMNS, &rows)
+        }
+        TokenCommand::Rm { names } => {
+            if names
+                .iter()
+                .any(|name| name.parse::<wire::AccessToken>().is_ok())
+            {
+                return Err(CliError::message(
+                    "expected the name of a token instead of the token itself: see shoal token ls",
+                ));
+            }
+            for_each_name(&names, false, |name| api.remove_token(name)).await
+        }
+    }
+}
+
+fn explain(error: ClientError) -> CliError {
+    match &error {
+        ClientError::Refused { body, .. } if error.is_not_found() && body.object.is_none() => {
+            CliError::message(
+                "the daemon does not support tokens: upgrade it to the release of this client",
+            )
+        }
+        _ => error.into(),
+    }
+}
+
+fn row(token: &wire::Token, now: Timestamp) -> Row {
+    let expires = match token.expires_at.and_then(Time::to_jiff) {
+        None => "never".to_owned(),
+        Some(end) if end <= now => "expired".to_owned(),
+        Some(end) => {
+            let left = human::duration(end.as_second() - now.as_second());
+            format!("in {}", left.to_lowercase())
+        }
+    };
+    Row::default()
+        .with("ID", &token.id)
+        .with("Name", &token.name)
+        .with("Role", token.role.as_str())
+        .with("Stack", &token.stack)
+        .with("Allow", token.allow.join(", "))
+        .with("CreatedAt", human::ago(token.created_at.to_jiff(), now))
+        .with("Expires", expires)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lifetime_is_positive_and_may_be_in_days() {
+        assert_eq!(lifetime("2d").ok(), Some(2 * DAY_NANOS));
+        assert_eq!(lifetime("48h").ok(), Some(2 * DAY_NANOS));
+        for bad in ["", "0", "0d", "-1h", "1.5d", "d", "9999999d", "soon"] {
+            assert!(lifetime(bad).is_err(), "{bad}");
+        }
+    }
+}

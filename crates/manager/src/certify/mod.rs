@@ -8,7 +8,7 @@ mod execute;
 mod plan;
 mod run;
 mod schedule;
-mod served;
+pub(crate) mod served;
 #[cfg(test)]
 mod simulation;
 mod step;

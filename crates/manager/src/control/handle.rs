@@ -9,7 +9,7 @@ use shoal_types::Version;
 use tokio::sync::watch;
 
 use super::{claims::Claims, error::ControlError};
-use crate::{cluster::no_quorum::NoQuorum, hub::Hub, problems::Problems, propose};
+use crate::{cluster::no_quorum::NoQuorum, hub::Hub, problems::problem::Problems, propose};
 
 /// The control API of a manager. Clones share one store.
 #[derive(Clone)]

@@ -22,7 +22,7 @@ use crate::{
     clock::Clock,
     dispatch::assignments::{SharedParts, assignments_with},
     liveness::LivenessConfig,
-    problems::Problems,
+    problems::problem::Problems,
     routing::IdleServices,
     usage::{ClusterUsage, NodeReport},
 };

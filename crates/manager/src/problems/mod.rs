@@ -6,7 +6,7 @@
 mod cluster;
 mod failures;
 mod findings;
-mod problem;
+pub(crate) mod problem;
 mod routes;
 mod run;
 mod services;

@@ -2,7 +2,7 @@
 
 use shoal_types::Timestamp;
 
-use crate::cluster::NoQuorum;
+use crate::cluster::no_quorum::NoQuorum;
 
 macro_rules! kinds {
     ($($variant:ident: $name:literal, $object_type:literal, critical $is_critical:literal;)+) => {

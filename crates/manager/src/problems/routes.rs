@@ -13,7 +13,7 @@ use super::{
     problem::ProblemKind,
     services::{is_running, obstacle},
 };
-use crate::certify::own_certificate_expiry;
+use crate::certify::served::own_certificate_expiry;
 
 /// The time that a route may take to get its first task or certificate.
 const DELAY: Duration = Duration::from_secs(30);

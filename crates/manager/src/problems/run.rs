@@ -42,7 +42,7 @@ async fn lead(store: &Store, hub: &Hub) {
     let started_at = clock::now().max(state.clock());
     let mut pace = Pace::new(started_at, hub.clock.steady());
     let mut usage = hub.usage.subscribe();
-    let mut tracker = Tracker::new(&state, started_at);
+    let mut tracker = Tracker::new(&state);
     // The loop must not keep an old state in memory.
     drop(state);
     while drain(&mut feed, &mut tracker) {

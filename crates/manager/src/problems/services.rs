@@ -33,6 +33,9 @@ const ROLLBACK_SHOWN: Duration = Duration::from_hours(1);
 
 pub(super) fn check(findings: &mut Findings<'_>, failures: &mut Failures, service: &Service) {
     check_usage(findings, failures, service);
+    if service.spec.mode.is_job() {
+        check_unplaced(findings, service);
+    }
     if let Some(schedule) = &service.spec.extensions.schedule {
         check_runs(findings, service, schedule);
         return;
@@ -418,6 +421,11 @@ fn check_job(findings: &mut Findings<'_>, service: &Service) {
             .since(task.meta.updated_at.max(task.not_before))
             .delay(ABANDONED_DELAY);
     }
+}
+
+/// Finds a task of a job that no node accepts.
+fn check_unplaced(findings: &mut Findings<'_>, service: &Service) {
+    let state = findings.state;
     let tasks = state.tasks_of(service.id);
     let unplaced = tasks.filter(|task| {
         task.desired.wants_run() && task.node.is_none() && !task.status.err.is_empty()

@@ -14,21 +14,22 @@ use super::{
 };
 use crate::usage::ClusterUsage;
 
-/// How long a new leader needs to hear from all nodes, and to confirm the conditions whose start the state lacks.
-pub(super) const WARM_UP: Duration = Duration::from_secs(45);
+/// How long a new leader needs to get the status and the measurements of all nodes, and to confirm a clock's offset.
+const WARM_UP: Duration = Duration::from_secs(45);
 
 /// The leader's memory between passes. A new leader rebuilds it from the state.
 #[derive(Debug)]
 pub(super) struct Tracker {
-    started_at: Timestamp,
+    /// The time of the first pass.
+    started_at: Option<Timestamp>,
     failures: Failures,
     found: BTreeMap<Key, Finding>,
 }
 
 impl Tracker {
-    pub(super) fn new(state: &State, now: Timestamp) -> Self {
+    pub(super) fn new(state: &State) -> Self {
         Self {
-            started_at: now,
+            started_at: None,
             failures: Failures::new(state),
             found: BTreeMap::new(),
         }
@@ -69,13 +70,17 @@ impl Tracker {
             services::check(&mut findings, &mut self.failures, service);
         }
         let found = std::mem::take(&mut findings.found);
+        let started_at = *self.started_at.get_or_insert(now);
+        let mut is_complete = !findings.is_before(started_at.after(WARM_UP));
         let mut list = Vec::new();
-        for finding in found.values() {
-            if !findings.is_before(finding.problem.since.after(finding.delay)) {
-                list.push(finding.problem.clone());
+        for Finding { problem, delay } in found.values() {
+            if !findings.is_before(problem.since.after(*delay)) {
+                list.push(problem.clone());
+            } else if problem.since <= started_at {
+                // The previous leader may have seen this condition for longer, and listed it.
+                is_complete = false;
             }
         }
-        let is_complete = !findings.is_before(self.started_at.after(WARM_UP));
         let wake_at = findings.wake_at;
         self.found = found;
         (Problems { list, is_complete }, wake_at)

@@ -253,6 +253,20 @@ fn a_failed_or_missed_run_is_listed_until_a_later_one_succeeds() {
 }
 
 #[test]
+fn a_scheduled_run_that_no_node_accepts_is_listed() {
+    let mut world = World::new(0, |spec| {
+        spec.mode = JOB;
+        spec.extensions.schedule = Some(Schedule::new(Times::Every(86_400)));
+    });
+    let (id, due) = (world.service().id, None);
+    let step = RunStep::Start { number: 1, due };
+    world.apply(Change::StepRuns { id, step });
+    world.task(0, Pending, "no suitable node");
+    world.wait(120);
+    assert!(world.only().contains("the job cannot start: no suitable node"));
+}
+
+#[test]
 fn a_job_has_failed_only_when_its_task_is_not_replaced() {
     let mut world = World::new(0, |spec| spec.mode = JOB);
     world.crash(0, EXIT);

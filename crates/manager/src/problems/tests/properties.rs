@@ -6,10 +6,7 @@ use proptest::prelude::*;
 use shoal_types::{TaskId, TaskState, object::NodeState, spec::Route};
 
 use super::world::{OOM, World};
-use crate::problems::{
-    Problem, ProblemKind,
-    tracker::{Tracker, WARM_UP},
-};
+use crate::problems::{Problem, tracker::Tracker};
 
 #[derive(Debug, Clone, Copy)]
 enum Event {
@@ -98,16 +95,15 @@ proptest! {
     #[test]
     fn a_new_leader_has_found_the_same_problems_when_its_list_is_complete(events in events()) {
         let (mut world, _) = play(&events);
-        let mut successor = Tracker::new(&world.state, world.now);
-        prop_assert!(!successor.update(&world.state, &world.usage, world.now).0.is_complete);
-        world.wait(WARM_UP.as_secs());
-        let (found, _) = successor.update(&world.state, &world.usage, world.now);
-        // Only the previous leader knows that replicas were already missing before the waiting task was created.
-        let keys = |list: &[Problem]| -> Vec<String> {
-            let known = list.iter().filter(|problem| problem.kind != ProblemKind::ReplicasMissing);
-            known.map(Problem::key).collect()
-        };
-        prop_assert!(found.is_complete);
-        prop_assert_eq!(keys(&found.list), keys(&world.problems()));
+        let mut successor = Tracker::new(&world.state);
+        let keys = |list: &[Problem]| list.iter().map(Problem::key).collect::<Vec<_>>();
+        for seconds in [44, 1, 30, 45, 0] {
+            let (found, _) = successor.update(&world.state, &world.usage, world.now);
+            prop_assert!(found.is_complete || seconds > 0);
+            if found.is_complete {
+                prop_assert_eq!(keys(&found.list), keys(&world.problems()));
+            }
+            world.wait(seconds);
+        }
     }
 }

@@ -31,7 +31,7 @@ impl World {
     pub(super) fn new(replicas: u64, edit: impl FnOnce(&mut ServiceSpec)) -> Self {
         let (state, now) = (State::default(), Timestamp::from_unix(1_800_000_000, 0));
         let mut world = Self {
-            tracker: Tracker::new(&state, now),
+            tracker: Tracker::new(&state),
             state,
             now,
             usage: ClusterUsage::default(),

@@ -85,6 +85,8 @@ object! {
         running_tasks: u64 = "RunningTasks";
         desired_tasks: u64 = "DesiredTasks";
         completed_tasks: u64 = "CompletedTasks";
+        /// The tasks of a job that have failed and will not be restarted. Docker lacks this field.
+        failed_tasks: u64 = "FailedTasks" omitempty;
     }
 
     JobStatus {

@@ -93,7 +93,11 @@ fn replicas(service: &Service) -> String {
         let total = job.map_or(desired + completed, |job| {
             job.total_completions.unwrap_or(0)
         });
-        format!("{running}/{desired} ({completed}/{total} completed)")
+        let failed = match status.failed_tasks {
+            0 => String::new(),
+            count => format!(", {count} failed"),
+        };
+        format!("{running}/{desired} ({completed}/{total} completed{failed})")
     } else if let Some(autoscale) = service.autoscale {
         format!(
             "{running}/{desired} (auto {}-{})",

@@ -5,7 +5,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use http::{HeaderMap, StatusCode};
-use shoal_manager::{State as Cluster, claimable_volumes};
+use shoal_manager::{State as Cluster, abandoned_tasks, claimable_volumes};
 use shoal_types::{
     NetworkId, TaskState,
     format::FeatureLevel,
@@ -129,6 +129,11 @@ pub(super) fn status(state: &Cluster, service: &Service) -> wire::ServiceStatus 
         running_tasks: running,
         desired_tasks: desired,
         completed_tasks: completed,
+        failed_tasks: if is_job {
+            abandoned_tasks(state, service).len() as u64
+        } else {
+            0
+        },
     }
 }
 

@@ -70,7 +70,8 @@ fn in_slot(mut tasks: Vec<Task>, name: &str) -> Option<Task> {
     let (slot, id) = name.split_once('.').unwrap_or((name, ""));
     tasks.retain(|task| {
         let matches = match task.slot {
-            0 => task.node_id == slot,
+            // Docker's JSON has no slot for the first task of a replicated job, as for a global service.
+            0 => task.node_id == slot || slot == "0",
             number => number.to_string() == slot,
         };
         matches && task.id.starts_with(id)

@@ -115,13 +115,28 @@ fn find<'a>(name: &str, by_id: &'a [Service], by_name: &'a [Service]) -> Result<
 struct Names {
     services: BTreeMap<String, String>,
     nodes: BTreeMap<String, String>,
+    /// The IDs of replicated jobs, whose first task has slot 0.
+    jobs: BTreeSet<String>,
+    /// The IDs of the nodes that are down.
+    down: BTreeSet<String>,
 }
 
 impl Names {
+    /// Leaves `jobs` and `down` empty unless the output is a terminal, so that scripts get Docker's cells.
     async fn load(api: &Client) -> Result<Self> {
-        let services = api.services(&Filters::default(), false).await?.into_iter();
-        let nodes = api.nodes(&Filters::default()).await?.into_iter();
+        let services = api.services(&Filters::default(), false).await?;
+        let nodes = api.nodes(&Filters::default()).await?;
+        let (mut jobs, mut down) = (BTreeSet::new(), BTreeSet::new());
+        if output::is_terminal() {
+            let is_job = |service: &&Service| service.spec.mode.replicated_job.is_some();
+            jobs.extend(services.iter().filter(is_job).map(|job| job.id.clone()));
+            let lost = nodes.iter().filter(|node| node.status.state == "down");
+            down.extend(lost.map(|node| node.id.clone()));
+        }
+        let (services, nodes) = (services.into_iter(), nodes.into_iter());
         Ok(Self {
+            jobs,
+            down,
             services: services
                 .map(|service| (service.id, service.spec.name))
                 .collect(),
@@ -172,7 +187,10 @@ pub(crate) async fn print_tasks(
     }
     let mut cut = errors.iter().filter(|(error, _)| !shown.contains(*error));
     // Errors that the table shortened are repeated in full.
-    cut.try_for_each(|(error, tasks)| output::line(format!("\n{}", error_line(error, tasks))))
+    cut.try_for_each(|(error, tasks)| {
+        let lines = human::wrapped(&error_line(error, tasks), most.saturating_sub(2));
+        output::line(format!("\n{}", lines.join("\n  ")))
+    })
 }
 
 /// Groups the names of failed tasks by their error.
@@ -199,7 +217,7 @@ fn error_line(error: &str, tasks: &BTreeSet<String>) -> String {
 fn task_name(task: &Task, names: &Names) -> String {
     let service = name_of(&names.services, &task.service_id);
     match task.slot {
-        0 => format!("{service}.{}", task.node_id),
+        0 if !names.jobs.contains(&task.service_id) => format!("{service}.{}", task.node_id),
         slot => format!("{service}.{slot}"),
     }
 }
@@ -259,6 +277,11 @@ fn row(task: &Task, name: String, names: &Names, truncate: bool, now: Timestamp)
         })
         .collect();
     let since = human::ago(status.timestamp.to_jiff(), now).to_lowercase();
+    let state = if status.state == "running" && names.down.contains(&task.node_id) {
+        "Lost (node is down)".to_owned()
+    } else {
+        format!("{} {since}", human::capitalized(&status.state))
+    };
     let error = match status.err.as_str() {
         "" => String::new(),
         error => format!("\"{}\"", human::truncated(error, MAX_ERROR, truncate)),
@@ -276,10 +299,7 @@ fn row(task: &Task, name: String, names: &Names, truncate: bool, now: Timestamp)
         )
         .with("Node", name_of(&names.nodes, &task.node_id))
         .with("DesiredState", human::capitalized(&task.desired_state))
-        .with(
-            "CurrentState",
-            format!("{} {since}", human::capitalized(&status.state)),
-        )
+        .with("CurrentState", state)
         .with("Error", error)
         .with("Ports", ports.join(","))
 }
@@ -292,10 +312,24 @@ mod tests {
     use crate::json::typed;
 
     #[test]
+    fn a_terminal_shows_a_jobs_slot_and_a_lost_node() {
+        let names = Names {
+            jobs: ["job".to_owned()].into(),
+            down: ["n".to_owned()].into(),
+            ..Names::default()
+        };
+        let task = json!({"ServiceID": "job", "NodeID": "n", "Status": {"State": "running"}});
+        let rows = rows(vec![typed(task)], &names, true, true, Timestamp::UNIX_EPOCH);
+        let shown = table::render("{{.Name}}: {{.CurrentState}}", false, &COLUMNS, &rows);
+        assert_eq!(shown.unwrap(), "job.0: Lost (node is down)\n");
+    }
+
+    #[test]
     fn earlier_tasks_of_a_slot_are_indented_below_it() {
         let names = Names {
             services: BTreeMap::from([("s".to_owned(), "web".to_owned())]),
             nodes: BTreeMap::from([("n".to_owned(), "host1".to_owned())]),
+            ..Names::default()
         };
         let task = |id: &str, slot: u64, created: &str, state: &str, error: &str| {
             typed(

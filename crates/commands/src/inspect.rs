@@ -49,6 +49,12 @@ pub(crate) struct PrettyFlags {
     pretty: bool,
 }
 
+impl PrettyFlags {
+    pub(crate) fn is_pretty(&self) -> Result<bool> {
+        is_pretty(self.pretty, &self.format)
+    }
+}
+
 /// Like [`print`], but formats each object with `pretty` if the flags ask for the human-readable format.
 pub(crate) async fn print_or_pretty<T: 'static>(
     names: &[String],
@@ -56,7 +62,7 @@ pub(crate) async fn print_or_pretty<T: 'static>(
     call: impl Fn(&str) -> Call<T>,
     pretty: impl Fn(&T) -> String,
 ) -> Result {
-    if !is_pretty(flags.pretty, &flags.format)? {
+    if !flags.is_pretty()? {
         return print(names, &flags.format, call).await;
     }
     for name in names {

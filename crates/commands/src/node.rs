@@ -6,7 +6,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use clap::{Args, Subcommand};
 use shoal_api_types::{
     client::Client,
-    wire::{Map, Node, NodeSpec, SwarmInfo, TlsInfo},
+    wire::{Map, Node, NodeRow, NodeSpec, OverviewQuery, OverviewTable, SwarmInfo, TlsInfo},
 };
 
 use crate::{
@@ -231,7 +231,38 @@ async fn inspect_nodes(session: &Session, args: &InspectArgs) -> Result {
     for node in &args.nodes {
         ids.push(node_id(api, node).await?);
     }
-    inspect::print_or_pretty(&ids, &args.flags, |node| api.node(node), pretty).await
+    if !output::is_terminal() || !args.flags.is_pretty()? {
+        return inspect::print_or_pretty(&ids, &args.flags, |node| api.node(node), pretty).await;
+    }
+    // A person gets the node's load instead of the root certificate, which `shoal swarm ca` prints.
+    for id in ids {
+        let mut node = api.node(&id).await?;
+        node.description.tls_info = TlsInfo::default();
+        output::line(pretty(&node))?;
+        let query = OverviewQuery {
+            tables: vec![OverviewTable::Nodes],
+            node: node.id,
+            ..OverviewQuery::default()
+        };
+        // Docker and older releases have no overview.
+        let rows = api.overview(&query).await.map(|overview| overview.nodes);
+        for row in rows.unwrap_or_default() {
+            output::line(load(&row))?;
+        }
+    }
+    Ok(())
+}
+
+fn load(row: &NodeRow) -> String {
+    let mut page = Page::default();
+    page.line("Load:", "");
+    page.line(" Running Tasks:", row.running_tasks);
+    page.line(" Reserved:", human::amount(row.reserved));
+    page.optional(" Used:", &row.used.map(human::amount).unwrap_or_default());
+    if let Some(percent) = row.disk_percent {
+        page.line(" Disk:", format!("{percent}% full"));
+    }
+    page.0.join("\n")
 }
 
 /// The lines of `node inspect --pretty`.

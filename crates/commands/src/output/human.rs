@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 use jiff::{Timestamp, tz::TimeZone};
-use shoal_api_types::wire::Time;
+use shoal_api_types::wire::{Amount, Time};
 
 use super::tabs;
 
@@ -75,6 +75,18 @@ pub(crate) fn size(bytes: impl Into<i128>, digits: usize) -> String {
 pub(crate) fn binary_size(bytes: impl Into<i128>) -> String {
     let units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
     scaled(bytes.into(), 1024.0, &units, 4)
+}
+
+/// `0.25`, for billionths of a CPU.
+pub(crate) fn cpus(nano_cpus: u64) -> String {
+    let hundredths = nano_cpus.saturating_add(5_000_000) / 10_000_000;
+    format!("{}.{:02}", hundredths / 100, hundredths % 100)
+}
+
+/// `0.25 CPU and 16MiB`.
+pub(crate) fn amount(amount: Amount) -> String {
+    let memory = binary_size(amount.memory_bytes);
+    format!("{} CPU and {memory}", cpus(amount.nano_cpus))
 }
 
 fn scaled(bytes: i128, base: f64, units: &[&str], digits: usize) -> String {

@@ -106,7 +106,7 @@ fn list_screen(model: &Model, now: Timestamp) -> Vec<Line> {
         status::totals(counts)
     );
     if let Some(used) = counts.used {
-        header.push_str(&format!(", using {}", rows::amount(used)));
+        header.push_str(&format!(", using {}", human::amount(used)));
     }
     let mut lines = vec![Line::new(header, Style::Bold)];
     let (rows, selected) = (model.rows(now), list.cursor - model.offset());

@@ -1,7 +1,5 @@
 //! The rows of each table, as text. The columns are ordered by importance, because a narrow terminal drops the last ones.
 
-use std::time::Duration;
-
 use jiff::Timestamp;
 use shoal_api_types::wire::{
     Amount, Condition, NodeRow, Overview, OverviewTable, Problem, ServiceRow, StackRow, TaskRow,
@@ -61,11 +59,8 @@ pub(super) fn rows(table: OverviewTable, overview: &Overview, now: Timestamp) ->
     }
 }
 
-/// Formats a number of CPUs, such as `0.25`.
 fn cpus(used: Option<Amount>) -> String {
-    // A number of seconds has the same scale as a number of CPUs.
-    let cpus = used.map(|used| Duration::from_nanos(used.nano_cpus).as_secs_f64());
-    cpus.map_or_else(|| "-".to_owned(), |cpus| format!("{cpus:.2}"))
+    used.map_or_else(|| "-".to_owned(), |used| human::cpus(used.nano_cpus))
 }
 
 fn memory(used: Option<Amount>) -> String {
@@ -73,11 +68,6 @@ fn memory(used: Option<Amount>) -> String {
         || "-".to_owned(),
         |used| human::binary_size(used.memory_bytes),
     )
-}
-
-/// Returns `0.25 CPU and 16MiB`.
-pub(super) fn amount(amount: Amount) -> String {
-    format!("{} CPU and {}", cpus(Some(amount)), memory(Some(amount)))
 }
 
 fn age(since: Time, now: Timestamp) -> String {
@@ -239,8 +229,8 @@ fn node(row: &NodeRow) -> Row {
             "{}, Shoal {}, has {}, of which {} are reserved",
             row.addr,
             row.engine_version,
-            amount(row.capacity),
-            amount(row.reserved)
+            human::amount(row.capacity),
+            human::amount(row.reserved)
         ),
     }
 }

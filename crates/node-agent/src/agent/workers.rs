@@ -64,7 +64,7 @@ impl Inner {
         let requests = Arc::new(Requests::default());
         let (context, changed) = (self.context.clone(), self.changed.clone());
         let mut worker = Worker::new(context, receiver, local.clone(), changed, requests.clone());
-        let span = info_span!("task", task.id = %task.id, service.id = %task.service);
+        let span = info_span!("task", task.id = %task.id, service.id = %task.service, service.name = %task.service_name);
         let guard = EntryGuard {
             inner: self.clone(),
             id: task.id,

@@ -96,7 +96,11 @@ impl Worker {
 
     fn report(&self, transition: Transition, phase: Option<&Phase>) {
         let (from, state, err) = (self.state(), transition.state, transition.err);
-        info!(state.from = %from, state.to = %state, err, "task state changed");
+        if matches!(state, TaskState::Failed | TaskState::Rejected) {
+            warn!(state.from = %from, state.to = %state, err, "task failed");
+        } else {
+            info!(state.from = %from, state.to = %state, err, "task state changed");
+        }
         let mut status = TaskStatus {
             state,
             at: clock::now(),

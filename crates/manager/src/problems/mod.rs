@@ -10,6 +10,7 @@ pub(crate) mod problem;
 mod routes;
 mod run;
 mod services;
+mod tasks;
 #[cfg(test)]
 mod tests;
 mod tracker;
@@ -17,5 +18,5 @@ mod tracker;
 pub(crate) use self::run::run;
 pub use self::{
     problem::{Problem, ProblemKind, Problems},
-    services::abandoned_tasks,
+    tasks::abandoned_tasks,
 };

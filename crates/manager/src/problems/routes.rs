@@ -11,7 +11,7 @@ use shoal_types::{
 use super::{
     findings::{Findings, quoted},
     problem::ProblemKind,
-    services::{is_running, obstacle},
+    tasks::{is_running, obstacle},
 };
 use crate::certify::served::own_certificate_expiry;
 

@@ -8,7 +8,7 @@ use std::{
 use shoal_raft_store::State;
 use shoal_types::{
     Desired, TaskState, Timestamp,
-    object::{NodeState, RunOutcome, Service, Task, TaskSlot, UpdateState},
+    object::{RunOutcome, Service, Task, TaskSlot, UpdateState},
     spec::{FailureAction, RestartCondition, RestartPolicy, Schedule},
 };
 
@@ -16,6 +16,7 @@ use super::{
     failures::{Failures, SlotFailures, WINDOW},
     findings::Findings,
     problem::ProblemKind,
+    tasks::{abandoned_tasks, cause, is_running, list_tasks, more_memory, newest_failure, obstacle, remedy},
 };
 
 /// How long a service may lack replicas.
@@ -48,123 +49,6 @@ pub(super) fn check(findings: &mut Findings<'_>, failures: &mut Failures, servic
         if !is_looping && !service.extensions.asleep {
             check_replicas(findings, service);
         }
-    }
-}
-
-pub(super) fn is_running(state: &State, task: &Task) -> bool {
-    let is_up = || {
-        let node = task.node.and_then(|id| state.node(&id));
-        node.is_some_and(|node| node.status.state != NodeState::Down)
-    };
-    task.status.state == TaskState::Running && task.desired.wants_run() && is_up()
-}
-
-/// Returns the newest task of each slot in which a task has ended by itself.
-fn newest_in_ended_slots<'a>(
-    state: &'a State,
-    service: &Service,
-) -> BTreeMap<&'a TaskSlot, &'a Task> {
-    let mut newest: BTreeMap<&TaskSlot, &Task> = BTreeMap::new();
-    for task in state.tasks_of(service.id) {
-        if task.status.has_failed() || task.status.state == TaskState::Complete {
-            newest.insert(&task.slot, task);
-        }
-    }
-    if !newest.is_empty() {
-        // After a rollback, the task that runs can be older than a failed one.
-        let rank = |task: &Task| (task.desired.wants_run(), task.meta.created_at);
-        for task in state.tasks_of(service.id) {
-            if let Some(best) = newest.get_mut(&task.slot)
-                && rank(task) > rank(best)
-            {
-                *best = task;
-            }
-        }
-    }
-    newest
-}
-
-/// Returns the failed tasks that the restart policy has not replaced.
-pub fn abandoned_tasks<'a>(state: &'a State, service: &Service) -> Vec<&'a Task> {
-    let is_abandoned = |task: &&Task| {
-        task.status.has_failed()
-            && task.desired == Desired::Shutdown
-            && task.spec == service.spec.task
-    };
-    let newest = newest_in_ended_slots(state, service).into_values();
-    newest.filter(is_abandoned).collect()
-}
-
-fn newest_failure<'a>(
-    state: &'a State,
-    service: &Service,
-    is_wanted: impl Fn(&Task) -> bool,
-) -> Option<&'a Task> {
-    let tasks = state.tasks_of(service.id).map(|task| &**task);
-    let failed = tasks.filter(|task| task.status.has_failed() && is_wanted(task));
-    failed.max_by_key(|task| task.meta.updated_at)
-}
-
-fn mebibytes(bytes: u64) -> u64 {
-    bytes.div_ceil(1 << 20)
-}
-
-/// Describes why a task failed.
-fn cause(task: &Task) -> String {
-    match task.spec.limits.memory_bytes {
-        _ if !task.status.is_out_of_memory() => {
-            let error = &task.status.err;
-            let error = error.strip_prefix("task: ").unwrap_or(error);
-            error.replacen("dockerexec: ", "", 1)
-        }
-        0 => "out of memory (no limit is set, so its node ran out)".to_owned(),
-        limit => format!("out of memory (limit {} MiB)", mebibytes(limit)),
-    }
-}
-
-/// Returns the command that helps with a failed task of `service`.
-fn remedy(service: &Service, task: &Task) -> String {
-    let name = &service.spec.name;
-    match task.status.state {
-        _ if task.status.is_out_of_memory() => more_memory(service),
-        TaskState::Failed => format!("shoal service logs --tail 50 {name}"),
-        _ => list_tasks(service),
-    }
-}
-
-fn list_tasks(service: &Service) -> String {
-    format!("shoal service ps --no-trunc {}", service.spec.name)
-}
-
-fn more_memory(service: &Service) -> String {
-    let name = &service.spec.name;
-    match mebibytes(service.spec.task.limits.memory_bytes) {
-        0 => format!("shoal stats {name}"),
-        limit => format!("shoal service update --limit-memory {}m {name}", limit * 2),
-    }
-}
-
-/// Describes why the tasks of `service` are not running.
-pub(super) fn obstacle(state: &State, service: &Service) -> String {
-    let waiting = || {
-        let tasks = state.tasks_of(service.id);
-        tasks.filter(|task| task.desired.wants_run() && task.status.state < TaskState::Running)
-    };
-    if let Some(task) = waiting().find(|task| !task.status.err.is_empty()) {
-        return task.status.err.clone();
-    }
-    let mut tasks = state.tasks_of(service.id);
-    let has_exited = tasks.any(|task| task.status.state == TaskState::Complete);
-    let failure = newest_failure(state, service, |task| task.spec == service.spec.task);
-    match (failure, waiting().map(|task| task.status.state).max()) {
-        (Some(task), _) => cause(task),
-        (None, Some(TaskState::Preparing)) => "the image or a volume is being prepared".to_owned(),
-        (None, Some(TaskState::Starting)) => {
-            "the health check or a routed port does not answer yet".to_owned()
-        }
-        (None, _) if has_exited => "its tasks exit with status 0".to_owned(),
-        (None, Some(_)) => "its tasks have not started yet".to_owned(),
-        (None, None) => "no node runs it".to_owned(),
     }
 }
 

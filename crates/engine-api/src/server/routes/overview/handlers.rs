@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     page::Paging,
+    rows,
     scope::{Scope, Selection},
     tables,
 };
@@ -46,7 +47,7 @@ pub(crate) async fn problems(
     let problems = current_problems(&*manager)?;
     let includes = selection.problem_filter(&state)?;
     let shown = problems.list.iter().filter(|problem| includes(problem));
-    Ok(Json(shown.map(tables::problem).collect()))
+    Ok(Json(shown.map(rows::problem).collect()))
 }
 
 pub(crate) async fn overview(

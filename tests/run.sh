@@ -23,6 +23,7 @@ need ip iproute2
 need nsenter util-linux
 need curl curl
 need git git
+need tmux tmux
 need zstd zstd
 need xz xz-utils
 need openssl openssl

@@ -76,6 +76,7 @@ mod older_docker;
 mod other_runtimes;
 mod packages;
 mod plugins;
+mod problems;
 mod programs;
 mod python_sdk;
 mod refusals;

@@ -14,6 +14,7 @@ mod images;
 mod loss;
 mod machines;
 mod node;
+mod overview;
 mod router;
 mod tasks;
 mod traffic;
@@ -60,6 +61,8 @@ pub(crate) enum Case {
     Volume,
     /// The router, compared with nginx, HAProxy, Caddy and Traefik.
     Router,
+    /// The overview of 20,000 tasks.
+    Overview,
     /// Hundreds of agents on three managers.
     Agents,
 }
@@ -148,6 +151,14 @@ pub(crate) async fn measure(plan: &Plan, report: &mut Report) {
             report.note(format!("shoal: {:?}: {error:#}", Case::Agents));
         }
         many = series;
+    }
+    if plan.wants(Case::Overview) {
+        eprintln!("bench: shoal: {:?}", Case::Overview);
+        let (result, series) = overview::measure(plan, &ours).await;
+        if let Err(error) = result {
+            report.note(format!("shoal: {:?}: {error:#}", Case::Overview));
+        }
+        many.extend(series);
     }
     let mut etcd = Vec::new();
     if plan.wants(Case::Writes) {
@@ -288,7 +299,7 @@ async fn one_swarm(
                 (stored, Vec::new())
             }
             // These cases create their own swarms.
-            Case::Agents | Case::Creates | Case::Router => continue,
+            Case::Agents | Case::Creates | Case::Overview | Case::Router => continue,
             Case::Traffic => {
                 let (rounds, span) = if plan.quick { (5, 500) } else { (20, 500) };
                 let span = Duration::from_millis(span);

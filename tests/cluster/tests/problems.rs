@@ -44,33 +44,71 @@ fn wait_problems(host: &Host, keys: &[&str]) {
 #[test]
 fn status_explains_failures_until_they_are_fixed() {
     let host = host_with_busybox();
-    create(&host, "--name fine --label com.docker.stack.namespace=blog", "sleep 1000");
+    create(
+        &host,
+        "--name fine --label com.docker.stack.namespace=blog",
+        "sleep 1000",
+    );
     host.wait_running("fine", 1);
-    contains_all(&shoal(&host, "status"), &["No problems. 1/1 nodes ready, 1 service"]);
+    contains_all(
+        &shoal(&host, "status"),
+        &["No problems. 1/1 nodes ready, 1 service"],
+    );
 
     let greedy = format!("--name shop_api {IN_SHOP} --restart-delay 100ms --limit-memory 8m");
-    create(&host, &greedy, "exec dd if=/dev/zero of=/dev/null bs=64M count=1");
-    create(&host, "--name once --mode replicated-job --restart-condition none", "exit 3");
+    create(
+        &host,
+        &greedy,
+        "exec dd if=/dev/zero of=/dev/null bs=64M count=1",
+    );
+    create(
+        &host,
+        "--name once --mode replicated-job --restart-condition none",
+        "exit 3",
+    );
     wait_problems(&host, &["crash_loop/shop_api", "run_failed/once"]);
     let fix = "$ shoal service update --limit-memory 16m shop_api";
-    let expected = ["out of memory (limit 8 MiB)", fix, "non-zero exit (3)", "2 problems."];
+    let expected = [
+        "out of memory (limit 8 MiB)",
+        fix,
+        "non-zero exit (3)",
+        "2 problems.",
+    ];
     contains_all(&try_shoal(&host, "status").stdout, &expected);
     contains_all(&shoal(&host, "service ls"), &["(0/1 completed, 1 failed)"]);
-    contains_all(&shoal(&host, "status --stack blog"), &["No problems. 1 service"]);
-    refused(&try_shoal(&host, "status --stack blgo"), "nothing found in stack: blgo");
+    contains_all(
+        &shoal(&host, "status --stack blog"),
+        &["No problems. 1 service"],
+    );
+    refused(
+        &try_shoal(&host, "status --stack blgo"),
+        "nothing found in stack: blgo",
+    );
 
     shoal(&host, "service rm once");
-    shoal(&host, "service update -d --limit-memory 128m --restart-delay 1h shop_api");
+    shoal(
+        &host,
+        "service update -d --limit-memory 128m --restart-delay 1h shop_api",
+    );
     wait_problems(&host, &[]);
-    contains_all(&host.log(), &["problem: shop_api: failed", "problem resolved: shop_api"]);
+    contains_all(
+        &host.log(),
+        &["problem: shop_api: failed", "problem resolved: shop_api"],
+    );
 }
 
 #[test]
 fn status_is_useful_on_every_kind_of_node() {
     let mut cluster = Cluster::new(3);
-    contains_all(&shoal(cluster.host(2), "status"), &["No problems.", "not part of a swarm"]);
+    contains_all(
+        &shoal(cluster.host(2), "status"),
+        &["No problems.", "not part of a swarm"],
+    );
     cluster.form(2);
-    contains_all(&shoal(cluster.host(2), "status"), &["No problems.", "run this on a manager"]);
+    contains_all(
+        &shoal(cluster.host(2), "status"),
+        &["No problems.", "run this on a manager"],
+    );
 
     cluster.host_mut(2).kill_daemon();
     wait_problems(cluster.host(1), &["node_down/node3"]);
@@ -88,15 +126,22 @@ fn status_is_useful_on_every_kind_of_node() {
 
 fn names(overview: &Value, table: &str) -> Vec<String> {
     let rows = overview[table].as_array().into_iter().flatten();
-    rows.map(|row| row["Name"].as_str().unwrap().to_owned()).collect()
+    rows.map(|row| row["Name"].as_str().unwrap().to_owned())
+        .collect()
 }
 
 #[test]
 fn the_overview_is_paged_by_the_daemon_and_waits_for_a_change() {
     let host = Host::local();
     let unplaced = "--replicas 12 --constraint node.labels.absent==1";
-    shoal(&host, &format!("{CREATE} --name shop_web {IN_SHOP} {unplaced} shoal/hello"));
-    shoal(&host, &format!("{CREATE} --name other --replicas 0 shoal/hello"));
+    shoal(
+        &host,
+        &format!("{CREATE} --name shop_web {IN_SHOP} {unplaced} shoal/hello"),
+    );
+    shoal(
+        &host,
+        &format!("{CREATE} --name other --replicas 0 shoal/hello"),
+    );
     let get = |query: &str| host.api("GET", &format!("/swarm/overview?{query}"), None);
     let page = wait_for(
         "the tasks",
@@ -182,7 +227,10 @@ fn top_shows_tasks_logs_and_a_shell_and_restores_the_terminal() {
 
     tmux.run(&["resize-window", "-x", "40", "-y", "12"]);
     let small = tmux.press(&["3"], "[3 Nodes]");
-    assert!(small.lines().last().unwrap().starts_with("Enter open"), "{small}");
+    assert!(
+        small.lines().last().unwrap().starts_with("Enter open"),
+        "{small}"
+    );
     tmux.press(&["q"], "$SHOAL top");
     tmux.press(&["stty -a | grep -o ' icanon' | rev", "Enter"], "nonaci");
 }

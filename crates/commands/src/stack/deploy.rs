@@ -259,7 +259,8 @@ impl Deployment<'_> {
                     let updated = update.flag("replace", replaces).await;
                     match updated.map_err(failed("update", noun, name)) {
                         Err(error) if error.code() == Some(ErrorCode::ImmutableContent) => {
-                            let fix = "\nThis daemon cannot replace its content: give it another name";
+                            let fix =
+                                "\nThis daemon cannot replace its content: give it another name";
                             return Err(error.wrap("", fix));
                         }
                         result => result?,

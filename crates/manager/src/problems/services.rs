@@ -16,7 +16,10 @@ use super::{
     failures::{Failures, SlotFailures, WINDOW},
     findings::Findings,
     problem::ProblemKind,
-    tasks::{abandoned_tasks, cause, is_running, list_tasks, more_memory, newest_failure, obstacle, remedy},
+    tasks::{
+        abandoned_tasks, cause, is_running, list_tasks, more_memory, newest_failure, obstacle,
+        remedy,
+    },
 };
 
 /// How long a service may lack replicas.

@@ -124,4 +124,3 @@ pub(super) fn obstacle(state: &State, service: &Service) -> String {
         (None, None) => "no node runs it".to_owned(),
     }
 }
-

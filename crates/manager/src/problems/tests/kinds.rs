@@ -263,7 +263,11 @@ fn a_scheduled_run_that_no_node_accepts_is_listed() {
     world.apply(Change::StepRuns { id, step });
     world.task(0, Pending, "no suitable node");
     world.wait(120);
-    assert!(world.only().contains("the job cannot start: no suitable node"));
+    assert!(
+        world
+            .only()
+            .contains("the job cannot start: no suitable node")
+    );
 }
 
 #[test]

@@ -200,4 +200,3 @@ pub(super) fn node_row(scope: &Scope<'_>, node: &Node) -> wire::NodeRow {
         since: node.status.since.into(),
     }
 }
-

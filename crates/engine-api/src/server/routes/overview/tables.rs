@@ -11,7 +11,9 @@ use shoal_types::{
 
 use super::{
     page::{Paging, SortKey},
-    rows::{capacity, node_row, problem, service_row, stack_name, task_row, task_state, without_digest},
+    rows::{
+        capacity, node_row, problem, service_row, stack_name, task_row, task_state, without_digest,
+    },
     scope::{Scope, Summary, add, condition_with, used_by},
 };
 use crate::{

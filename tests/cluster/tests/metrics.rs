@@ -109,10 +109,8 @@ fn prometheus_discovers_all_nodes_and_every_dashboard_query_has_data() {
     // One of two managers is no quorum.
     cluster.host_mut(leader).kill_daemon();
     for i in [1 - leader, 2] {
-        let health = || get(cluster.host(i), "/health");
-        wait_for("status 503", health, |health| {
-            health.as_ref().is_err_and(|error| error.contains("503"))
-        });
+        let health = || get(cluster.host(i), "/health").err().unwrap_or_default();
+        wait_for("status 503", health, |error| error.contains("error: 503"));
         let gauge = || value(cluster.host(i), "shoal_healthy");
         wait_for("the gauge", gauge, |gauge| gauge.as_deref() == Some("0"));
     }

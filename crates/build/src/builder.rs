@@ -36,7 +36,7 @@ use crate::{
     prune::trim,
     remote,
     request::{PROXIES, Request},
-    state::{State, key},
+    state::State,
 };
 
 /// The build argument that sets the image's creation time, in seconds since the epoch.
@@ -56,7 +56,8 @@ fn check_with_images(engine: &Engine, request: &Request) -> Result<Checked, Buil
     let variables_of = |name: &str| {
         // The variables of a named context are unknown.
         let is_image = named(&request.contexts, name).is_none();
-        let image = images.get(name).ok().filter(|_| is_image)?;
+        let name = request.local_name(images, name)?;
+        let image = images.get(&name).ok().filter(|_| is_image)?;
         let state = State::of(&image);
         let env = state.settings.env().iter();
         let names = env.filter_map(|entry| Some(entry.split_once('=')?.0.to_owned()));
@@ -72,6 +73,7 @@ pub async fn build(
     client: Arc<dyn Client>,
     credentials: Arc<dyn Credentials>,
 ) -> Result<Built, BuildError> {
+    request.check_scope()?;
     let request = Arc::new(request);
     let for_planning = request.clone();
     let (file, plans, machine) = blocking(move || plan(&for_planning)).await?;
@@ -289,6 +291,7 @@ impl Build {
                 files.map(Arc::new).map_err(BuildError::request)
             }
             Context::Remote(url) => {
+                self.request.check_fetch()?;
                 let access = GitAccess::new(&self.credentials, url, false).await;
                 remote::named(images, url, &access).await.map(Arc::new)
             }
@@ -313,7 +316,8 @@ impl Build {
         }
         if state.created.is_none() && self.epoch.is_none() {
             // No step has dated the image. The time is cached, so that the same build returns the same ID.
-            let key = key(&json!(["created", state.layers, state.settings.config()]));
+            let inputs = json!(["created", state.layers, state.settings.config()]);
+            let key = self.request.cache_key(&inputs);
             let active = ActiveStep {
                 id: 0,
                 stage: self.plan.target,

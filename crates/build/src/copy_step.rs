@@ -67,7 +67,7 @@ impl Build {
         );
         let times = (self.epoch, destination.latest);
         // The source names are not part of the key, because the same files produce the same layer.
-        let step = key(&json!([
+        let step = self.request.cache_key(&json!([
             if copy.add { "add" } else { "copy" },
             below,
             copy.link,

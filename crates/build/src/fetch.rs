@@ -46,6 +46,8 @@ impl Build {
                 let part = self.heredoc_file(&heredoc.name, &heredoc.content);
                 parts.push(part.map_err(|error| active.error(error))?);
             } else if copy.add && is_remote(source) {
+                let checked = self.request.check_fetch();
+                checked.map_err(|error| active.error(error))?;
                 let access = GitAccess::new(&self.credentials, source, copy.keep_git_dir).await;
                 let added = remote::added(self.engine.images(), copy, source, &access).await;
                 let (tree, name) = added.map_err(|problem| {

@@ -41,7 +41,9 @@ impl Build {
     ) -> Result<Arc<Image>, BuildError> {
         let images = self.engine.images();
         let local = images.get(name).ok();
-        if let Some(local) = local.as_ref().filter(|_| !self.request.pull) {
+        let usable = self.request.local_name(images, name);
+        let usable = usable.and_then(|name| images.get(&name).ok());
+        if let Some(local) = usable.as_ref().filter(|_| !self.request.pull) {
             let held = self.local_image(local, platform).await;
             if let Some(image) = held.map_err(|error| active.error(error_chain(&error)))? {
                 return Ok(image);

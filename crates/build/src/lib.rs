@@ -41,6 +41,7 @@ mod remote;
 mod request;
 mod run;
 mod settings;
+mod stack_scope;
 mod stages;
 mod state;
 mod step_cache;
@@ -66,6 +67,6 @@ pub use self::{
     platforms::Machine,
     prune::{CacheEntry, CacheFilter, Pruned, SpaceLimits, cache_entries, prune},
     remote::{receive_context, remote_context, remote_files, without_ignored},
-    request::{NoCache, Request},
+    request::{NoCache, Request, StackScope},
     text::without_login,
 };

@@ -95,6 +95,13 @@ impl Build {
                 let directory = state.settings.text("WorkingDir");
                 mount.target = format!("{directory}/{}", mount.target);
             }
+            if let (Some(scope), MountKind::Cache(_)) = (&self.request.scope, mount.kind) {
+                mount.id = format!(
+                    "stack {}: {}",
+                    scope.stack,
+                    cache_mounts::name(&mount, None)
+                );
+            }
             let source = [mount.source.clone()];
             let tree = match (mount.kind, &mount.from) {
                 (MountKind::Bind | MountKind::Cache(_), Some(from)) => {

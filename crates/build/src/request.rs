@@ -52,6 +52,16 @@ pub struct Request {
     pub allows_host_network: bool,
     /// Follows Docker's classic builder where it differs from BuildKit, and builds one stage at a time.
     pub is_classic: bool,
+    /// Set if the client is limited to one stack.
+    pub scope: Option<StackScope>,
+}
+
+/// The stack that a build is limited to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StackScope {
+    pub stack: String,
+    /// The repositories whose local images the stack may use.
+    pub images: Vec<String>,
 }
 
 impl Request {

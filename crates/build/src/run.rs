@@ -14,7 +14,7 @@ use crate::{
     parse::{Command, Run, with_heredocs},
     plan::check_run,
     request::PROXIES,
-    state::{State, key},
+    state::State,
     text::without_login,
 };
 
@@ -48,6 +48,9 @@ impl Build {
             Some("none") => StepNetwork::None,
             _ => self.request.network.clone(),
         };
+        if network == StepNetwork::Host {
+            self.request.require_admin("use the host's network")?;
+        }
         let resolved = self.resolve_mounts(run, state, active).await?;
         let mut inputs = json!([
             "run",
@@ -74,7 +77,7 @@ impl Build {
         if !ulimits.is_empty() || shm != 0 || hostname.is_some() {
             inputs = json!([inputs, ulimits, shm, hostname]);
         }
-        let key = key(&inputs);
+        let key = self.request.cache_key(&inputs);
         let _alone = self.store.claim(&key).await;
         if let Some(image) = self.cached_step(&key, &state.layers, active).await {
             state.adopt(key, &image, &created_by);

@@ -117,7 +117,9 @@ impl Build {
         active: &ActiveStep,
     ) -> Result<Imported, BuildError> {
         // Prefer the local image, because a pull would replace its tag.
-        if let Ok(own) = self.engine.images().get(name) {
+        let images = self.engine.images();
+        let local = self.request.local_name(images, name);
+        if let Some(own) = local.and_then(|name| images.get(&name).ok()) {
             let held = self
                 .local_image(&own, &self.plan.platform)
                 .await

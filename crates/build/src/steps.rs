@@ -21,7 +21,7 @@ use crate::{
     parse::{Copy, Instruction, Kind},
     path::prefixes,
     plan::{Source, source},
-    state::{State, key},
+    state::State,
     text::hint,
 };
 
@@ -137,7 +137,7 @@ impl Build {
         } else {
             owner(&over, &user, active)?
         };
-        let key = key(&json!([
+        let key = self.request.cache_key(&json!([
             "workdir",
             state.layers,
             directory,
@@ -174,7 +174,7 @@ impl Build {
             state.add_history(created_by, true);
             return Ok(true);
         }
-        let key = key(&json!([
+        let key = self.request.cache_key(&json!([
             "setting",
             state.layers,
             state.created,

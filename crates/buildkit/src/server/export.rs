@@ -87,6 +87,9 @@ pub(super) async fn export(
             ));
         }
         let pushes = exporter.flag("push") == Some(true);
+        if pushes {
+            server.require_admin("push images")?;
+        }
         let exporter = Exporter::parse(exporter)?;
         let step = progress.start(exporter.step_name());
         let output = || async {
@@ -133,9 +136,16 @@ async fn store(
     step: &InternalStep,
     response: &mut HashMap<String, String>,
 ) -> Result<(), Status> {
-    built.store(tags).await.map_err(Status::unknown)?;
+    let stored = match &server.scope {
+        Some(scope) => tags
+            .iter()
+            .filter_map(|tag| scope.private_name(tag))
+            .collect(),
+        None => tags.to_vec(),
+    };
+    built.store(&stored).await.map_err(Status::unknown)?;
     let id = built.id.to_string();
-    server.events.image_stored(&id, tags);
+    server.events.image_stored(&id, &stored);
     let full_name = |tag: &String| Reference::parse(tag).ok()?.into_tag_key();
     let names: Vec<_> = tags.iter().filter_map(full_name).collect();
     // Scripts and tools parse these lines.

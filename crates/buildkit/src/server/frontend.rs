@@ -179,6 +179,7 @@ fn parse_options(server: &Server, request: &FrontendRequest) -> Result<Options, 
         )));
     }
     let mut options = Options::parse(&request.options)?;
+    options.request.scope.clone_from(&server.scope);
     (server.check_limits)(&options.request).map_err(Status::invalid)?;
     for (name, input) in options.inputs.drain() {
         let id = request.inputs.get(&input).and_then(result_of);
@@ -224,6 +225,7 @@ async fn load_remote(
             .run(server.uploads.take(&solve.reference));
         return Ok((Some(files.await?), options.filters_archive));
     }
+    server.require_admin("build from a URL")?;
     let shown = shoal_build::without_login(url);
     let step = build
         .progress

@@ -22,6 +22,7 @@ pub(super) async fn solve(
     build: &Build,
     graph: Bytes,
 ) -> Result<FrontendResponse, Status> {
+    server.require_admin("build from a URL")?;
     let graph = Definition::decode(graph).unwrap_or_default();
     let url = url_of(&graph).ok_or_else(|| Status::unsupported("building an LLB definition"))?;
     let session: Arc<dyn Credentials> =

@@ -94,6 +94,9 @@ impl Server {
             self.builds
                 .get(&metadata::get(&headers, protocol::BUILD_ID))
         };
+        if matches!(method.as_str(), protocol::DISK_USAGE | protocol::PRUNE) {
+            self.require_admin("list or prune the build cache")?;
+        }
         Ok(match method.as_str() {
             protocol::LIST_WORKERS => respond(&control::workers(&self).await),
             protocol::INFO => respond(&control::info()),

@@ -1,11 +1,16 @@
 //! The state that all calls to the server share.
 
-use std::sync::Arc;
+use std::{collections::HashMap, sync::Arc};
 
-use shoal_build::{BuildError, Request};
+use parking_lot::Mutex;
+use shoal_build::{BuildError, Request, StackScope};
 use shoal_engine::Engine;
 
 use super::{builds::Builds, context_cache::ContextCache, session::Sessions, uploads::Uploads};
+use crate::grpc::Status;
+
+/// The state that the clients of one stack share.
+type StackState = (Sessions, Builds, ContextCache, Uploads);
 
 /// Rejects resource limits that would be invalid for a container.
 pub type LimitCheck = fn(&Request) -> Result<(), BuildError>;
@@ -32,6 +37,9 @@ pub struct Server {
     pub(super) builds: Builds,
     pub(super) contexts: ContextCache,
     pub(super) uploads: Uploads,
+    /// Set if the client is limited to one stack.
+    pub(super) scope: Option<StackScope>,
+    stacks: Arc<Mutex<HashMap<String, StackState>>>,
 }
 
 impl Server {
@@ -44,6 +52,33 @@ impl Server {
             builds: Builds::default(),
             contexts: ContextCache::default(),
             uploads: Uploads::default(),
+            scope: None,
+            stacks: Arc::default(),
         }
+    }
+
+    /// Returns the server for a client that is limited to one stack. It does not see the sessions and builds of other clients.
+    #[must_use]
+    pub fn for_stack(&self, scope: StackScope) -> Self {
+        let mut stacks = self.stacks.lock();
+        let state = stacks.entry(scope.stack.clone()).or_default();
+        let (sessions, builds, contexts, uploads) = state.clone();
+        Self {
+            sessions,
+            builds,
+            contexts,
+            uploads,
+            scope: Some(scope),
+            ..self.clone()
+        }
+    }
+
+    /// Refuses `action` to a client that is limited to one stack.
+    pub(super) fn require_admin(&self, action: &str) -> Result<(), Status> {
+        if self.scope.is_none() {
+            return Ok(());
+        }
+        let message = format!("access denied: a deploy token cannot {action}");
+        Err(Status::invalid(message))
     }
 }

@@ -9,13 +9,14 @@ use axum::extract::FromRequestParts;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header, request::Parts};
 use serde::{Deserialize, Serialize};
+use shoal_build::StackScope;
 pub(crate) use shoal_manager::access::Permission;
 use shoal_manager::{
     State,
     access::{self, Denial, Object, ObjectKind, Target},
 };
 use shoal_types::{
-    Id, Timestamp,
+    Allow, Id, Timestamp,
     object::{AccessRole, Grant, Token, kind},
     spec::stack_of,
 };
@@ -131,6 +132,18 @@ impl Caller {
     /// Returns the stack that the caller is limited to.
     pub(crate) fn stack(&self) -> Option<&str> {
         self.grant().stack.as_deref()
+    }
+
+    /// Returns the images that the caller's builds and lookups are limited to.
+    pub(crate) fn image_scope(&self) -> Option<StackScope> {
+        let images = self.grant().allow.iter().filter_map(|allow| match allow {
+            Allow::Image(repository) => Some(repository.clone()),
+            _ => None,
+        });
+        Some(StackScope {
+            stack: self.stack()?.to_owned(),
+            images: images.collect(),
+        })
     }
 
     pub(crate) fn token_name(&self) -> Option<&str> {

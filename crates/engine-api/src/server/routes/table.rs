@@ -101,13 +101,13 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         POST   "/images/{*name}/tag"              Node,        Admin   => images::tag;
         POST   "/images/{*name}/push"             Node,        Admin   => transfer::push;
         POST   "/images/{*name}/share"            Node,        Admin   => cluster::share;
-        GET    "/distribution/{*name}/json"       Node,        Deploy  => transfer::distribution;
+        GET    "/distribution/{*name}/json"       Node,        Deploy(Filtered) => transfer::distribution;
 
         POST   "/build"                           Node,        Admin   => build::classic::build;
         POST   "/build/cancel"                    Node,        Admin   => build::cancel;
         POST   "/build/prune"                     Node,        Admin   => build::prune;
-        POST   "/grpc"                            Node,        Admin   => build::grpc;
-        POST   "/session"                         Node,        Admin   => build::session;
+        POST   "/grpc"                            Node,        Deploy(Filtered) => build::grpc;
+        POST   "/session"                         Node,        Deploy(Filtered) => build::session;
 
         GET    "/volumes"                         Node,        Inspect(Filtered) => volumes::list;
         POST   "/volumes/create"                  Node,        Admin   => volumes::create;

@@ -7,11 +7,15 @@ mod version2;
 use axum::{extract::Request, response::Response};
 use shoal_api_types::convert::signed;
 use shoal_build::{CacheEntry, CacheFilter, SpaceLimits};
-use shoal_buildkit::{metadata, protocol, server::Events as _};
+use shoal_buildkit::{
+    metadata, protocol,
+    server::{Events as _, Server},
+};
 use shoal_engine::clock::now;
 
 use crate::{
     server::{
+        auth::Caller,
         backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},
@@ -24,22 +28,35 @@ use crate::{
 const PRUNE_FILTERS: &[&str] = &["id", "type", "type!", "until", "unused-for"];
 
 /// `POST /grpc`: upgrades to a gRPC connection on which the client calls the daemon.
-pub(crate) async fn grpc(backend: Backend, mut request: Request) -> ApiResult<Response> {
-    let server = backend.require_builder()?.clone();
+pub(crate) async fn grpc(
+    backend: Backend,
+    caller: Caller,
+    mut request: Request,
+) -> ApiResult<Response> {
+    let server = builder(&backend, &caller)?;
     hijack(&mut request, false, |client| server.serve(client)).ok_or_else(not_upgraded)
 }
 
 /// `POST /session`: upgrades to a gRPC connection on which the daemon calls the client.
-pub(crate) async fn session(backend: Backend, mut request: Request) -> ApiResult<Response> {
-    let (server, headers) = (
-        backend.require_builder()?.clone(),
-        request.headers().clone(),
-    );
+pub(crate) async fn session(
+    backend: Backend,
+    caller: Caller,
+    mut request: Request,
+) -> ApiResult<Response> {
+    let (server, headers) = (builder(&backend, &caller)?, request.headers().clone());
     if metadata::get(&headers, protocol::SESSION_ID).is_empty() {
         return Err(ApiError::bad_request("the session ID header is missing"));
     }
     let attach = |client| server.attach_session(headers, client);
     hijack(&mut request, false, attach).ok_or_else(not_upgraded)
+}
+
+fn builder(backend: &Backend, caller: &Caller) -> ApiResult<Server> {
+    let server = backend.require_builder()?;
+    Ok(match caller.image_scope() {
+        Some(scope) => server.for_stack(scope),
+        None => server.clone(),
+    })
 }
 
 fn not_upgraded() -> ApiError {

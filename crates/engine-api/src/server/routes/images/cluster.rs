@@ -22,6 +22,7 @@ use super::names::{check_target, familiar, repository, with_tag};
 use crate::{
     convert,
     server::{
+        auth::Caller,
         backend::Backend,
         body::{Json, reader},
         engine_errors::tag_error,
@@ -44,16 +45,20 @@ const REBUILT: HeaderName = HeaderName::from_static("x-shoal-image-rebuilt");
 ///
 /// The name's tag on this manager decides. If this manager has no such tag, the image that services use under that name
 /// does, so that a deployment gives the same result on every manager.
-pub(super) fn resolve(backend: &Backend, name: &str) -> ApiResult<Option<wire::Distribution>> {
+pub(super) fn resolve(
+    backend: &Backend,
+    caller: &Caller,
+    name: &str,
+) -> ApiResult<Option<wire::Distribution>> {
     let state = backend.membership.control().map(|c| c.local_state());
     let Some(state) = state.filter(|state| state.supports(FeatureLevel::DATA)) else {
         return Ok(None);
     };
     let store = backend.engine.images();
-    let found = if store.get(name).is_ok() {
-        store.resolve_local(name).map(convert::distribution)
-    } else {
-        used_by_services(&state, name)?
+    let local = local_name(backend, caller, name).filter(|local| store.get(local).is_ok());
+    let found = match local {
+        Some(local) => store.resolve_local(&local).map(convert::distribution),
+        None => used_by_services(&state, caller, name)?,
     };
     Ok(found.map(|found| wire::Distribution {
         is_cluster_image: true,
@@ -61,8 +66,22 @@ pub(super) fn resolve(backend: &Backend, name: &str) -> ApiResult<Option<wire::D
     }))
 }
 
+/// Returns the name under which `caller` may look for the image `name` on this node. A caller that knows an ID may use its image.
+fn local_name(backend: &Backend, caller: &Caller, name: &str) -> Option<String> {
+    match caller.image_scope().filter(|_| digest_of(name).is_none()) {
+        Some(scope) => scope.local_name(backend.engine.images(), name),
+        None => Some(name.to_owned()),
+    }
+}
+
 /// Returns the cluster image that the services' current specs have under `name`.
-fn used_by_services(state: &State, name: &str) -> ApiResult<Option<wire::Distribution>> {
+///
+/// The name that a deploy token gave to an image counts only within its stack. Otherwise the token could take over `nginx`.
+fn used_by_services(
+    state: &State,
+    caller: &Caller,
+    name: &str,
+) -> ApiResult<Option<wire::Distribution>> {
     let tag_of = |text: &str| Reference::parse(text).ok()?.with_default_tag().tag_key();
     let (tag, digest) = (tag_of(name), digest_of(name));
     let specs = state.services().filter_map(|service| {
@@ -70,7 +89,13 @@ fn used_by_services(state: &State, name: &str) -> ApiResult<Option<wire::Distrib
         let id = spec.cluster_image()?;
         let matches = match digest {
             Some(digest) => digest == id,
-            None => tag_of(&spec.container.image) == tag,
+            None => {
+                let confined = service.spec.extensions.confined.as_ref();
+                let chosen = confined.filter(|mark| mark.images.contains(&spec.container.image));
+                tag_of(&spec.container.image) == tag
+                    && caller.sees(&service.spec.labels)
+                    && chosen.is_none_or(|mark| caller.stack() == Some(mark.stack.as_str()))
+            }
         };
         matches.then_some((id, spec))
     });
@@ -101,6 +126,7 @@ fn used_by_services(state: &State, name: &str) -> ApiResult<Option<wire::Distrib
 /// Forwards a request that creates or updates a service, with the headers [`HOLDER`] and [`REBUILT`].
 pub(crate) async fn forward_spec(
     backend: Backend,
+    caller: Caller,
     Extension(mut leader): Extension<LeaderRequest>,
 ) -> ApiResult<Response> {
     feature_gate::check_options(&backend, leader.body())?;
@@ -113,20 +139,21 @@ pub(crate) async fn forward_spec(
         feature_gate::check_routes(&backend, &spec)?;
         feature_gate::check_volumes(&backend, &spec)?;
         feature_gate::check_autoscale(&backend, &spec)?;
-        describe_image(&backend, spec.image(), headers);
+        describe_image(&backend, &caller, spec.image(), headers);
     }
     leader.send().await
 }
 
 /// Adds the headers that apply to `image`.
-fn describe_image(backend: &Backend, image: &str, headers: &mut HeaderMap) {
+fn describe_image(backend: &Backend, caller: &Caller, image: &str, headers: &mut HeaderMap) {
     let Some((name, id)) = image.split_once('@') else {
         return;
     };
     let store = backend.engine.images();
     let is_held = store.resolve_local(image).is_some();
     let has_tag = repository(name) != name;
-    let tagged = store.resolve_local(name).filter(|_| has_tag);
+    let tagged = local_name(backend, caller, name).filter(|_| has_tag);
+    let tagged = tagged.and_then(|local| store.resolve_local(&local));
     let rebuilt = tagged.filter(|tagged| tagged.descriptor.digest.as_str() != id);
     if !is_held && rebuilt.is_none() {
         return;

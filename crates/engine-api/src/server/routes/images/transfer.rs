@@ -15,6 +15,7 @@ use super::{
 use crate::{
     convert,
     server::{
+        auth::Caller,
         backend::Backend,
         body::{Json, reader, registry_auth},
         engine_errors::{failed, pull_error, resolve_error},
@@ -225,11 +226,12 @@ fn save(backend: &Backend, names: &[String]) -> ApiResult<Response> {
 
 pub(crate) async fn distribution(
     backend: Backend,
+    caller: Caller,
     Path(name): Path<String>,
     headers: HeaderMap,
 ) -> ApiResult<Json<wire::Distribution>> {
     check_reference(&name)?;
-    if let Some(found) = cluster::resolve(&backend, &name)? {
+    if let Some(found) = cluster::resolve(&backend, &caller, &name)? {
         return Ok(Json(found));
     }
     let found = backend

@@ -210,7 +210,10 @@ impl Drop for Tmux<'_> {
 #[test]
 fn top_shows_tasks_logs_and_a_shell_and_restores_the_terminal() {
     let host = host_with_busybox();
-    refused(&try_shoal(&host, "top"), "needs a terminal");
+    contains_all(
+        &try_shoal(&host, "top").refusal("top"),
+        &["needs a terminal"],
+    );
     create(&host, "--name web", r"printf 'ready\033[2J\n'; sleep 1000");
     host.wait_running("web", 1);
     let tmux = Tmux(&host);

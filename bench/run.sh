@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Compares Shoal with crun, runc, dockerd and etcd, and prints a table. Needs root, Debian or Ubuntu, and rustup.
-#   bench/run.sh [--quick] [--only start|swarm|containers|paired|images|network] [--json FILE] [--shoal PATH] [--baseline PATH]
+#   bench/run.sh [--quick] [--only start|swarm|containers|paired|images|network|usage] [--json FILE] [--shoal PATH] [--baseline PATH]
 #   bench/run.sh --cluster [--quick] [--case CASE,…] [--json FILE] [--shoal PATH]
 # --cluster     runs the multi-node cases: failover, writes, services, traffic and the router. Takes about 60 minutes.
 # --shoal PATH  measures that binary instead of the one built here.

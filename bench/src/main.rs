@@ -87,6 +87,8 @@ enum Part {
     Images,
     /// The network datapath; does not need dockerd.
     Network,
+    /// The cost of sampling 100 tasks; does not need dockerd.
+    Usage,
 }
 
 /// The sample counts and time limits that keep a run within its duration.
@@ -268,7 +270,12 @@ async fn parts(options: &Options, report: &mut Report) -> Result<()> {
     if wants(Part::Network) {
         network(options, report).await;
     }
-    if matches!(options.only, Some(Part::Network | Part::Paired)) {
+    if wants(Part::Usage)
+        && let Err(error) = Box::pin(usage(options, report)).await
+    {
+        report.note(format!("usage: {error:#}"));
+    }
+    if matches!(options.only, Some(Part::Network | Part::Paired | Part::Usage)) {
         return Ok(());
     }
     let amounts = options.amounts();
@@ -323,6 +330,23 @@ async fn paired(options: &Options, report: &mut Report) -> Result<()> {
         rounds: options.amounts().paired_rounds,
     };
     containers::paired::measure(&plan, report).await
+}
+
+/// Compares a daemon with one that samples its containers only once an hour.
+async fn usage(options: &Options, report: &mut Report) -> Result<()> {
+    eprintln!("bench: usage");
+    let image = image::busybox_tar(&options.tools().find("busybox")?)?;
+    let mut sides = Vec::new();
+    for interval in ["10", "3600"] {
+        let dir = options.work.join(format!("usage-{interval}"));
+        let flags = ["--usage-interval", interval];
+        let mut daemon = Daemon::shoal_with(&dir, options.shoal()?, &image, &flags).await?;
+        let series = swarm::measure_sampling(&mut daemon).await;
+        daemon.end()?;
+        sides.push(series?);
+    }
+    report.compare("no sampling", &sides[0], &sides[1]);
+    Ok(())
 }
 
 async fn network(options: &Options, report: &mut Report) {
@@ -442,7 +466,7 @@ async fn measure(
                 };
                 images::measure(daemon, &plan)
             }
-            Part::Start | Part::Network | Part::Paired => continue,
+            Part::Start | Part::Network | Part::Paired | Part::Usage => continue,
         };
         all.extend(series);
         for failure in failures {

@@ -101,7 +101,13 @@ impl Daemon {
 
     /// Starts `shoal daemon --local`, which is already a single-node cluster.
     pub(crate) async fn shoal(dir: &Path, shoal: &Path, image: &[u8]) -> Result<Self> {
+        Self::shoal_with(dir, shoal, image, &[]).await
+    }
+
+    /// Like [`Daemon::shoal`], with additional flags.
+    pub(crate) async fn shoal_with(dir: &Path, shoal: &Path, image: &[u8], flags: &[&str]) -> Result<Self> {
         let mut args = vec!["daemon".into(), "--local".into()];
+        args.extend(flags.iter().map(OsString::from));
         args.extend(common_args(dir));
         let sandbox = Sandbox::start(dir, shoal, &args, &[])?;
         Self::started(dir, sandbox, shoal, image).await

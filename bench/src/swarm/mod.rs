@@ -3,4 +3,4 @@
 pub(crate) mod daemon;
 pub(crate) mod workload;
 
-pub(crate) use workload::{Plan, measure};
+pub(crate) use workload::{Plan, measure, measure_sampling};

@@ -79,6 +79,24 @@ pub(crate) async fn measure(daemon: &mut Daemon, plan: &Plan) -> (Vec<Series>, V
     (series, failed)
 }
 
+/// Measures the memory and the CPU time of a daemon that runs 100 idle tasks.
+pub(crate) async fn measure_sampling(daemon: &mut Daemon) -> Result<Vec<Series>> {
+    const TASKS: usize = 100;
+    let polling = Polling {
+        interval: Duration::from_millis(200),
+        limit: Deadline::after(4 * GRACE),
+    };
+    create(daemon, &service("idle", &daemon.image, TASKS)).await?;
+    let done = |tasks: &[Value]| tasks.len() >= TASKS;
+    wait_running(&mut daemon.engine, "idle", polling, done).await?;
+    // Let the daemon finish the work that follows a start.
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    let (mut memory, mut processor) = (idle_memory(TASKS), idle_processor(TASKS));
+    take_processor(daemon, &mut processor).await?;
+    take_memory(daemon, &mut memory).await?;
+    Ok(memory.into_iter().chain([processor]).collect())
+}
+
 /// For one replica count, measures service creation, memory use and service removal.
 async fn up_and_down(
     daemon: &mut Daemon,

@@ -569,6 +569,7 @@ cloud_init() {
 
 . ./binfmt.sh
 . ./lan.sh
+. ./usage.sh
 . ./volumes.sh
 
 say "$(uname -r), $(systemctl --version | head -n 1)"
@@ -603,6 +604,7 @@ if [ ! -e rebooted ]; then
     delegated
     other_runtimes
     lan_drivers
+    sampling
     nfs_volumes
     quotas
     emulated_builds

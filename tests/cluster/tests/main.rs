@@ -117,6 +117,7 @@ mod tutorial;
 mod two_commands;
 mod under_load;
 mod upgrade;
+mod usage;
 mod user_namespaces;
 mod volume_archives;
 mod volume_archives_slow;

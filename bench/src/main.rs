@@ -275,7 +275,10 @@ async fn parts(options: &Options, report: &mut Report) -> Result<()> {
     {
         report.note(format!("usage: {error:#}"));
     }
-    if matches!(options.only, Some(Part::Network | Part::Paired | Part::Usage)) {
+    if matches!(
+        options.only,
+        Some(Part::Network | Part::Paired | Part::Usage)
+    ) {
         return Ok(());
     }
     let amounts = options.amounts();

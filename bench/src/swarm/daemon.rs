@@ -105,7 +105,12 @@ impl Daemon {
     }
 
     /// Like [`Daemon::shoal`], with additional flags.
-    pub(crate) async fn shoal_with(dir: &Path, shoal: &Path, image: &[u8], flags: &[&str]) -> Result<Self> {
+    pub(crate) async fn shoal_with(
+        dir: &Path,
+        shoal: &Path,
+        image: &[u8],
+        flags: &[&str],
+    ) -> Result<Self> {
         let mut args = vec!["daemon".into(), "--local".into()];
         args.extend(flags.iter().map(OsString::from));
         args.extend(common_args(dir));

@@ -35,12 +35,20 @@ fn points(history: &Value) -> &[Value] {
 #[track_caller]
 fn wait_replicas(host: &Host, service: &str, expected: &str) {
     let line = format!("service ls --filter name={service} --format {{{{.Replicas}}}}");
-    wait_for(expected, || shoal(host, &line), |shown| shown.trim() == expected);
+    wait_for(
+        expected,
+        || shoal(host, &line),
+        |shown| shown.trim() == expected,
+    );
 }
 
 #[test]
 fn a_manager_shows_the_usage_and_history_of_tasks_on_all_nodes() {
-    let flags = [FLAGS, &["--metrics-addr", ":9323", "--metrics-label", "team"]].concat();
+    let flags = [
+        FLAGS,
+        &["--metrics-addr", ":9323", "--metrics-label", "team"],
+    ]
+    .concat();
     let cluster = Cluster::with_hosts(2, |_, host| Ok(host.with_args(&flags)));
     cluster.form(1);
     cluster.import("busybox:1", busybox_tar);
@@ -67,7 +75,9 @@ fn a_manager_shows_the_usage_and_history_of_tasks_on_all_nodes() {
         || manager.api("GET", "/services/spin/history", None),
         |history| {
             let mut points = points(history).iter();
-            points.any(|p| p["Containers"] == 2 && (0.02..0.06).contains(&number(&p["Usage"]["CPUs"])))
+            points.any(|p| {
+                p["Containers"] == 2 && (0.02..0.06).contains(&number(&p["Usage"]["CPUs"]))
+            })
         },
     );
     assert_eq!(history["StepSeconds"], 1);
@@ -80,12 +90,18 @@ fn a_manager_shows_the_usage_and_history_of_tasks_on_all_nodes() {
         || shoal(manager, "stats --no-stream spin"),
         |table| table.contains(" 100% "),
     );
-    contains_all(&table, &["THROTTLED", "spin.node1", "spin.node2", "/ 32MiB"]);
+    contains_all(
+        &table,
+        &["THROTTLED", "spin.node1", "spin.node2", "/ 32MiB"],
+    );
     // A format prints one row per argument, as in earlier releases, unless all tasks are requested.
     let rows = |flags: &str| shoal(manager, &format!("stats --no-stream {flags} spin"));
     assert_eq!(rows("--format {{.PIDs}}"), "1\n");
     assert_eq!(rows("--all --format {{.Node}}"), "node1\nnode2\n");
-    let counts = shoal(manager, "stats --history hour --format {{.Containers}} spin");
+    let counts = shoal(
+        manager,
+        "stats --history hour --format {{.Containers}} spin",
+    );
     assert!(counts.lines().any(|count| count == "2"), "{counts}");
     refused(&try_shoal(manager, "stats --history hour"), "exactly one");
 
@@ -109,13 +125,24 @@ fn a_manager_shows_the_usage_and_history_of_tasks_on_all_nodes() {
     assert!(series("container_spec_memory_limit_bytes").ends_with("} 33554432"));
     assert!(!series("container_cpu_cfs_throttled_periods_total").ends_with("} 0"));
     assert!(!metrics.contains("container_label_private"));
-    contains_all(&metrics, &["container_memory_working_set_bytes{id=\"/\"} ", "\nmachine_cpu_cores "]);
+    contains_all(
+        &metrics,
+        &[
+            "container_memory_working_set_bytes{id=\"/\"} ",
+            "\nmachine_cpu_cores ",
+        ],
+    );
 
     // The history of a container outlives its process, and the manager forwards the request to its node.
     shoal(worker, &format!("kill {container}"));
     shoal(worker, &format!("wait {container}"));
     let history = manager.api("GET", &format!("/containers/{container}/history"), None);
-    assert!(points(&history).iter().any(|point| is_throttled(&point["Usage"])), "{history}");
+    assert!(
+        points(&history)
+            .iter()
+            .any(|point| is_throttled(&point["Usage"])),
+        "{history}"
+    );
 }
 
 #[test]
@@ -127,17 +154,30 @@ fn replicas_follow_the_cpu_load_without_changing_the_spec() {
     let options = format!(
         "--name web --limit-cpu 0.05 --autoscale max=3,cpu=40,down-delay=1s --mount type=bind,src={load},dst=/load"
     );
-    create(&host, &options, "while [ ! -e /load/over ]; do :; done; exec sleep 1000");
+    create(
+        &host,
+        &options,
+        "while [ ! -e /load/over ]; do :; done; exec sleep 1000",
+    );
     wait_replicas(&host, "web", "3/3 (auto 1-3)");
     let service = host.api("GET", "/services/web", None);
     assert_eq!(service["Spec"]["Mode"]["Replicated"]["Replicas"], 1);
     assert!(service["PreviousSpec"].is_null(), "{service}");
     let pretty = shoal(&host, "service inspect --pretty web");
-    contains_all(&pretty, &["Replicas:\t3", "1 to 3 replicas, at 40% CPU per task"]);
+    contains_all(
+        &pretty,
+        &["Replicas:\t3", "1 to 3 replicas, at 40% CPU per task"],
+    );
 
     // An update keeps the replicas, and its wait ends although the spec has another number.
-    shoal(&host, "service update --update-monitor 100ms --label-add a=b web");
-    assert_eq!(host.api("GET", "/services/web", None)["Autoscale"]["Replicas"], 3);
+    shoal(
+        &host,
+        "service update --update-monitor 100ms --label-add a=b web",
+    );
+    assert_eq!(
+        host.api("GET", "/services/web", None)["Autoscale"]["Replicas"],
+        3
+    );
 
     fs::write(format!("{load}/over"), "").unwrap();
     wait_replicas(&host, "web", "1/1 (auto 1-3)");
@@ -161,7 +201,10 @@ fn a_stack_scales_by_requests_per_task() {
         shoal.autoscale: max=2,requests=1,down-delay=1s
 ";
     fs::write(&file, stack).unwrap();
-    shoal(&host, &format!("stack deploy --detach --resolve-image never -c {file} shop"));
+    shoal(
+        &host,
+        &format!("stack deploy --detach --resolve-image never -c {file} shop"),
+    );
     let (router, url) = (std::net::Ipv4Addr::LOCALHOST, "http://web.test/");
     host.network().wait_routed(router, &[url]);
     let busy = || {
@@ -177,10 +220,19 @@ fn autoscaling_that_cannot_work_is_refused() {
     let host = Host::local();
     for (options, message) in [
         ("--autoscale max=3,memory=5", "unknown option \"memory\""),
-        ("--autoscale max=3,cpu=50", "set --reserve-cpu or --limit-cpu"),
+        (
+            "--autoscale max=3,cpu=50",
+            "set --reserve-cpu or --limit-cpu",
+        ),
         ("--autoscale max=3,requests=5", "add a route"),
-        ("--autoscale max=3,cpu=50 --limit-cpu 1 --mode global", "only replicated services"),
-        ("--autoscale max=3,cpu=50 --limit-cpu 1 --mount src=data,dst=/data", "keeps data in a local volume"),
+        (
+            "--autoscale max=3,cpu=50 --limit-cpu 1 --mode global",
+            "only replicated services",
+        ),
+        (
+            "--autoscale max=3,cpu=50 --limit-cpu 1 --mount src=data,dst=/data",
+            "keeps data in a local volume",
+        ),
     ] {
         let output = try_shoal(&host, &format!("{CREATE} {options} shoal/hello"));
         refused(&output, message);

@@ -80,7 +80,7 @@ pub(crate) async fn run(store: &Store, hub: &Hub) {
             let (name, from, to) = (step.name, step.from, step.to);
             match store.propose(propose::command(vec![change])).await {
                 Ok(_applied) => {
-                    tracing::info!(service.name = name, from, to, "autoscaled a service")
+                    tracing::info!(service.name = name, from, to, "autoscaled a service");
                 }
                 // The next reports lead to a new decision.
                 Err(error) => {

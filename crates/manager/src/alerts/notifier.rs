@@ -10,8 +10,10 @@ use shoal_types::{
     object::{AlertFailure, AlertFormat, AlertState, Notice},
 };
 
-/// The most problems that an alert tracks. One more notice reports that there are others.
+/// The most problems that an alert tracks. Critical ones may fill twice that, so that warnings cannot hide them. One more
+/// notice reports that there are others.
 pub(super) const MAX_NOTICES: usize = 200;
+pub(super) const CRITICAL: &str = "critical";
 const OVERFLOW: &str = "too_many_problems";
 /// A change waits this many ticks for related changes, such as the problems that follow the loss of a node.
 const GATHER_TICKS: u32 = 2;
@@ -143,8 +145,8 @@ fn merge(alert: &AlertState, view: View<'_>) -> Vec<Notice> {
         kind: OVERFLOW.to_owned(),
         object: "cluster".to_owned(),
         stack: alert.stack.clone(),
-        severity: "critical".to_owned(),
-        message: format!("has more than {MAX_NOTICES} problems; the others are not reported"),
+        severity: CRITICAL.to_owned(),
+        message: format!("has more than {MAX_NOTICES} problems; some may not be reported"),
         command: "shoal status".to_owned(),
         since: view.now.at,
         ..Notice::default()
@@ -154,12 +156,13 @@ fn merge(alert: &AlertState, view: View<'_>) -> Vec<Notice> {
         problems.push(&overflow);
     }
     let mut new: BTreeSet<_> = problems.iter().map(|problem| key(problem)).collect();
+    let ended_at = view.is_complete.then_some(view.now.at);
     let mut notices = Vec::new();
     for notice in &alert.notices {
         let ended = if new.remove(&key(notice)) {
             None
         } else {
-            notice.ended.or(view.is_complete.then_some(view.now.at))
+            notice.ended.or(ended_at)
         };
         notices.push(Notice {
             ended,
@@ -168,9 +171,16 @@ fn merge(alert: &AlertState, view: View<'_>) -> Vec<Notice> {
         });
     }
     let others = notices.iter().filter(|notice| notice.kind != OVERFLOW);
-    let room = MAX_NOTICES.saturating_sub(others.count());
+    let mut count = others.count();
     problems.retain(|problem| new.remove(&key(problem)));
     let overflow = problems.pop_if(|problem| problem.kind == OVERFLOW);
-    notices.extend(problems.into_iter().take(room).chain(overflow).cloned());
+    for problem in problems {
+        let factor = if problem.severity == CRITICAL { 2 } else { 1 };
+        if count < MAX_NOTICES * factor {
+            notices.push(problem.clone());
+            count += 1;
+        }
+    }
+    notices.extend(overflow.cloned());
     notices
 }

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     deliver::{cluster_id, deliver},
-    notifier::{Notifier, Now, View},
+    notifier::{CRITICAL, Notifier, Now, View},
 };
 use crate::{
     cluster::{Port, has_leader},
@@ -53,8 +53,9 @@ async fn serve(port: &Port, node: NodeId, alert: Arc<Alert>) -> Id<kind::Alert> 
         started: Instant::now(),
     };
     let mut leading: Option<(Leadership, Notifier)> = None;
-    // Nothing can be committed without a leader, so this outbox is only in memory.
+    // Nothing can be committed without a leader, so this outbox is only in memory. The outage affects every stack.
     let own_state = AlertState {
+        stack: String::new(),
         notices: Vec::new(),
         failure: None,
         ..alert.body.clone()
@@ -184,7 +185,7 @@ fn no_leader(port: &Port, node: NodeId, since: Timestamp) -> Notice {
     Notice {
         kind: "no_leader".to_owned(),
         object: hostname.map_or_else(|| node.to_string(), |name| one_line(name)),
-        severity: "critical".to_owned(),
+        severity: CRITICAL.to_owned(),
         message: one_line(&format!("this manager cannot reach a leader. {cause}")),
         command: "shoal status".to_owned(),
         since,

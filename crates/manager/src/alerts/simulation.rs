@@ -8,7 +8,7 @@ use shoal_types::{
     object::{AlertFormat, AlertState, Notice, Sensitive},
 };
 
-use super::notifier::{MAX_NOTICES, Notifier, Now, View};
+use super::notifier::{CRITICAL, MAX_NOTICES, Notifier, Now, View};
 
 fn notifier(format: AlertFormat, stack: &str) -> Notifier {
     let state = AlertState {
@@ -120,6 +120,18 @@ fn the_number_of_notices_is_limited_and_the_rest_follows_when_there_is_room() {
     assert_eq!(first, [(2, MAX_NOTICES + 1)]);
     let rest = requests(notifier, 99..199, &problems[MAX_NOTICES..], true);
     assert_eq!(rest, [(101, MAX_NOTICES + 1), (111, 5)]);
+}
+
+#[test]
+fn warnings_do_not_hide_a_critical_problem() {
+    let notifier = &mut notifier(AlertFormat::Json, "");
+    let mut problems: Vec<_> = (0..=MAX_NOTICES).map(|n| problem(n, "")).collect();
+    requests(notifier, 0..99, &problems, true);
+    problems.push(Notice {
+        severity: CRITICAL.to_owned(),
+        ..problem("node", "")
+    });
+    assert_eq!(requests(notifier, 99..199, &problems, true), [(101, 1)]);
 }
 
 #[test]

@@ -33,6 +33,7 @@ mod crashes;
 mod daemon_settings;
 mod deciding;
 mod deploy;
+mod deploy_tokens;
 mod deploying;
 mod dial_stdio;
 mod differential;

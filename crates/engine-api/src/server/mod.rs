@@ -7,6 +7,7 @@ mod api;
 mod auth;
 mod backend;
 mod body;
+mod confinement;
 mod connection_limit;
 mod container_events;
 mod drain;

@@ -155,5 +155,10 @@ pub(super) async fn check_container(
     });
     let stack = task.and_then(|task| stack_of(&task.service_labels));
     let (kind, name) = (ObjectKind::Service, "");
-    caller.authorize(permission, Target::Object(Object { kind, name, stack }))
+    caller.authorize(permission, Target::Object(Object { kind, name, stack }))?;
+    // An administrator may have given the task more access than the token has.
+    if let (Permission::Exec, Some(confinement), Some(task)) = (permission, caller.confinement(), task) {
+        confinement.task(&state, &task.spec)?;
+    }
+    Ok(())
 }

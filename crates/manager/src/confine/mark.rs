@@ -1,8 +1,9 @@
-//! Marks a spec with the checks that its tasks' nodes must make.
+//! Marks a spec with the checks that its tasks' nodes must make, and limits the credentials that it inherits.
 
 use shoal_types::{
     Allow, Confined,
     image::repository_of,
+    object::Service,
     spec::{MountKind, ServiceSpec},
 };
 
@@ -31,6 +32,21 @@ pub(crate) fn inherit_mark(stored: &ServiceSpec, spec: &mut ServiceSpec) {
     mark.images.retain(|image| old.images.contains(image));
     if !(mark.volumes.is_empty() && mark.images.is_empty()) {
         spec.extensions.confined = Some(mark);
+    }
+}
+
+/// Removes the registry credentials that a token's `spec` has inherited from `stored`, if it names another repository. The token
+/// could otherwise pull any image with them, or have them sent to its own registry.
+pub fn limit_stored_credentials(stored: &Service, spec: &mut ServiceSpec) {
+    let wanted = everything("", spec).images;
+    let previous = stored.previous.as_ref().map(|previous| &*previous.spec);
+    let is_covered = previous.into_iter().chain([&stored.spec]).any(|source| {
+        let known = everything("", source).images;
+        let is_known = |image: &String| known.iter().any(|other| repository_of(other) == repository_of(image));
+        source.task.container.registry_auth == spec.task.container.registry_auth && wanted.iter().all(is_known)
+    });
+    if !is_covered {
+        spec.task.container.registry_auth = None;
     }
 }
 

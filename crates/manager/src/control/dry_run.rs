@@ -1,5 +1,7 @@
 //! Applies a sequence of user requests to a private copy of the state, to find those that the cluster would refuse.
 
+use std::collections::BTreeMap;
+
 use rand::{RngExt, rng};
 use shoal_raft_store::{Change, Command, State};
 use shoal_transport::codec;
@@ -61,17 +63,15 @@ impl DryRun {
         self.apply(Change::RemoveService { id })
     }
 
-    /// Returns the id of the secret or config `name`, and creates an empty one if there is none.
-    pub fn assume<K: NamedKind<Body = File>>(&mut self, name: &str) -> Result<Id<K>, ControlError> {
+    /// Returns the id of the secret or config `name`, and creates an empty one with `labels` if there is none.
+    pub fn assume<K: NamedKind<Body = File>>(&mut self, name: &str, labels: &BTreeMap<String, String>) -> Result<Id<K>, ControlError> {
         if let Some(object) = self.state.get_by_name::<K>(name) {
             return Ok(object.id);
         }
         let id = Id::from_random(rng().random());
-        self.apply(Change::create_named(Named::<K>::new(
-            id,
-            name,
-            File::default(),
-        )))?;
+        let mut object = Named::<K>::new(id, name, File::default());
+        object.labels.clone_from(labels);
+        self.apply(Change::create_named(object))?;
         Ok(id)
     }
 

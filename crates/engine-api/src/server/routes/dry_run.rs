@@ -4,7 +4,7 @@
 //! Services refer to secrets and configs by name, and these are assumed to exist.
 
 use shoal_manager::DryRun;
-use shoal_types::object::kind;
+use shoal_types::object::{Kind, kind};
 
 use super::{
     named::{Resource, new_object, validated},
@@ -15,6 +15,7 @@ use super::{
 use crate::{
     convert,
     server::{
+        auth::Caller,
         backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},
@@ -25,12 +26,15 @@ use crate::{
 
 pub(super) async fn check(
     backend: Backend,
+    caller: Caller,
     Json(request): Json<wire::DeploymentCheck>,
 ) -> ApiResult<Json<wire::DeploymentVerdict>> {
     let state = backend.manager()?.basis().await?;
     let mut run = DryRun::new(&state);
     for id in &request.remove {
-        let id = find::service(run.state(), id)?.id;
+        let removed = find::service(run.state(), id)?;
+        check_owner(&caller, Kind::Service, id, &removed.spec.labels)?;
+        let id = removed.id;
         run.remove_service(id)?;
     }
     let mut verdict = wire::DeploymentVerdict {
@@ -41,14 +45,14 @@ pub(super) async fn check(
     };
     // Stops at the first kind with problems: services would only report that the refused objects are missing.
     let mut found = problems("Networks", request.networks, |new| {
-        (new.name.clone(), network(&mut run, new))
+        (new.name.clone(), network(&mut run, &caller, new))
     });
     if found.is_empty() {
         found = problems("Secrets", request.secrets, |spec| {
             let replaced = &mut verdict.replaced_secrets;
             (
                 spec.name.clone(),
-                file::<kind::Secret>(&mut run, spec, replaced),
+                file::<kind::Secret>(&mut run, &caller, spec, replaced),
             )
         });
     }
@@ -57,13 +61,13 @@ pub(super) async fn check(
             let replaced = &mut verdict.replaced_configs;
             (
                 spec.name.clone(),
-                file::<kind::Config>(&mut run, spec, replaced),
+                file::<kind::Config>(&mut run, &caller, spec, replaced),
             )
         });
     }
     if found.is_empty() {
         found = problems("Services", request.services, |new| {
-            (new.spec.name.clone(), service(&mut run, new))
+            (new.spec.name.clone(), service(&mut run, &caller, new))
         });
     }
     verdict.problems = found;
@@ -89,19 +93,33 @@ fn problems<T>(
     objects.into_iter().map(check).filter_map(problem).collect()
 }
 
-fn network(run: &mut DryRun, request: wire::NetworkCreate) -> ApiResult<()> {
-    Ok(run.create_network(convert::network_spec(request)?)?)
+fn check_owner(caller: &Caller, kind: Kind, name: &str, labels: &wire::Map) -> ApiResult<()> {
+    if let Some(confinement) = caller.confinement() {
+        confinement.owned(kind, name, labels)?;
+    }
+    Ok(())
+}
+
+fn network(run: &mut DryRun, caller: &Caller, request: wire::NetworkCreate) -> ApiResult<()> {
+    let spec = convert::network_spec(request)?;
+    if let Some(confinement) = caller.confinement() {
+        confinement.network(run.state(), &spec)?;
+    }
+    Ok(run.create_network(spec)?)
 }
 
 /// Checks a secret or config, and adds its name to `replaced` if its content would change.
 fn file<K: FileKind>(
     run: &mut DryRun,
+    caller: &Caller,
     spec: wire::SecretSpec,
     replaced: &mut Vec<String>,
 ) -> ApiResult<()> {
     let Some(old) = run.state().get_by_name::<K>(&spec.name).cloned() else {
-        return new_object::<K>(spec).map(drop);
+        return new_object::<K>(run.state(), caller, spec).map(drop);
     };
+    // The comparison below would let a token guess the content of another stack's secret.
+    check_owner(caller, K::KIND, &spec.name, &old.labels)?;
     let is_own = is_same_stack(&old.labels, &spec.labels);
     // An empty file keeps the content of a secret, but empties the stack's own config.
     let keeps_empty = K::IS_SECRET && spec.data.is_empty();
@@ -122,15 +140,15 @@ fn file<K: FileKind>(
     Ok(())
 }
 
-fn service(run: &mut DryRun, service: wire::DeployedService) -> ApiResult<()> {
+fn service(run: &mut DryRun, caller: &Caller, service: wire::DeployedService) -> ApiResult<()> {
     let mut spec = service.spec;
     if let Some(container) = &mut spec.task_template.container_spec {
         for file in &mut container.secrets {
-            let id = run.assume::<kind::Secret>(&file.secret_name);
+            let id = run.assume::<kind::Secret>(&file.secret_name, &spec.labels);
             file.secret_id = id?.to_string();
         }
         for file in &mut container.configs {
-            let id = run.assume::<kind::Config>(&file.config_name);
+            let id = run.assume::<kind::Config>(&file.config_name, &spec.labels);
             file.config_id = id?.to_string();
         }
     }
@@ -139,10 +157,16 @@ fn service(run: &mut DryRun, service: wire::DeployedService) -> ApiResult<()> {
         .id
         .map(|id| find::service(run.state(), &id).cloned());
     let current = current.transpose()?;
+    if let Some(current) = &current {
+        check_owner(caller, Kind::Service, &spec.name, &current.spec.labels)?;
+    }
     route_labels::apply(run.state(), current.as_deref(), &mut spec)?;
     // The deployment may create these secrets or replace their content.
     for route in &mut spec.extensions.routes {
         (route.auth, route.cert) = (None, None);
+    }
+    if let Some(confinement) = caller.confinement() {
+        confinement.service(run.state(), &spec)?;
     }
     let result = match current {
         Some(current) => run.update_service(current.id, spec),

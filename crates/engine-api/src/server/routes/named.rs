@@ -3,7 +3,7 @@
 use axum::extract::Path;
 use http::StatusCode;
 use serde::{Serialize, de::DeserializeOwned};
-use shoal_manager::ControlError;
+use shoal_manager::{ControlError, State};
 use shoal_types::{
     Id,
     object::{AnyNamed, Named, NamedKind},
@@ -76,18 +76,23 @@ pub(crate) async fn inspect<K: Resource>(
 
 pub(crate) async fn create<K: Resource>(
     backend: Backend,
+    caller: Caller,
     Json(spec): Json<K::Spec>,
 ) -> ApiResult<(StatusCode, Json<wire::Created>)> {
     let manager = backend.manager()?;
-    let object = new_object::<K>(spec)?;
+    let object = new_object::<K>(&manager.local_state(), &caller, spec)?;
     let id = object.id().to_string();
     manager.create_named(object).await?;
     Ok((StatusCode::CREATED, Json(wire::Created { id })))
 }
 
 /// Converts and validates the body of a create request.
-pub(super) fn new_object<K: Resource>(spec: K::Spec) -> ApiResult<AnyNamed> {
-    validated(K::create(Id::from_random(rand::random()), spec)?)
+pub(super) fn new_object<K: Resource>(state: &State, caller: &Caller, spec: K::Spec) -> ApiResult<AnyNamed> {
+    let object = K::create(Id::from_random(rand::random()), spec)?;
+    if let Some(confinement) = caller.confinement() {
+        confinement.new_object(state, K::KIND, &object.name, &object.labels)?;
+    }
+    validated(object)
 }
 
 pub(super) fn validated<K: NamedKind>(object: Named<K>) -> ApiResult<AnyNamed> {
@@ -99,6 +104,7 @@ pub(super) fn validated<K: NamedKind>(object: Named<K>) -> ApiResult<AnyNamed> {
 
 pub(crate) async fn update<K: Resource>(
     backend: Backend,
+    caller: Caller,
     Path(id): Path<String>,
     query: Query,
     Json(spec): Json<K::Spec>,
@@ -107,11 +113,18 @@ pub(crate) async fn update<K: Resource>(
     let version = query.version(K::KIND.as_str())?;
     let state = manager.basis().await?;
     let old = find::named::<K>(&state, &id)?;
+    let confinement = caller.confinement();
+    if let Some(confinement) = confinement {
+        confinement.owned(K::KIND, &id, &old.labels)?;
+    }
     if old.extensions.replaced {
         let (kind, id) = (K::KIND, old.id.to_string());
         return Err(ControlError::OutOfSequence { kind, id }.into());
     }
     let new = K::update(old, spec, query.flag("replace"))?;
+    if let Some(confinement) = confinement {
+        confinement.labels(K::KIND, &new.labels)?;
+    }
     let write = if new.id == old.id {
         manager.update_named(version, new.into())
     } else {

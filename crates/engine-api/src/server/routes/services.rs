@@ -5,11 +5,11 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use http::{HeaderMap, StatusCode};
-use shoal_manager::{State as Cluster, abandoned_tasks, claimable_volumes};
+use shoal_manager::{ControlError, limit_stored_credentials, State as Cluster, abandoned_tasks, claimable_volumes};
 use shoal_types::{
     NetworkId, TaskState,
     format::FeatureLevel,
-    object::{NodeState, Service},
+    object::{Kind, NodeState, Service},
     spec::{Availability, ServiceMode, ServiceSpec, Zone},
 };
 
@@ -151,6 +151,7 @@ pub(crate) async fn inspect(
 
 pub(crate) async fn create(
     backend: Backend,
+    caller: Caller,
     headers: HeaderMap,
     Json(spec): Json<wire::ServiceSpec>,
 ) -> ApiResult<Response> {
@@ -168,6 +169,10 @@ pub(crate) async fn create(
         .chain(volume_warning(&state, &spec))
     {
         warnings.get_or_insert_default().push(warning);
+    }
+    if let Some(confinement) = caller.confinement() {
+        confinement.service(&state, &spec)?;
+        confinement.mark(&mut spec);
     }
     let id = manager.create_service(spec).await?;
     let created = wire::ServiceCreated {
@@ -194,6 +199,7 @@ fn volume_warning(state: &Cluster, spec: &ServiceSpec) -> Option<String> {
 
 pub(crate) async fn update(
     backend: Backend,
+    caller: Caller,
     Path(id): Path<String>,
     query: Query,
     mut headers: HeaderMap,
@@ -211,8 +217,18 @@ pub(crate) async fn update(
     };
     let state = manager.basis().await?;
     let service = find::service(&state, &id)?;
+    let confinement = caller.confinement();
+    if let Some(confinement) = confinement {
+        confinement.owned(Kind::Service, &id, &service.spec.labels)?;
+        // The checks below apply to this version, so the write must not succeed on a later one.
+        if version != service.meta.version {
+            let (kind, id) = (Kind::Service, service.id.to_string());
+            return Err(ControlError::OutOfSequence { kind, id }.into());
+        }
+    }
     let auth = registry_auth(&headers);
-    let auth = if auth.is_some() {
+    let has_own_auth = auth.is_some();
+    let auth = if has_own_auth {
         auth
     } else {
         stored_auth(service, query.text("registryAuthFrom"))?
@@ -229,10 +245,20 @@ pub(crate) async fn update(
     }
     set_origin(&state, &headers, Some(&service.spec), &mut spec);
     if rollback {
+        if let (Some(confinement), Some(previous)) = (confinement, &service.previous) {
+            confinement.service(&state, &previous.spec)?;
+        }
         manager.rollback_service(service.id, version).await?;
     } else {
         if let Some(warning) = route_labels::apply(&state, Some(service), &mut spec)? {
             warnings.get_or_insert_default().push(warning);
+        }
+        if let Some(confinement) = confinement {
+            confinement.service(&state, &spec)?;
+            confinement.mark(&mut spec);
+            if !has_own_auth {
+                limit_stored_credentials(service, &mut spec);
+            }
         }
         manager.update_service(service.id, version, spec).await?;
     }

@@ -215,11 +215,15 @@ fn services(state: &Cluster, network: &Network) -> BTreeMap<String, wire::Networ
 
 pub(crate) async fn create(
     backend: Backend,
+    caller: Caller,
     Json(request): Json<wire::NetworkCreate>,
 ) -> ApiResult<Response> {
     let warning = convert::network_warnings(&request);
     let spec = convert::network_spec(request)?;
     let manager = backend.manager()?;
+    if let Some(confinement) = caller.confinement() {
+        confinement.network(&manager.local_state(), &spec)?;
+    }
     let created = manager.create_network(spec).await;
     let id = created.map_err(|error| match error {
         // Docker checks the name before it asks the manager, so this is not an RPC error.

@@ -121,6 +121,12 @@ grpc_programs() {
     [ -x "$prefix/bin/grpcurl" ] || micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge grpcurl etcd
 }
 
+# For tests/cluster/tests/discover_slow.rs.
+traefik_program() {
+    local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/traefik
+    [ -x "$prefix/bin/traefik" ] || micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge traefik
+}
+
 # The newest docker CLI, buildx and Compose, for tests/cluster/tests/build/clients_slow.rs.
 newest_clients() {
     local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/clients
@@ -138,6 +144,7 @@ case ${1:-} in
     status=0
     phase "images of the slow tier" tests/images.sh systems
     phase "gRPC programs of the slow tier" grpc_programs || status=1
+    phase "Traefik for the slow tier" traefik_program || status=1
     phase "Docker clients of the slow tier" newest_clients || status=1
     phase "tests of both tiers" cargo xtask test "$@" || status=1
     phase "clients for macOS and Windows" tests/clients.sh || status=1

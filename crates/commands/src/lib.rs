@@ -13,6 +13,7 @@
 )]
 
 mod alert;
+mod audit;
 mod build;
 mod cli;
 mod complete;
@@ -163,6 +164,7 @@ async fn run(session: &Session, command: TopCommand) -> Result {
         TopCommand::Token(command) => token::run(session, command).await,
         TopCommand::Volume(command) => volume::run(session, command).await,
         TopCommand::Deploy(args) => Box::pin(stack::project::run(session, &args)).await,
+        TopCommand::Audit(args) => audit::run(session, args).await,
         TopCommand::Doctor(format) => system::doctor(session, &format).await,
         TopCommand::Events(args) => system::events(session, &args).await,
         TopCommand::Info(format) => system::info(session, &format).await,

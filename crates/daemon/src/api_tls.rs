@@ -9,7 +9,7 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     server::WebPkiClientVerifier,
 };
-use shoal_engine_api::{Listener, swarm::BoxDuplex};
+use shoal_engine_api::{Listener, Peer, swarm::BoxDuplex};
 use tokio::{
     net::{TcpListener, TcpStream},
     task::{AbortHandle, JoinSet},
@@ -68,7 +68,9 @@ type Acceptor = Box<dyn Fn(&TcpStream) -> TlsAcceptor + Send>;
 pub(crate) struct TlsListener {
     listener: TcpListener,
     acceptor: Acceptor,
-    handshakes: JoinSet<Option<BoxDuplex>>,
+    handshakes: JoinSet<Option<(BoxDuplex, SocketAddr)>>,
+    /// The client of the last connection that was accepted.
+    peer: Peer,
     /// The handshakes in the order of their start.
     order: VecDeque<AbortHandle>,
 }
@@ -83,6 +85,7 @@ impl TlsListener {
             listener,
             acceptor,
             handshakes: JoinSet::new(),
+            peer: Peer::Unknown,
             order: VecDeque::new(),
         }
     }
@@ -101,7 +104,7 @@ impl TlsListener {
         let handshake = timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream));
         self.order.push_back(self.handshakes.spawn(async move {
             match handshake.await.unwrap_or_else(|late| Err(late.into())) {
-                Ok(stream) => Some(Box::new(stream) as BoxDuplex),
+                Ok(stream) => Some((Box::new(stream) as BoxDuplex, peer)),
                 Err(error) => {
                     debug!(%peer, %error, "failed to complete the TLS handshake of an API client");
                     None
@@ -114,6 +117,10 @@ impl TlsListener {
 impl Listener for TlsListener {
     type Io = BoxDuplex;
 
+    fn peer(&self, _: &BoxDuplex) -> Peer {
+        self.peer
+    }
+
     async fn accept(&mut self) -> io::Result<BoxDuplex> {
         loop {
             // Cancel-safe: unfinished handshakes stay in the set.
@@ -123,7 +130,8 @@ impl Listener for TlsListener {
                     self.start_handshake(stream, peer);
                 }
                 Some(ended) = self.handshakes.join_next() => {
-                    if let Ok(Some(stream)) = ended {
+                    if let Ok(Some((stream, peer))) = ended {
+                        self.peer = Peer::Address(peer);
                         return Ok(stream);
                     }
                 }

@@ -49,7 +49,7 @@ use shoal_engine::{
 };
 use shoal_engine_api as api;
 use shoal_node_agent::{Agent, AgentConfig, Serve, describe};
-use shoal_types::object::NodeDescription;
+use shoal_types::object::{Grant, NodeDescription};
 use tokio::{
     signal::unix::{SignalKind, signal},
     task::JoinSet,
@@ -143,6 +143,16 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
     if config.null_runtime {
         dirs.check_null_runtime()?;
     }
+    // Bind the socket before the agent can start a task that mounts it. A long exec root must not stop the daemon.
+    let discover = listen::bind_discover(&dirs.exec.join("engine")).await;
+    let discover = discover.inspect_err(|error| {
+        let error = format!("{error:#}");
+        warn!(
+            error,
+            "failed to create the discover socket; tasks that mount it cannot start"
+        );
+    });
+    let audit_log = dirs.data.join("audit");
     // Determine the data path address before the agent first reconciles. Without the address, the agent would remove the
     // tunnels to other nodes.
     let membership = dirs.record()?;
@@ -177,6 +187,7 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
         membership.clone(),
         info.subscribe(),
     );
+    let backend = backend.with_audit_log(audit_log);
     for_managers.get_or_init(|| api::Api::for_managers(backend.clone()));
     let mut serving = JoinSet::new();
     if let Some(listener) = metrics {
@@ -187,6 +198,9 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
     if let Some(listener) = for_tokens {
         let listener = token_listener::with_tls(listener, membership)?;
         serving.spawn(api::serve_tokens(listener, api.clone(), stop.clone()));
+    }
+    if let Ok(listener) = discover {
+        serving.spawn(listener.serve(api.clone().with_grant(Grant::DISCOVER), stop.clone()));
     }
     for listener in listeners {
         info!(address = %listener, "listening for API requests");

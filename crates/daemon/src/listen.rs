@@ -5,7 +5,7 @@ use std::{
     net::{Ipv6Addr, SocketAddr},
     os::{
         fd::AsRawFd,
-        unix::fs::{FileTypeExt, MetadataExt, PermissionsExt},
+        unix::fs::{DirBuilderExt, FileTypeExt, MetadataExt, PermissionsExt},
     },
     path::{Path, PathBuf},
 };
@@ -129,6 +129,19 @@ pub(crate) async fn bind_metrics(address: Option<SocketAddr>) -> Result<Option<T
     let address = listener.local_addr().unwrap_or(address);
     info!(%address, "listening for metrics requests");
     Ok(Some(listener))
+}
+
+/// Binds the socket that services with `shoal.socket=discover` mount. Any user in such a container may connect, and `directory`
+/// keeps the host's users out.
+pub(crate) async fn bind_discover(directory: &Path) -> Result<Bound> {
+    let mut builder = fs::DirBuilder::new();
+    let created = builder.recursive(true).mode(0o700).create(directory);
+    created.with_context(|| format!("failed to create the directory {}", directory.display()))?;
+    let path = directory.join(shoal_engine::Engine::DISCOVER_SOCKET);
+    let bound = Address::Unix(path.clone()).bind("root", None).await?;
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o666))
+        .with_context(|| format!("failed to set the mode of {}", path.display()))?;
+    Ok(bound)
 }
 
 /// Splits an address into host and port. Returns `None` if it is malformed.

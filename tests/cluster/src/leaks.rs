@@ -4,7 +4,8 @@ use std::{collections::BTreeSet, fs, path::Path, process::Command};
 
 use crate::{Host, process::processes};
 
-const KEPT: [&str; 6] = [
+const KEPT: [&str; 7] = [
+    "run/engine/discover.sock",
     "run/owner",
     "run/netns.forwarding",
     "run/dropped",

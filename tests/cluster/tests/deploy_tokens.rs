@@ -79,12 +79,18 @@ pub(crate) fn spec(name: &str, changes: &Value) -> Value {
 
 fn update_path(host: &Host, name: &str) -> String {
     let service = host.api("GET", &format!("/services/{name}"), None);
-    format!("/services/{name}/update?version={}", service["Version"]["Index"])
+    format!(
+        "/services/{name}/update?version={}",
+        service["Version"]["Index"]
+    )
 }
 
 #[track_caller]
 fn assert_denied(response: &str, reason: &str) {
-    assert!(response.ends_with(" 403") && response.contains(reason), "{reason}: {response}");
+    assert!(
+        response.ends_with(" 403") && response.contains(reason),
+        "{reason}: {response}"
+    );
 }
 
 /// Returns the parts of a spec that are refused, each with the `--allow` value or the text in its refusal.
@@ -92,7 +98,9 @@ fn refusals(secret: &str, config: &str) -> Vec<(&'static str, Value)> {
     let task = |task: Value| json!({"TaskTemplate": task});
     let container = |container: Value| task(json!({"ContainerSpec": container}));
     let mount = |kind: &str, source: &str, options: Value| {
-        container(json!({"Mounts": [{"Type": kind, "Source": source, "Target": "/m", "VolumeOptions": options}]}))
+        container(
+            json!({"Mounts": [{"Type": kind, "Source": source, "Target": "/m", "VolumeOptions": options}]}),
+        )
     };
     let driver = |driver: Value| mount("volume", "shop_data", json!({"DriverConfig": driver}));
     let mut discover = mount("bind", "/var/run/docker.sock", Value::Null);
@@ -100,41 +108,111 @@ fn refusals(secret: &str, config: &str) -> Vec<(&'static str, Value)> {
     let file = json!({"Name": "f", "UID": "0", "GID": "0", "Mode": 256});
     vec![
         ("bind=/srv/shop", mount("bind", "/srv/shop", Value::Null)),
-        ("bind=/var/run/docker.sock", mount("bind", "/var/run/docker.sock", Value::Null)),
+        (
+            "bind=/var/run/docker.sock",
+            mount("bind", "/var/run/docker.sock", Value::Null),
+        ),
         ("discover", discover),
-        ("volume-driver=local", driver(json!({"Options": {"type": "none", "o": "bind", "device": "/srv"}}))),
+        (
+            "volume-driver=local",
+            driver(json!({"Options": {"type": "none", "o": "bind", "device": "/srv"}})),
+        ),
         ("volume-driver=plugin", driver(json!({"Name": "plugin"}))),
-        ("volume=blog_data", mount("volume", "blog_data", Value::Null)),
-        ("cap=SYS_ADMIN", container(json!({"CapabilityAdd": ["CAP_SYS_ADMIN"]}))),
-        ("security-opt", container(json!({"Privileges": {"Seccomp": {"Mode": "unconfined"}}}))),
-        ("security-opt", container(json!({"Privileges": {"AppArmor": {"Mode": "disabled"}}}))),
-        ("sysctl=net.core.somaxconn", container(json!({"Sysctls": {"net.core.somaxconn": "9"}}))),
+        (
+            "volume=blog_data",
+            mount("volume", "blog_data", Value::Null),
+        ),
+        (
+            "cap=SYS_ADMIN",
+            container(json!({"CapabilityAdd": ["CAP_SYS_ADMIN"]})),
+        ),
+        (
+            "security-opt",
+            container(json!({"Privileges": {"Seccomp": {"Mode": "unconfined"}}})),
+        ),
+        (
+            "security-opt",
+            container(json!({"Privileges": {"AppArmor": {"Mode": "disabled"}}})),
+        ),
+        (
+            "sysctl=net.core.somaxconn",
+            container(json!({"Sysctls": {"net.core.somaxconn": "9"}})),
+        ),
         ("oom-score-adj", container(json!({"OomScoreAdj": -1}))),
-        ("network=host", task(json!({"Networks": [{"Target": "host"}]}))),
-        ("network=shop_lookalike", task(json!({"Networks": [{"Target": "shop_lookalike"}]}))),
-        ("alias=blog_db", task(json!({"Networks": [{"Target": "edge", "Aliases": ["blog_db"]}]}))),
-        ("port=8080", json!({"EndpointSpec": {"Ports": [{"TargetPort": 80, "PublishedPort": 8080, "PublishMode": "host"}]}})),
-        ("port=auto", json!({"EndpointSpec": {"Ports": [{"TargetPort": 80}]}})),
-        ("log-driver=syslog", task(json!({"LogDriver": {"Name": "syslog", "Options": {"syslog-address": "udp://127.0.0.1:514"}}}))),
-        ("secret=shop_lookalike", container(json!({"Secrets": [{"SecretID": secret, "SecretName": "shop_lookalike", "File": file}]}))),
-        ("config=shop_lookalike", container(json!({"Configs": [{"ConfigID": config, "ConfigName": "shop_lookalike", "File": file}]}))),
-        ("secret=shop_lookalike", json!({"Labels": {"shoal.route": "http://shop.test:80,auth=shop_lookalike"}})),
-        ("host=*.shop.test", json!({"Labels": {"shoal.route": "http://*.shop.test:80"}})),
-        ("only {{.Task.Slot}}", mount("volume", "shop_{{.Node.ID}}", Value::Null)),
-        ("set the label", container(json!({"Labels": {STACK: "blog"}}))),
+        (
+            "network=host",
+            task(json!({"Networks": [{"Target": "host"}]})),
+        ),
+        (
+            "network=shop_lookalike",
+            task(json!({"Networks": [{"Target": "shop_lookalike"}]})),
+        ),
+        (
+            "alias=blog_db",
+            task(json!({"Networks": [{"Target": "edge", "Aliases": ["blog_db"]}]})),
+        ),
+        (
+            "port=8080",
+            json!({"EndpointSpec": {"Ports": [{"TargetPort": 80, "PublishedPort": 8080, "PublishMode": "host"}]}}),
+        ),
+        (
+            "port=auto",
+            json!({"EndpointSpec": {"Ports": [{"TargetPort": 80}]}}),
+        ),
+        (
+            "log-driver=syslog",
+            task(
+                json!({"LogDriver": {"Name": "syslog", "Options": {"syslog-address": "udp://127.0.0.1:514"}}}),
+            ),
+        ),
+        (
+            "secret=shop_lookalike",
+            container(
+                json!({"Secrets": [{"SecretID": secret, "SecretName": "shop_lookalike", "File": file}]}),
+            ),
+        ),
+        (
+            "config=shop_lookalike",
+            container(
+                json!({"Configs": [{"ConfigID": config, "ConfigName": "shop_lookalike", "File": file}]}),
+            ),
+        ),
+        (
+            "secret=shop_lookalike",
+            json!({"Labels": {"shoal.route": "http://shop.test:80,auth=shop_lookalike"}}),
+        ),
+        (
+            "host=*.shop.test",
+            json!({"Labels": {"shoal.route": "http://*.shop.test:80"}}),
+        ),
+        (
+            "only {{.Task.Slot}}",
+            mount("volume", "shop_{{.Node.ID}}", Value::Null),
+        ),
+        (
+            "set the label",
+            container(json!({"Labels": {STACK: "blog"}})),
+        ),
     ]
 }
 
 /// Creates the objects of the stack `blog`, whose names look like those of `shop`. Returns the IDs of its secret and config.
 fn create_blog(host: &Host) -> [String; 2] {
     shoal(host, "network create --driver overlay edge");
-    shoal(host, &format!("network create --driver overlay --label {STACK}=blog shop_lookalike"));
-    let blog = json!({"Labels": {STACK: "blog"}, "TaskTemplate": {"Networks": [{"Target": "edge"}]}});
+    shoal(
+        host,
+        &format!("network create --driver overlay --label {STACK}=blog shop_lookalike"),
+    );
+    let blog =
+        json!({"Labels": {STACK: "blog"}, "TaskTemplate": {"Networks": [{"Target": "edge"}]}});
     host.api("POST", "/services/create", Some(&spec("blog_db", &blog)));
     let file = host.path("htpasswd");
     fs::write(&file, format!("user:$2b$05${}\n", "a".repeat(53))).unwrap();
     ["secret", "config"].map(|kind| {
-        let id = shoal(host, &format!("{kind} create --label {STACK}=blog shop_lookalike {file}"));
+        let id = shoal(
+            host,
+            &format!("{kind} create --label {STACK}=blog shop_lookalike {file}"),
+        );
         id.trim().to_owned()
     })
 }
@@ -180,41 +258,84 @@ fn objects_stay_within_the_stack() {
     let host = manager();
     let [secret, _] = create_blog(&host);
     let ci = Holder::new(&host, "ci", &[]);
-    let object = |name: &str, stack: &str| json!({"Name": name, "Labels": {STACK: stack}, "Data": "eA=="});
+    let object =
+        |name: &str, stack: &str| json!({"Name": name, "Labels": {STACK: stack}, "Data": "eA=="});
     for kind in ["secrets", "configs"] {
         let path = format!("/{kind}/create");
-        assert_denied(&ci.post(&path, &object("blog_key", "shop")), "must start with shop_");
-        assert_denied(&ci.post(&path, &object("shop_key", "blog")), "set the label");
-        assert!(ci.post(&path, &object("shop_key", "shop")).ends_with(" 201"));
+        assert_denied(
+            &ci.post(&path, &object("blog_key", "shop")),
+            "must start with shop_",
+        );
+        assert_denied(
+            &ci.post(&path, &object("shop_key", "blog")),
+            "set the label",
+        );
+        assert!(
+            ci.post(&path, &object("shop_key", "shop"))
+                .ends_with(" 201")
+        );
         let stored = host.api("GET", &format!("/{kind}/shop_key"), None);
-        let path = format!("/{kind}/shop_key/update?version={}", stored["Version"]["Index"]);
-        assert_denied(&ci.post(&path, &object("shop_key", "blog")), "set the label");
+        let path = format!(
+            "/{kind}/shop_key/update?version={}",
+            stored["Version"]["Index"]
+        );
+        assert_denied(
+            &ci.post(&path, &object("shop_key", "blog")),
+            "set the label",
+        );
     }
     let path = format!("/secrets/{secret}/update?version=1&replace=1");
-    assert_denied(&ci.post(&path, &object("shop_lookalike", "shop")), "access denied");
+    assert_denied(
+        &ci.post(&path, &object("shop_lookalike", "shop")),
+        "access denied",
+    );
     // A dry run must not reveal whether a guess matches another stack's secret.
     let check = json!({"Secrets": [object("shop_lookalike", "shop")]});
-    contains_all(&ci.post("/swarm/check", &check), &["does not belong to the stack"]);
+    contains_all(
+        &ci.post("/swarm/check", &check),
+        &["does not belong to the stack"],
+    );
 
-    let network = |flags: &str| ci.shoal(&format!("network create --driver overlay --label {STACK}=shop {flags}"));
+    let network = |flags: &str| {
+        ci.shoal(&format!(
+            "network create --driver overlay --label {STACK}=shop {flags}"
+        ))
+    };
     refused(&network("blog_default"), "must start with shop_");
     refused(&network("--subnet 10.9.0.0/16 shop_wide"), "--allow subnet");
     network("shop_default").success("network create");
 
     let good = spec("shop_web", &json!({}));
-    assert_denied(&ci.post("/services/create", &spec("web", &json!({}))), "must start with shop_");
+    assert_denied(
+        &ci.post("/services/create", &spec("web", &json!({}))),
+        "must start with shop_",
+    );
     assert!(ci.post("/services/create", &good).ends_with(" 201"));
     let moved = spec("shop_web", &json!({"Labels": {STACK: "blog"}}));
-    assert_denied(&ci.post(&update_path(&host, "shop_web"), &moved), "set the label");
+    assert_denied(
+        &ci.post(&update_path(&host, "shop_web"), &moved),
+        "set the label",
+    );
     let taken = spec("blog_db", &json!({}));
-    assert_denied(&ci.post(&update_path(&host, "blog_db"), &taken), "access denied");
+    assert_denied(
+        &ci.post(&update_path(&host, "blog_db"), &taken),
+        "access denied",
+    );
 }
 
 /// Waits until a task of `service` has an error that contains `text`.
 #[track_caller]
 fn wait_rejected(host: &Host, service: &str, text: &str) {
-    let is_rejected = |task: &Value| task["Status"]["Err"].as_str().is_some_and(|err| err.contains(text));
-    wait_for(text, || host.tasks(service), |tasks| tasks.iter().any(is_rejected));
+    let is_rejected = |task: &Value| {
+        task["Status"]["Err"]
+            .as_str()
+            .is_some_and(|err| err.contains(text))
+    };
+    wait_for(
+        text,
+        || host.tasks(service),
+        |tasks| tasks.iter().any(is_rejected),
+    );
 }
 
 const CREATE: &str = "service create -d --restart-condition none --stop-grace-period 0s --label com.docker.stack.namespace=shop";
@@ -224,21 +345,39 @@ fn the_node_checks_existing_volumes_and_exec_stays_out_of_privileged_tasks() {
     let host = manager();
     let ci = Holder::new(&host, "ci", &["exec"]);
     let options = format!("-o type=none -o o=bind -o device={}", host.dir().display());
-    shoal(&host, &format!("volume create --label {STACK}=blog shop_foreign"));
-    shoal(&host, &format!("volume create --label {STACK}=shop {options} shop_bind"));
+    shoal(
+        &host,
+        &format!("volume create --label {STACK}=blog shop_foreign"),
+    );
+    shoal(
+        &host,
+        &format!("volume create --label {STACK}=shop {options} shop_bind"),
+    );
     for name in ["shop_foreign", "shop_bind", "shop_new"] {
         let line = format!("{CREATE} --name {name} --mount source={name},target=/data shoal/hello");
         ci.shoal(&line).success(&line);
     }
     wait_rejected(&host, "shop_foreign", "does not belong to the stack");
-    wait_rejected(&host, "shop_bind", "options that the service does not declare");
+    wait_rejected(
+        &host,
+        "shop_bind",
+        "options that the service does not declare",
+    );
     host.wait_running("shop_new", 1);
     let volume = host.api("GET", "/volumes/shop_new", None);
     assert_eq!(volume["Labels"][STACK], "shop");
 
-    shoal(&host, &format!("{CREATE} --name shop_admin --cap-add NET_ADMIN shoal/hello"));
+    shoal(
+        &host,
+        &format!("{CREATE} --name shop_admin --cap-add NET_ADMIN shoal/hello"),
+    );
     host.wait_running("shop_admin", 1);
-    let exec = |service: &str| ci.post(&format!("/containers/{service}.1/exec"), &json!({"Cmd": ["/hello"]}));
+    let exec = |service: &str| {
+        ci.post(
+            &format!("/containers/{service}.1/exec"),
+            &json!({"Cmd": ["/hello"]}),
+        )
+    };
     assert!(exec("shop_new").ends_with(" 201"));
     assert_denied(&exec("shop_admin"), "--allow cap=NET_ADMIN");
 }
@@ -253,21 +392,39 @@ fn a_cached_image_needs_the_registry_once_and_stored_credentials_stay_with_their
     let login = json!({"auths": {REGISTRY: {"auth": "ZGl2ZXI6b3BlbiBzZXNhbWU="}}});
     let log_in = |directory: &str| {
         fs::create_dir_all(host.path(directory)).unwrap();
-        fs::write(host.path(&format!("{directory}/config.json")), login.to_string()).unwrap();
+        fs::write(
+            host.path(&format!("{directory}/config.json")),
+            login.to_string(),
+        )
+        .unwrap();
     };
     log_in("docker-config");
     host.docker(&["pull", "--quiet", &private]);
     let ci = Holder::new(&host, "ci", &[]);
     let run = |line: &str| ci.shoal(line).success(line);
     run(&format!("{CREATE} --name shop_guest {private} sleep 600"));
-    wait_rejected(&host, "shop_guest", "a deploy token needs access to the registry");
+    wait_rejected(
+        &host,
+        "shop_guest",
+        "a deploy token needs access to the registry",
+    );
 
     log_in("holder-config");
-    run(&format!("{CREATE} --name shop_web --with-registry-auth {private} sleep 600"));
-    run(&format!("{CREATE} --name shop_next --with-registry-auth {private} sleep 600"));
+    run(&format!(
+        "{CREATE} --name shop_web --with-registry-auth {private} sleep 600"
+    ));
+    run(&format!(
+        "{CREATE} --name shop_next --with-registry-auth {private} sleep 600"
+    ));
     host.wait_running("shop_web", 1);
-    run(&format!("service update -d --no-resolve-image --image {other} shop_next"));
-    wait_rejected(&host, "shop_next", "a deploy token needs access to the registry");
+    run(&format!(
+        "service update -d --no-resolve-image --image {other} shop_next"
+    ));
+    wait_rejected(
+        &host,
+        "shop_next",
+        "a deploy token needs access to the registry",
+    );
 
     drop(registry);
     run("service scale -d shop_web=2");

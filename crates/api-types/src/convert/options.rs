@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, fmt::Display, time::Duration};
 
-use shoal_types::spec::{Autoscale, Route, ServiceSpec, VolumePolicy};
+use shoal_types::spec::{Autoscale, Mount, MountKind, Route, ServiceSpec, VolumePolicy};
 
 use super::error::{Result, SpecError};
 
@@ -23,6 +23,9 @@ pub const SCHEDULE_OVERLAP: &str = "shoal.schedule.overlap";
 pub const SCHEDULE_TIMEOUT: &str = "shoal.schedule.timeout";
 pub const SCHEDULE_ZONE: &str = "shoal.schedule.zone";
 
+/// With `discover`, a bind mount of the API socket gets a socket that can only list and inspect objects.
+pub const SOCKET: &str = "shoal.socket";
+
 /// The volume policy of a service. As a label of the swarm, the policy of services that set none.
 pub const VOLUMES: &str = "shoal.volumes";
 /// With `one`, a task starts only after its predecessor is known to have ended.
@@ -37,6 +40,7 @@ const KNOWN: &[&str] = &[
     SCHEDULE_TIMEOUT,
     SCHEDULE_ZONE,
     RESTART_MAX_DELAY,
+    SOCKET,
     VOLUMES,
     WRITERS,
 ];
@@ -57,6 +61,18 @@ pub(super) fn apply(spec: &mut ServiceSpec) -> Result<()> {
     spec.extensions.volume_policy = volume_policy(&spec.labels)?;
     let single_writer = choice(&spec.labels, WRITERS, &[("one", true), ("many", false)])?;
     spec.extensions.single_writer = single_writer.unwrap_or(false);
+    if choice(&spec.labels, SOCKET, &[("discover", ())])?.is_some() {
+        let is_socket =
+            |mount: &Mount| matches!(&mount.kind, MountKind::Bind(bind) if bind.is_api_socket());
+        // Otherwise the label would suggest a restriction that does not apply to the socket that the service uses.
+        if !spec.task.container.mounts.iter().any(is_socket) {
+            return Err(invalid(
+                SOCKET,
+                "the service needs a bind mount of /var/run/docker.sock",
+            ));
+        }
+        spec.task.extensions.discover_socket = true;
+    }
     Ok(())
 }
 

@@ -8,6 +8,7 @@
 //! Durations are in nanoseconds.
 
 mod alert;
+mod audit;
 mod common;
 mod container;
 pub mod docker_phrases;
@@ -36,6 +37,7 @@ mod whole;
 
 pub use self::{
     alert::*,
+    audit::*,
     common::{Labelled, Map, Version},
     container::*,
     error::*,

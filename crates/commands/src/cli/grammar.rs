@@ -127,6 +127,8 @@ pub(crate) enum TopCommand {
     /// Manage volumes
     #[command(subcommand)]
     Volume(crate::volume::VolumeCommand),
+    /// Show who changed the cluster, and which requests were denied
+    Audit(crate::audit::AuditArgs),
     /// Print the completion script for bash, elvish, fish, powershell or zsh
     Completion {
         #[arg(value_name = "SHELL")]

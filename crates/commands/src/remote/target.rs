@@ -63,8 +63,8 @@ impl Reach {
     pub(crate) fn of(matches: &ArgMatches) -> Self {
         match matches.subcommand() {
             Some((
-                "alert" | "config" | "deploy" | "node" | "route" | "router" | "secret" | "service"
-                | "stack" | "token",
+                "alert" | "audit" | "config" | "deploy" | "node" | "route" | "router" | "secret"
+                | "service" | "stack" | "token",
                 _,
             )) => Self::Cluster,
             Some(("status", _)) => Self::Cluster,

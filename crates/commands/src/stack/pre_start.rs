@@ -64,7 +64,8 @@ impl Step {
     /// Returns the job that runs this step once, with the settings of `service`. It receives none of the service's traffic.
     pub(super) fn job(&self, service: &ServiceSpec, index: usize) -> ServiceSpec {
         let mut labels: Map = service.labels.clone();
-        labels.retain(|key, _| [NAMESPACE, LABEL, options::VOLUMES].contains(&key.as_str()));
+        let kept = [NAMESPACE, LABEL, options::SOCKET, options::VOLUMES];
+        labels.retain(|key, _| kept.contains(&key.as_str()));
         let mut job = ServiceSpec {
             name: job_name(&service.name, index),
             labels,

@@ -19,11 +19,12 @@ pub(crate) const INSTANCE_LEN: usize = 6;
 pub(super) const INSTANCE_PREFIX: &str = "shoal-";
 
 /// The entries that a daemon creates in its data root, and that `purge` removes. All others belong to the operator.
-pub(super) const IN_DATA_ROOT: [&str; 10] = [
+pub(super) const IN_DATA_ROOT: [&str; 11] = [
     "lock",
     "instance",
     LAST_EXEC_ROOT,
     "agent",
+    "audit",
     "joining.json",
     "containers",
     "engine",

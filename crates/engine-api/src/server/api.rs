@@ -7,6 +7,7 @@ use http::{HeaderValue, StatusCode, header};
 use shoal_types::object::Grant;
 
 use super::{
+    audit::Peer,
     auth::{Caller, Origin},
     backend::Backend,
     router::Router,
@@ -23,6 +24,7 @@ pub struct Api {
     caller: Caller,
     /// If set, each request needs a token, which replaces `caller`.
     tokens: Option<Arc<TokenClient>>,
+    peer: Peer,
 }
 
 impl Api {
@@ -45,6 +47,7 @@ impl Api {
             router: Router::new(&backend, routes),
             caller: Caller::new(Origin::Client, Grant::DISCOVER),
             tokens: None,
+            peer: Peer::Unknown,
         }
     }
 
@@ -52,6 +55,13 @@ impl Api {
     #[must_use]
     pub fn with_grant(mut self, grant: Grant) -> Self {
         self.caller = Caller::new(self.caller.origin, grant);
+        self
+    }
+
+    /// Names the client of a connection in the audit log.
+    #[must_use]
+    pub fn with_peer(mut self, peer: Peer) -> Self {
+        self.peer = peer;
         self
     }
 
@@ -69,10 +79,12 @@ impl Api {
             router: Router::new(backend, routes::table::routes()),
             caller: Caller::new(origin, Grant::ADMIN),
             tokens: None,
+            peer: Peer::Unknown,
         }
     }
 
-    pub(super) async fn answer(&self, request: Request) -> Response {
+    pub(super) async fn answer(&self, mut request: Request) -> Response {
+        request.extensions_mut().insert(self.peer);
         let caller = match (&self.tokens, self.caller.origin) {
             (Some(client), _) => Some(client.authenticate(request.headers()).await),
             (None, Origin::Manager) => Caller::forwarded(request.headers()),

@@ -1,6 +1,6 @@
 //! The state that all request handlers share.
 
-use std::{convert::Infallible, sync::Arc};
+use std::{convert::Infallible, path::PathBuf, sync::Arc};
 
 use axum::extract::FromRequestParts;
 use http::{StatusCode, request::Parts};
@@ -9,6 +9,7 @@ use shoal_engine::Engine;
 use tokio::sync::watch;
 
 use super::{
+    audit_log::AuditLog,
     error::{ApiError, ApiResult},
     journal::Journal,
     request_counts::RequestCounts,
@@ -28,6 +29,7 @@ pub struct Backend {
     pub(crate) journal: Arc<Journal>,
     pub(crate) buildkit: Server,
     pub(crate) request_counts: Arc<RequestCounts>,
+    pub(crate) audit_log: Option<Arc<AuditLog>>,
 }
 
 impl Backend {
@@ -48,7 +50,15 @@ impl Backend {
             info,
             journal,
             request_counts: Arc::default(),
+            audit_log: None,
         }
+    }
+
+    /// Keeps an audit log in `directory` while the node is a manager. The first entry creates the directory.
+    #[must_use]
+    pub fn with_audit_log(mut self, directory: PathBuf) -> Self {
+        self.audit_log = Some(Arc::new(AuditLog::new(directory)));
+        self
     }
 
     /// Returns the engine. Returns `None` if the node only simulates tasks, because it then has no containers or local

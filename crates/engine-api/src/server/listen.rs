@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     api::Api,
+    audit::Peer,
     connection_limit::{Connection, Connections},
     first_line::FirstLine,
 };
@@ -31,6 +32,9 @@ pub trait Listener: Send + 'static {
     type Io: AsyncRead + AsyncWrite + Unpin + Send + 'static;
 
     fn accept(&mut self) -> impl Future<Output = io::Result<Self::Io>> + Send;
+
+    /// Returns the client of the connection that [`Self::accept`] has just returned.
+    fn peer(&self, io: &Self::Io) -> Peer;
 }
 
 impl Listener for UnixListener {
@@ -38,6 +42,11 @@ impl Listener for UnixListener {
 
     async fn accept(&mut self) -> io::Result<UnixStream> {
         Self::accept(self).await.map(|(stream, _)| stream)
+    }
+
+    fn peer(&self, io: &UnixStream) -> Peer {
+        io.peer_cred()
+            .map_or(Peer::Unknown, |client| Peer::User(client.uid()))
     }
 }
 
@@ -49,6 +58,10 @@ impl Listener for TcpListener {
         // Events and log lines are small and must not wait for the next one.
         stream.set_nodelay(true)?;
         Ok(stream)
+    }
+
+    fn peer(&self, io: &TcpStream) -> Peer {
+        io.peer_addr().map_or(Peer::Unknown, Peer::Address)
     }
 }
 
@@ -80,7 +93,7 @@ async fn accept<L: Listener>(
             accepted = listener.accept() => match accepted {
                 Ok(io) => {
                     let slot = tracked.register();
-                    let (api, io) = prepare(&api, io);
+                    let (api, io) = prepare(&api.clone().with_peer(listener.peer(&io)), io);
                     let (stop, close) = (stop.clone(), slot.close.clone());
                     connections.spawn(async move {
                         // Only idle connections are cancelled.

@@ -4,6 +4,8 @@
 //! handler or forwards the request through `leader_proxy` or `node_proxy`.
 
 mod api;
+mod audit;
+mod audit_log;
 mod auth;
 mod backend;
 mod body;
@@ -44,6 +46,7 @@ mod version;
 
 pub use self::{
     api::Api,
+    audit::Peer,
     backend::Backend,
     listen::{Listener, serve, serve_stream, serve_tokens},
 };

@@ -15,6 +15,7 @@ use shoal_types::NodeId;
 use tower::ServiceExt;
 
 use super::{
+    audit::Record,
     auth::{Caller, Origin},
     backend::Backend,
     error::{ApiError, ApiResult},
@@ -51,8 +52,7 @@ impl Router {
             let handler = move |Extension(caller): Extension<Caller>, request: Request| async move {
                 // A forwarded request has been counted by the node that received it.
                 let start = (caller.origin == Origin::Client).then(Instant::now);
-                let response = dispatch(&backend, &route, caller, request).await;
-                let response = response.into_response();
+                let response = audited(&backend, &route, caller, request).await;
                 if let Some(start) = start {
                     let counts = &backend.request_counts;
                     counts.record(
@@ -104,6 +104,28 @@ impl Router {
         let Ok(response) = matcher.clone().oneshot(request).await;
         response
     }
+}
+
+/// Serves a request, and records it in the audit log if it is an action or gets denied.
+async fn audited(
+    backend: &Backend,
+    route: &Route,
+    caller: Caller,
+    mut request: Request,
+) -> Response {
+    let parameter = route.path.split('/').find(|part| part.starts_with('{'));
+    let reference = parameter.map_or_else(String::new, |part| segment(route, &request, part));
+    let record = match Record::begin(backend, route, &caller, reference, &mut request).await {
+        Ok(record) => record,
+        Err(error) => return error.into_response(),
+    };
+    let response = dispatch(backend, route, caller, request)
+        .await
+        .into_response();
+    if let Some(record) = record {
+        record.finish(response.status()).await;
+    }
+    response
 }
 
 async fn dispatch(

@@ -157,7 +157,9 @@ pub(super) async fn check_container(
     let (kind, name) = (ObjectKind::Service, "");
     caller.authorize(permission, Target::Object(Object { kind, name, stack }))?;
     // An administrator may have given the task more access than the token has.
-    if let (Permission::Exec, Some(confinement), Some(task)) = (permission, caller.confinement(), task) {
+    if let (Permission::Exec, Some(confinement), Some(task)) =
+        (permission, caller.confinement(), task)
+    {
         confinement.task(&state, &task.spec)?;
     }
     Ok(())

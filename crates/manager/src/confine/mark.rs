@@ -42,8 +42,13 @@ pub fn limit_stored_credentials(stored: &Service, spec: &mut ServiceSpec) {
     let previous = stored.previous.as_ref().map(|previous| &*previous.spec);
     let is_covered = previous.into_iter().chain([&stored.spec]).any(|source| {
         let known = everything("", source).images;
-        let is_known = |image: &String| known.iter().any(|other| repository_of(other) == repository_of(image));
-        source.task.container.registry_auth == spec.task.container.registry_auth && wanted.iter().all(is_known)
+        let is_known = |image: &String| {
+            known
+                .iter()
+                .any(|other| repository_of(other) == repository_of(image))
+        };
+        source.task.container.registry_auth == spec.task.container.registry_auth
+            && wanted.iter().all(is_known)
     });
     if !is_covered {
         spec.task.container.registry_auth = None;

@@ -13,4 +13,7 @@ mod service;
 mod tests;
 
 pub(crate) use self::mark::inherit_mark;
-pub use self::{mark::limit_stored_credentials, rules::{Confinement, Refusal}};
+pub use self::{
+    mark::limit_stored_credentials,
+    rules::{Confinement, Refusal},
+};

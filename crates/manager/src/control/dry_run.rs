@@ -64,7 +64,11 @@ impl DryRun {
     }
 
     /// Returns the id of the secret or config `name`, and creates an empty one with `labels` if there is none.
-    pub fn assume<K: NamedKind<Body = File>>(&mut self, name: &str, labels: &BTreeMap<String, String>) -> Result<Id<K>, ControlError> {
+    pub fn assume<K: NamedKind<Body = File>>(
+        &mut self,
+        name: &str,
+        labels: &BTreeMap<String, String>,
+    ) -> Result<Id<K>, ControlError> {
         if let Some(object) = self.state.get_by_name::<K>(name) {
             return Ok(object.id);
         }

@@ -1,4 +1,4 @@
-//! The endpoints of access tokens. Docker lacks them.
+//! The endpoints of access tokens and of the audit log. Docker lacks them.
 
 use crate::{
     client::call::{Call, Client},
@@ -22,6 +22,13 @@ impl Client {
 
     pub fn remove_token(&self, reference: &str) -> Call<()> {
         self.delete(&["swarm", "tokens", reference])
+    }
+
+    /// Returns the last `tail` entries of the audit log of `node`, or of the daemon's own node if `node` is empty. The optional
+    /// parameters are `since`, `until`, and the filters `object` and `token`.
+    pub fn audit(&self, node: &str, tail: u16) -> Call<Vec<wire::AuditEntry>> {
+        let call = self.get(&["audit"]).query("node", node);
+        call.query("tail", tail.to_string()).decode()
     }
 
     pub fn api_authority(&self) -> Call<wire::ApiAuthority> {

@@ -122,9 +122,9 @@ pub(super) fn check_routes(backend: &Backend, spec: &wire::ServiceSpec) -> ApiRe
     require(backend, FeatureLevel::ROUTES)
 }
 
-/// Requires [`FeatureLevel::OPERATIONS`] if the spec has the label for autoscaling.
-pub(super) fn check_autoscale(backend: &Backend, spec: &wire::ServiceSpec) -> ApiResult<()> {
-    if spec.labels.contains_key(options::AUTOSCALE) {
+/// Requires [`FeatureLevel::OPERATIONS`] if the spec has the label for autoscaling or for the discover socket.
+pub(super) fn check_operations(backend: &Backend, spec: &wire::ServiceSpec) -> ApiResult<()> {
+    if spec.labels.contains_key(options::AUTOSCALE) || spec.labels.contains_key(options::SOCKET) {
         return require(backend, FeatureLevel::OPERATIONS);
     }
     Ok(())

@@ -1,6 +1,7 @@
 //! The handlers of the API, and the [`table`] that maps requests to them.
 
 mod alerts;
+mod audit;
 mod build;
 mod containers;
 mod dry_run;

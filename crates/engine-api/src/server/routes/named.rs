@@ -87,7 +87,11 @@ pub(crate) async fn create<K: Resource>(
 }
 
 /// Converts and validates the body of a create request.
-pub(super) fn new_object<K: Resource>(state: &State, caller: &Caller, spec: K::Spec) -> ApiResult<AnyNamed> {
+pub(super) fn new_object<K: Resource>(
+    state: &State,
+    caller: &Caller,
+    spec: K::Spec,
+) -> ApiResult<AnyNamed> {
     let object = K::create(Id::from_random(rand::random()), spec)?;
     if let Some(confinement) = caller.confinement() {
         confinement.new_object(state, K::KIND, &object.name, &object.labels)?;

@@ -5,7 +5,9 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use http::{HeaderMap, StatusCode};
-use shoal_manager::{ControlError, limit_stored_credentials, State as Cluster, abandoned_tasks, claimable_volumes};
+use shoal_manager::{
+    ControlError, State as Cluster, abandoned_tasks, claimable_volumes, limit_stored_credentials,
+};
 use shoal_types::{
     NetworkId, TaskState,
     format::FeatureLevel,

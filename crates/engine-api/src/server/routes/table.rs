@@ -6,7 +6,7 @@ use http::Method;
 use shoal_types::object::kind;
 
 use super::{
-    alerts, build,
+    alerts, audit, build,
     containers::{self, exec, files, inspect, lifecycle, stats, streams, websocket},
     dry_run, feature_gate,
     images::{self, cluster, transfer},
@@ -167,6 +167,7 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         DELETE "/swarm/alerts/{id}"      both(feature_gate::operations), Admin => alerts::remove;
         POST   "/swarm/alerts/{id}/test" both(feature_gate::operations), Admin => alerts::test;
 
+        GET    "/audit"                SelectedNode,                   Admin   => audit::list;
         GET    "/swarm/tokens"         both(feature_gate::operations), Admin   => tokens::list;
         POST   "/swarm/tokens/create"  both(feature_gate::operations), Admin   => tokens::create;
         DELETE "/swarm/tokens/{id}"    both(feature_gate::operations), Admin   => tokens::remove;

@@ -1,0 +1,179 @@
+//! Records changes, access to containers and denials in the audit log of the manager that receives the request.
+
+use std::{net::SocketAddr, sync::Arc};
+
+use axum::{body::Body, extract::Request};
+use http::{Method, StatusCode};
+use serde::Deserialize;
+use shoal_engine::clock::now;
+use shoal_manager::{State, access::Target};
+use shoal_types::object::kind;
+use tokio::task::spawn_blocking;
+
+use super::{
+    audit_log::{AuditLog, LogFile},
+    auth::{Caller, Origin, Permission},
+    backend::Backend,
+    body,
+    error::{ApiError, ApiResult},
+    find,
+    query::Query,
+    route::Route,
+};
+use crate::wire::{AuditEntry, json};
+
+/// The maximum length of an object's name in an entry, in characters.
+const MAX_OBJECT: usize = 256;
+
+/// The client of a connection. It is an extension of each request.
+#[derive(Debug, Clone, Copy, Default)]
+pub enum Peer {
+    #[default]
+    Unknown,
+    /// The user ID of a client of a Unix socket.
+    User(u32),
+    Address(SocketAddr),
+}
+
+/// A request that is recorded when it is answered, if it is an action or gets denied.
+pub(super) struct Record {
+    log: Arc<AuditLog>,
+    entry: AuditEntry,
+    is_action: bool,
+}
+
+impl Record {
+    /// Starts the record of a request. `reference` is the parameter in its path.
+    ///
+    /// A token's action is recorded before it has any effect, and refused if that fails. Clients without a token are never refused,
+    /// so that an administrator can repair the node.
+    pub(super) async fn begin(
+        backend: &Backend,
+        route: &Route,
+        caller: &Caller,
+        reference: String,
+        request: &mut Request,
+    ) -> ApiResult<Option<Self>> {
+        let log = backend
+            .audit_log
+            .clone()
+            .filter(|_| caller.origin == Origin::Client);
+        let (Some(log), Some(control)) = (log, backend.membership.control()) else {
+            return Ok(None);
+        };
+        let time = now().into();
+        let is_action = is_action(route) && caller.authorize(route.permission, Target::Own).is_ok();
+        let object = if !is_action {
+            reference
+        } else if reference.is_empty() {
+            new_name(route, request).await?
+        } else {
+            stored_name(&control.local_state(), route, &reference).unwrap_or(reference)
+        };
+        let (uid, address) = match request.extensions().get::<Peer>() {
+            Some(Peer::User(uid)) => (Some(*uid), String::new()),
+            Some(Peer::Address(address)) => (None, address.ip().to_canonical().to_string()),
+            Some(Peer::Unknown) | None => (None, String::new()),
+        };
+        let entry = AuditEntry {
+            id: format!("{:016x}", rand::random::<u64>()),
+            time,
+            node: backend.info.borrow().hostname.clone(),
+            token: caller.token_name().unwrap_or_default().to_owned(),
+            uid,
+            address,
+            action: format!("{} {}", route.method, route.path.replace('*', "")),
+            object: object.chars().take(MAX_OBJECT).collect(),
+            status: 0,
+        };
+        let must_precede = is_action && caller.token_name().is_some();
+        if must_precede && !append(log.clone(), LogFile::ACTIONS, entry.clone()).await {
+            return Err(ApiError::unavailable(
+                "this manager cannot write its audit log, so it refuses changes by tokens: check its disk, or use another manager",
+            ));
+        }
+        Ok(Some(Self {
+            log,
+            entry,
+            is_action,
+        }))
+    }
+
+    /// Records the outcome. The request has had its effect, so a failure is only logged.
+    pub(super) async fn finish(self, status: StatusCode) {
+        let file = match status {
+            _ if self.is_action => LogFile::ACTIONS,
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => LogFile::DENIALS,
+            _ => return,
+        };
+        let status = status.as_u16();
+        append(
+            self.log,
+            file,
+            AuditEntry {
+                status,
+                ..self.entry
+            },
+        )
+        .await;
+    }
+}
+
+async fn append(log: Arc<AuditLog>, file: LogFile, entry: AuditEntry) -> bool {
+    let appended = spawn_blocking(move || log.append(file, &entry)).await;
+    appended.unwrap_or(false)
+}
+
+/// Returns whether a route changes something, enters a container, or returns data that only administrators may read.
+fn is_action(route: &Route) -> bool {
+    let is_routine = matches!(
+        route.path,
+        "/audit"
+            | "/swarm/check"
+            | "/containers/{id}/wait"
+            | "/containers/{id}/resize"
+            | "/exec/{id}/resize"
+            | "/exec/{id}/json"
+    );
+    let is_sensitive = route.permission >= Permission::Exec && route.method != Method::HEAD;
+    !is_routine && (is_sensitive || !route.method.is_safe())
+}
+
+/// Returns the name of the cluster object that `reference` selects. Clients usually send IDs.
+fn stored_name(state: &State, route: &Route, reference: &str) -> Option<String> {
+    let name = match route.path.split('/').nth(1)? {
+        "services" => &find::service(state, reference).ok()?.spec.name,
+        "networks" => &find::network(state, reference).ok()?.spec.name,
+        "nodes" => &find::node(state, reference).ok()?.description.hostname,
+        "secrets" => &find::named::<kind::Secret>(state, reference).ok()?.name,
+        "configs" => &find::named::<kind::Config>(state, reference).ok()?.name,
+        "tokens" => &find::named::<kind::Token>(state, reference).ok()?.name,
+        _ => return None,
+    };
+    Some(name.clone())
+}
+
+/// Returns the name of the object that a request creates. Nothing else of its body is recorded.
+async fn new_name(route: &Route, request: &mut Request) -> ApiResult<String> {
+    #[derive(Default, Deserialize)]
+    #[serde(default)]
+    struct Named {
+        #[serde(rename = "Name")]
+        name: String,
+    }
+    let parameter = match route.path {
+        "/containers/create" => "name",
+        "/images/create" => "fromImage",
+        "/build" => "t",
+        path if path.ends_with("/create") && path != "/plugins/create" => {
+            // These handlers buffer the body too.
+            let bytes = body::read(std::mem::take(request.body_mut())).await?;
+            let named = json::from_slice::<Named>(&bytes).unwrap_or_default();
+            *request.body_mut() = Body::from(bytes);
+            return Ok(named.name);
+        }
+        _ => return Ok(String::new()),
+    };
+    let query = Query::parse(request.uri().query().unwrap_or_default());
+    Ok(query.text(parameter).to_owned())
+}

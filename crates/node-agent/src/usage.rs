@@ -48,7 +48,12 @@ impl Reporter {
                     () = overdue => {}
                 }
             }
-            let requests = reporter.requests.rates().await;
+            // The first round of samples can closely follow a report. A rate over that moment could turn a burst into new tasks.
+            let shortest = reporter.engine.sampling_interval() / 4;
+            let requests = match previous {
+                Some((at, _)) if at.elapsed() < shortest => BTreeMap::new(),
+                _ => reporter.requests.rates().await,
+            };
             let machine = Machine::read();
             let previous_next = Some((Instant::now(), machine.busy_time));
             let report = reporter.report(&machine, previous, requests);

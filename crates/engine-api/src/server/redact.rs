@@ -34,7 +34,7 @@ fn task_spec(caller: &Caller, spec: &mut wire::TaskSpec) {
 
 /// The caller must not add the stored create request to the result.
 pub(crate) fn container(container: &mut wire::ContainerInspect) {
-    container.config.env.clear();
+    container.config.env = None;
     container.host_config.log_config.config = None;
     if let Some(health) = &mut container.state.health {
         health.log.clear();

@@ -116,6 +116,7 @@ mod swarm_options;
 mod systems_slow;
 mod task_containers;
 mod task_events;
+mod tokens;
 mod tools;
 mod tutorial;
 mod two_commands;

@@ -112,9 +112,9 @@ fn facts(context: &Context, service: &ServiceRow) -> Markup {
             (fact("Autoscaling", html! { (service.autoscale.replace(',', ", ")) }))
             (fact("Requests", html! {
                 @if let Some(requests) = service.requests {
-                    (format::number(requests)) "/s"
+                    (format::number(requests.into())) "/s"
                     @if let Some(errors) = service.errors.filter(|errors| *errors > 0.0) {
-                        (widgets::detail(Condition::Failing, &format!("{} errors/s", format::number(errors))))
+                        (widgets::detail(Condition::Failing, &format!("{} errors/s", format::number(errors.into()))))
                     }
                 }
             }))

@@ -64,10 +64,9 @@ impl Reach {
         match matches.subcommand() {
             Some((
                 "alert" | "audit" | "config" | "deploy" | "node" | "route" | "router" | "secret"
-                | "service" | "stack" | "token",
+                | "service" | "stack" | "status" | "token",
                 _,
             )) => Self::Cluster,
-            Some(("status", _)) => Self::Cluster,
             Some(("top", top)) if !top.contains_id("container") => Self::Cluster,
             Some(("system", system)) if system.subcommand_name() == Some("dial-stdio") => {
                 Self::Local

@@ -162,7 +162,7 @@ mod tests {
 
     use shoal_manager::ObjectChange;
     use shoal_types::{
-        Id, TaskState,
+        ServiceId, TaskId, TaskState,
         object::Task,
         spec::{ContainerSpec, TaskSpec},
     };
@@ -173,8 +173,8 @@ mod tests {
     fn a_cursor_resumes_in_the_middle_of_a_commit() {
         let id = [1; 17];
         let mut task = Task::new(
-            Id::from_random(id),
-            Id::from_random(id),
+            TaskId::from_random(id),
+            ServiceId::from_random(id),
             TaskSpec::new(ContainerSpec::new("app")),
         );
         let before = Arc::new(task.clone());

@@ -91,10 +91,9 @@ fn used_by_services(
             Some(digest) => digest == id,
             None => {
                 let confined = service.spec.extensions.confined.as_ref();
-                let chosen = confined.filter(|mark| mark.images.contains(&spec.container.image));
                 tag_of(&spec.container.image) == tag
                     && caller.sees(&service.spec.labels)
-                    && chosen.is_none_or(|mark| caller.stack() == Some(mark.stack.as_str()))
+                    && confined.is_none_or(|mark| caller.stack() == Some(mark.stack.as_str()))
             }
         };
         matches.then_some((id, spec))

@@ -39,7 +39,11 @@ fn random_operations_and_faults_end_in_agreement_without_leaks() {
     let duration = Duration::from_secs(setting("SHOAL_SOAK_SECONDS", 120));
     let seed = setting("SHOAL_SOAK_SEED", 1);
     let mut rng = StdRng::seed_from_u64(seed);
-    let mut cluster = Cluster::with_hosts(NODES, |_, host| Ok(host.with_short_log()));
+    let mut cluster = Cluster::with_hosts(NODES, |_, host| {
+        Ok(host
+            .with_short_log()
+            .with_args(&["--api-addr", clients::API_ADDR]))
+    });
     cluster.import("busybox", busybox_tar);
     // The first container creates the default bridge, which stays.
     for host in cluster.hosts() {

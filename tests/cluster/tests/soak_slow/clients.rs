@@ -1,14 +1,21 @@
 //! The clients of the soak test. Each command has a timeout, because a fault may leave it without an answer.
 
-use std::process::{Command, Stdio};
+use std::{
+    fs,
+    process::{Command, Stdio},
+};
 
 use cluster_tests::{Host, binary};
 
 use crate::python_sdk::environment;
 
+pub(super) const API_ADDR: &str = "127.0.0.1:2376";
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Client {
     Shoal,
+    /// `shoal` with the token in the host's file `token`, through `--api-addr`.
+    Token,
     Docker,
     Compose,
     /// Runs its argument as a Python statement, with the Docker SDK's client in `client`.
@@ -21,6 +28,7 @@ impl Client {
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Shoal => "shoal",
+            Self::Token => "token",
             Self::Docker => "docker",
             Self::Compose => "compose",
             Self::Python => "python",
@@ -52,6 +60,14 @@ impl Client {
             Self::Shoal => command
                 .arg(binary())
                 .args(["--host", &host.socket()])
+                .args(words),
+            Self::Token => command
+                .arg(binary())
+                .env("SHOAL_HOST", format!("tcp://{API_ADDR}"))
+                .env(
+                    "SHOAL_TOKEN",
+                    fs::read_to_string(host.path("token")).unwrap(),
+                )
                 .args(words),
             Self::Docker => command.arg("docker").args(words),
             Self::Compose => command.arg(environment("docker-compose")).args(words),

@@ -40,6 +40,10 @@ pub(super) fn prepare(cluster: &Cluster) {
     let manager = cluster.host(0);
     manager.shoal(&["network", "create", "--driver", "overlay", "shared"]);
     manager.shoal(&["secret", "create", "key", &manager.path("project.yml")]);
+    let token = manager.shoal(&["token", "create", "soak", "--role", "admin"]);
+    for host in cluster.hosts() {
+        fs::write(host.path("token"), token.trim()).unwrap();
+    }
 }
 
 /// Removes the standalone containers, which leaving the swarm would keep.
@@ -58,7 +62,9 @@ pub(super) fn perform(
     is_healthy: bool,
 ) -> &'static str {
     let host = cluster.host(node);
-    let cli = *[Client::Shoal, Client::Docker].choose(rng).unwrap();
+    // Only managers accept tokens.
+    let clis = [Client::Shoal, Client::Docker, Client::Token];
+    let cli = clis[rng.random_range(0..if node < MANAGERS { 3 } else { 2 })];
     let (client, line) = if node >= MANAGERS || rng.random_ratio(1, 8) {
         on_node(cli, rng)
     } else {
@@ -138,6 +144,6 @@ fn on_cluster(cli: Client, services: &str, rng: &mut StdRng) -> (Client, String)
             Client::Shoal,
             "events --since 1m --until 0s --filter type=task".to_owned(),
         ),
-        _ => (Client::Curl, "/overview".to_owned()),
+        _ => (Client::Curl, "/swarm/overview".to_owned()),
     }
 }

@@ -1,1 +1,13 @@
 //! The web page. It is a client of the API with the viewer's token, and has no privileges of its own.
+//!
+//! `views`, `terminal` and `patch` are pure. `server` does all IO.
+
+mod action;
+mod location;
+mod patch;
+mod query;
+mod server;
+mod terminal;
+mod views;
+
+pub use self::server::{Body, LocalServer, Site, is_page_path};

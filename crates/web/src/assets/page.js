@@ -1,0 +1,348 @@
+// The page's only script. The server renders all HTML; this script applies its updates, submits forms and relays the shell's
+// input. tests/run.sh checks its types with tsc.
+
+const MAX_LOG_LINES = 2000;
+/** The server sends a message at least every 5 seconds. */
+const STREAM_TIMEOUT_MS = 15_000;
+const RECONNECT_MS = 2000;
+const NOTICE_MS = 6000;
+/** Keeps a paste below the server's message limit, even if every character is escaped. */
+const MAX_PASTE = 32_768;
+
+// Signing in passes the session's key once. Actions and shells need it in addition to the cookie.
+if (location.hash.startsWith("#key=")) {
+  localStorage.setItem("key", location.hash.slice("#key=".length));
+  history.replaceState(null, "", location.pathname + location.search);
+}
+const sessionKey = () => localStorage.getItem("key") ?? "";
+
+/** @param {string} id */
+const byId = (id) => document.getElementById(id);
+
+/**
+ * Parses HTML that the server has rendered.
+ * @param {string} html
+ */
+function parse(html) {
+  const template = document.createElement("template");
+  template.innerHTML = html;
+  return template.content;
+}
+
+/** @param {Event} event @param {string} selector */
+function closest(event, selector) {
+  const element = event.target instanceof Element ? event.target.closest(selector) : null;
+  return element instanceof HTMLElement ? element : null;
+}
+
+// Live updates
+
+/** @param {Node} node */
+const keyOf = (node) => `${node.nodeName}#${node instanceof Element ? node.getAttribute("id") ?? "" : ""}`;
+
+/**
+ * Changes the children of `current` to match those of `wanted`. Nodes are reused, so they keep their focus, selection, scroll
+ * position and typed text.
+ * @param {Node} current @param {Node} wanted
+ */
+function morphChildren(current, wanted) {
+  /** @type {Map<string, ChildNode[]>} */
+  const unused = new Map();
+  for (const node of current.childNodes) {
+    const key = keyOf(node);
+    unused.get(key)?.push(node) ?? unused.set(key, [node]);
+  }
+  const nodes = [...wanted.childNodes].map((node) => {
+    const match = unused.get(keyOf(node))?.shift();
+    if (match) morph(match, node);
+    return match ?? node;
+  });
+  for (const node of [...unused.values()].flat()) node.remove();
+  // Moving a node would close its dialog and take its focus, so the others move around it.
+  const pinned = nodes.find((node) => node.parentNode === current && node.contains(document.activeElement));
+  let next = current.firstChild;
+  for (const node of nodes) {
+    if (node === next || node === pinned) next = node.nextSibling;
+    else current.insertBefore(node, next);
+  }
+}
+
+/** @param {Node} current @param {Node} wanted */
+function morph(current, wanted) {
+  if (!(current instanceof Element && wanted instanceof Element)) {
+    if (current.nodeValue !== wanted.nodeValue) current.nodeValue = wanted.nodeValue;
+    return;
+  }
+  if (current.matches("[data-keep], dialog[open]") || current.isEqualNode(wanted)) return;
+  for (const name of current.getAttributeNames()) {
+    if (!wanted.hasAttribute(name) && name !== "open" && name !== "data-copied") current.removeAttribute(name);
+  }
+  for (const { name, value } of wanted.attributes) {
+    if (current.getAttribute(name) !== value) current.setAttribute(name, value);
+  }
+  morphChildren(current, wanted);
+}
+
+/** @param {string} html */
+function appendLog(html) {
+  const log = byId("log");
+  if (!log) return;
+  const follows = log.scrollHeight - log.scrollTop - log.clientHeight < 24;
+  const lines = parse(html);
+  for (const time of lines.querySelectorAll("time")) {
+    if (time.dateTime) time.textContent = new Date(time.dateTime).toTimeString().slice(0, 8);
+  }
+  log.append(lines);
+  for (let extra = log.childElementCount - MAX_LOG_LINES; extra > 0; extra--) log.firstElementChild?.remove();
+  if (follows) log.scrollTop = log.scrollHeight;
+}
+
+/** @type {EventSource | undefined} */
+let stream;
+let streamTimer = 0;
+
+function disconnect() {
+  clearTimeout(streamTimer);
+  stream?.close();
+}
+
+function reconnectLater() {
+  disconnect();
+  document.documentElement.dataset.connection = "lost";
+  streamTimer = setTimeout(connect, RECONNECT_MS);
+}
+
+/** Opens the tab's one stream. A hidden tab has none, because browsers allow only six connections to a server. */
+function connect() {
+  disconnect();
+  if (document.hidden || !byId("live")) return;
+  const view = location.pathname.slice(location.pathname.lastIndexOf("/") + 1);
+  const source = new EventSource(`stream/${view}${location.search}`);
+  const restartTimeout = () => {
+    clearTimeout(streamTimer);
+    streamTimer = setTimeout(reconnectLater, STREAM_TIMEOUT_MS);
+  };
+  /** @param {string} name @param {(data: any) => void} handle */
+  const on = (name, handle) =>
+    source.addEventListener(name, (event) => {
+      restartTimeout();
+      handle(JSON.parse(event.data));
+    });
+  /** @type {string[]} */
+  let chunks = [];
+  on("body", (/** @type {(string | number)[]} */ patch) => {
+    chunks = patch.map((chunk) => (typeof chunk === "number" ? chunks[chunk] : chunk));
+    const live = byId("live");
+    if (live) morphChildren(live, parse(chunks.join("")));
+    mirrorInputs();
+    delete document.documentElement.dataset.connection;
+  });
+  on("log", appendLog);
+  on("clear-log", () => byId("log")?.replaceChildren());
+  on("ping", () => {});
+  on("static", disconnect);
+  on("signed-out", () => location.reload());
+  source.addEventListener("error", reconnectLater);
+  stream = source;
+  restartTimeout();
+}
+
+// Forms
+
+/** Shows the value of an input wherever its form has a `data-mirror` element. */
+function mirrorInputs() {
+  for (const mirror of document.querySelectorAll("[data-mirror]")) {
+    const input = mirror.closest("form")?.elements.namedItem(mirror.getAttribute("data-mirror") ?? "");
+    if (input instanceof HTMLInputElement && mirror.textContent !== input.value) mirror.textContent = input.value;
+  }
+}
+
+/** @param {HTMLFormElement} form */
+const fieldsOf = (form) => new URLSearchParams([...new FormData(form)].map(([name, value]) => [name, String(value)]));
+
+/** @param {HTMLFormElement} form */
+async function submitAction(form) {
+  if (form.hasAttribute("aria-busy")) return;
+  form.setAttribute("aria-busy", "true");
+  try {
+    const body = fieldsOf(form);
+    body.set("key", sessionKey());
+    const response = await fetch("action", { method: "POST", body });
+    if (response.status === 401) return location.reload();
+    const text = await response.text();
+    const notice = parse(text).firstElementChild;
+    if (!notice) return alert(text);
+    byId("notices")?.append(notice);
+    if (response.ok) setTimeout(() => notice.remove(), NOTICE_MS);
+  } catch {
+    alert("The server did not respond, so the action may not have been performed.");
+  } finally {
+    form.removeAttribute("aria-busy");
+    form.closest("dialog")?.close();
+  }
+}
+
+let filterTimer = 0;
+
+/** @param {HTMLFormElement} form */
+function applyFilter(form) {
+  clearTimeout(filterTimer);
+  const url = new URL(location.href);
+  url.search = new URLSearchParams([...fieldsOf(form)].filter(([, value]) => value)).toString();
+  history.replaceState(null, "", url);
+  connect();
+}
+
+document.addEventListener("submit", (event) => {
+  const form = event.target;
+  if (!(form instanceof HTMLFormElement) || !form.matches("[action=action], [data-filter]")) return;
+  event.preventDefault();
+  if (form.matches("[data-filter]")) applyFilter(form);
+  else void submitAction(form);
+});
+
+document.addEventListener("input", (event) => {
+  mirrorInputs();
+  const form = closest(event, "form[data-filter]");
+  if (!(form instanceof HTMLFormElement)) return;
+  clearTimeout(filterTimer);
+  filterTimer = setTimeout(applyFilter, 150, form);
+});
+
+document.addEventListener("click", (event) => {
+  const button = closest(event, "[data-open], [data-close], [data-copy]");
+  if (!button) return;
+  const { open, copy } = button.dataset;
+  if (open !== undefined) {
+    const dialog = byId(open);
+    dialog?.querySelector("form")?.reset();
+    mirrorInputs();
+    if (dialog instanceof HTMLDialogElement) dialog.showModal();
+  } else if (copy !== undefined) {
+    const text = copy || (button.parentElement?.querySelector("code")?.textContent ?? "");
+    void navigator.clipboard.writeText(text).then(() => {
+      button.dataset.copied = "";
+      setTimeout(() => delete button.dataset.copied, 1500);
+    });
+  } else {
+    button.closest("dialog")?.close();
+    button.closest("#notices > *")?.remove();
+  }
+});
+
+document.addEventListener("keydown", (event) => {
+  const search = document.querySelector("input[type=search]");
+  if (event.key !== "/" || closest(event, "input, textarea, dialog") || !(search instanceof HTMLInputElement)) return;
+  event.preventDefault();
+  search.select();
+});
+
+// The shell
+
+/**
+ * Returns the height of a row, and the rows and columns that fit.
+ * @param {HTMLElement} screen
+ */
+function measure(screen) {
+  const row = screen.appendChild(document.createElement("div"));
+  const text = row.appendChild(document.createElement("span"));
+  text.textContent = "M".repeat(100);
+  const height = row.getBoundingClientRect().height;
+  const width = text.getBoundingClientRect().width / 100;
+  row.remove();
+  return { height, rows: Math.floor(screen.clientHeight / height), columns: Math.floor(screen.clientWidth / width) };
+}
+
+/**
+ * Whether the terminal handles a key itself. Plain text arrives as input events, so that input methods and touch keyboards work.
+ * @param {KeyboardEvent} event
+ */
+function isTerminalKey(event) {
+  const { key, ctrlKey, altKey, shiftKey } = event;
+  if (event.isComposing || event.metaKey || event.getModifierState("AltGraph")) return false;
+  if (key.length > 1) {
+    return /^(Arrow.*|Page.*|F\d|F10|Home|End|Delete|Enter|Tab|Escape|Backspace)$/.test(key) || (key === "Insert" && !shiftKey);
+  }
+  // The browser copies and pastes. On macOS, the Option key types characters.
+  if (ctrlKey) return !shiftKey && !altKey && key !== "v";
+  return altKey && !navigator.userAgent.includes("Mac");
+}
+
+/** @param {HTMLElement} terminal @param {HTMLElement} screen @param {HTMLTextAreaElement} keys */
+function openShell(terminal, screen, keys) {
+  let size = measure(screen);
+  const url = new URL(`terminal${location.search}&rows=${size.rows}&columns=${size.columns}`, location.href);
+  url.searchParams.set("key", sessionKey());
+  url.protocol = url.protocol.replace("http", "ws");
+  const socket = new WebSocket(url);
+  /** @param {object} input */
+  const send = (input) => socket.readyState === WebSocket.OPEN && socket.send(JSON.stringify(input));
+  const resize = () => {
+    size = measure(screen);
+    send({ resize: [size.rows, size.columns] });
+  };
+  terminal.dataset.state = "connecting";
+  socket.addEventListener("open", () => {
+    terminal.dataset.state = "open";
+    new ResizeObserver(resize).observe(screen);
+    keys.focus();
+  });
+  socket.addEventListener("close", () => (terminal.dataset.state = "closed"));
+  socket.addEventListener("message", (event) => {
+    /** @type {{height: number, rows: [number, string][]}} */
+    const { height, rows } = JSON.parse(event.data);
+    while (screen.childElementCount > height) screen.lastElementChild?.remove();
+    while (screen.childElementCount < height) screen.append(document.createElement("div"));
+    for (const [index, html] of rows) screen.children[index].replaceChildren(parse(html));
+  });
+
+  /** @param {string} name @param {{control?: boolean, alt?: boolean, shift?: boolean}} modifiers */
+  const press = (name, modifiers) => {
+    const pages = modifiers.shift && name.startsWith("Page") ? (name === "PageUp" ? 1 : -1) : 0;
+    send(pages ? { scroll: pages * (size.rows - 1) } : { key: { name, ...modifiers } });
+  };
+  keys.addEventListener("keydown", (event) => {
+    if (socket.readyState !== WebSocket.OPEN || !isTerminalKey(event)) return;
+    event.preventDefault();
+    if (event.key === "Escape" && event.shiftKey) keys.blur();
+    else press(event.key, { control: event.ctrlKey, alt: event.altKey, shift: event.shiftKey });
+  });
+  /** @param {"text" | "paste"} kind @param {string} text */
+  const sendText = (kind, text) => {
+    // Splits between code points, because half of a surrogate pair is not valid in a message.
+    for (const part of text.match(new RegExp(`.{1,${MAX_PASTE}}`, "gsu")) ?? []) send({ [kind]: part });
+  };
+  const sendTyped = () => {
+    sendText("text", keys.value);
+    keys.value = "";
+  };
+  keys.addEventListener("input", (event) => (event instanceof InputEvent && event.isComposing) || sendTyped());
+  keys.addEventListener("compositionend", sendTyped);
+  keys.addEventListener("paste", (event) => {
+    event.preventDefault();
+    sendText("paste", event.clipboardData?.getData("text/plain") ?? "");
+  });
+  // Focusing the input would clear a selection before it can be copied.
+  screen.addEventListener("click", () => getSelection()?.isCollapsed !== false && keys.focus());
+  document.addEventListener("click", (event) => {
+    const parts = closest(event, "[data-key]")?.dataset.key?.split("+");
+    if (!parts) return;
+    press(parts[parts.length - 1], { control: parts.includes("Control"), shift: parts.includes("Shift") });
+    keys.focus();
+  });
+  let scrolled = 0;
+  screen.addEventListener("wheel", (event) => {
+    event.preventDefault();
+    scrolled -= event.deltaY / (event.deltaMode === WheelEvent.DOM_DELTA_PIXEL ? size.height : 1);
+    const rows = Math.trunc(scrolled);
+    scrolled -= rows;
+    if (rows) send({ scroll: rows });
+  });
+}
+
+const [terminal, screenRows, keys] = ["terminal", "screen", "keys"].map(byId);
+if (terminal && screenRows && keys instanceof HTMLTextAreaElement) openShell(terminal, screenRows, keys);
+document.addEventListener("visibilitychange", connect);
+addEventListener("pagehide", disconnect);
+addEventListener("pageshow", (event) => event.persisted && connect());
+connect();

@@ -1,0 +1,213 @@
+//! The addresses of the views.
+//!
+//! Every address is relative and has one segment, so the same links work below any base path.
+
+use std::fmt;
+
+use shoal_api_types::wire::{OverviewQuery, OverviewTable as Table};
+
+use crate::query::{self, Fields};
+
+/// The number of rows on one page of a list.
+pub(crate) const PAGE_ROWS: u64 = 100;
+
+/// A view and its parameters. `Display` writes its link.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Location {
+    pub(crate) view: View,
+    /// The stack, service or node of a view that shows one object.
+    pub(crate) name: String,
+    /// The ID of the task in which a shell runs.
+    pub(crate) task: String,
+    /// `q`: the text to search for.
+    pub(crate) search: String,
+    pub(crate) sort: String,
+    /// The page number, starting at 0.
+    pub(crate) page: u32,
+    /// The charts show a day instead of an hour.
+    pub(crate) day: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum View {
+    #[default]
+    Overview,
+    Problems,
+    Stacks,
+    Stack,
+    Services,
+    Service,
+    Logs,
+    Shell,
+    Routes,
+    Nodes,
+    Node,
+    Volumes,
+    Runs,
+    Events,
+}
+
+impl View {
+    pub(crate) const ALL: [Self; 14] = [
+        Self::Overview,
+        Self::Problems,
+        Self::Stacks,
+        Self::Stack,
+        Self::Services,
+        Self::Service,
+        Self::Logs,
+        Self::Shell,
+        Self::Routes,
+        Self::Nodes,
+        Self::Node,
+        Self::Volumes,
+        Self::Runs,
+        Self::Events,
+    ];
+
+    pub(crate) fn path(self) -> &'static str {
+        match self {
+            Self::Overview => "",
+            Self::Problems => "problems",
+            Self::Stacks => "stacks",
+            Self::Stack => "stack",
+            Self::Services => "services",
+            Self::Service => "service",
+            Self::Logs => "logs",
+            Self::Shell => "shell",
+            Self::Routes => "routes",
+            Self::Nodes => "nodes",
+            Self::Node => "node",
+            Self::Volumes => "volumes",
+            Self::Runs => "runs",
+            Self::Events => "events",
+        }
+    }
+
+    /// The location of a view that lists objects.
+    pub(crate) fn list(self) -> Location {
+        self.of("")
+    }
+
+    /// The location of a view that shows the object `name`.
+    pub(crate) fn of(self, name: &str) -> Location {
+        Location {
+            view: self,
+            name: name.to_owned(),
+            ..Location::default()
+        }
+    }
+}
+
+impl Location {
+    pub(crate) fn parse(path: &str, fields: &Fields) -> Option<Self> {
+        let location = Self {
+            view: View::ALL.into_iter().find(|view| view.path() == path)?,
+            name: fields.get("name").to_owned(),
+            task: fields.get("task").to_owned(),
+            search: fields.get("q").to_owned(),
+            sort: fields.get("sort").to_owned(),
+            page: fields.get("page").parse().unwrap_or(0),
+            day: fields.get("period") == "day",
+        };
+        let is_complete = match location.view {
+            View::Stack | View::Service | View::Logs | View::Node => !location.name.is_empty(),
+            View::Shell => !location.name.is_empty() && !location.task.is_empty(),
+            _ => true,
+        };
+        is_complete.then_some(location)
+    }
+
+    /// The request for the rows that the view shows.
+    pub(crate) fn overview_query(&self) -> OverviewQuery {
+        let mut query = OverviewQuery {
+            search: self.search.clone(),
+            sort: self.sort.clone(),
+            offset: u64::from(self.page) * PAGE_ROWS,
+            limit: PAGE_ROWS,
+            ..OverviewQuery::default()
+        };
+        match self.view {
+            View::Stack => query.stack.clone_from(&self.name),
+            View::Service | View::Logs | View::Shell => query.service.clone_from(&self.name),
+            View::Node => query.node.clone_from(&self.name),
+            _ => {}
+        }
+        if self.view == View::Shell {
+            query.search.clone_from(&self.task);
+        }
+        let tables: &[Table] = match self.view {
+            View::Overview => &[Table::Services, Table::Problems, Table::Nodes],
+            View::Problems => &[Table::Problems],
+            View::Stacks => &[Table::Stacks],
+            View::Stack => &[
+                Table::Services,
+                Table::Stacks,
+                Table::Problems,
+                Table::Routes,
+                Table::Volumes,
+            ],
+            View::Services | View::Logs => &[Table::Services],
+            View::Service => &[
+                Table::Tasks,
+                Table::Services,
+                Table::Problems,
+                Table::Routes,
+                Table::Volumes,
+                Table::Runs,
+            ],
+            View::Shell => &[Table::Tasks, Table::Services],
+            View::Routes => &[Table::Routes],
+            View::Nodes | View::Events => &[Table::Nodes],
+            View::Node => &[Table::Tasks, Table::Nodes, Table::Problems],
+            View::Volumes => &[Table::Volumes],
+            View::Runs => &[Table::Runs, Table::Services],
+        };
+        query.tables = tables.to_vec();
+        query
+    }
+}
+
+impl fmt::Display for Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let path = match self.view {
+            View::Overview => "./",
+            view => view.path(),
+        };
+        let page = self.page.to_string();
+        let fields = [
+            ("name", self.name.as_str()),
+            ("task", &self.task),
+            ("q", &self.search),
+            ("sort", &self.sort),
+            ("page", if self.page == 0 { "" } else { &page }),
+            ("period", if self.day { "day" } else { "" }),
+        ];
+        query::write(f, path, &fields)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_leads_to_its_location_whatever_the_names_contain() {
+        let name = "../a&b=c#\"<é> +%41";
+        for view in View::ALL {
+            let location = Location {
+                task: name.into(),
+                search: name.into(),
+                page: 3,
+                day: true,
+                ..view.of(name)
+            };
+            let link = location.to_string();
+            let link = link.trim_start_matches("./");
+            assert!(!link.contains(['/', '#', '"', '<', ' ']), "{link}");
+            let (path, query) = link.split_once('?').unwrap();
+            assert_eq!(Location::parse(path, &Fields::parse(query)), Some(location));
+        }
+        assert_eq!(Location::parse("service", &Fields::default()), None);
+    }
+}

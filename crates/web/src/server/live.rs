@@ -1,0 +1,172 @@
+//! The stream of server-sent events that keeps one tab current.
+//!
+//! The events are `body` (a patch), `log` (HTML to append), `clear-log`, `ping`, `signed-out`, and `static` for a page that never
+//! changes. Their data is JSON.
+
+use std::{convert::Infallible, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_util::stream;
+use http::StatusCode;
+use http_body_util::{BodyExt, StreamBody};
+use maud::html;
+use serde::Serialize;
+use shoal_api_types::{client::Client, wire::json};
+use tokio::{
+    sync::{OwnedSemaphorePermit, mpsc, watch},
+    time::sleep,
+};
+
+use super::{
+    load::{self, ApiError},
+    logs,
+    response::{self, Response},
+    sessions::Session,
+};
+use crate::{
+    location::View,
+    patch::Shown,
+    views::{self, Data, Frame, Page},
+};
+
+const CONTENT_TYPE: &str = "text/event-stream";
+/// The minimum time between two patches.
+const PATCH_PAUSE: Duration = Duration::from_millis(500);
+/// The script reconnects if it misses three pings.
+const PING: Duration = Duration::from_secs(5);
+const RETRY: Duration = Duration::from_secs(2);
+
+/// Starts a stream. It ends with the response, with the session, or when the daemon cannot be reached.
+pub(super) fn open(
+    api: Client,
+    frame: Frame,
+    session: Arc<Session>,
+    permit: OwnedSemaphorePermit,
+) -> Response {
+    let (sender, mut receiver) = mpsc::channel(1);
+    tokio::spawn(async move {
+        let out = Events(sender);
+        let is_signed_out = tokio::select! {
+            is_unauthorized = Box::pin(show(&api, &frame, &out)) => is_unauthorized,
+            () = session.ended() => true,
+            () = out.0.closed() => false,
+            never = ping(&out) => match never {},
+        };
+        drop(permit);
+        if is_signed_out {
+            out.send("signed-out", &()).await;
+        }
+    });
+    let events = stream::poll_fn(move |cx| {
+        let event = receiver.poll_recv(cx);
+        event.map(|event| event.map(|event| Ok(http_body::Frame::data(event))))
+    });
+    response::new(
+        StatusCode::OK,
+        CONTENT_TYPE,
+        StreamBody::new(events).boxed_unsync(),
+    )
+}
+
+/// Returns a stream with one event that has no data.
+pub(super) fn only(event: &str) -> Response {
+    response::full(StatusCode::OK, CONTENT_TYPE, encode(event, &()))
+}
+
+struct Events(mpsc::Sender<Bytes>);
+
+impl Events {
+    async fn send(&self, name: &str, data: &impl Serialize) {
+        // The task ends when the receiver is dropped.
+        let _ = self.0.send(encode(name, data)).await;
+    }
+
+    async fn patch(&self, shown: &mut Shown, frame: &Frame, page: &Page) {
+        // The permit comes first, so that a cancelled call leaves `shown` equal to the browser's copy.
+        let Ok(permit) = self.0.reserve().await else {
+            return;
+        };
+        if let Some(patch) = shown.replace(views::body(frame, page).into_string()) {
+            permit.send(encode("body", &patch));
+        }
+    }
+}
+
+fn encode(name: &str, data: &impl Serialize) -> Bytes {
+    let data = json::to_bytes(data);
+    let parts: [&[u8]; 5] = [
+        b"event: ",
+        name.as_bytes(),
+        b"\ndata: ",
+        data.trim_ascii_end(),
+        b"\n\n",
+    ];
+    parts.concat().into()
+}
+
+async fn ping(out: &Events) -> Infallible {
+    loop {
+        sleep(PING).await;
+        out.send("ping", &()).await;
+    }
+}
+
+/// Shows the view, or the daemon's error until the view can be loaded again. Returns whether the token was refused.
+async fn show(api: &Client, frame: &Frame, out: &Events) -> bool {
+    let mut shown = Shown::default();
+    loop {
+        let error = match load::load(api, &frame.location).await {
+            Ok(data) => follow(api, frame, data, &mut shown, out).await,
+            Err(error) => error,
+        };
+        match error.refusal() {
+            None => return false,
+            Some(StatusCode::UNAUTHORIZED) => return true,
+            // An error page would replace the terminal of a shell that may still work.
+            Some(_) if frame.location.view == View::Shell => {}
+            Some(_) => out.patch(&mut shown, frame, &error.page()).await,
+        }
+        sleep(RETRY).await;
+    }
+}
+
+async fn follow(
+    api: &Client,
+    frame: &Frame,
+    data: Data,
+    shown: &mut Shown,
+    out: &Events,
+) -> ApiError {
+    let page = Page::Loaded(Box::new(data.clone()));
+    out.patch(shown, frame, &page).await;
+    let (data, mut changes) = watch::channel(data);
+    let patches = async {
+        sleep(PATCH_PAUSE).await;
+        while changes.changed().await.is_ok() {
+            let page = Page::Loaded(Box::new(changes.borrow_and_update().clone()));
+            out.patch(shown, frame, &page).await;
+            sleep(PATCH_PAUSE).await;
+        }
+    };
+    let has_log = frame.location.view == View::Logs;
+    tokio::select! {
+        error = load::follow(api, &frame.location, &data) => error,
+        () = patches => ApiError::Closed,
+        () = show_logs(api, &frame.location.name, out), if has_log => ApiError::Closed,
+    }
+}
+
+async fn show_logs(api: &Client, service: &str, out: &Events) {
+    out.send("clear-log", &()).await;
+    let (sender, mut batches) = mpsc::channel::<Vec<_>>(1);
+    let forward = async {
+        while let Some(lines) = batches.recv().await {
+            let lines = html! { @for line in &lines { (views::log_line(line)) } };
+            out.send("log", &lines.into_string()).await;
+        }
+    };
+    tokio::select! {
+        never = logs::follow(api, service, sender) => match never {},
+        () = forward => {}
+    }
+}

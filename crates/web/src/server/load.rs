@@ -1,0 +1,183 @@
+//! Loads the data of a view from the API, and keeps it current.
+
+use std::{convert::Infallible, time::Duration};
+
+use futures_util::{TryStreamExt, future::join};
+use http::StatusCode;
+use shoal_api_types::{
+    client::{Client, ClientError, EventOptions, Filters},
+    wire::{self, docker_phrases},
+};
+use shoal_types::wire::Period;
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
+
+use crate::{
+    location::{Location, View},
+    views::{Data, Page},
+};
+
+const API_TIMEOUT: Duration = Duration::from_secs(10);
+/// The minimum time between two requests for the overview.
+const POLL_PAUSE: Duration = Duration::from_millis(400);
+/// A view without changes is loaded again after this time, so that ages advance and a daemon that hangs is noticed.
+const REFRESH: Duration = Duration::from_secs(5);
+/// A service's history comes from all of its nodes. The first view waits only this long for it.
+const HISTORY_WAIT: Duration = Duration::from_millis(200);
+const HISTORY_INTERVAL: Duration = Duration::from_secs(10);
+const MAX_EVENTS: usize = 200;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ApiError {
+    #[error("{}", docker_phrases::reason(&.0.to_string()))]
+    Client(#[from] ClientError),
+    #[error("The daemon did not respond within {} seconds.", API_TIMEOUT.as_secs())]
+    Timeout,
+    #[error("The daemon closed the connection.")]
+    Closed,
+}
+
+impl ApiError {
+    /// The status of the daemon's response, if it sent one.
+    pub(super) fn refusal(&self) -> Option<StatusCode> {
+        match self {
+            Self::Client(ClientError::Refused { status, .. }) => Some(*status),
+            _ => None,
+        }
+    }
+
+    pub(super) fn status(&self) -> StatusCode {
+        self.refusal().unwrap_or(StatusCode::BAD_GATEWAY)
+    }
+
+    pub(super) fn page(&self) -> Page {
+        Page::Error {
+            status: self.status().as_u16(),
+            message: self.to_string(),
+        }
+    }
+}
+
+/// Awaits an API call, with a timeout.
+pub(super) async fn call<T>(
+    call: impl IntoFuture<Output = Result<T, ClientError>>,
+) -> Result<T, ApiError> {
+    Ok(timeout(API_TIMEOUT, call)
+        .await
+        .map_err(|_| ApiError::Timeout)??)
+}
+
+pub(super) async fn load(api: &Client, location: &Location) -> Result<Data, ApiError> {
+    let overview = call(api.overview(&location.overview_query()));
+    let (overview, history) = join(overview, history(api, location, HISTORY_WAIT)).await;
+    let mut data = Data {
+        overview: overview?,
+        history,
+        events: Vec::new(),
+    };
+    if location.view == View::Events {
+        let options = event_options("1".to_owned(), unix_time(data.overview.now));
+        data.events = call(call(api.events(&options)).await?.try_collect()).await?;
+        data.events.sort_by_key(|event| event.time_nano);
+        keep_newest(&mut data.events);
+    }
+    Ok(data)
+}
+
+/// Applies changes to `data` until a request fails.
+pub(super) async fn follow(
+    api: &Client,
+    location: &Location,
+    data: &watch::Sender<Data>,
+) -> ApiError {
+    tokio::select! {
+        Err(error) = follow_overview(api, location, data) => error,
+        Err(error) = follow_events(api, data), if location.view == View::Events => error,
+        never = follow_history(api, location, data), if location.view == View::Service => match never {},
+    }
+}
+
+async fn follow_overview(
+    api: &Client,
+    location: &Location,
+    data: &watch::Sender<Data>,
+) -> Result<Infallible, ApiError> {
+    loop {
+        sleep(POLL_PAUSE).await;
+        let mut query = location.overview_query();
+        query.after.clone_from(&data.borrow().overview.tag);
+        let overview = match timeout(REFRESH, api.overview(&query)).await {
+            Ok(changed) => changed?,
+            Err(_) => call(api.overview(&location.overview_query())).await?,
+        };
+        data.send_modify(|data| data.overview = overview);
+    }
+}
+
+async fn follow_events(api: &Client, data: &watch::Sender<Data>) -> Result<Infallible, ApiError> {
+    let options = event_options(unix_time(data.borrow().overview.now), String::new());
+    let mut events = call(api.events(&options)).await?;
+    while let Some(event) = events.try_next().await? {
+        data.send_modify(|data| {
+            data.events.push(event);
+            keep_newest(&mut data.events);
+        });
+    }
+    Err(ApiError::Closed)
+}
+
+async fn follow_history(
+    api: &Client,
+    location: &Location,
+    data: &watch::Sender<Data>,
+) -> Infallible {
+    if data.borrow().history.is_some() {
+        sleep(HISTORY_INTERVAL).await;
+    }
+    loop {
+        let history = history(api, location, API_TIMEOUT).await;
+        data.send_modify(|data| data.history = history);
+        sleep(HISTORY_INTERVAL).await;
+    }
+}
+
+/// The service view is useful without its charts, so a failure here is not an error.
+async fn history(api: &Client, location: &Location, limit: Duration) -> Option<wire::UsageHistory> {
+    if location.view != View::Service {
+        return None;
+    }
+    let period = if location.day {
+        Period::Day
+    } else {
+        Period::Hour
+    };
+    timeout(limit, api.service_history(&location.name, period))
+        .await
+        .ok()?
+        .ok()
+}
+
+fn event_options(since: String, until: String) -> EventOptions {
+    let mut filters = Filters::default();
+    for kind in ["task", "service", "node", "secret", "config"] {
+        filters.add("type", kind);
+    }
+    EventOptions {
+        filters,
+        since,
+        until,
+        ..EventOptions::default()
+    }
+}
+
+fn keep_newest(events: &mut Vec<wire::Event>) {
+    events.drain(..events.len().saturating_sub(MAX_EVENTS));
+}
+
+/// Formats a time for the `since` and `until` parameters. The zero time becomes an empty string.
+pub(super) fn unix_time(time: wire::Time) -> String {
+    let text = |at: jiff::Timestamp| format!("{}.{:09}", at.as_second(), at.subsec_nanosecond());
+    time.to_jiff().map(text).unwrap_or_default()
+}

@@ -1,0 +1,20 @@
+//! The page's HTTP server.
+
+mod guard;
+mod live;
+mod load;
+mod local;
+mod logs;
+mod perform;
+mod response;
+mod sessions;
+mod shell;
+mod site;
+#[cfg(test)]
+mod tests;
+
+pub use self::{
+    local::LocalServer,
+    response::Body,
+    site::{Site, is_page_path},
+};

@@ -1,0 +1,79 @@
+//! Performs an action with the same API calls as its command.
+
+use http::StatusCode;
+use shoal_api_types::client::Client;
+
+use super::load::{ApiError, call};
+use crate::{
+    action::{Action, InvalidAction},
+    query::Fields,
+};
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ActionError {
+    #[error(transparent)]
+    Invalid(#[from] InvalidAction),
+    #[error("Only replicated services can be scaled here.")]
+    NotReplicated,
+    #[error(transparent)]
+    Api(#[from] ApiError),
+}
+
+impl ActionError {
+    pub(super) fn status(&self) -> StatusCode {
+        match self {
+            Self::Api(error) => error.status(),
+            _ => StatusCode::BAD_REQUEST,
+        }
+    }
+}
+
+/// Returns the message for the viewer.
+pub(super) async fn perform(api: &Client, form: &Fields) -> Result<String, ActionError> {
+    let (action, target) = (Action::parse(form)?, form.get("target"));
+    let edit = || call(api.edit_service(target));
+    let (update, message) = match action {
+        Action::Drain => return set_availability(api, target, "drain", "Draining").await,
+        Action::Activate => return set_availability(api, target, "active", "Activated").await,
+        Action::Run => {
+            let number = call(api.run_service(target)).await?.number;
+            return Ok(format!("Started run {number} of {target}."));
+        }
+        Action::Scale(replicas) => {
+            let mut service = edit().await?;
+            let replicated = service.spec.mode.replicated.as_mut();
+            replicated.ok_or(ActionError::NotReplicated)?.replicas = Some(replicas);
+            let message = format!("Scaling {} to {replicas}.", service.spec.name);
+            (api.update_service(&service), message)
+        }
+        Action::Restart => {
+            let mut service = edit().await?;
+            let task = &mut service.spec.task_template;
+            task.force_update = task.force_update.wrapping_add(1);
+            let update = api
+                .update_service(&service)
+                .query("registryAuthFrom", "spec");
+            (update, format!("Restarting {}.", service.spec.name))
+        }
+        Action::Rollback => {
+            let service = edit().await?;
+            let update = api.update_service(&service).query("rollback", "previous");
+            (update, format!("Rolling back {}.", service.spec.name))
+        }
+    };
+    let mut sentences = call(update).await?.warnings.unwrap_or_default();
+    sentences.insert(0, message);
+    Ok(sentences.join(" "))
+}
+
+async fn set_availability(
+    api: &Client,
+    node: &str,
+    availability: &str,
+    verb: &str,
+) -> Result<String, ActionError> {
+    let mut node = call(api.edit_node(node)).await?;
+    availability.clone_into(&mut node.spec.availability);
+    call(api.update_node(&node)).await?;
+    Ok(format!("{verb} {}.", node.name()))
+}

@@ -138,6 +138,10 @@ fn refusals(secret: &str, config: &str) -> Vec<(&'static str, Value)> {
             "sysctl=net.core.somaxconn",
             container(json!({"Sysctls": {"net.core.somaxconn": "9"}})),
         ),
+        (
+            "cap=SYS_NICE",
+            container(json!({"Ulimits": [{"Name": "rtprio", "Soft": 99, "Hard": 99}]})),
+        ),
         ("oom-score-adj", container(json!({"OomScoreAdj": -1}))),
         (
             "network=host",
@@ -425,6 +429,13 @@ fn a_cached_image_needs_the_registry_once_and_stored_credentials_stay_with_their
         "shop_next",
         "a deploy token needs access to the registry",
     );
+
+    // The registry has this name, but the node's tag selects an image that an administrator named.
+    host.docker(&["tag", &private, &other]);
+    run(&format!(
+        "{CREATE} --name shop_tag --with-registry-auth --no-resolve-image {other} sleep 600"
+    ));
+    wait_rejected(&host, "shop_tag", "is not from a registry");
 
     drop(registry);
     run("service scale -d shop_web=2");

@@ -135,7 +135,7 @@ impl Confinement<'_> {
             sysctls,
             cap_add,
             cap_drop: _,
-            ulimits: _,
+            ulimits,
             oom_score_adj,
             registry_auth: _,
         } = spec;
@@ -169,6 +169,17 @@ impl Confinement<'_> {
                 let field = "TaskTemplate.ContainerSpec.CapabilityAdd";
                 self.require(&needed, field, "add a capability")?;
             }
+        }
+        // These limits let a process take precedence over the host's own, as the capability does.
+        let is_priority = |name: &str| {
+            ["rtprio", "nice"]
+                .iter()
+                .any(|known| known.eq_ignore_ascii_case(name))
+        };
+        if ulimits.iter().any(|limit| is_priority(&limit.name)) {
+            let field = "TaskTemplate.ContainerSpec.Ulimits";
+            let action = "raise the scheduling priority";
+            self.require(&Allow::capability("SYS_NICE"), field, action)?;
         }
         if *oom_score_adj < 0 {
             let field = "TaskTemplate.ContainerSpec.OomScoreAdj";

@@ -31,7 +31,16 @@ pub(crate) async fn check_images(
     let container = &task.spec.container;
     for image in &mark.images {
         let is_cluster_image = *image == container.image && task.spec.cluster_image().is_some();
-        if is_cluster_image || saved.is_granted(&mark.stack, image) {
+        if is_cluster_image {
+            continue;
+        }
+        let repository = repository_of(image);
+        if is_shadowed(engine, image) {
+            return Err(StepError::Permanent(format!(
+                "access denied: this node's image {image} is not from a registry: a deploy token needs --allow image={repository}"
+            )));
+        }
+        if saved.is_granted(&mark.stack, image) {
             continue;
         }
         let auth = container.registry_auth.as_deref();
@@ -39,7 +48,6 @@ pub(crate) async fn check_images(
         let auth = auth.map_err(StepError::permanent)?.flatten();
         if let Err(error) = engine.images().resolve_digest(image, auth).await {
             let error = without_error_numbers(&error_chain(&error));
-            let repository = repository_of(image);
             return Err(StepError::Permanent(format!(
                 "No such image: {image}: {error}; a deploy token needs access to the registry, or --allow image={repository}"
             )));
@@ -47,6 +55,17 @@ pub(crate) async fn check_images(
         granted.push(image.clone());
     }
     Ok(granted)
+}
+
+/// Returns whether `name` selects an image that was built or loaded on this node, or selects an image by its ID. A registry's
+/// grant for that name would be for another image.
+fn is_shadowed(engine: &Engine, name: &str) -> bool {
+    let images = engine.images();
+    let prefix = format!("sha256:{}", name.trim_start_matches("sha256:"));
+    let is_id = images
+        .get(name)
+        .is_ok_and(|image| image.id.as_str().starts_with(&prefix));
+    is_id || images.resolve_local(name).is_some()
 }
 
 /// Records the grants for as long as the node has the images. A task can then restart when the registry is down, or when the

@@ -72,7 +72,10 @@ impl Build {
                 && (self.request.is_classic || self.store.step(&marker(&local)).is_some())
         });
         // The platforms of one build pull the same name concurrently. The tag goes to the image that is native to this node.
-        let sets_tag = may_move_tag && (!self.shared.is_multi_platform || platform.fits(native));
+        // A stack's build changes none of the node's tags.
+        let sets_tag = may_move_tag
+            && self.request.scope.is_none()
+            && (!self.shared.is_multi_platform || platform.fits(native));
         let pulled = images.pull_for(name, platform.clone(), sets_tag, auth, progress);
         let image = pulled
             .await

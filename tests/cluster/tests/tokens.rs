@@ -404,6 +404,13 @@ fn a_ci_job_builds_and_deploys_without_touching_other_images() {
     assert_eq!(running(), "2\n");
     ci.run(&format!("{deploy} --rollback"));
     assert_eq!(running(), "1\n");
+    let container = shoal(manager, "ps -q");
+    shoal(manager, &format!("exec {container} echo hunter2"));
+    let events = Remote::new(&cluster, 0, "ann --role read").run("events --since 1 --until 0s");
+    assert!(
+        events.contains("exec_start") && !events.contains("hunter2"),
+        "{events}"
+    );
     assert_eq!(shoal(manager, "image inspect -f {{.Id}} shop-web"), admins);
     refused(&ci.try_run(&format!("{deploy} -p blog")), "stack");
 

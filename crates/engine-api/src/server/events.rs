@@ -17,6 +17,7 @@ use super::{
     event_replay::{Cursor, GAP, Replay},
     filters::Filters,
     query::Query,
+    redact,
     routes::images::names::repository,
     stack_events::StackEvents,
     stream::response,
@@ -93,7 +94,7 @@ pub(crate) async fn events(
     let is_needed = move |event: &Event| !is_replayed || event.cursor.is_empty();
     // Events that a slow reader missed are lost, as in Docker.
     let live = BroadcastStream::new(live).filter_map(|event| future::ready(event.ok()));
-    let mut visible = StackEvents::new(&backend, caller);
+    let mut visible = StackEvents::new(&backend, caller.clone());
     // The response head is sent at once, because the first event may be hours away.
     let recorded = stream::iter(past)
         .chain(live.chain(stream::pending()).take_until(deadline(end)))
@@ -108,7 +109,7 @@ pub(crate) async fn events(
             future::ready(!(is_old && event.kind == "image" && event.action == "create"))
         })
         .filter(move |event| future::ready(visible.contains(event)))
-        .map(Arc::unwrap_or_clone);
+        .map(move |event| redact::event(&caller, Arc::unwrap_or_clone(event)));
     let media_type = media_type(&headers);
     let separator: &[u8] = if media_type == JSON_SEQ { b"\x1e" } else { b"" };
     let records = events.map(move |event| [separator, &json::to_bytes(&event)[..]].concat().into());

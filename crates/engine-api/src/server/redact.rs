@@ -15,6 +15,16 @@ pub(crate) fn task(caller: &Caller, mut task: wire::Task) -> wire::Task {
     task
 }
 
+/// Removes the command from an event such as `exec_start: mysql -pSECRET`.
+pub(crate) fn event(caller: &Caller, mut event: wire::Event) -> wire::Event {
+    if !caller.sees_secrets() && event.action.starts_with("exec_") {
+        for text in [&mut event.action, &mut event.status] {
+            text.truncate(text.find(':').unwrap_or(text.len()));
+        }
+    }
+    event
+}
+
 fn task_spec(caller: &Caller, spec: &mut wire::TaskSpec) {
     if caller.sees_secrets() {
         return;

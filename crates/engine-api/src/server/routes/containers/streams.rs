@@ -14,6 +14,7 @@ use shoal_engine::{
     runtime::{ExecStreams, TerminalSize},
     standalone::Status,
 };
+use shoal_manager::access::Target;
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy},
     time::{Duration, timeout},
@@ -22,6 +23,7 @@ use tokio::{
 use super::exec_drain::until;
 use crate::{
     server::{
+        auth::{Caller, Permission},
         backend::Backend,
         body::read,
         error::{ApiError, ApiResult},
@@ -222,6 +224,7 @@ pub(super) fn console_size(size: Option<[u16; 2]>) -> Option<TerminalSize> {
 
 pub(crate) async fn start_exec(
     backend: Backend,
+    caller: Caller,
     Path(id): Path<String>,
     mut request: Request<Body>,
 ) -> ApiResult<Response> {
@@ -229,6 +232,9 @@ pub(crate) async fn start_exec(
     let asked: wire::ExecStart = json::from_slice(&body)?;
     let engine = backend.engine;
     let exec = engine.exec(&id)?;
+    if exec.start.privileged {
+        caller.authorize(Permission::Admin, Target::Cluster)?;
+    }
     // The client's `Tty` field selects the format, even if the process was created differently.
     let is_framed = !asked.tty;
     let started = engine

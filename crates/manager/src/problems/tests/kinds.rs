@@ -147,7 +147,7 @@ fn missing_replicas_are_listed_after_two_minutes_or_when_nothing_restarts_them()
 #[test]
 fn successful_tasks_and_slow_updates_lack_no_replicas() {
     let mut finished = World::new(1, |spec| {
-        spec.task.restart.condition = RestartCondition::None
+        spec.task.restart.condition = RestartCondition::None;
     });
     let mut timer = World::new(1, |spec| spec.task.restart.delay = Duration::from_hours(1));
     for world in [&mut finished, &mut timer] {
@@ -176,7 +176,7 @@ fn successful_tasks_and_slow_updates_lack_no_replicas() {
 #[test]
 fn a_failed_update_is_listed_with_the_error_of_its_task() {
     let mut world = World::new(1, |spec| {
-        spec.update.failure_action = FailureAction::Rollback
+        spec.update.failure_action = FailureAction::Rollback;
     });
     world.task(1, Running, "");
     world.update(|spec| spec.task.force_update = 1);

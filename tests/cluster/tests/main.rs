@@ -129,4 +129,5 @@ mod volume_archives_slow;
 mod volume_moves;
 mod volume_moves_slow;
 mod volume_policies;
+mod web_browser_slow;
 mod worker_access;

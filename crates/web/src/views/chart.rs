@@ -120,11 +120,12 @@ impl Render for Chart {
     fn render(&self) -> Markup {
         let peak = peak(&self.points);
         let shows_limit = self.limit > 0.0 && self.limit <= 4.0 * peak;
-        let top = (self.unit).ceiling(if shows_limit {
-            peak.max(self.limit)
+        let is_below_limit = shows_limit && peak <= self.limit;
+        let top = if is_below_limit {
+            self.limit
         } else {
-            peak
-        });
+            self.unit.ceiling(peak)
+        };
         let (curve, area) = self.paths(top);
         let span = format::duration(self.window().1.unsigned_abs());
         let description = format!(
@@ -153,7 +154,7 @@ impl Render for Chart {
                 }
                 div.plot {
                     svg viewBox={ "0 0 " (WIDTH) " " (HEIGHT) } preserveAspectRatio="none" role="img" aria-label=(description) {
-                        path.grid d={ "M0 0H" (WIDTH) "M0 " (HEIGHT) "H" (WIDTH) } {}
+                        path.grid d={ @if !is_below_limit { "M0 0H" (WIDTH) } "M0 " (HEIGHT) "H" (WIDTH) } {}
                         @if shows_limit { path.limit d=(format!("M0 {:.1}H{WIDTH}", y(self.limit, top))) {} }
                         path.area d=(area) {}
                         path.curve d=(curve) {}
@@ -162,7 +163,7 @@ impl Render for Chart {
                     @if self.points.is_empty() {
                         p { "Waiting for the first measurement" }
                     } @else {
-                        span.top aria-hidden="true" { (self.unit.format(top)) }
+                        span.top aria-hidden="true" { (self.unit.format(top)) @if is_below_limit { " limit" } }
                     }
                 }
                 div.axis aria-hidden="true" { span { (span) " ago" } span { "now" } }

@@ -193,7 +193,7 @@ pub(crate) fn sign_in(page: SignIn) -> Markup {
                 button.button.primary type="submit" { "Sign in" }
             }
             p.muted { "An administrator can create a token on a manager:" }
-            div.command { code { "shoal token create NAME --role read" } }
+            div.command { code { "shoal token create --role read NAME" } }
         },
         SignIn::LinkUsed => html! {
             h1 { "This link has expired" }

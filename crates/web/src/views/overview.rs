@@ -1,6 +1,7 @@
 //! The first view: problems, totals, services and nodes.
 
 use maud::{Markup, html};
+use shoal_api_types::wire::Condition;
 
 use super::{
     context::Context,
@@ -40,6 +41,11 @@ pub(super) fn view(context: &Context) -> Markup {
 }
 
 fn total(label: &str, present: u64, desired: u64) -> Markup {
-    let meter = widgets::meter(widgets::completeness(present, desired), present, desired);
+    let condition = if present < desired {
+        Condition::Warning
+    } else {
+        Condition::Healthy
+    };
+    let meter = widgets::meter(condition, present, desired);
     widgets::tile(label, &present.to_string(), &format!("of {desired}"), meter)
 }

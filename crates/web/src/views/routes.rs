@@ -14,7 +14,7 @@ use crate::location::View;
 const COLUMNS: [Column; 5] = [
     Column::new("URL").sorted("name"),
     Column::text("Status").sorted("condition"),
-    Column::text("Service"),
+    Column::name("Service"),
     Column::new("Ready tasks"),
     Column::new("Certificate"),
 ];
@@ -52,7 +52,7 @@ pub(super) fn table(context: &Context, paged: bool) -> Markup {
                 (widgets::link(View::Service, &route.service))
                 @if !is_redirect { span.muted { ":" (route.port) } }
             },
-            html! { @if !is_redirect { (widgets::replicas(route.ready_tasks, route.desired_tasks)) } },
+            html! { @if !is_redirect { (widgets::replicas(Condition::Warning, route.ready_tasks, route.desired_tasks)) } },
             html! { @if let Some(found) = &route.certificate { (certificate(context, found)) } },
         ];
         (format!("route-{}-{}", route.service_id, route.url), cells)

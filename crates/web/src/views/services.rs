@@ -95,7 +95,7 @@ pub(super) fn tasks(context: &Context, service: &ServiceRow) -> Markup {
         } @else if is_job(service) && service.running_tasks == 0 {
             span.gauge.muted { (service.completed_tasks) " completed" }
         } @else {
-            (widgets::replicas(service.running_tasks, service.desired_tasks))
+            (widgets::replicas(service.condition, service.running_tasks, service.desired_tasks))
         }
     }
 }

@@ -33,7 +33,7 @@ pub(super) fn list(context: &Context) -> Markup {
                 (widgets::state(stack.condition, status(stack)))
                 @if stack.problems > 0 { span.tag { (format::count(stack.problems, "problem")) } }
             },
-            widgets::replicas(stack.running_tasks, stack.desired_tasks),
+            widgets::replicas(stack.condition, stack.running_tasks, stack.desired_tasks),
             html! { (stack.services) },
             cpu,
             memory,

@@ -33,6 +33,11 @@ impl Column {
         Self::styled(label, Some("text"))
     }
 
+    /// A column of names, which break only if they are very long.
+    pub(super) const fn name(label: &'static str) -> Self {
+        Self::styled(label, Some("names"))
+    }
+
     pub(super) const fn number(label: &'static str) -> Self {
         Self::styled(label, Some("number"))
     }
@@ -64,7 +69,9 @@ pub(super) fn table(paged: Option<&Context>, columns: &[Column], rows: Vec<Row>)
                         tr id=(id) {
                             @for (index, (column, cell)) in columns.iter().zip(cells).enumerate() {
                                 @if index == 0 {
-                                    th.name scope="row" { (cell) }
+                                    th.name scope="row" { div.word { (cell) } }
+                                } @else if column.class == Some("names") && !cell.0.is_empty() {
+                                    td data-label=(column.label) { div.word { (cell) } }
                                 } @else {
                                     td class=[column.class] data-label=(column.label) { (cell) }
                                 }

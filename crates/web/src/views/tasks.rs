@@ -16,8 +16,7 @@ pub(super) fn card(context: &Context) -> Markup {
     let columns = [
         Column::new("Task").sorted("name"),
         Column::text("Status").sorted("condition"),
-        Column::text(if on_node { "Service" } else { "Node" }),
-        Column::text("Image"),
+        Column::name(if on_node { "Service" } else { "Node" }),
         Column::CPU,
         Column::MEMORY,
         Column::number("Changed").sorted("time"),
@@ -26,16 +25,16 @@ pub(super) fn card(context: &Context) -> Markup {
     let rows = context.overview.tasks.iter().map(|task| {
         let [cpu, memory] = widgets::usage(task.used);
         let cells = vec![
-            html! { span.muted[task.desired_state != "running"] title=(task.id) { (task.name) } },
+            html! {
+                span.muted[task.desired_state != "running"] title=(task.id) { (task.name) }
+                @if task.state == "running" && !task.is_up_to_date { span.tag { "outdated" } }
+                @if on_node || !task.is_up_to_date { (widgets::detail(Condition::Idle, &task.image)) }
+            },
             html! { (widgets::state(task.condition, &task.state)) (widgets::detail(Condition::Idle, &task.error)) },
             match (on_node, context.viewer.stack.is_empty()) {
                 (true, _) => widgets::link(View::Service, &task.service),
                 (false, true) => widgets::link(View::Node, &task.node),
                 (false, false) => html! { (task.node) },
-            },
-            html! {
-                span.muted { (task.image) }
-                @if task.state == "running" && !task.is_up_to_date { span.tag { "outdated" } }
             },
             cpu,
             memory,

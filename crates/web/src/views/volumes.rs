@@ -14,9 +14,9 @@ use crate::location::View;
 const COLUMNS: [Column; 5] = [
     Column::new("Volume").sorted("name"),
     Column::text("Status").sorted("condition"),
-    Column::text("Home"),
-    Column::text("Other copies"),
-    Column::text("Services"),
+    Column::name("Home"),
+    Column::name("Other copies"),
+    Column::name("Services"),
 ];
 
 pub(super) fn view(context: &Context) -> Markup {

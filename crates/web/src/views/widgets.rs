@@ -116,19 +116,14 @@ pub(super) fn pressure(part: u64, whole: u64) -> Condition {
     }
 }
 
-/// The running and desired tasks, as a bar and as numbers.
-pub(super) fn replicas(running: u64, desired: u64) -> Markup {
-    html! {
-        span.gauge { (meter(completeness(running, desired), running, desired)) (running) "/" (desired) }
-    }
-}
-
-pub(super) fn completeness(present: u64, desired: u64) -> Condition {
-    if present < desired {
-        Condition::Warning
+/// The running and desired tasks, as a bar and as numbers. An incomplete bar has the colour of `condition`.
+pub(super) fn replicas(condition: Condition, running: u64, desired: u64) -> Markup {
+    let condition = if running < desired {
+        condition
     } else {
         Condition::Healthy
-    }
+    };
+    html! { span.gauge { (meter(condition, running, desired)) (running) "/" (desired) } }
 }
 
 /// The cells for the CPU and memory columns.

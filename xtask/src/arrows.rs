@@ -69,6 +69,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
             "shoal-engine",
             "shoal-manager",
             "shoal-types",
+            "shoal-web",
         ],
     ),
     (
@@ -78,6 +79,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
             "shoal-api-types",
             "shoal-image",
             "shoal-types",
+            "shoal-web",
         ],
     ),
     (

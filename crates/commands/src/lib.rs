@@ -57,6 +57,7 @@ mod template;
 mod token;
 mod top;
 mod volume;
+mod web;
 
 use std::{ffi::OsString, process::ExitCode};
 
@@ -170,6 +171,7 @@ async fn run(session: &Session, command: TopCommand) -> Result {
         TopCommand::Info(format) => system::info(session, &format).await,
         TopCommand::Status(args) => Box::pin(status::run(session, &args)).await,
         TopCommand::Version(format) => system::version(session, &format).await,
+        TopCommand::Web(args) => Box::pin(web::run(session, &args)).await,
         TopCommand::Inspect(args) => inspect::any(&session.api, &args).await,
         TopCommand::Images(args) => image::run(session, ImageCommand::Ls(args)).await,
         TopCommand::Search(args) => image::search(session, &args).await,

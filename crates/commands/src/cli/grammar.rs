@@ -176,4 +176,6 @@ pub(crate) enum TopCommand {
     ImageShortcut(image::SharedCommand),
     /// Show the Shoal version information
     Version(ObjectFormat),
+    /// Serve the web page of the swarm on this machine, and print a link to it
+    Web(crate::web::WebArgs),
 }

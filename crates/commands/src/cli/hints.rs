@@ -21,6 +21,8 @@ const COMMANDS: &[(&str, &str)] = &[
     ("scale", "service scale"),
     ("rollback", "service rollback"),
     ("up", "deploy"),
+    ("dashboard", "web"),
+    ("ui", "web"),
     ("down", "stack rm"),
     ("prune", "system prune"),
     ("node drain", "node update --availability drain NODE"),

@@ -64,7 +64,7 @@ impl Reach {
         match matches.subcommand() {
             Some((
                 "alert" | "audit" | "config" | "deploy" | "node" | "route" | "router" | "secret"
-                | "service" | "stack" | "status" | "token",
+                | "service" | "stack" | "status" | "token" | "web",
                 _,
             )) => Self::Cluster,
             Some(("top", top)) if !top.contains_id("container") => Self::Cluster,

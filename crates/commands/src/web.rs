@@ -31,10 +31,13 @@ pub(crate) async fn run(session: &Session, args: &WebArgs) -> Result {
     // Reports a worker or a node without a swarm here, instead of in the browser.
     api.overview(&OverviewQuery::default()).await?;
     // Returning on Ctrl-C closes a shared SSH connection.
-    let mut interrupts = platform::catch_signal(SignalName::SIGINT).map_err(CliError::file("SIGINT"))?;
+    let mut interrupts =
+        platform::catch_signal(SignalName::SIGINT).map_err(CliError::file("SIGINT"))?;
     let port = args.port.unwrap_or(0);
     let server = LocalServer::bind(port, api.clone(), viewer).await;
-    let server = server.map_err(CliError::file(format!("failed to listen on 127.0.0.1:{port}")))?;
+    let server = server.map_err(CliError::file(format!(
+        "failed to listen on 127.0.0.1:{port}"
+    )))?;
     output::note("Open this link in a browser. It works once. Press Ctrl-C to stop.");
     output::line(server.link())?;
     tokio::select! {

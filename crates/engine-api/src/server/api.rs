@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::{extract::Request, response::Response};
 use http::{HeaderValue, StatusCode, header};
 use shoal_types::object::Grant;
+use shoal_web::Site;
 
 use super::{
     audit::Peer,
@@ -25,6 +26,8 @@ pub struct Api {
     /// If set, each request needs a token, which replaces `caller`.
     tokens: Option<Arc<TokenClient>>,
     peer: Peer,
+    /// The web page, which only `--api-addr` serves.
+    pub(super) site: Option<Site>,
 }
 
 impl Api {
@@ -48,6 +51,7 @@ impl Api {
             caller: Caller::new(Origin::Client, Grant::DISCOVER),
             tokens: None,
             peer: Peer::Unknown,
+            site: None,
         }
     }
 
@@ -80,6 +84,7 @@ impl Api {
             caller: Caller::new(origin, Grant::ADMIN),
             tokens: None,
             peer: Peer::Unknown,
+            site: None,
         }
     }
 

@@ -1,13 +1,16 @@
 //! Accept loops.
 
-use std::{convert::Infallible, future::Future, io, pin::pin, sync::Arc};
+use std::{convert::Infallible, fmt, future::Future, io, pin::pin, sync::Arc};
 
 use axum::body::Body;
-use hyper::service::service_fn;
+use futures_util::future::BoxFuture;
+use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo},
     server::conn::auto::Builder,
 };
+use shoal_api_types::client::{self, Client, Dialer, Endpoint};
+use shoal_web::{Site, is_page_path};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream, UnixListener, UnixStream},
@@ -70,11 +73,12 @@ pub async fn serve<L: Listener>(listener: L, api: Api, stop: CancellationToken) 
     accept(listener, api, stop, |api, io| (api.clone(), io)).await;
 }
 
-/// Like [`serve`], but each request needs an access token, which decides the caller's access.
-pub async fn serve_tokens<L>(listener: L, api: Api, stop: CancellationToken)
+/// Like [`serve`], but each request needs an access token, which decides the caller's access. Also serves the web page.
+pub async fn serve_tokens<L>(listener: L, mut api: Api, stop: CancellationToken)
 where
     L: Listener<Io = BoxDuplex>,
 {
+    api.site = Some(Site::for_tokens());
     accept(listener, api, stop, Api::for_token_client).await;
 }
 
@@ -124,11 +128,19 @@ where
     Io: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let builder = Builder::new(TokioExecutor::new());
-    let service = service_fn(move |request: http::Request<_>| {
+    let service = service_fn(move |request: http::Request<Incoming>| {
         let api = api.clone();
         let noted = slot.as_ref().map(Connection::request);
         async move {
-            let answer = api.answer(request.map(Body::new)).await;
+            let answer = match &api.site {
+                Some(site) if is_page_path(request.uri().path()) => {
+                    let endpoint = Endpoint::Custom(Arc::new(PageDialer(api.clone())));
+                    site.respond(request, Client::new(endpoint))
+                        .await
+                        .map(Body::new)
+                }
+                _ => api.answer(request.map(Body::new)).await,
+            };
             Ok::<_, Infallible>(match noted {
                 Some(noted) => noted.until_answered(answer),
                 None => answer,
@@ -149,5 +161,24 @@ where
         }
         // Streams may never end, so shutdown does not wait for them.
         () = stop.cancelled() => {}
+    }
+}
+
+/// Connects the web page to the API in memory. Its requests are authenticated and audited like those of any client.
+#[derive(Debug)]
+struct PageDialer(Api);
+
+impl Dialer for PageDialer {
+    fn dial(&self) -> BoxFuture<'_, io::Result<client::Connection>> {
+        let (near, far) = tokio::io::duplex(64 << 10);
+        let (api, far) = self.0.for_token_client(Box::new(far));
+        tokio::spawn(serve_stream(api, far));
+        Box::pin(async { Ok(client::Connection::new(near)) })
+    }
+}
+
+impl fmt::Display for PageDialer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("this manager")
     }
 }

@@ -142,7 +142,6 @@ def service_actions(browser):
     # Scaling uses only the keyboard.
     wait_for("the focus", lambda: browser.press("Tab") or browser.evaluate("document.activeElement.matches('[data-open^=scale]')"))
     browser.press("Enter")
-    browser.evaluate("document.activeElement.select()")
     browser.type("2")
     browser.wait_text("dialog[open] code", "shoal service scale app=2")
     check(browser, "scale")

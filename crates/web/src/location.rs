@@ -161,7 +161,7 @@ impl Location {
             View::Nodes | View::Events => &[Table::Nodes],
             View::Node => &[Table::Tasks, Table::Nodes, Table::Problems],
             View::Volumes => &[Table::Volumes],
-            View::Runs => &[Table::Runs, Table::Services],
+            View::Runs => &[Table::Runs, Table::Schedules],
         };
         query.tables = tables.to_vec();
         query

@@ -38,10 +38,12 @@ pub enum OverviewTable {
     Routes,
     Volumes,
     Runs,
+    /// The scheduled jobs. They are returned in [`Overview::services`].
+    Schedules,
 }
 
 impl OverviewTable {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Problems,
         Self::Stacks,
         Self::Services,
@@ -50,6 +52,7 @@ impl OverviewTable {
         Self::Routes,
         Self::Volumes,
         Self::Runs,
+        Self::Schedules,
     ];
 
     pub fn as_str(self) -> &'static str {
@@ -62,6 +65,7 @@ impl OverviewTable {
             Self::Routes => "routes",
             Self::Volumes => "volumes",
             Self::Runs => "runs",
+            Self::Schedules => "schedules",
         }
     }
 }

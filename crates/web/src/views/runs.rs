@@ -29,8 +29,7 @@ const JOB_COLUMNS: [Column; 4] = [
 ];
 
 pub(super) fn view(context: &Context) -> Markup {
-    let jobs = context.overview.services.iter();
-    let jobs = jobs.filter(|job| !job.schedule.is_empty()).map(|job| {
+    let jobs = context.overview.services.iter().map(|job| {
         let cells = vec![
             widgets::link(View::Service, &job.name),
             widgets::state(job.condition, services::status(job)),

@@ -41,7 +41,8 @@ pub(super) fn overview(
         match table {
             OverviewTable::Problems => (shown.problems, total) = problems(scope, paging),
             OverviewTable::Stacks => (shown.stacks, total) = stacks(scope, paging),
-            OverviewTable::Services => (shown.services, total) = services(scope, paging),
+            OverviewTable::Services => (shown.services, total) = services(scope, paging, false),
+            OverviewTable::Schedules => (shown.services, total) = services(scope, paging, true),
             OverviewTable::Tasks => (shown.tasks, total) = tasks(scope, paging),
             OverviewTable::Nodes => (shown.nodes, total) = nodes(scope, paging),
             OverviewTable::Routes => (shown.routes, total) = routes(scope, paging),
@@ -146,8 +147,11 @@ fn stacks(scope: &Scope<'_>, paging: &Paging) -> Page<wire::StackRow> {
     )
 }
 
-fn services(scope: &Scope<'_>, paging: &Paging) -> Page<wire::ServiceRow> {
-    let all = &scope.services;
+fn services(scope: &Scope<'_>, paging: &Paging, only_scheduled: bool) -> Page<wire::ServiceRow> {
+    let mut all: Vec<&Summary<'_>> = scope.services.iter().collect();
+    if only_scheduled {
+        all.retain(|summary| convert::job_status(summary.service).schedule.is_some());
+    }
     let keys = all.iter().map(|summary| SortKey {
         group: 0,
         condition: summary.condition,
@@ -167,7 +171,7 @@ fn services(scope: &Scope<'_>, paging: &Paging) -> Page<wire::ServiceRow> {
     let (page, total) = paging.select(&keys.collect::<Vec<_>>(), &text);
     (
         page.into_iter()
-            .map(|index| service_row(scope, &all[index]))
+            .map(|index| service_row(scope, all[index]))
             .collect(),
         total,
     )

@@ -171,7 +171,7 @@ fn each_refusal_names_the_exception_that_lifts_it() {
     let cases: &[(&str, Edit)] = &[
         ("bind=/", |s| mount(s, bind("/"))),
         ("bind=/run/docker.sock", |s| {
-            mount(s, bind("/run/docker.sock"))
+            mount(s, bind("/run/docker.sock"));
         }),
         ("discover", |s| {
             mount(s, bind("/run/docker.sock"));
@@ -182,27 +182,27 @@ fn each_refusal_names_the_exception_that_lifts_it() {
             s.task.extensions.discover_socket = true;
         }),
         ("volume-driver=local", |s| {
-            mount(s, volume("", Labels::new(), &[("o", "bind")]))
+            mount(s, volume("", Labels::new(), &[("o", "bind")]));
         }),
         ("volume-driver=nfs", |s| {
-            mount(s, plain("shop_data").with_driver("nfs"))
+            mount(s, plain("shop_data").with_driver("nfs"));
         }),
         ("volume=blog_data", |s| mount(s, plain("blog_data"))),
         ("volume=shop_eu_data", |s| mount(s, plain("shop_eu_data"))),
         ("cap=SYS_ADMIN", |s| {
-            s.task.container.cap_add.push("CAP_SYS_ADMIN".to_owned())
+            s.task.container.cap_add.push("CAP_SYS_ADMIN".to_owned());
         }),
         ("cap=ALL", |s| {
-            s.task.container.cap_add.push("all".to_owned())
+            s.task.container.cap_add.push("all".to_owned());
         }),
         ("security-opt", |s| {
-            s.task.container.privileges.seccomp = SeccompMode::Unconfined
+            s.task.container.privileges.seccomp = SeccompMode::Unconfined;
         }),
         ("security-opt", |s| {
-            s.task.container.privileges.apparmor_disabled = true
+            s.task.container.privileges.apparmor_disabled = true;
         }),
         ("sysctl=a.b", |s| {
-            s.task.container.sysctls = pairs(&[("a.b", "1")])
+            s.task.container.sysctls = pairs(&[("a.b", "1")]);
         }),
         ("sysctl=net.ipv4.conf.IFNAME.x", |s| {
             let list = InterfaceSysctl::parse_list("net.ipv4.conf.IFNAME.x=1").unwrap();
@@ -215,20 +215,20 @@ fn each_refusal_names_the_exception_that_lifts_it() {
         ("port=auto", |s| publish(s, 0)),
         ("log-driver=gelf", |s| log(s, "gelf", &[])),
         ("log-driver=syslog", |s| {
-            log(s, "", &[("syslog-address", "unix:///a")])
+            log(s, "", &[("syslog-address", "unix:///a")]);
         }),
         ("secret=shop_lookalike", |s| {
-            s.task.container.secrets.push(file(2))
+            s.task.container.secrets.push(file(2));
         }),
         ("config=shop_lookalike", |s| {
-            s.task.container.configs.push(file(2))
+            s.task.container.configs.push(file(2));
         }),
         ("secret=shop_lookalike", |s| {
-            route(s, "a.example.com:80,cert=shop_lookalike")
+            route(s, "a.example.com:80,cert=shop_lookalike");
         }),
         ("host=*.example.com", |s| route(s, "*.example.com:80")),
         ("alias=example.com", |s| {
-            s.task.container.hostname = "example.com".to_owned()
+            s.task.container.hostname = "example.com".to_owned();
         }),
     ];
     for (allow, edit) in cases {
@@ -244,17 +244,17 @@ fn names_and_labels_cannot_impersonate_another_stack() {
         ("set the label", |s| s.labels.clear()),
         ("set the label", |s| s.labels = of_stack("blog")),
         ("set the label", |s| {
-            s.task.container.labels = of_stack("blog")
+            s.task.container.labels = of_stack("blog");
         }),
         ("set the label", |s| {
-            mount(s, volume("shop_a", of_stack("blog"), &[]))
+            mount(s, volume("shop_a", of_stack("blog"), &[]));
         }),
         ("must start with shop_", |s| s.name = "blog_db".to_owned()),
         ("prefix of another stack", |s| {
-            s.name = "shop_eu_web".to_owned()
+            s.name = "shop_eu_web".to_owned();
         }),
         ("only {{.Task.Slot}}", |s| {
-            mount(s, plain("shop_{{.Service.Labels.a}}"))
+            mount(s, plain("shop_{{.Service.Labels.a}}"));
         }),
         ("write the value itself", |s| {
             let (image, subpath) = ("{{.Service.Labels.a}}".to_owned(), String::new());

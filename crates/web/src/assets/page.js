@@ -1,5 +1,5 @@
 // The page's only script. The server renders all HTML; this script applies its updates, submits forms and relays the shell's
-// input. tests/run.sh checks its types with tsc.
+// input. A test checks its types with tsc.
 
 const MAX_LOG_LINES = 2000;
 /** The server sends a message at least every 5 seconds. */
@@ -218,6 +218,7 @@ document.addEventListener("click", (event) => {
     dialog?.querySelector("form")?.reset();
     mirrorInputs();
     if (dialog instanceof HTMLDialogElement) dialog.showModal();
+    if (document.activeElement instanceof HTMLInputElement) document.activeElement.select();
   } else if (copy !== undefined) {
     const text = copy || (button.parentElement?.querySelector("code")?.textContent ?? "");
     void navigator.clipboard.writeText(text).then(() => {

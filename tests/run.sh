@@ -24,6 +24,7 @@ need nsenter util-linux
 need curl curl
 need git git
 need tmux tmux
+need node nodejs
 need zstd zstd
 need xz xz-utils
 need openssl openssl
@@ -93,6 +94,8 @@ unpack lan keepalived avahi-daemon
 }
 # For tests/cluster/src/webhook.rs.
 unpack alertmanager prometheus-alertmanager
+# For tests/cluster/tests/web_server.rs.
+unpack typescript node-typescript
 # For the loop devices of tests/cluster/src/file_system.rs.
 unpack file-systems xfsprogs btrfs-progs
 

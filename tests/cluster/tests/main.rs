@@ -130,4 +130,5 @@ mod volume_moves;
 mod volume_moves_slow;
 mod volume_policies;
 mod web_browser_slow;
+mod web_server;
 mod worker_access;

@@ -87,14 +87,13 @@ fn used_by_services(
     let specs = state.services().filter_map(|service| {
         let spec: &TaskSpec = &service.spec.task;
         let id = spec.cluster_image()?;
+        let confined = service.spec.extensions.confined.as_ref();
         let matches = match digest {
             Some(digest) => digest == id,
-            None => {
-                let confined = service.spec.extensions.confined.as_ref();
-                tag_of(&spec.container.image) == tag
-                    && caller.sees(&service.spec.labels)
-                    && confined.is_none_or(|mark| caller.stack() == Some(mark.stack.as_str()))
+            None if confined.is_some_and(|mark| caller.stack() != Some(mark.stack.as_str())) => {
+                false
             }
+            None => tag_of(&spec.container.image) == tag && caller.sees(&service.spec.labels),
         };
         matches.then_some((id, spec))
     });

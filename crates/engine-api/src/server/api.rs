@@ -1,6 +1,6 @@
 //! The entry point for requests.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::AtomicBool};
 
 use axum::{extract::Request, response::Response};
 use http::{HeaderValue, StatusCode, header};
@@ -76,6 +76,11 @@ impl Api {
         let mut api = self.clone();
         api.tokens = Some(client);
         (api, io)
+    }
+
+    /// Returns whether the connection has shown a valid token, if it needs one.
+    pub(super) fn authenticated(&self) -> Option<Arc<AtomicBool>> {
+        Some(self.tokens.as_ref()?.authenticated.clone())
     }
 
     fn for_origin(backend: &Backend, origin: Origin) -> Self {

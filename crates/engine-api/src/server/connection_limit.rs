@@ -2,7 +2,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicU64, AtomicUsize, Ordering},
+    atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
 };
 
 use axum::body::Body;
@@ -23,11 +23,22 @@ pub(super) struct Connection {
     requests: AtomicUsize,
     /// When the last request finished, in microseconds since the connection was accepted.
     answered: AtomicU64,
+    /// Whether the client has shown a valid token. `None` if the listener needs no token.
+    authenticated: Option<Arc<AtomicBool>>,
     /// Cancelled to close the connection.
     pub(super) close: CancellationToken,
 }
 
 impl Connection {
+    /// Returns `None` if the connection must stay open. Otherwise the connection with the lowest value is closed first.
+    fn closing_order(&self) -> Option<(bool, Instant)> {
+        match &self.authenticated {
+            // Anyone can keep a connection busy, by not reading its responses.
+            Some(known) if !known.load(Ordering::Relaxed) => Some((false, self.accepted)),
+            _ => Some((true, self.idle_since()?)),
+        }
+    }
+
     fn idle_since(&self) -> Option<Instant> {
         let is_idle = self.requests.load(Ordering::Relaxed) == 0;
         let answered = std::time::Duration::from_micros(self.answered.load(Ordering::Relaxed));
@@ -83,8 +94,9 @@ impl Connections {
         }
     }
 
-    /// Registers a connection. Above the limit, closes the connection that has been idle longest, if any is idle.
-    pub(super) fn register(&mut self) -> Arc<Connection> {
+    /// Registers a connection. Above the limit, closes the oldest unauthenticated connection, or else the one that has been
+    /// idle longest, if any is idle.
+    pub(super) fn register(&mut self, authenticated: Option<Arc<AtomicBool>>) -> Arc<Connection> {
         if self.all.len() >= self.limit {
             // Remove the closed connections. A connection is closed if this list holds the only reference to it.
             self.all.retain(|connection| {
@@ -95,7 +107,7 @@ impl Connections {
             let idle = self
                 .all
                 .iter()
-                .filter_map(|connection| Some((connection.idle_since()?, connection)));
+                .filter_map(|connection| Some((connection.closing_order()?, connection)));
             if let Some((_, idlest)) = idle.min_by_key(|(since, _)| *since) {
                 idlest.close.cancel();
             }
@@ -104,6 +116,7 @@ impl Connections {
             accepted: Instant::now(),
             requests: AtomicUsize::new(0),
             answered: AtomicU64::new(0),
+            authenticated,
             close: CancellationToken::new(),
         });
         self.all.push(Arc::clone(&connection));
@@ -127,7 +140,7 @@ mod tests {
         };
         let mut come = async || {
             advance(Duration::from_secs(1)).await;
-            connections.register()
+            connections.register(None)
         };
         let (busy, second, third) = (come().await, come().await, come().await);
         let request = busy.request();
@@ -144,7 +157,20 @@ mod tests {
         drop(answer);
         assert!(busy.idle_since().is_some());
         drop((busy, second, fourth));
-        assert!(!connections.register().close.is_cancelled());
+        assert!(!connections.register(None).close.is_cancelled());
         assert_eq!(connections.all.len(), 1);
+    }
+
+    #[tokio::test]
+    async fn an_unauthenticated_connection_is_closed_first_even_if_it_is_busy() {
+        let mut connections = Connections {
+            limit: 2,
+            all: Vec::new(),
+        };
+        let mut connect = |known| connections.register(Some(Arc::new(AtomicBool::new(known))));
+        let (idle, stranger) = (connect(true), connect(false));
+        let _request = stranger.request();
+        let _third = connect(false);
+        assert!(stranger.close.is_cancelled() && !idle.close.is_cancelled());
     }
 }

@@ -96,11 +96,11 @@ async fn accept<L: Listener>(
             () = stop.cancelled() => break,
             accepted = listener.accept() => match accepted {
                 Ok(io) => {
-                    let slot = tracked.register();
                     let (api, io) = prepare(&api.clone().with_peer(listener.peer(&io)), io);
+                    let slot = tracked.register(api.authenticated());
                     let (stop, close) = (stop.clone(), slot.close.clone());
                     connections.spawn(async move {
-                        // Only idle connections are cancelled.
+                        // Only idle and unauthenticated connections are cancelled.
                         close.run_until_cancelled(connection(io, api, stop, Some(slot))).await;
                     });
                 }

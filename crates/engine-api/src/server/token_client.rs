@@ -5,7 +5,10 @@
 use std::{
     io,
     pin::Pin,
-    sync::{Arc, Weak},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, Ordering},
+    },
     task::{Context, Poll},
 };
 
@@ -38,6 +41,8 @@ pub(super) struct TokenClient {
     membership: Arc<dyn Membership>,
     /// The digests of the valid tokens that the connection has used.
     digests: Mutex<Vec<[u8; 32]>>,
+    /// Whether `digests` has an entry.
+    pub(super) authenticated: Arc<AtomicBool>,
     ended: CancellationToken,
 }
 
@@ -47,6 +52,7 @@ impl TokenClient {
         let client = Arc::new(Self {
             membership,
             digests: Mutex::default(),
+            authenticated: Arc::default(),
             ended: CancellationToken::new(),
         });
         let io = Revocable {
@@ -87,7 +93,7 @@ impl TokenClient {
 
     fn watch(self: &Arc<Self>, digest: [u8; 32]) {
         let mut digests = self.digests.lock();
-        if digests.is_empty() {
+        if !self.authenticated.swap(true, Ordering::Relaxed) {
             tokio::spawn(end_with_tokens(Arc::downgrade(self)));
         }
         if !digests.contains(&digest) {

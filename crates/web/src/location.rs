@@ -133,8 +133,11 @@ impl Location {
             View::Node => query.node.clone_from(&self.name),
             _ => {}
         }
-        if self.view == View::Shell {
-            query.search.clone_from(&self.task);
+        match self.view {
+            View::Shell => query.search.clone_from(&self.task),
+            // The events view needs the hostnames of all nodes, and filters the events itself.
+            View::Events => (query.search, query.limit) = (String::new(), 1000),
+            _ => {}
         }
         let tables: &[Table] = match self.view {
             View::Overview => &[Table::Services, Table::Problems, Table::Nodes],

@@ -7,15 +7,19 @@ use shoal_api_types::{
     client::{Client, LogOptions},
     wire::{LogStream, OverviewQuery, OverviewTable, Time},
 };
-use tokio::{sync::mpsc, time::sleep};
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep, sleep_until},
+};
 
 use super::load::{ApiError, call, unix_time};
 use crate::views::LogLine;
 
 /// The number of past lines that all tasks share. The script keeps as many.
 const BACKLOG: usize = 2000;
-const MAX_BATCH: usize = 500;
-const BATCH_PAUSE: Duration = Duration::from_millis(100);
+const MAX_BATCH: usize = 1000;
+/// Lines are collected for this long, and then sent together.
+const BATCH_TIME: Duration = Duration::from_millis(200);
 const RETRY: Duration = Duration::from_secs(2);
 const MAX_LINE_CHARACTERS: usize = 4096;
 const MAX_NAMES: usize = 4096;
@@ -72,10 +76,13 @@ impl Reader<'_> {
             tail: (BACKLOG / self.names.len().max(10)).max(1).to_string(),
         };
         let frames = call(self.api.service_logs(self.service, &options)).await?;
-        let mut batches = frames.ready_chunks(MAX_BATCH);
-        while let Some(frames) = batches.next().await {
+        let mut frames = frames.fuse();
+        while let Some(first) = frames.next().await {
+            let deadline = Instant::now() + BATCH_TIME;
+            let rest = frames.by_ref().take(MAX_BATCH - 1);
+            let rest: Vec<_> = rest.take_until(sleep_until(deadline)).collect().await;
             let mut lines = Vec::new();
-            for frame in frames {
+            for frame in [first].into_iter().chain(rest) {
                 let frame = frame?;
                 for text in String::from_utf8_lossy(&frame.payload).lines() {
                     let mut line = parse(text, frame.stream != LogStream::Stdout);
@@ -91,7 +98,7 @@ impl Reader<'_> {
             if out.send(lines).await.is_err() {
                 break;
             }
-            sleep(BATCH_PAUSE).await;
+            sleep_until(deadline).await;
         }
         Ok(())
     }

@@ -11,10 +11,10 @@ const MAX_PASTE = 32_768;
 
 // Signing in passes the session's key once. Actions and shells need it in addition to the cookie.
 if (location.hash.startsWith("#key=")) {
-  localStorage.setItem("key", location.hash.slice("#key=".length));
+  localStorage.setItem("session-key", location.hash.slice("#key=".length));
   history.replaceState(null, "", location.pathname + location.search);
 }
-const sessionKey = () => localStorage.getItem("key") ?? "";
+const sessionKey = () => localStorage.getItem("session-key") ?? "";
 
 /** @param {string} id */
 const byId = (id) => document.getElementById(id);

@@ -1,8 +1,11 @@
 //! Loads the data of a view from the API, and keeps it current.
 
-use std::{convert::Infallible, time::Duration};
+use std::{collections::VecDeque, convert::Infallible, time::Duration};
 
-use futures_util::{TryStreamExt, future::join};
+use futures_util::{
+    TryStreamExt,
+    future::{self, join},
+};
 use http::StatusCode;
 use shoal_api_types::{
     client::{Client, ClientError, EventOptions, Filters},
@@ -75,13 +78,15 @@ pub(super) async fn load(api: &Client, location: &Location) -> Result<Data, ApiE
     let mut data = Data {
         overview: overview?,
         history,
-        events: Vec::new(),
+        events: VecDeque::new(),
     };
     if location.view == View::Events {
         let options = event_options("1".to_owned(), unix_time(data.overview.now));
-        data.events = call(call(api.events(&options)).await?.try_collect()).await?;
-        data.events.sort_by_key(|event| event.time_nano);
-        keep_newest(&mut data.events);
+        let stored = call(api.events(&options)).await?.try_for_each(|event| {
+            add_event(&mut data.events, event);
+            future::ok(())
+        });
+        call(stored).await?;
     }
     Ok(data)
 }
@@ -120,10 +125,7 @@ async fn follow_events(api: &Client, data: &watch::Sender<Data>) -> Result<Infal
     let options = event_options(unix_time(data.borrow().overview.now), String::new());
     let mut events = call(api.events(&options)).await?;
     while let Some(event) = events.try_next().await? {
-        data.send_modify(|data| {
-            data.events.push(event);
-            keep_newest(&mut data.events);
-        });
+        data.send_modify(|data| add_event(&mut data.events, event));
     }
     Err(ApiError::Closed)
 }
@@ -172,12 +174,35 @@ fn event_options(since: String, until: String) -> EventOptions {
     }
 }
 
-fn keep_newest(events: &mut Vec<wire::Event>) {
-    events.drain(..events.len().saturating_sub(MAX_EVENTS));
+/// Keeps the newest events, in order. A large cluster replays tens of thousands.
+fn add_event(events: &mut VecDeque<wire::Event>, event: wire::Event) {
+    let index = events.partition_point(|other| other.time_nano <= event.time_nano);
+    events.insert(index, event);
+    if events.len() > MAX_EVENTS {
+        events.pop_front();
+    }
 }
 
 /// Formats a time for the `since` and `until` parameters. The zero time becomes an empty string.
 pub(super) fn unix_time(time: wire::Time) -> String {
     let text = |at: jiff::Timestamp| format!("{}.{:09}", at.as_second(), at.subsec_nanosecond());
     time.to_jiff().map(text).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_newest_events_are_kept_whatever_their_order() {
+        let mut events = VecDeque::new();
+        for time_nano in (0..300).map(|index| index * 7 % 300) {
+            let event = wire::Event {
+                time_nano,
+                ..wire::Event::default()
+            };
+            add_event(&mut events, event);
+        }
+        assert!(events.iter().map(|event| event.time_nano).eq(100..300));
+    }
 }

@@ -1,5 +1,7 @@
 //! The input of the views.
 
+use std::collections::VecDeque;
+
 use shoal_api_types::wire;
 
 use crate::location::Location;
@@ -30,7 +32,7 @@ pub(crate) struct Data {
     /// The usage of the service in the service view, if it could be loaded.
     pub(crate) history: Option<wire::UsageHistory>,
     /// The recent events in the events view, oldest first.
-    pub(crate) events: Vec<wire::Event>,
+    pub(crate) events: VecDeque<wire::Event>,
 }
 
 /// One line of a task's output.

@@ -120,7 +120,7 @@ fn sample(text: &str) -> Data {
     Data {
         overview,
         history: Some(history),
-        events: vec![event],
+        events: [event].into(),
     }
 }
 

@@ -179,6 +179,11 @@ fn replicas_follow_the_cpu_load_without_changing_the_spec() {
         3
     );
 
+    shoal(&host, "service rollback -d web");
+    wait_replicas(&host, "web", "3/3 (auto 1-3)");
+    let events = shoal(&host, "events --since 0 --until 0s --filter type=service");
+    assert!(events.contains("replicas.old=1"), "{events}");
+
     fs::write(format!("{load}/over"), "").unwrap();
     wait_replicas(&host, "web", "1/1 (auto 1-3)");
     shoal(&host, "service scale -d web=0");

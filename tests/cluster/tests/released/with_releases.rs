@@ -292,6 +292,8 @@ fn volume_features_are_refused_with_the_name_of_a_node_of_an_older_release() {
         "volume export --node node1 data",
         "volume import --node node1 --input /dev/null copy",
         "service create --detach --mode replicated-job --schedule @daily shoal/hello",
+        "service update --detach --limit-cpu 1 --autoscale max=2,cpu=50 app",
+        "stats --history hour app",
     ] {
         let error = try_shoal(host, line).refusal(line);
         contains_all(&error, &["node node1", "upgrade that node first"]);

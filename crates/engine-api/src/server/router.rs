@@ -339,8 +339,8 @@ mod tests {
             }
         }
         found.sort();
-        // `version` only removes the version prefix.
-        let expected = ["server/router.rs", "server/version.rs"];
+        // `version` only removes the version prefix. `listen` selects the web page, which is itself a client of this router.
+        let expected = ["server/listen.rs", "server/router.rs", "server/version.rs"];
         assert_eq!(found, expected.map(Path::new));
     }
 }

@@ -61,11 +61,13 @@ async fn lead(store: &Store, hub: &Hub) {
         };
         // All arms are cancel-safe: the next pass reads the newest state and measurements.
         tokio::select! {
-            next = feed.recv() => if let Ok(commit) = next { observe(&mut tracker, &commit); },
+            next = feed.recv() => if let Ok(commit) = next {
+                observe(&mut tracker, &commit);
+                sleep(COMMIT_DELAY).await;
+            },
             () = measured => {}
-            () = sleep(pause.unwrap_or_default()), if pause.is_some() => {}
+            () = sleep(pause.unwrap_or_default().max(COMMIT_DELAY)), if pause.is_some() => {}
         }
-        sleep(COMMIT_DELAY).await;
     }
 }
 

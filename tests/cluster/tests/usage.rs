@@ -136,6 +136,15 @@ fn a_manager_shows_the_usage_and_history_of_tasks_on_all_nodes() {
     // The history of a container outlives its process, and the manager forwards the request to its node.
     shoal(worker, &format!("kill {container}"));
     shoal(worker, &format!("wait {container}"));
+    let task = format!(
+        "{}.{}",
+        remote["Name"].as_str().unwrap(),
+        remote["ID"].as_str().unwrap()
+    );
+    contains_all(
+        &shoal(manager, &format!("stats --history hour {task}")),
+        &["MEM USAGE", "iB"],
+    );
     let history = manager.api("GET", &format!("/containers/{container}/history"), None);
     assert!(
         points(&history)

@@ -50,6 +50,15 @@ pub(super) async fn run(api: &Client, names: &[String], period: Period, format: 
         .map(|point| row(point, &zone))
         .collect();
     table::print(format, false, &COLUMNS, &rows)?;
+    if rows.is_empty() {
+        let step = match period {
+            Period::Hour => "10 seconds",
+            Period::Day => "5 minutes",
+        };
+        output::note(format!(
+            "{name} has no history for this period; a row is added every {step} while it runs"
+        ));
+    }
     if !history.missing_nodes.is_empty() {
         let nodes = history.missing_nodes.join(", ");
         output::note(format!(

@@ -152,8 +152,9 @@ class Browser:
 
     def screenshot(self, path, whole_page=False):
         options = {}
-        if whole_page:
-            width, height = self.evaluate("[innerWidth, document.documentElement.scrollHeight]")
+        width, height = self.evaluate("[innerWidth, document.documentElement.scrollHeight]")
+        # Capturing beyond the viewport resizes the page briefly, and with it a shell.
+        if whole_page and height > self.evaluate("innerHeight"):
             options = {"captureBeyondViewport": True, "clip": {"x": 0, "y": 0, "width": width, "height": height, "scale": 1}}
         with open(path, "wb") as file:
             file.write(base64.b64decode(self.call("Page.captureScreenshot", **options)["data"]))

@@ -222,12 +222,14 @@ def sign_in(browser, token):
 
 
 def tokens(browser):
+    # The API address has no certificate until the first token exists.
+    reader = shoal("token", "create", "--role", "read", "reader")
     browser.open(f"https://{API_ADDR}/")
     sign_in(browser, HOSTILE)
     browser.wait_text("[role=alert]", "token")
     check(browser, "sign-in")
 
-    sign_in(browser, shoal("token", "create", "--role", "read", "reader"))
+    sign_in(browser, reader)
     open_service(browser, "web")
     assert browser.count("[data-open], a[href^=shell]") == 0
     check(browser, "reader")

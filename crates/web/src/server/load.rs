@@ -19,7 +19,7 @@ use tokio::{
 
 use crate::{
     location::{Location, View},
-    views::{Data, Page},
+    views::{self, Data, Page},
 };
 
 const API_TIMEOUT: Duration = Duration::from_secs(10);
@@ -176,6 +176,9 @@ fn event_options(since: String, until: String) -> EventOptions {
 
 /// Keeps the newest events, in order. A large cluster replays tens of thousands.
 fn add_event(events: &mut VecDeque<wire::Event>, event: wire::Event) {
+    if !views::is_listed(&event) {
+        return;
+    }
     let index = events.partition_point(|other| other.time_nano <= event.time_nano);
     events.insert(index, event);
     if events.len() > MAX_EVENTS {

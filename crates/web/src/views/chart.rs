@@ -160,8 +160,8 @@ impl Render for Chart {
                         path.curve d=(curve) {}
                         (self.tooltips())
                     }
-                    @if self.points.is_empty() {
-                        p { "Waiting for the first measurement" }
+                    @if self.points.len() < 2 {
+                        p { "Collecting measurements" }
                     } @else {
                         span.top aria-hidden="true" { (self.unit.format(top)) @if is_below_limit { " limit" } }
                     }

@@ -26,7 +26,7 @@ pub(super) fn view(context: &Context) -> Markup {
     let rows = events.filter_map(|event| {
         let (name, details) = (attribute(event, "name"), details(context, event));
         let text = format!("{name} {} {} {details}", event.kind, event.action);
-        if event.kind == "gap" || !text.to_lowercase().contains(&search) {
+        if !text.to_lowercase().contains(&search) {
             return None;
         }
         let target = match event.kind.as_str() {
@@ -55,6 +55,21 @@ pub(super) fn view(context: &Context) -> Markup {
     let heading = Heading::new("Events", "Recent changes in the swarm, newest first.");
     let rows = table::table(None, &COLUMNS, rows.collect());
     table::list(context, heading, rows, empty)
+}
+
+/// Whether the view lists an event. The steps of a task's start would crowd out everything else, unless they have an error.
+pub(crate) fn is_listed(event: &Event) -> bool {
+    match event.kind.as_str() {
+        "gap" => false,
+        "task" if event.action == "remove" => false,
+        "task" => {
+            matches!(
+                event.action.as_str(),
+                "running" | "complete" | "shutdown" | "failed" | "rejected" | "orphaned"
+            ) || event.actor.attributes.contains_key("error")
+        }
+        _ => true,
+    }
 }
 
 fn attribute<'a>(event: &'a Event, key: &str) -> &'a str {

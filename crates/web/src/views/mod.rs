@@ -28,6 +28,7 @@ mod volumes;
 mod widgets;
 
 pub(crate) use self::{
+    events::is_listed,
     layout::{body, document, notice, sign_in},
     output::log_line,
     page::{Data, Frame, LogLine, Page, SignIn},

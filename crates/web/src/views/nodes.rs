@@ -79,7 +79,7 @@ pub(super) fn view(context: &Context, node: &NodeRow) -> Markup {
         (heading.with(html! { div.actions { (actions::of_node(context, node, false)) } }))
         (problems::summary(context))
         dl #totals.tiles {
-            (usage_tiles(node.used, node.capacity))
+            (usage_tiles(["CPU", "Memory"], node.used, node.capacity))
             @if let Some(disk) = node.disk_percent {
                 (widgets::tile("Disk", &format!("{disk}%"), "used", usage_meter(disk, 100)))
             }
@@ -96,18 +96,18 @@ pub(super) fn view(context: &Context, node: &NodeRow) -> Markup {
 }
 
 /// The tiles for CPU and memory. They are empty until there is a measurement.
-pub(super) fn usage_tiles(used: Option<Amount>, capacity: Amount) -> Markup {
+pub(super) fn usage_tiles(labels: [&str; 2], used: Option<Amount>, capacity: Amount) -> Markup {
     let cpus = format::number(format::cpus(capacity.nano_cpus));
     html! {
         @if let Some(used) = used.filter(|_| capacity.nano_cpus > 0) {
             (widgets::tile(
-                "CPU",
+                labels[0],
                 &share(used.nano_cpus, capacity.nano_cpus),
                 &format!("of {cpus} {}", if cpus == "1" { "CPU" } else { "CPUs" }),
                 usage_meter(used.nano_cpus, capacity.nano_cpus),
             ))
             (widgets::tile(
-                "Memory",
+                labels[1],
                 &share(used.memory_bytes, capacity.memory_bytes),
                 &format!("of {}", format::size(capacity.memory_bytes)),
                 usage_meter(used.memory_bytes, capacity.memory_bytes),

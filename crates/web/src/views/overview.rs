@@ -29,7 +29,7 @@ pub(super) fn view(context: &Context) -> Markup {
         dl #totals.tiles {
             @if counts.nodes > 0 { (total("Nodes ready", counts.ready_nodes, counts.nodes)) }
             (total("Tasks running", counts.running_tasks, counts.desired_tasks))
-            (nodes::usage_tiles(counts.used, counts.capacity))
+            (nodes::usage_tiles(["Task CPU", "Task memory"], counts.used, counts.capacity))
         }
         @if service_rows.is_empty() {
             section #services.card { (services::empty()) }

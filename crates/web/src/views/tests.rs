@@ -266,3 +266,18 @@ fn a_rollout_shows_its_progress_until_it_completes() {
     assert!(page("updating").contains(r#"width="25%""#));
     assert!(!page("completed").contains("up to date"));
 }
+
+#[test]
+fn the_steps_of_a_start_are_listed_only_with_an_error() {
+    let mut event = wire::Event {
+        kind: "task".into(),
+        action: "pending".into(),
+        ..Default::default()
+    };
+    assert!(!is_listed(&event));
+    event
+        .actor
+        .attributes
+        .insert("error".into(), "no suitable node".into());
+    assert!(is_listed(&event));
+}

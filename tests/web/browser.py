@@ -118,7 +118,7 @@ class Browser:
         """Runs `action` and waits until it has loaded another document."""
         self.evaluate("window.isPrevious = true")
         action()
-        self.wait("!window.isPrevious && document.readyState === 'complete'")
+        self.wait("!window.isPrevious && document.readyState === 'complete' && !document.querySelector('#live:empty')")
 
     def open(self, url):
         self.navigate(lambda: self.call("Page.navigate", url=url))

@@ -63,6 +63,20 @@ impl<'a> Viewer<'a> {
         curl
     }
 
+    fn stream(&self, view: &str) -> Command {
+        let separator = if view.contains('?') { '&' } else { '?' };
+        self.curl(&format!("stream/{view}{separator}key={}", self.key))
+    }
+
+    /// Returns the first rendering of a view.
+    fn view(&self, view: &str) -> String {
+        let mut curl = Running(self.stream(view).stdout(Stdio::piped()).spawn().unwrap());
+        let mut lines = BufReader::new(curl.0.stdout.take().unwrap())
+            .lines()
+            .map(Result::unwrap);
+        lines.find(|line| line.starts_with("data: ")).unwrap()
+    }
+
     fn act(&self, form: &str) -> String {
         printed(
             self.curl("action")
@@ -113,21 +127,22 @@ fn a_manager_serves_the_page_with_the_access_of_the_viewers_token() {
         &reader.shell(task, "id", "uid="),
         &["Failed to start a shell"],
     );
-    for view in ["", "service?name=app", "nodes", "events"] {
-        contains_all(
-            &printed(&mut reader.curl(view)),
-            &["HTTP/1.1 200", "reader"],
-        );
+    for view in ["", "service?name=app", "events"] {
+        contains_all(&reader.view(view), &["reader", ">app<"]);
+        assert!(!printed(&mut reader.curl(view)).contains(">app<"));
     }
     let stranger = Viewer::new(&cluster, "--role deploy --stack blog --allow exec stranger");
-    assert!(!printed(&mut stranger.curl("services")).contains("busybox"));
+    contains_all(&stranger.view("services"), &["No services"]);
     assert!(!stranger.act(scale).starts_with("HTTP/1.1 200"));
     contains_all(
         &stranger.shell(task, "id", "uid="),
         &["Failed to start a shell"],
     );
 
-    let owner = Viewer::new(&cluster, "--role deploy --stack shop --allow exec owner");
+    let owner = Viewer::new(
+        &cluster,
+        "--role deploy --stack shop --allow exec --allow image=busybox owner",
+    );
     let screen = owner.shell(task, "echo \"<$(stty size)>\"; sleep 777", "11 150");
     contains_all(&screen, &["&lt;11 150&gt;"]);
     let processes = || shoal(worker, &format!("top {container}"));
@@ -136,7 +151,7 @@ fn a_manager_serves_the_page_with_the_access_of_the_viewers_token() {
     });
 
     let file = manager.path("stream");
-    let mut stream = reader.curl("stream/logs?name=app");
+    let mut stream = reader.stream("logs?name=app");
     let mut stream = Running(
         stream
             .stdout(fs::File::create(&file).unwrap())

@@ -9,7 +9,7 @@ const NOTICE_MS = 6000;
 /** Keeps a paste below the server's message limit, even if every character is escaped. */
 const MAX_PASTE = 32_768;
 
-// Signing in passes the session's key once. Actions and shells need it in addition to the cookie.
+// Signing in passes the session's key once. Streams, actions and shells need it in addition to the cookie.
 if (location.hash.startsWith("#key=")) {
   localStorage.setItem("session-key", location.hash.slice("#key=".length));
   history.replaceState(null, "", location.pathname + location.search);
@@ -117,7 +117,9 @@ function connect() {
   disconnect();
   if (document.hidden || !byId("live")) return;
   const view = location.pathname.slice(location.pathname.lastIndexOf("/") + 1);
-  const source = new EventSource(`stream/${view}${location.search}`);
+  const query = new URLSearchParams(location.search);
+  query.set("key", sessionKey());
+  const source = new EventSource(`stream/${view}?${query}`);
   const restartTimeout = () => {
     clearTimeout(streamTimer);
     streamTimer = setTimeout(reconnectLater, STREAM_TIMEOUT_MS);
@@ -135,6 +137,7 @@ function connect() {
     const live = byId("live");
     if (live) morphChildren(live, parse(chunks.join("")));
     mirrorInputs();
+    startShell();
     delete document.documentElement.dataset.connection;
   });
   on("log", appendLog);
@@ -341,8 +344,16 @@ function openShell(terminal, screen, keys) {
   });
 }
 
-const [terminal, screenRows, keys] = ["terminal", "screen", "keys"].map(byId);
-if (terminal && screenRows && keys instanceof HTMLTextAreaElement) openShell(terminal, screenRows, keys);
+let hasShell = false;
+
+/** Opens the shell when its view first appears. */
+function startShell() {
+  const [terminal, screen, keys] = ["terminal", "screen", "keys"].map(byId);
+  if (hasShell || !terminal || !screen || !(keys instanceof HTMLTextAreaElement)) return;
+  hasShell = true;
+  openShell(terminal, screen, keys);
+}
+
 document.addEventListener("visibilitychange", connect);
 addEventListener("pagehide", disconnect);
 addEventListener("pageshow", (event) => event.persisted && connect());

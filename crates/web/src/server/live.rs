@@ -113,17 +113,20 @@ async fn ping(out: &Events) -> Infallible {
 
 /// Shows the view, or the daemon's error until the view can be loaded again. Returns whether the token was refused.
 async fn show(api: &Client, frame: &Frame, out: &Events) -> bool {
-    let mut shown = Shown::default();
+    let (mut shown, mut was_loaded) = (Shown::default(), false);
     loop {
         let error = match load::load(api, &frame.location).await {
-            Ok(data) => follow(api, frame, data, &mut shown, out).await,
+            Ok(data) => {
+                was_loaded = true;
+                follow(api, frame, data, &mut shown, out).await
+            }
             Err(error) => error,
         };
         match error.refusal() {
             None => return false,
             Some(StatusCode::UNAUTHORIZED) => return true,
             // An error page would replace the terminal of a shell that may still work.
-            Some(_) if frame.location.view == View::Shell => {}
+            Some(_) if frame.location.view == View::Shell && was_loaded => {}
             Some(_) => out.patch(&mut shown, frame, &error.page()).await,
         }
         sleep(RETRY).await;

@@ -26,7 +26,7 @@ pub(super) fn secret() -> String {
 pub(super) struct Session {
     /// The value of the cookie.
     pub(super) id: String,
-    /// A second secret that actions and shells need. The script keeps it in local storage, which belongs to one origin, while a
+    /// A second secret that streams, actions and shells need. The script keeps it in local storage, which belongs to one origin, while a
     /// cookie is also sent to the services on other ports of the manager.
     pub(super) key: String,
     pub(super) viewer: Identity,

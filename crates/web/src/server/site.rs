@@ -221,11 +221,22 @@ impl Shared {
         };
         let frame = frame(location);
         if streamed.is_some() {
+            if fields.get("key") != session.key {
+                self.sessions.close(session);
+                return live::only("signed-out");
+            }
             let open = |permit| live::open(api, frame, session.clone(), permit);
             return session.reserve_stream().map_or_else(too_many, open);
         }
-        let (status, page) = match load(&api, &frame.location).await {
-            Ok(data) => (StatusCode::OK, Page::Loaded(Box::new(data))),
+        let page = if self.uses_tokens() {
+            // The cookie alone must reveal nothing, so the stream brings the content.
+            call(api.whoami()).await.map(|_| Page::Loading)
+        } else {
+            let data = load(&api, &frame.location).await;
+            data.map(|data| Page::Loaded(Box::new(data)))
+        };
+        let (status, page) = match page {
+            Ok(page) => (StatusCode::OK, page),
             Err(error) => (error.status(), error.page()),
         };
         html(status, views::document(&frame, &page))

@@ -39,6 +39,7 @@ pub(crate) fn document(frame: &Frame, page: &Page) -> Markup {
             head { (head(&title)) script type="module" src="page.js" {} }
             body {
                 a.skip href="#content" { "Skip to content" }
+                noscript { "This page needs JavaScript." }
                 div #live { (body(frame, page)) }
                 div.card.banner.warn.disconnected role="alert" {
                     (Icon::WARNING)
@@ -63,6 +64,8 @@ fn head(title: &str) -> Markup {
 /// The part of the document that the event stream updates.
 pub(crate) fn body(frame: &Frame, page: &Page) -> Markup {
     let (content, problems) = match page {
+        // While a document is blank, browsers keep showing the previous one.
+        Page::Loading => return html! {},
         Page::Loaded(data) => {
             let content = view(&Context::new(frame, data));
             let content = content.unwrap_or_else(|| {

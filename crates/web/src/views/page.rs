@@ -17,6 +17,8 @@ pub(crate) struct Frame {
 /// The data of one view.
 #[derive(Debug, Clone)]
 pub(crate) enum Page {
+    /// The event stream will send the content.
+    Loading,
     Loaded(Box<Data>),
     /// The data could not be loaded. `status` is an HTTP status.
     Error {

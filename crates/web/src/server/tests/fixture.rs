@@ -191,6 +191,11 @@ impl Browser {
             .await
     }
 
+    pub(super) async fn stream(&self, view: &str) -> Response<Incoming> {
+        let path = format!("/ui/stream/{view}?key={}", self.key.lock());
+        self.get(&path, &[]).await
+    }
+
     pub(super) async fn post(
         &self,
         path: &str,

@@ -42,6 +42,12 @@ async fn a_token_opens_a_session_and_never_returns_to_the_browser() {
     assert!(cookie.ends_with("; Path=/ui/; HttpOnly; SameSite=Strict; Secure"));
     let page = text(browser.get("/ui/services", &[]).await).await;
     assert!(
+        page.contains("page.js") && !page.contains("image-1"),
+        "{page}"
+    );
+    key.clone_into(&mut browser.key.lock());
+    let page = page + &next_event(&mut browser.stream("services").await).await;
+    assert!(
         page.contains("image-1") && page.contains("deploy"),
         "{page}"
     );
@@ -123,6 +129,10 @@ async fn a_request_from_another_origin_or_without_a_session_changes_nothing() {
     browser.sign_in().await;
     browser.key.lock().clear();
     assert!(shell(&browser, "t1", &[]).await.is_err());
+    browser.sign_in().await;
+    browser.key.lock().clear();
+    let events = text(browser.stream("services").await).await;
+    assert_eq!(events, "event: signed-out\ndata: null\n\n");
     assert_eq!(*browser.daemon.posts.borrow(), []);
 }
 
@@ -151,7 +161,7 @@ async fn actions_update_the_service_and_keep_its_unknown_fields() {
 #[tokio::test]
 async fn a_stream_sends_changed_rows_until_the_token_is_revoked() {
     let browser = Browser::signed_in().await;
-    let mut stream = browser.get("/ui/stream/services", &[]).await;
+    let mut stream = browser.stream("services").await;
     let first = next_event(&mut stream).await;
     assert!(
         first.contains("image-1") && first.contains("constant"),
@@ -175,7 +185,7 @@ async fn a_stream_sends_changed_rows_until_the_token_is_revoked() {
 async fn signing_out_ends_the_session_with_its_streams_and_shells() {
     let browser = Browser::signed_in().await;
     let cookie = browser.cookie.lock().clone();
-    let stream = browser.get("/ui/stream/services", &[]).await;
+    let stream = browser.stream("services").await;
     let mut socket = shell(&browser, "t1", &[]).await.unwrap();
     wait_for_row(&mut socket, "$").await;
     browser.post("/ui/sign-out", "", &[]).await;
@@ -196,12 +206,12 @@ async fn sessions_and_streams_are_limited() {
     let browser = Browser::signed_in().await;
     let mut streams = Vec::new();
     for _ in 0..MAX_STREAMS {
-        streams.push(browser.get("/ui/stream/", &[]).await);
+        streams.push(browser.stream("").await);
     }
     assert!(streams.iter().all(|stream| stream.status() == 200));
-    assert_eq!(browser.get("/ui/stream/", &[]).await.status(), 429);
+    assert_eq!(browser.stream("").await.status(), 429);
     streams.pop();
-    while browser.get("/ui/stream/", &[]).await.status() != 200 {}
+    while browser.stream("").await.status() != 200 {}
 
     let oldest = browser.cookie.lock().clone();
     for _ in 0..MAX_SESSIONS_PER_TOKEN {

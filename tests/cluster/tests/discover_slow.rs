@@ -10,6 +10,9 @@ use cluster_tests::{
 
 use crate::discover::{CREATE, MOUNT, wait_mounted};
 
+/// Traefik needs no libraries, but it is started by the dynamic loader.
+const LOADER: &str = "/lib64/ld-linux-x86-64.so.2";
+
 #[test]
 fn traefik_routes_to_services_through_the_discover_socket() {
     let host = Host::local();
@@ -22,6 +25,7 @@ fn traefik_routes_to_services_through_the_discover_socket() {
                   --providers.swarm.exposedbydefault=false --providers.swarm.refreshseconds=1";
     let line = format!(
         "{CREATE} {MOUNT} --name traefik --user www --network edge --publish 8000:80 \
+         --mount type=bind,source={LOADER},target={LOADER},readonly \
          --mount type=bind,source={},target=/traefik,readonly busybox:1 sh -c",
         program.display()
     );

@@ -40,8 +40,9 @@ impl Confinement<'_> {
         }
         let members = state.services_in(network.id);
         let others: Vec<_> = members.filter(|s| !self.owns(&s.spec.labels)).collect();
-        // A service keeps its names if another stack starts to use them later.
+        // A service keeps the names that a token gave it, even if another stack starts to use them later.
         let stored = state.service_named(&spec.name);
+        let stored = stored.filter(|stored| stored.spec.extensions.confined.is_some());
         let stored = stored.filter(|stored| derived_stack(&stored.spec, network) == derived);
         let kept = stored.map_or_else(Vec::new, |stored| names(&stored.spec, network));
         for name in names(spec, network) {
@@ -49,15 +50,16 @@ impl Confinement<'_> {
             let is_short = derived
                 .is_some_and(|stack| spec.name.eq_ignore_ascii_case(&format!("{stack}_{name}")));
             let is_taken = || {
-                let mut stacks = self.other_stacks(state);
-                stacks.any(|stack| has_prefix(&name, stack) && !has_prefix(&name, self.stack))
-                    || others.iter().any(|other| {
-                        other.spec.name.eq_ignore_ascii_case(&name)
-                            || (!is_short && names(&other.spec, network).contains(&name))
-                    })
+                others.iter().any(|other| {
+                    other.spec.name.eq_ignore_ascii_case(&name)
+                        || (!is_short && names(&other.spec, network).contains(&name))
+                })
             };
+            let mut stacks = self.other_stacks(state);
+            let is_foreign =
+                !has_prefix(&name, self.stack) && stacks.any(|stack| has_prefix(&name, stack));
             // A name with a dot could be a host on the internet, and an unexpanded template could be any name.
-            if name.contains(['.', '{']) || (!kept.contains(&name) && is_taken()) {
+            if name.contains(['.', '{']) || is_foreign || (!kept.contains(&name) && is_taken()) {
                 let network = &network.spec.name;
                 let action = format!("answer to the name {name} in the shared network {network}");
                 self.require(&Allow::Alias(name), FIELD, &action)?;

@@ -10,9 +10,17 @@ use shoal_types::{
 use super::rules::Confinement;
 
 impl Confinement<'_> {
-    /// Marks the volumes and images of `spec` for which the token has no exception.
-    pub fn mark(self, spec: &mut ServiceSpec) {
+    /// Marks the volumes and images of `spec` for which the token has no exception. `stored` is the spec that it replaces.
+    pub fn mark(self, stored: Option<&ServiceSpec>, spec: &mut ServiceSpec) {
         let mut mark = everything(self.stack, spec);
+        // An image that an administrator gave to the service stays usable, even if no registry has it.
+        if let Some(stored) = stored {
+            let given = everything(self.stack, stored).images;
+            let marked = stored.extensions.confined.as_ref();
+            mark.images.retain(|image| {
+                !given.contains(image) || marked.is_some_and(|old| old.images.contains(image))
+            });
+        }
         mark.volumes
             .retain(|name| !self.allows(&Allow::Volume(name.clone())));
         mark.images

@@ -97,7 +97,8 @@ impl Confinement<'_> {
             )
         };
         let mut mounts = state.services().flat_map(|s| &s.spec.task.container.mounts);
-        if has_prefix(name, self.stack) && !mounts.any(is_foreign) {
+        let has_own_prefix = has_prefix(name, self.stack) && !self.has_longer_prefix(state, name);
+        if has_own_prefix && !mounts.any(is_foreign) {
             return Ok(());
         }
         self.require(&needed, FIELD, "mount a volume outside the stack")

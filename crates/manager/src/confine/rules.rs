@@ -68,12 +68,16 @@ impl Confinement<'_> {
             let fix = format_args!("its name must start with {}_", self.stack);
             return Err(self.refusal("Name", action, fix));
         }
-        // `shop_eu_db` belongs to the stack `shop_eu` rather than to `shop`.
-        let mut others = self.other_stacks(state);
-        if others.any(|other| other.len() > self.stack.len() && has_prefix(name, other)) {
+        if self.has_longer_prefix(state, name) {
             return Err(self.refusal("Name", action, "its name has the prefix of another stack"));
         }
         Ok(())
+    }
+
+    /// Returns whether a stack with a longer name has the prefix of `name`: `shop_eu_db` belongs to `shop_eu`, not to `shop`.
+    pub(super) fn has_longer_prefix(self, state: &State, name: &str) -> bool {
+        let mut others = self.other_stacks(state);
+        others.any(|other| other.len() > self.stack.len() && has_prefix(name, other))
     }
 
     pub(super) fn owns(self, labels: &Labels) -> bool {

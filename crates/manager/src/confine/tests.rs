@@ -187,6 +187,7 @@ fn each_refusal_names_the_exception_that_lifts_it() {
         ("volume-driver=nfs", |s| {
             mount(s, plain("shop_data").with_driver("nfs"));
         }),
+        ("volume=shop_eu_new", |s| mount(s, plain("shop_eu_new"))),
         ("volume=blog_data", |s| mount(s, plain("blog_data"))),
         ("volume=shop_eu_data", |s| mount(s, plain("shop_eu_data"))),
         ("cap=SYS_ADMIN", |s| {
@@ -326,7 +327,7 @@ fn a_mark_lasts_until_an_administrator_replaces_the_volume_or_image() {
         mount(&mut stored, plain(name));
     }
     let mut scaled = stored.clone();
-    shop(&exceptions("volume=shared")).mark(&mut stored);
+    shop(&exceptions("volume=shared")).mark(None, &mut stored);
     let mark = stored.extensions.confined.clone().unwrap();
     assert_eq!(mark.volumes, BTreeSet::from(["shop_data".to_owned()]));
     assert_eq!(mark.images, BTreeSet::from(["shoal/hello".to_owned()]));
@@ -337,4 +338,20 @@ fn a_mark_lasts_until_an_administrator_replaces_the_volume_or_image() {
     inherit_mark(&stored, &mut replaced);
     assert_eq!(scaled.extensions.confined, Some(mark));
     assert_eq!(replaced.extensions.confined, None);
+}
+
+#[test]
+fn a_token_keeps_the_image_of_an_administrator_but_cannot_unmark_its_own() {
+    let marked_images = |stored: &ServiceSpec| {
+        let mut scaled = spec("shop", "shop_web");
+        shop(&[]).mark(Some(stored), &mut scaled);
+        scaled.extensions.confined.unwrap().images.len()
+    };
+    let mut stored = spec("shop", "shop_web");
+    assert_eq!(marked_images(&stored), 0);
+    shop(&[]).mark(None, &mut stored);
+    assert_eq!(marked_images(&stored), 1);
+    "other".clone_into(&mut stored.task.container.image);
+    stored.extensions.confined = None;
+    assert_eq!(marked_images(&stored), 1);
 }

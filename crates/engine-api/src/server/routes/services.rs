@@ -174,7 +174,7 @@ pub(crate) async fn create(
     }
     if let Some(confinement) = caller.confinement() {
         confinement.service(&state, &spec)?;
-        confinement.mark(&mut spec);
+        confinement.mark(None, &mut spec);
     }
     let id = manager.create_service(spec).await?;
     let created = wire::ServiceCreated {
@@ -257,7 +257,7 @@ pub(crate) async fn update(
         }
         if let Some(confinement) = confinement {
             confinement.service(&state, &spec)?;
-            confinement.mark(&mut spec);
+            confinement.mark(Some(&service.spec), &mut spec);
             if !has_own_auth {
                 limit_stored_credentials(service, &mut spec);
             }

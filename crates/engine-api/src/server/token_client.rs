@@ -43,6 +43,8 @@ pub(super) struct TokenClient {
     digests: Mutex<Vec<[u8; 32]>>,
     /// Whether `digests` has an entry.
     pub(super) authenticated: Arc<AtomicBool>,
+    /// The connection, until it is closed. It is kept here because an exec without input or output never polls it.
+    io: Mutex<Option<BoxDuplex>>,
     ended: CancellationToken,
 }
 
@@ -53,11 +55,12 @@ impl TokenClient {
             membership,
             digests: Mutex::default(),
             authenticated: Arc::default(),
+            io: Mutex::new(Some(io)),
             ended: CancellationToken::new(),
         });
         let io = Revocable {
-            io,
-            ended: Box::pin(client.ended.clone().cancelled_owned()),
+            wakes_reader: Box::pin(client.ended.clone().cancelled_owned()),
+            wakes_writer: Box::pin(client.ended.clone().cancelled_owned()),
             client: client.clone(),
         };
         (client, Box::new(io))
@@ -110,6 +113,7 @@ async fn end_with_tokens(client: Weak<TokenClient>) {
         };
         let digests = client.digests.lock().clone();
         if digests.iter().any(|digest| client.find(digest).is_err()) {
+            client.io.lock().take();
             client.ended.cancel();
             return;
         }
@@ -126,14 +130,28 @@ fn bearer(headers: &HeaderMap) -> Result<AccessToken, Denial> {
     }
 }
 
-/// A stream that fails once a token of its client has ended.
+type Ended = Pin<Box<WaitForCancellationFutureOwned>>;
+
+/// A stream that fails once a token of its client has ended. Different tasks may read and write it.
 struct Revocable {
-    io: BoxDuplex,
-    ended: Pin<Box<WaitForCancellationFutureOwned>>,
     client: Arc<TokenClient>,
+    wakes_reader: Ended,
+    wakes_writer: Ended,
 }
 
-fn revoked<T>() -> Poll<io::Result<T>> {
+/// Calls `poll` with the client's connection, unless it has been closed.
+fn poll_open<T>(
+    client: &TokenClient,
+    ended: &mut Ended,
+    cx: &mut Context<'_>,
+    poll: impl FnOnce(Pin<&mut BoxDuplex>, &mut Context<'_>) -> Poll<io::Result<T>>,
+) -> Poll<io::Result<T>> {
+    if let Some(io) = client.io.lock().as_mut() {
+        let polled = poll(Pin::new(io), cx);
+        if polled.is_ready() || ended.as_mut().poll(cx).is_pending() {
+            return polled;
+        }
+    }
     let message = "the token has expired or been revoked";
     Poll::Ready(Err(io::Error::new(
         io::ErrorKind::ConnectionAborted,
@@ -143,34 +161,46 @@ fn revoked<T>() -> Poll<io::Result<T>> {
 
 impl AsyncRead for Revocable {
     fn poll_read(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.client.ended.is_cancelled() || self.ended.as_mut().poll(cx).is_ready() {
-            return revoked();
-        }
-        Pin::new(&mut self.io).poll_read(cx, buf)
+        let this = self.get_mut();
+        poll_open(&this.client, &mut this.wakes_reader, cx, |io, cx| {
+            io.poll_read(cx, buf)
+        })
     }
 }
 
 impl AsyncWrite for Revocable {
     fn poll_write(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        if self.client.ended.is_cancelled() {
-            return revoked();
-        }
-        Pin::new(&mut self.io).poll_write(cx, buf)
+        let this = self.get_mut();
+        poll_open(&this.client, &mut this.wakes_writer, cx, |io, cx| {
+            io.poll_write(cx, buf)
+        })
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_flush(cx)
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        poll_open(&this.client, &mut this.wakes_writer, cx, |io, cx| {
+            io.poll_flush(cx)
+        })
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_shutdown(cx)
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        poll_open(&this.client, &mut this.wakes_writer, cx, |io, cx| {
+            io.poll_shutdown(cx)
+        })
+    }
+}
+
+impl Drop for Revocable {
+    fn drop(&mut self) {
+        self.client.io.lock().take();
     }
 }

@@ -137,6 +137,7 @@ impl Render for Chart {
             figure.card.chart.busy {
                 figcaption {
                     (self.title)
+                    @if self.step >= 60 { ", " (format::duration(self.step.unsigned_abs())) " average" }
                     span.figure {
                         @if let Some((_, value)) = self.current() {
                             (self.unit.format(value)) " "

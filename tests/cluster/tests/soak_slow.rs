@@ -34,6 +34,13 @@ fn setting(name: &str, default: u64) -> u64 {
     env::var(name).map_or(default, |value| value.parse().expect("a number"))
 }
 
+/// The first container creates the default bridge, which stays until the daemon restarts without containers.
+fn create_default_bridges(cluster: &Cluster) {
+    for host in cluster.hosts() {
+        host.shoal(&["run", "--rm", "busybox", "true"]);
+    }
+}
+
 #[test]
 fn random_operations_and_faults_end_in_agreement_without_leaks() {
     let duration = Duration::from_secs(setting("SHOAL_SOAK_SECONDS", 120));
@@ -45,9 +52,8 @@ fn random_operations_and_faults_end_in_agreement_without_leaks() {
             .with_args(&["--api-addr", clients::API_ADDR]))
     });
     cluster.import("busybox", busybox_tar);
-    // The first container creates the default bridge, which stays.
+    create_default_bridges(&cluster);
     for host in cluster.hosts() {
-        host.shoal(&["run", "--rm", "busybox", "true"]);
         let is_gone =
             |processes: &BTreeSet<String>| processes.iter().all(|p| !p.ends_with("DNS client"));
         wait_for(
@@ -97,4 +103,5 @@ fn random_operations_and_faults_end_in_agreement_without_leaks() {
         assert_eq!(panic, None);
     }
     operations::clean_up(&cluster);
+    create_default_bridges(&cluster);
 }

@@ -327,6 +327,38 @@ fn objects_stay_within_the_stack() {
     );
 }
 
+#[test]
+fn a_recorded_deployment_contains_only_what_the_token_may_store() {
+    let host = manager();
+    let ci = Holder::new(&host, "ci", &[]);
+    let (file, stack) = (host.path("record"), format!("--label {STACK}=shop"));
+    let record = |flags: &str, container: Value| {
+        let changes = json!({"TaskTemplate": {"ContainerSpec": container}});
+        fs::write(&file, json!([spec("shop_web", &changes)]).to_string()).unwrap();
+        ci.shoal(&format!("config create {stack} {flags} {file}"))
+    };
+    let first = "--label shoal-stack.deployment=1 shop_deployment-1";
+    let bind = json!({"Mounts": [{"Type": "bind", "Source": "/srv/shop", "Target": "/m"}]});
+    refused(&record(first, bind.clone()), "--allow bind=/srv/shop");
+
+    // An ordinary config cannot become a record later.
+    let id = record("shop_plain", bind).success("config create");
+    let stored = host.api("GET", "/configs/shop_plain", None);
+    let path = format!(
+        "/configs/shop_plain/update?version={}",
+        stored["Version"]["Index"]
+    );
+    let labels = json!({"Labels": {STACK: "shop", "shoal-stack.deployment": "1"}});
+    assert_denied(&ci.post(&path, &labels), "--allow bind=/srv/shop");
+
+    let using = |name: &str| {
+        let target = json!({"Name": "f", "UID": "0", "GID": "0", "Mode": 256});
+        json!({"Configs": [{"ConfigID": id.trim(), "ConfigName": name, "File": target}]})
+    };
+    refused(&record(first, using("blog_key")), "by the name blog_key");
+    record(first, using("shop_plain")).success("config create");
+}
+
 /// Waits until a task of `service` has an error that contains `text`.
 #[track_caller]
 fn wait_rejected(host: &Host, service: &str, text: &str) {

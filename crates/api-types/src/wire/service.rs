@@ -7,6 +7,9 @@ use super::{
     usage::AutoscaleStatus,
 };
 
+/// The label of a config in which `shoal deploy` records a list of [`ServiceSpec`]. Its value is the deployment's number.
+pub const DEPLOYMENT_LABEL: &str = "shoal-stack.deployment";
+
 object! {
     /// A service as listed and inspected.
     Service {

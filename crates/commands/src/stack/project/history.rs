@@ -2,7 +2,7 @@
 
 use shoal_api_types::{
     client::{Client, DataKind},
-    wire::{Secret, SecretSpec, Service, ServiceSpec, Time, json},
+    wire::{DEPLOYMENT_LABEL, Secret, SecretSpec, Service, ServiceSpec, Time, json},
 };
 use shoal_types::image::KEEP_LABEL;
 
@@ -15,8 +15,6 @@ use crate::{
 
 /// The number of deployments that are kept.
 const KEPT: usize = 5;
-/// The label with the number of the deployment.
-const NUMBER: &str = "shoal-stack.deployment";
 
 #[derive(Debug, Default)]
 pub(super) struct Record {
@@ -36,7 +34,7 @@ impl History {
     pub(super) fn of(configs: &[Secret]) -> Self {
         let record = |config: &Secret| {
             Some(Record {
-                number: config.spec.labels.get(NUMBER)?.parse().ok()?,
+                number: config.spec.labels.get(DEPLOYMENT_LABEL)?.parse().ok()?,
                 created_at: config.created_at,
                 services: json::from_slice(&config.spec.data).ok()?,
                 config_id: config.id.clone(),
@@ -103,7 +101,7 @@ impl History {
         let images: Vec<&str> = services.iter().map(ServiceSpec::image).collect();
         let labels = [
             (NAMESPACE, stack.0.to_owned()),
-            (NUMBER, number.to_string()),
+            (DEPLOYMENT_LABEL, number.to_string()),
             (KEEP_LABEL, images.join(" ")),
         ];
         let spec = SecretSpec {

@@ -4,6 +4,7 @@ mod alerts;
 mod audit;
 mod build;
 mod containers;
+mod deployment_record;
 mod dry_run;
 mod feature_gate;
 pub(super) mod images;

@@ -3,7 +3,7 @@
 use axum::extract::Path;
 use http::StatusCode;
 use serde::{Serialize, de::DeserializeOwned};
-use shoal_manager::{ControlError, State};
+use shoal_manager::{Confinement, ControlError, State};
 use shoal_types::{
     Id,
     object::{AnyNamed, Named, NamedKind},
@@ -36,6 +36,8 @@ pub(crate) trait Resource: NamedKind {
     /// name.
     fn update(old: &Named<Self>, spec: Self::Spec, replace: bool) -> ApiResult<Named<Self>>;
     fn inspect(object: &Named<Self>) -> Self::Inspect;
+    /// Checks the content of an object that a deploy token stores.
+    fn confine(object: &Named<Self>, state: &State, confinement: Confinement<'_>) -> ApiResult<()>;
 
     /// Returns the object as `caller` may see it, or `None` if it is hidden from the caller.
     fn inspect_as(object: &Named<Self>, caller: &Caller) -> Option<Self::Inspect> {
@@ -95,6 +97,7 @@ pub(super) fn new_object<K: Resource>(
     let object = K::create(Id::from_random(rand::random()), spec)?;
     if let Some(confinement) = caller.confinement() {
         confinement.new_object(state, K::KIND, &object.name, &object.labels)?;
+        K::confine(&object, state, confinement)?;
     }
     validated(object)
 }
@@ -128,6 +131,7 @@ pub(crate) async fn update<K: Resource>(
     let new = K::update(old, spec, query.flag("replace"))?;
     if let Some(confinement) = confinement {
         confinement.labels(K::KIND, &new.labels)?;
+        K::confine(&new, &state, confinement)?;
     }
     let write = if new.id == old.id {
         manager.update_named(version, new.into())

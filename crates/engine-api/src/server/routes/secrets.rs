@@ -1,12 +1,12 @@
 //! The API's representation of secrets and configs. The handlers are in [`super::named`].
 
-use shoal_manager::access::ObjectKind;
+use shoal_manager::{Confinement, State, access::ObjectKind};
 use shoal_types::{
     Id,
     object::{File, Kind, Named, NamedKind, kind},
 };
 
-use super::named::Resource;
+use super::{deployment_record, named::Resource};
 use crate::{
     convert::{self, SpecError},
     server::{
@@ -72,6 +72,13 @@ impl<K: FileKind> Resource for K {
         }
         spec.name.clone_from(&old.name);
         Self::create(Id::from_random(rand::random()), spec)
+    }
+
+    fn confine(object: &Named<K>, state: &State, confinement: Confinement<'_>) -> ApiResult<()> {
+        if K::IS_SECRET || !object.labels.contains_key(wire::DEPLOYMENT_LABEL) {
+            return Ok(());
+        }
+        deployment_record::check(state, confinement, &object.body.data)
     }
 
     /// Omits the data of a config unless the caller may see credentials. The records of `shoal deploy` contain environments.

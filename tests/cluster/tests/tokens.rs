@@ -307,6 +307,11 @@ fn a_token_sees_only_its_share_and_its_streams_end_with_it() {
         contains_all(&reader.run(&list), &["shop_web", "blog_web"]);
     }
     refused(&reader.try_run("swarm join-token worker"), "admin role");
+    contains_all(&reader.run("container top shop_web.1 aux"), &["sleep 1000"]);
+    refused(
+        &reader.try_run("container top shop_web.1 axe"),
+        "admin role",
+    );
     refused(
         &ci.try_run("exec --privileged shop_web.1 true"),
         "admin role",

@@ -16,6 +16,7 @@ use shoal_engine::{
 use crate::{
     convert,
     server::{
+        auth::Caller,
         backend::Backend,
         body::{Document, Json},
         error::{ApiError, ApiResult},
@@ -357,14 +358,18 @@ pub(crate) async fn prune(
 /// Lists the container's processes by running the host's `ps` and filtering its output.
 pub(crate) async fn top(
     backend: Backend,
+    caller: Caller,
     Path(id): Path<String>,
     query: Query,
 ) -> ApiResult<Json<wire::TopList>> {
+    let args = query.text("ps_args");
+    // The host's `ps` runs as root. Other options can show environments, or make another column count as the PID.
+    if !caller.is_admin() && !matches!(args, "" | "-ef" | "aux") {
+        let message = "access denied: options of ps other than -ef and aux require the admin role";
+        return Err(ApiError::new(StatusCode::FORBIDDEN, message).with_field("ps_args"));
+    }
     let container = backend.engine.inspect(&id).await?;
-    let listed = backend
-        .engine
-        .top(container.id(), query.text("ps_args"))
-        .await?;
+    let listed = backend.engine.top(container.id(), args).await?;
     Ok(Json(wire::TopList {
         titles: listed.titles,
         processes: listed.processes,

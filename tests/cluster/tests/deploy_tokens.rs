@@ -416,6 +416,21 @@ fn the_node_checks_existing_volumes_and_exec_stays_out_of_privileged_tasks() {
     };
     assert!(exec("shop_new").ends_with(" 201"));
     assert_denied(&exec("shop_admin"), "--allow cap=NET_ADMIN");
+
+    // The node accepts these volumes in an administrator's tasks.
+    for volume in ["shop_foreign", "shop_bind"] {
+        let name = format!("{volume}_admin");
+        shoal(
+            &host,
+            &format!("{CREATE} --name {name} --mount source={volume},target=/data shoal/hello"),
+        );
+        host.wait_running(&name, 1);
+        assert_denied(&exec(&name), &format!("--allow volume={volume}"));
+    }
+    let trusted = Holder::new(&host, "trusted", &["exec", "volume=shop_bind"]);
+    let command = json!({"Cmd": ["/hello"]});
+    let allowed = trusted.post("/containers/shop_bind_admin.1/exec", &command);
+    assert!(allowed.ends_with(" 201"), "{allowed}");
 }
 
 #[test]

@@ -69,10 +69,12 @@ impl Route {
 
     /// Opens the route to callers that are limited to one stack.
     ///
-    /// The check of a stored object precedes the handler on the leader, because a follower may not know the object yet.
+    /// The check of a stored object precedes the handler on the leader, because a follower may not know the object yet. The
+    /// check of a container's volumes precedes the handler on the container's node.
     pub(super) fn about(mut self, subject: Subject) -> Self {
         self.subject = subject;
-        if !subject.is_stored() {
+        let enters = subject == Subject::Container && self.permission == Permission::Exec;
+        if !subject.is_stored() && !enters {
             return self;
         }
         let (inner, permission) = (self.handler, self.permission);
@@ -104,6 +106,9 @@ async fn check_object(
     }
     let reference = Path::<String>::from_request_parts(parts, &()).await;
     let Path(reference) = reference.map_err(|error| ApiError::bad_request(error.to_string()))?;
+    if subject == Subject::Container {
+        return subject::check_volumes(backend, &caller, &reference).await;
+    }
     let state = backend.manager()?.basis().await?;
     subject::check_stored(&state, &caller, permission, subject, &reference)
 }

@@ -1,10 +1,12 @@
 //! Finds the stack of the object that a request names, for callers that are limited to one stack.
 
+use http::StatusCode;
 use shoal_manager::{
     State,
     access::{Object, ObjectKind, Target},
 };
 use shoal_types::{
+    Allow,
     object::{NamedKind, kind},
     spec::stack_of,
 };
@@ -161,6 +163,35 @@ pub(super) async fn check_container(
         (permission, caller.confinement(), task)
     {
         confinement.task(&state, &task.spec)?;
+    }
+    Ok(())
+}
+
+/// Fails if a container of this node mounts a volume that gives more access than its task's spec shows. The node has not checked
+/// the volumes of a task that an administrator stored.
+pub(super) async fn check_volumes(
+    backend: &Backend,
+    caller: &Caller,
+    reference: &str,
+) -> ApiResult<()> {
+    let container = backend.engine.inspect(reference).await?;
+    for wanted in container.desired.blueprint.volumes() {
+        let Ok(found) = backend.engine.volumes().get(&wanted.name) else {
+            continue;
+        };
+        let is_foreign = stack_of(&found.labels).is_some_and(|stack| Some(stack) != caller.stack());
+        let is_undeclared = if found.plugin.is_some() {
+            wanted.driver.is_empty()
+        } else {
+            found.has_file_system() && found.options != wanted.options
+        };
+        let needed = Allow::Volume(found.name);
+        if (is_foreign || is_undeclared) && !caller.grant().allow.contains(&needed) {
+            let message = format!(
+                "access denied: the container mounts a volume that reaches beyond the stack: this needs a token with --allow {needed}"
+            );
+            return Err(ApiError::new(StatusCode::FORBIDDEN, message));
+        }
     }
     Ok(())
 }

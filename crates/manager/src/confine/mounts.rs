@@ -83,24 +83,34 @@ impl Confinement<'_> {
         if name.is_empty() || self.allows(&needed) {
             return Ok(());
         }
-        let slot = |expression: &str| (expression == ".Task.Slot").then(String::new).ok_or(());
-        if template::fill(name, || (), slot).is_err() {
+        let Some(expanded) = in_first_slot(name) else {
             let action = format_args!("use the template {name} as the name of a volume");
             return Err(self.refusal(FIELD, action, "only {{.Task.Slot}} is allowed"));
-        }
+        };
         // A task that merely names another stack's volume could claim it, or cause its move.
         let is_foreign = |mount: &Mount| {
             matches!(
                 &mount.kind,
                 MountKind::Volume { name: other, labels, .. } | MountKind::PluginVolume { name: other, labels, .. }
-                    if other == name && stack_of(labels).is_some_and(|stack| stack != self.stack)
+                    if stack_of(labels).is_some_and(|stack| stack != self.stack)
+                        && in_first_slot(other).is_some_and(|other| other == expanded)
             )
         };
         let mut mounts = state.services().flat_map(|s| &s.spec.task.container.mounts);
-        let has_own_prefix = has_prefix(name, self.stack) && !self.has_longer_prefix(state, name);
+        let has_own_prefix =
+            has_prefix(name, self.stack) && !self.has_longer_prefix(state, &expanded);
         if has_own_prefix && !mounts.any(is_foreign) {
             return Ok(());
         }
         self.require(&needed, FIELD, "mount a volume outside the stack")
     }
+}
+
+/// Returns the name that a volume has in slot 1, without comments. Returns `None` if it has another template than the slot.
+fn in_first_slot(name: &str) -> Option<String> {
+    let slot = |expression: &str| match expression {
+        ".Task.Slot" => Ok("1".to_owned()),
+        _ => Err(()),
+    };
+    template::fill(name, || (), slot).ok()
 }

@@ -188,6 +188,9 @@ fn each_refusal_names_the_exception_that_lifts_it() {
             mount(s, plain("shop_data").with_driver("nfs"));
         }),
         ("volume=shop_eu_new", |s| mount(s, plain("shop_eu_new"))),
+        ("volume=shop_{{/**/}}eu_data", |s| {
+            mount(s, plain("shop_{{/**/}}eu_data"));
+        }),
         ("volume=blog_data", |s| mount(s, plain("blog_data"))),
         ("volume=shop_eu_data", |s| mount(s, plain("shop_eu_data"))),
         ("cap=SYS_ADMIN", |s| {

@@ -258,6 +258,27 @@ fn each_refusal_holds_on_create_update_and_rollback() {
 }
 
 #[test]
+fn a_token_starts_only_the_jobs_that_it_could_store() {
+    let host = manager();
+    let job = json!({
+        "Name": "shop_job",
+        "Labels": {STACK: "shop", "shoal.schedule": "0 3 1 1 *"},
+        "Mode": {"ReplicatedJob": {}},
+        "TaskTemplate": {
+            "ContainerSpec": {"Image": "shoal/hello", "CapabilityAdd": ["CAP_NET_ADMIN"]},
+            "Placement": {"Constraints": ["node.hostname==none"]},
+        },
+    });
+    host.api("POST", "/services/create", Some(&job));
+    let run = |name: &str, allow: &[&str]| {
+        Holder::new(&host, name, allow).post("/services/shop_job/run", &json!({}))
+    };
+    assert_denied(&run("ci", &[]), "--allow cap=NET_ADMIN");
+    let allowed = run("trusted", &["cap=NET_ADMIN"]);
+    assert!(allowed.ends_with(" 200"), "{allowed}");
+}
+
+#[test]
 fn objects_stay_within_the_stack() {
     let host = manager();
     let [secret, _] = create_blog(&host);

@@ -285,12 +285,16 @@ fn stored_auth(service: &Service, from: &str) -> ApiResult<Option<String>> {
 
 pub(crate) async fn run(
     backend: Backend,
+    caller: Caller,
     Path(id): Path<String>,
 ) -> ApiResult<Json<wire::RunStarted>> {
     let manager = backend.manager()?;
     let state = manager.basis().await?;
-    let service = find::service(&state, &id)?.id;
-    let number = manager.run_service(service).await?;
+    let service = find::service(&state, &id)?;
+    if let Some(confinement) = caller.confinement() {
+        confinement.task(&state, &service.spec.task)?;
+    }
+    let number = manager.run_service(service.id).await?;
     Ok(Json(wire::RunStarted { number }))
 }
 

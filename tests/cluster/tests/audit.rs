@@ -78,6 +78,11 @@ fn changes_and_denials_are_recorded_without_bodies_and_tokens_need_the_log() {
     shoal(&host, "service update -d --env-add A=2 shop_web");
     fs::remove_dir(&path).unwrap();
     ci.shoal("service rm shop_web").success("service rm");
+
+    let tokens = host.api("GET", "/swarm/tokens", None);
+    let id = tokens[0]["ID"].as_str().unwrap();
+    host.api("DELETE", &format!("/swarm/tokens/{id}"), None);
+    contains_all(&shoal(&host, AUDIT), &["DELETE /swarm/tokens/{id}|ci|ok\n"]);
 }
 
 #[test]

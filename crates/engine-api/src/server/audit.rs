@@ -141,13 +141,15 @@ fn is_action(route: &Route) -> bool {
 
 /// Returns the name of the cluster object that `reference` selects. Clients usually send IDs.
 fn stored_name(state: &State, route: &Route, reference: &str) -> Option<String> {
-    let name = match route.path.split('/').nth(1)? {
+    let path = route.path.strip_prefix("/swarm").unwrap_or(route.path);
+    let name = match path.split('/').nth(1)? {
         "services" => &find::service(state, reference).ok()?.spec.name,
         "networks" => &find::network(state, reference).ok()?.spec.name,
         "nodes" => &find::node(state, reference).ok()?.description.hostname,
         "secrets" => &find::named::<kind::Secret>(state, reference).ok()?.name,
         "configs" => &find::named::<kind::Config>(state, reference).ok()?.name,
         "tokens" => &find::named::<kind::Token>(state, reference).ok()?.name,
+        "alerts" => &find::named::<kind::Alert>(state, reference).ok()?.name,
         _ => return None,
     };
     Some(name.clone())

@@ -427,6 +427,12 @@ fn a_ci_job_builds_and_deploys_without_touching_other_images() {
             "127.0.0.1:1",
         ),
         (
+            "--ulimit nofile=1024",
+            "FROM busybox:1\nRUN true",
+            "access denied",
+        ),
+        ("--push -t 127.0.0.1:1/a", "FROM busybox:1", "access denied"),
+        (
             "--network host",
             "FROM busybox:1\nRUN true",
             "access denied",

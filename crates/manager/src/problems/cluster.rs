@@ -167,10 +167,11 @@ fn check_left_behind(findings: &mut Findings<'_>, volume: &Volume) {
     let Some(service) = users.find_map(|name| state.service_named(name)) else {
         return;
     };
-    let mut copies = state.volume_copies(&volume.name);
-    let Some((holder, _)) = copies.find(|(node, copy)| {
+    let earlier = state.volume_copies(&volume.name).filter(|(node, copy)| {
         node.id != home.id && !copy.has_options && (1..claim.first_epoch).contains(&copy.epoch)
-    }) else {
+    });
+    // A copy that a move left lacks the later writes, and has a lower epoch than the one that replaced it.
+    let Some((holder, _)) = earlier.max_by_key(|(_, copy)| copy.epoch) else {
         return;
     };
     let holder = node_name(state, holder);

@@ -373,6 +373,35 @@ fn a_volume_is_listed_while_a_task_waits_for_it_or_has_left_it_behind() {
 }
 
 #[test]
+fn the_newest_copy_that_was_left_behind_is_suggested() {
+    for (epochs, holder) in [([3, 5], "node-3"), ([5, 3], "node-2")] {
+        let mut world = World::new(1, |_| {});
+        for (node, epoch) in [(2, epochs[0]), (3, epochs[1])] {
+            let (id, mut description) = (node_id(node), Box::new(testing::node(node).description));
+            let copy = VolumeCopy {
+                epoch,
+                has_options: false,
+            };
+            let volumes = &mut description.extensions.volumes;
+            volumes.insert("data".to_owned(), copy);
+            world.apply(Change::SetNodeDescription { id, description });
+        }
+        world.apply(Change::Volume(VolumeChange::Claim {
+            id: Id::from_random([7; 17]),
+            name: "data".to_owned(),
+            previous: None,
+            epoch: 9,
+            home: node_id(1),
+            user: Some(("web".to_owned(), Slot(1))),
+        }));
+        world.task(1, Running, "");
+        assert_eq!(world.keys(), ["volume_left_behind/data"]);
+        let expected = format!("shoal volume home data {holder}");
+        assert_eq!(world.problems()[0].command, expected);
+    }
+}
+
+#[test]
 fn a_route_needs_a_ready_task_and_a_router() {
     let mut world = World::new(1, routed("http://shop.example:80"));
     world.task(1, Starting, "");

@@ -92,6 +92,15 @@ impl Refusal {
                     "shoal: unknown command: {path} {word}{hint}{usage}\n\nRun '{path} --help' for more information"
                 )))
             }
+            // clap lists the missing flags before the missing positional arguments.
+            ErrorKind::MissingRequiredArgument
+                if context(ContextKind::InvalidArg).starts_with('-') =>
+            {
+                let flag = flag_names(command, &context(ContextKind::InvalidArg));
+                Self::Error(CliError::Usage(format!(
+                    "shoal: '{path}' requires the {flag} flag{see}"
+                )))
+            }
             ErrorKind::MissingRequiredArgument => wrong_count(match positional_limits(command) {
                 (least, Some(most)) if least == most => format!("requires {}", arguments(least)),
                 (least, _) => format!("requires at least {}", arguments(least)),

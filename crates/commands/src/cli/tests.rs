@@ -85,6 +85,10 @@ fn wrong_words_are_refused_in_docker_s_way() {
         first("network create"),
         "shoal: 'shoal network create' requires 1 argument"
     );
+    assert_eq!(
+        first("token create a"),
+        "shoal: 'shoal token create' requires the --role flag"
+    );
     assert_eq!(first("tag a"), "shoal: 'shoal tag' requires 2 arguments");
     assert_eq!(
         first("service create --replicas -1 a"),

@@ -66,7 +66,7 @@ pub(crate) fn for_code(code: ErrorCode) -> &'static str {
 pub(crate) fn for_transport(error: &ClientError) -> &'static str {
     match error {
         ClientError::Transport { source, .. } if source.is_parse() => {
-            "\nThat port does not serve the API; port 2377 is only for traffic between nodes. If the daemon uses TLS, add --tlsverify"
+            "\nThat port does not serve the API; port 2377 is only for traffic between nodes. If the daemon uses TLS, set SHOAL_TOKEN to an access token, or add --tlsverify"
         }
         ClientError::Unreachable { .. } if !cfg!(target_os = "linux") => {
             "\nThe daemon runs only on Linux. Select a server with --host ssh://USER@HOST, or set one up with: shoal node add USER@HOST"

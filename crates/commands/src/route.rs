@@ -68,8 +68,10 @@ pub(crate) async fn run(session: &Session, command: RouteCommand) -> Result {
     let reasons: BTreeSet<_> = routes.iter().flat_map(|route| &route.reasons).collect();
     if format.is_empty() && !reasons.is_empty() {
         output::line("")?;
+        let width = output::columns().map_or(usize::MAX, |most| most.saturating_sub(2));
         for reason in reasons {
-            output::line(printable::one_line(reason))?;
+            let lines = human::wrapped(&printable::one_line(reason), width);
+            output::line(lines.join("\n  "))?;
         }
     }
     Ok(())

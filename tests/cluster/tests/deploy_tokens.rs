@@ -380,6 +380,26 @@ fn a_recorded_deployment_contains_only_what_the_token_may_store() {
     record(first, using("shop_plain")).success("config create");
 }
 
+#[test]
+fn the_deployment_of_an_administrator_does_not_keep_the_image_of_a_token() {
+    let host = manager();
+    let ci = Holder::new(&host, "ci", &[]);
+    let file = host.path("compose.yaml");
+    let compose = "services:\n  web:\n    image: shoal/hello\n    deploy: {replicas: 0}\n";
+    fs::write(&file, compose).unwrap();
+    let deploy = format!("deploy -f {file} -p shop --yes --quiet");
+    shoal(&host, &deploy);
+    let stored = || host.api("GET", "/services/shop_web", None)["Spec"].clone();
+    let run = |line: &str| ci.shoal(line).success(line);
+
+    run("service update -d --env-add A=1 shop_web");
+    assert_eq!(stored()["Labels"]["com.docker.stack.image"], "shoal/hello");
+    run("service update -d --no-resolve-image --image 127.0.0.1:1/other:1 shop_web");
+    shoal(&host, &deploy);
+    let image = stored()["TaskTemplate"]["ContainerSpec"]["Image"].to_string();
+    assert!(image.contains("shoal/hello"), "{image}");
+}
+
 /// Waits until a task of `service` has an error that contains `text`.
 #[track_caller]
 fn wait_rejected(host: &Host, service: &str, text: &str) {

@@ -23,8 +23,14 @@ impl Confinement<'_> {
         }
         mark.volumes
             .retain(|name| !self.allows(&Allow::Volume(name.clone())));
-        mark.images
-            .retain(|image| !self.allows(&Allow::Image(repository_of(image).to_owned())));
+        // The name of a cluster image is arbitrary, so an exception for that name does not cover it. Nodes do not check it.
+        let built = spec
+            .task
+            .cluster_image()
+            .map(|_| &spec.task.container.image);
+        mark.images.retain(|image| {
+            built == Some(image) || !self.allows(&Allow::Image(repository_of(image).to_owned()))
+        });
         spec.extensions.confined = Some(mark);
     }
 }

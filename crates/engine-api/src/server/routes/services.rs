@@ -16,7 +16,7 @@ use shoal_types::{
 };
 
 use super::{
-    images::cluster::{pin_newest_build, set_origin},
+    images::cluster::{is_substituted, pin_newest_build, set_origin},
     route_labels,
 };
 use crate::{
@@ -34,6 +34,8 @@ use crate::{
 };
 
 const FILTERS: &[&str] = &["id", "label", "mode", "name", "runtime"];
+/// The label in which a deployment stores the image's name from the Compose file.
+const IMAGE_LABEL: &str = "com.docker.stack.image";
 
 /// Resolves network names in one snapshot of the cluster state.
 pub(super) struct Resolve<'a>(pub(super) &'a Cluster);
@@ -76,7 +78,7 @@ pub(crate) async fn list(
     let with_status = query.flag("status");
     let services = services.map(|service| wire::Service {
         service_status: with_status.then(|| status(&state, service)),
-        ..redact::service(&caller, show(&state, service, false))
+        ..show(&state, &caller, service, false)
     });
     Ok(Json(services.collect()))
 }
@@ -90,9 +92,15 @@ fn mode_name(mode: ServiceMode) -> &'static str {
     }
 }
 
-fn show(state: &Cluster, service: &Service, defaults: bool) -> wire::Service {
+fn show(state: &Cluster, caller: &Caller, service: &Service, defaults: bool) -> wire::Service {
     let prefix = |id| state.network(&id).map_or(32, |n| n.subnet.prefix());
-    convert::service(service, defaults, &prefix)
+    let mut shown = convert::service(service, defaults, &prefix);
+    // A deployment keeps the running image if this label is unchanged. It must not give a token's image the file's privileges.
+    let named = service.spec.labels.get(IMAGE_LABEL);
+    if caller.is_admin() && named.is_some_and(|name| is_substituted(&service.spec, name)) {
+        shown.spec.labels.remove(IMAGE_LABEL);
+    }
+    redact::service(caller, shown)
 }
 
 /// Counts the running, desired and completed tasks.
@@ -147,8 +155,8 @@ pub(crate) async fn inspect(
 ) -> ApiResult<Json<wire::Service>> {
     let state = backend.manager()?.state().await?;
     let service = find::service(&state, &id)?;
-    let shown = show(&state, service, query.flag("insertDefaults"));
-    Ok(Json(redact::service(&caller, shown)))
+    let defaults = query.flag("insertDefaults");
+    Ok(Json(show(&state, &caller, service, defaults)))
 }
 
 pub(crate) async fn create(

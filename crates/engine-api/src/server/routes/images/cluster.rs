@@ -82,7 +82,6 @@ fn used_by_services(
     caller: &Caller,
     name: &str,
 ) -> ApiResult<Option<wire::Distribution>> {
-    let tag_of = |text: &str| Reference::parse(text).ok()?.with_default_tag().tag_key();
     let (tag, digest) = (tag_of(name), digest_of(name));
     let specs = state.services().filter_map(|service| {
         let spec: &TaskSpec = &service.spec.task;
@@ -119,6 +118,29 @@ fn used_by_services(
             ..wire::Distribution::default()
         }
     }))
+}
+
+/// Returns the repository and tag of a reference, in their normal form.
+fn tag_of(reference: &str) -> Option<String> {
+    let reference = Reference::parse(reference).ok()?;
+    reference.with_default_tag().tag_key()
+}
+
+/// Returns whether the image of `spec` is a cluster image that a deploy token has named.
+pub(crate) fn is_token_build(spec: &ServiceSpec) -> bool {
+    let mark = spec.extensions.confined.as_ref();
+    spec.task.cluster_image().is_some()
+        && mark.is_some_and(|mark| mark.images.contains(&spec.task.container.image))
+}
+
+/// Returns whether a deploy token has stored `spec` with another image than the one that `name` means to an administrator.
+pub(crate) fn is_substituted(spec: &ServiceSpec, name: &str) -> bool {
+    let image = &spec.task.container.image;
+    if spec.extensions.confined.is_none() || image == name {
+        return false;
+    }
+    let has_same_tag = tag_of(name).is_some_and(|tag| tag_of(image) == Some(tag));
+    !has_same_tag || digest_of(name).is_some() || is_token_build(spec)
 }
 
 /// Forwards a request that creates or updates a service, with the headers [`HOLDER`] and [`REBUILT`].

@@ -418,6 +418,10 @@ fn a_ci_job_builds_and_deploys_without_touching_other_images() {
     );
     assert_eq!(shoal(manager, "image inspect -f {{.Id}} shop-web"), admins);
     refused(&ci.try_run(&format!("{deploy} -p blog")), "stack");
+    let image = "service inspect -f {{.Spec.TaskTemplate.ContainerSpec.Image}} shop_web";
+    let built = shoal(manager, image);
+    shoal(manager, "service update -d --force shop_web");
+    assert_eq!(shoal(manager, image), built);
 
     for (flags, dockerfile, message) in [
         ("", "FROM 127.0.0.1:1/private", "127.0.0.1:1"),

@@ -16,7 +16,7 @@ use shoal_types::{
 };
 
 use super::{
-    images::cluster::{is_substituted, pin_newest_build, set_origin},
+    images::cluster::{is_substituted, is_token_build, pin_newest_build, set_origin},
     route_labels,
 };
 use crate::{
@@ -244,7 +244,10 @@ pub(crate) async fn update(
         stored_auth(service, query.text("registryAuthFrom"))?
     };
     let mut warnings = convert::service_warnings(&spec);
+    // The name of a token's build may mean another image to an administrator.
+    let is_other_namespace = caller.is_admin() && is_token_build(&service.spec);
     if !rollback
+        && !is_other_namespace
         && let Some(warning) = pin_newest_build(&mut headers, &service.spec.task, &mut spec)
     {
         warnings.get_or_insert_default().push(warning);

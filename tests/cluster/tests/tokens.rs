@@ -437,6 +437,11 @@ fn a_ci_job_builds_and_deploys_without_touching_other_images() {
         ),
         ("--push -t 127.0.0.1:1/a", "FROM busybox:1", "access denied"),
         (
+            "--cache-to type=registry,ref=127.0.0.1:1/a",
+            "FROM busybox:1",
+            "access denied",
+        ),
+        (
             "--network host",
             "FROM busybox:1\nRUN true",
             "access denied",

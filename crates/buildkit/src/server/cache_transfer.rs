@@ -108,11 +108,15 @@ pub(super) struct Export {
 impl Export {
     /// Parses the cache exports of a request, and warns about unsupported types.
     pub(super) fn parse_all(
+        server: &Server,
         request: &SolveRequest,
         progress: &Arc<Progress>,
     ) -> Result<Vec<Self>, Status> {
         let mut all = Vec::new();
         for given in request.cache.iter().flat_map(|cache| &cache.exports) {
+            if given.kind == "registry" {
+                server.require_admin("push a build cache")?;
+            }
             match given.kind.as_str() {
                 // Every image records the steps of its last stage.
                 "inline" => {}

@@ -60,7 +60,7 @@ pub(super) async fn solve(server: &Server, request: SolveRequest) -> Result<Solv
     // Mark the build as started before validating the request, because the `Status` call waits for the start.
     let _finish = build.start(request.clone());
     check_supported(&request)?;
-    let caches = Export::parse_all(&request, &build.progress)?;
+    let caches = Export::parse_all(server, &request, &build.progress)?;
     let options = request
         .exporters
         .iter()

@@ -20,7 +20,7 @@ use super::{
     query::Query,
     route::Route,
 };
-use crate::wire::{AuditEntry, json};
+use crate::wire::{AccessToken, AuditEntry, json};
 
 /// The maximum length of an object's name in an entry, in characters.
 const MAX_OBJECT: usize = 256;
@@ -83,7 +83,7 @@ impl Record {
             uid,
             address,
             action: format!("{} {}", route.method, route.path.replace('*', "")),
-            object: object.chars().take(MAX_OBJECT).collect(),
+            object: recorded_name(&object),
             status: 0,
         };
         let must_precede = is_action && caller.token_name().is_some();
@@ -139,6 +139,15 @@ fn is_action(route: &Route) -> bool {
     !is_routine && (is_sensitive || !route.method.is_safe())
 }
 
+/// Shortens a name, and hides a token or a URL that was given in its place. The URL of a webhook is a credential.
+fn recorded_name(name: &str) -> String {
+    let mut words = name.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    if name.contains("://") || words.any(|word| word.parse::<AccessToken>().is_ok()) {
+        return "(hidden)".to_owned();
+    }
+    name.chars().take(MAX_OBJECT).collect()
+}
+
 /// Returns the name of the cluster object that `reference` selects. Clients usually send IDs.
 fn stored_name(state: &State, route: &Route, reference: &str) -> Option<String> {
     let path = route.path.strip_prefix("/swarm").unwrap_or(route.path);
@@ -178,4 +187,24 @@ async fn new_name(route: &Route, request: &mut Request) -> ApiResult<String> {
     };
     let query = Query::parse(request.uri().query().unwrap_or_default());
     Ok(query.text(parameter).to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_or_url_is_not_recorded_as_a_name() {
+        let token = format!("shoal_{}_{}", "a".repeat(64), "b".repeat(40));
+        for name in [
+            token.clone(),
+            format!("Bearer {token}\n"),
+            "https://hooks.example.com/key".to_owned(),
+        ] {
+            assert_eq!(recorded_name(&name), "(hidden)");
+        }
+        for name in ["shoal_web", "registry.example.com:5000/shop/web:1"] {
+            assert_eq!(recorded_name(name), name);
+        }
+    }
 }

@@ -16,6 +16,16 @@ use crate::server::{backend::Backend, error::ApiResult};
 
 /// Container labels with this prefix are always exported.
 const DOCKER_PREFIX: &str = "com.docker.";
+/// The labels that identify a task.
+const TASK_LABELS: [&str; 7] = [
+    "com.docker.stack.namespace",
+    "com.docker.swarm.node.id",
+    "com.docker.swarm.service.id",
+    "com.docker.swarm.service.name",
+    "com.docker.swarm.task",
+    "com.docker.swarm.task.id",
+    "com.docker.swarm.task.name",
+];
 /// The limits of the exported labels of one container, which are repeated in each of its series.
 const MAX_LABELS: usize = 32;
 const MAX_LABEL_BYTES: usize = 256;
@@ -303,12 +313,7 @@ fn container_labels(labels: BTreeMap<String, String>, named: &[String]) -> Vec<(
     let mut labels: Vec<_> = labels.into_iter().filter(is_short).collect();
     labels.retain(|(key, _)| key.starts_with(DOCKER_PREFIX) || named.contains(key));
     // An image's labels must not displace or imitate those that identify the task.
-    let is_swarm = |key: &str| {
-        ["com.docker.swarm.", "com.docker.stack."]
-            .iter()
-            .any(|p| key.starts_with(p))
-    };
-    labels.sort_by_key(|(key, _)| (!is_swarm(key), !named.contains(key)));
+    labels.sort_by_key(|(key, _)| (!TASK_LABELS.contains(&key.as_str()), !named.contains(key)));
     for (key, value) in labels.into_iter().take(MAX_LABELS) {
         let name = key.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
         converted
@@ -328,6 +333,7 @@ mod tests {
         let mut labels: BTreeMap<String, String> = [
             ("com.docker.swarm.service.name", "web"),
             ("com.docker.swarm-service-name", "imitation"),
+            ("com.docker.swarm.service-name", "imitation"),
             ("com.docker.long", long.as_str()),
             ("team/ü", "shop"),
             ("secret", "hidden"),

@@ -44,7 +44,7 @@ mod volumes;
 pub use alerts::{DeliveryError, alert_receiver, test_alert};
 pub use certify::own_certificate_expiry;
 pub use cluster::{ImageGrant, ImageRead, Missing, NoQuorum};
-pub use confine::{Confinement, Refusal, limit_stored_credentials};
+pub use confine::{Confinement, Refusal, limit_stored_credentials, mark_restored};
 pub use control::{
     ClusterSettings, Control, ControlError, DryRun, RootSettings, Rotation, Unavailable,
     new_unlock_key,

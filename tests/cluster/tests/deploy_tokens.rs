@@ -475,6 +475,33 @@ fn the_node_checks_existing_volumes_and_exec_stays_out_of_privileged_tasks() {
 }
 
 #[test]
+fn the_node_checks_the_volumes_of_a_record_that_an_administrator_restores() {
+    let host = manager();
+    let ci = Holder::new(&host, "ci", &[]);
+    shoal(
+        &host,
+        &format!("volume create --label {STACK}=blog shop_foreign"),
+    );
+    let mounts = json!([{"Type": "volume", "Source": "shop_foreign", "Target": "/m"}]);
+    let changes = json!({"TaskTemplate": {"ContainerSpec": {"Mounts": mounts}}});
+    let file = host.path("record");
+    fs::write(&file, json!([spec("shop_web", &changes)]).to_string()).unwrap();
+    // The cluster replaces the token's own value of the last label.
+    let labels = format!(
+        "--label {STACK}=shop --label shoal-stack.deployment=1 --label shoal-stack.confined={{}}"
+    );
+    let line = format!("config create {labels} shop_deployment-1 {file}");
+    ci.shoal(&line).success(&line);
+
+    shoal(&host, "deploy -p shop --yes --quiet --rollback 1");
+    shoal(&host, "service scale -d shop_web=1");
+    wait_rejected(&host, "shop_web", "does not belong to the stack");
+    let record = host.api("GET", "/configs/shop_deployment-1", None);
+    let marks = record["Spec"]["Labels"]["shoal-stack.confined"].to_string();
+    assert!(marks.contains("shop_foreign"), "{marks}");
+}
+
+#[test]
 fn a_cached_image_needs_the_registry_once_and_stored_credentials_stay_with_their_repository() {
     let host = manager();
     let registry = Registry::start(&host, true);

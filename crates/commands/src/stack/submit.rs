@@ -64,16 +64,30 @@ impl Submitter<'_> {
 
     /// Updates `old`, or creates the service.
     pub(super) async fn submit(&self, old: Option<&Service>, spec: &ServiceSpec) -> Result {
+        self.restore(old, spec, "").await
+    }
+
+    /// Like [`Self::submit`], for a spec from a record. `confined` is the record's list of what deploy tokens chose.
+    pub(super) async fn restore(
+        &self,
+        old: Option<&Service>,
+        spec: &ServiceSpec,
+        confined: &str,
+    ) -> Result {
         let name = &spec.name;
         let auth = service::registry_auth(self.session, spec, self.with_registry_auth)?;
         let warnings = if let Some(old) = old {
             output::line(format!("Updating service {name} (id: {})", old.id))?;
-            let update = self.api.replace_service(old, spec);
+            let update = self
+                .api
+                .replace_service(old, spec)
+                .query("confined", confined);
             let updated = update.registry_auth(auth.as_deref()).await;
             updated.map_err(failed("update", "service", name))?.warnings
         } else {
             output::line(format!("Creating service {name}"))?;
-            let created = self.api.create_service(spec, auth.as_deref()).await;
+            let create = self.api.create_service(spec, auth.as_deref());
+            let created = create.query("confined", confined).await;
             created.map_err(failed("create", "service", name))?.warnings
         };
         output::warnings(warnings);

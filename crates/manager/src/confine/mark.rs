@@ -49,6 +49,34 @@ pub(crate) fn inherit_mark(stored: &ServiceSpec, spec: &mut ServiceSpec) {
     }
 }
 
+/// Marks the volumes and images that an administrator's rollback adds to `stored`, if `recorded` says that a token chose them.
+/// Returns whether there is such an image.
+pub fn mark_restored(
+    recorded: &Confined,
+    stored: Option<&ServiceSpec>,
+    spec: &mut ServiceSpec,
+) -> bool {
+    let present = stored.map_or_else(Confined::default, |stored| everything("", stored));
+    let mut mark = everything(&recorded.stack, spec);
+    mark.volumes
+        .retain(|name| recorded.volumes.contains(name) && !present.volumes.contains(name));
+    mark.images
+        .retain(|image| recorded.images.contains(image) && !present.images.contains(image));
+    let adds_image = !mark.images.is_empty();
+    if mark.volumes.is_empty() && !adds_image {
+        return false;
+    }
+    if let Some(stored) = stored {
+        inherit_mark(stored, spec);
+    }
+    if let Some(inherited) = spec.extensions.confined.take() {
+        mark.volumes.extend(inherited.volumes);
+        mark.images.extend(inherited.images);
+    }
+    spec.extensions.confined = Some(mark);
+    adds_image
+}
+
 /// Removes the registry credentials that a token's `spec` has inherited from `stored`, if it names another repository. The token
 /// could otherwise pull any image with them, or have them sent to its own registry.
 pub fn limit_stored_credentials(stored: &Service, spec: &mut ServiceSpec) {

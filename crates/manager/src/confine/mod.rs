@@ -14,6 +14,6 @@ mod tests;
 
 pub(crate) use self::mark::inherit_mark;
 pub use self::{
-    mark::limit_stored_credentials,
+    mark::{limit_stored_credentials, mark_restored},
     rules::{Confinement, Refusal},
 };

@@ -2,7 +2,9 @@
 
 use shoal_api_types::{
     client::{Client, DataKind},
-    wire::{DEPLOYMENT_LABEL, Secret, SecretSpec, Service, ServiceSpec, Time, json},
+    wire::{
+        CONFINED_LABEL, DEPLOYMENT_LABEL, Secret, SecretSpec, Service, ServiceSpec, Time, json,
+    },
 };
 use shoal_types::image::KEEP_LABEL;
 
@@ -23,6 +25,8 @@ pub(super) struct Record {
     /// In the order of deployment. Services that run once are not recorded, because a rollback must not run them.
     pub(super) services: Vec<ServiceSpec>,
     pub(super) config_id: String,
+    /// The value of [`CONFINED_LABEL`], or empty.
+    pub(super) confined: String,
 }
 
 /// Oldest first.
@@ -33,11 +37,13 @@ impl History {
     /// Finds the records among the configs of a stack.
     pub(super) fn of(configs: &[Secret]) -> Self {
         let record = |config: &Secret| {
+            let confined = config.spec.labels.get(CONFINED_LABEL);
             Some(Record {
                 number: config.spec.labels.get(DEPLOYMENT_LABEL)?.parse().ok()?,
                 created_at: config.created_at,
                 services: json::from_slice(&config.spec.data).ok()?,
                 config_id: config.id.clone(),
+                confined: confined.cloned().unwrap_or_default(),
             })
         };
         let mut records: Vec<Record> = configs.iter().filter_map(record).collect();

@@ -24,6 +24,8 @@ pub(super) struct Rollback<'a> {
     services: Vec<(Option<&'a Service>, ServiceSpec)>,
     /// The services that later deployments added.
     removed: Vec<&'a Service>,
+    /// The record's volumes and images that the nodes must check.
+    confined: String,
     /// The description of the changes.
     pub(super) plan: Vec<String>,
 }
@@ -70,6 +72,7 @@ impl<'a> Rollback<'a> {
         Ok(Self {
             services,
             removed,
+            confined: record.confined.clone(),
             plan,
         })
     }
@@ -92,7 +95,7 @@ impl<'a> Rollback<'a> {
             if let Some(old) = old.filter(|old| is_current(old, spec, &[])) {
                 watch.add_unchanged(old);
             } else {
-                submitter.submit(*old, spec).await?;
+                submitter.restore(*old, spec, &self.confined).await?;
                 watch.add(&spec.name, Operation::Rollout);
             }
         }

@@ -4,25 +4,79 @@
 
 use http::StatusCode;
 use shoal_manager::{Confinement, State};
-use shoal_types::{Id, object::NamedKind, spec::FileReference};
+use shoal_types::{
+    Confined, Id,
+    object::NamedKind,
+    spec::{FileReference, stack_of},
+};
 
 use super::{route_labels, services::Resolve};
 use crate::{
     convert,
-    server::error::{ApiError, ApiResult},
+    server::{
+        error::{ApiError, ApiResult},
+        query::Query,
+    },
     wire::{self, json},
 };
 
-/// Fails unless the token could store each service that `data` records.
-pub(super) fn check(state: &State, confinement: Confinement<'_>, data: &[u8]) -> ApiResult<()> {
+/// Checks a record that a token stores, and sets [`wire::CONFINED_LABEL`].
+pub(super) fn admit(
+    state: &State,
+    confinement: Option<Confinement<'_>>,
+    labels: &mut wire::Map,
+    data: &[u8],
+) -> ApiResult<()> {
+    let stack = stack_of(labels).unwrap_or_default().to_owned();
+    let marks = if let Some(confinement) = confinement {
+        check(state, confinement, data)?
+    } else {
+        // An administrator records the running services, which may have a token's volumes and images.
+        let services = state.services();
+        let marks = services.filter_map(|service| service.spec.extensions.confined.as_ref());
+        marks.filter(|mark| mark.stack == stack).cloned().collect()
+    };
+    if marks.is_empty() {
+        return Ok(());
+    }
+    let mut all = Confined {
+        stack,
+        ..Confined::default()
+    };
+    for mark in marks {
+        all.volumes.extend(mark.volumes);
+        all.images.extend(mark.images);
+    }
+    let value = json::to_value(&all).to_string();
+    labels.insert(wire::CONFINED_LABEL.to_owned(), value);
+    Ok(())
+}
+
+/// Returns the marks of the record that a request restores. The client sends them, because a token could remove the record first.
+pub(super) fn restored(query: &Query) -> ApiResult<Option<Confined>> {
+    let text = Some(query.text("confined")).filter(|text| !text.is_empty());
+    text.map(serde_json::from_str).transpose().map_err(|_| {
+        let label = wire::CONFINED_LABEL;
+        let message = format!("invalid confined: expected the value of the label {label}");
+        ApiError::bad_request(message).with_field("confined")
+    })
+}
+
+/// Fails unless the token could store each service that `data` records. Returns the marks that they would get.
+fn check(state: &State, confinement: Confinement<'_>, data: &[u8]) -> ApiResult<Vec<Confined>> {
+    let mut marks = Vec::new();
     for spec in json::from_slice::<Vec<wire::ServiceSpec>>(data)? {
         let mut spec = convert::service_spec(spec, None, &Resolve(state))?;
         route_labels::apply(state, None, &mut spec)?;
         confinement.service(state, &spec)?;
         check_names(state, &spec.task.container.secrets)?;
         check_names(state, &spec.task.container.configs)?;
+        let stored = state.service_named(&spec.name).map(|stored| &stored.spec);
+        let stored = stored.filter(|stored| stack_of(&stored.labels) == Some(confinement.stack));
+        confinement.mark(stored, &mut spec);
+        marks.extend(spec.extensions.confined.take());
     }
-    Ok(())
+    Ok(marks)
 }
 
 /// A rollback finds a removed secret or config by its name, so a reference must have the name of the object that was checked.

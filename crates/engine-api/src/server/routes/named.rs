@@ -36,8 +36,12 @@ pub(crate) trait Resource: NamedKind {
     /// name.
     fn update(old: &Named<Self>, spec: Self::Spec, replace: bool) -> ApiResult<Named<Self>>;
     fn inspect(object: &Named<Self>) -> Self::Inspect;
-    /// Checks the content of an object that a deploy token stores.
-    fn confine(object: &Named<Self>, state: &State, confinement: Confinement<'_>) -> ApiResult<()>;
+    /// Checks the content of an object that a deploy token stores, and adds the labels that the cluster maintains.
+    fn admit(
+        object: &mut Named<Self>,
+        state: &State,
+        confinement: Option<Confinement<'_>>,
+    ) -> ApiResult<()>;
 
     /// Returns the object as `caller` may see it, or `None` if it is hidden from the caller.
     fn inspect_as(object: &Named<Self>, caller: &Caller) -> Option<Self::Inspect> {
@@ -94,11 +98,11 @@ pub(super) fn new_object<K: Resource>(
     caller: &Caller,
     spec: K::Spec,
 ) -> ApiResult<AnyNamed> {
-    let object = K::create(Id::from_random(rand::random()), spec)?;
+    let mut object = K::create(Id::from_random(rand::random()), spec)?;
     if let Some(confinement) = caller.confinement() {
         confinement.new_object(state, K::KIND, &object.name, &object.labels)?;
-        K::confine(&object, state, confinement)?;
     }
+    K::admit(&mut object, state, caller.confinement())?;
     validated(object)
 }
 
@@ -128,10 +132,10 @@ pub(crate) async fn update<K: Resource>(
         let (kind, id) = (K::KIND, old.id.to_string());
         return Err(ControlError::OutOfSequence { kind, id }.into());
     }
-    let new = K::update(old, spec, query.flag("replace"))?;
+    let mut new = K::update(old, spec, query.flag("replace"))?;
     if let Some(confinement) = confinement {
         confinement.labels(K::KIND, &new.labels)?;
-        K::confine(&new, &state, confinement)?;
+        K::admit(&mut new, &state, Some(confinement))?;
     }
     let write = if new.id == old.id {
         manager.update_named(version, new.into())

@@ -74,11 +74,15 @@ impl<K: FileKind> Resource for K {
         Self::create(Id::from_random(rand::random()), spec)
     }
 
-    fn confine(object: &Named<K>, state: &State, confinement: Confinement<'_>) -> ApiResult<()> {
+    fn admit(
+        object: &mut Named<K>,
+        state: &State,
+        confinement: Option<Confinement<'_>>,
+    ) -> ApiResult<()> {
         if K::IS_SECRET || !object.labels.contains_key(wire::DEPLOYMENT_LABEL) {
             return Ok(());
         }
-        deployment_record::check(state, confinement, &object.body.data)
+        deployment_record::admit(state, confinement, &mut object.labels, &object.body.data)
     }
 
     /// Omits the data of a config unless the caller may see credentials. The records of `shoal deploy` contain environments.

@@ -7,6 +7,7 @@ use axum::{
 use http::{HeaderMap, StatusCode};
 use shoal_manager::{
     ControlError, State as Cluster, abandoned_tasks, claimable_volumes, limit_stored_credentials,
+    mark_restored,
 };
 use shoal_types::{
     NetworkId, TaskState,
@@ -16,6 +17,7 @@ use shoal_types::{
 };
 
 use super::{
+    deployment_record,
     images::cluster::{is_substituted, is_token_build, pin_newest_build, set_origin},
     route_labels,
 };
@@ -162,6 +164,7 @@ pub(crate) async fn inspect(
 pub(crate) async fn create(
     backend: Backend,
     caller: Caller,
+    query: Query,
     headers: HeaderMap,
     Json(spec): Json<wire::ServiceSpec>,
 ) -> ApiResult<Response> {
@@ -183,6 +186,8 @@ pub(crate) async fn create(
     if let Some(confinement) = caller.confinement() {
         confinement.service(&state, &spec)?;
         confinement.mark(None, &mut spec);
+    } else if let Some(recorded) = deployment_record::restored(&query)? {
+        mark_restored(&recorded, None, &mut spec);
     }
     let id = manager.create_service(spec).await?;
     let created = wire::ServiceCreated {
@@ -270,6 +275,11 @@ pub(crate) async fn update(
             confinement.service(&state, &spec)?;
             confinement.mark(Some(&service.spec), &mut spec);
             if !has_own_auth {
+                limit_stored_credentials(service, &mut spec);
+            }
+        } else if let Some(recorded) = deployment_record::restored(&query)? {
+            let adds_image = mark_restored(&recorded, Some(&service.spec), &mut spec);
+            if adds_image && !has_own_auth {
                 limit_stored_credentials(service, &mut spec);
             }
         }

@@ -1,5 +1,6 @@
 //! Marks a spec with the checks that its tasks' nodes must make, and limits the credentials that it inherits.
 
+use shoal_image_name::reference::Reference;
 use shoal_types::{
     Allow, Confined,
     image::repository_of,
@@ -43,7 +44,10 @@ pub(crate) fn inherit_mark(stored: &ServiceSpec, spec: &mut ServiceSpec) {
     };
     let mut mark = everything(&old.stack, spec);
     mark.volumes.retain(|name| old.volumes.contains(name));
-    mark.images.retain(|image| old.images.contains(image));
+    // Clients rewrite `web` as `web:latest` in every update.
+    let marked: Vec<String> = old.images.iter().map(|image| normalized(image)).collect();
+    mark.images
+        .retain(|image| marked.contains(&normalized(image)));
     if !(mark.volumes.is_empty() && mark.images.is_empty()) {
         spec.extensions.confined = Some(mark);
     }
@@ -94,6 +98,13 @@ pub fn limit_stored_credentials(stored: &Service, spec: &mut ServiceSpec) {
     });
     if !is_covered {
         spec.task.container.registry_auth = None;
+    }
+}
+
+fn normalized(image: &str) -> String {
+    match Reference::parse(image) {
+        Ok(reference) => reference.with_default_tag().familiar(),
+        Err(_) => image.to_owned(),
     }
 }
 

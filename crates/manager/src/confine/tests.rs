@@ -358,3 +358,14 @@ fn a_token_keeps_the_image_of_an_administrator_but_cannot_unmark_its_own() {
     stored.extensions.confined = None;
     assert_eq!(marked_images(&stored), 1);
 }
+
+#[test]
+fn a_mark_survives_another_spelling_of_its_image() {
+    let (mut stored, mut scaled) = (spec("shop", "shop_web"), spec("shop", "shop_web"));
+    "docker.io/library/web".clone_into(&mut stored.task.container.image);
+    shop(&[]).mark(None, &mut stored);
+    "web:latest".clone_into(&mut scaled.task.container.image);
+    inherit_mark(&stored, &mut scaled);
+    let images = scaled.extensions.confined.unwrap().images;
+    assert_eq!(images, BTreeSet::from(["web:latest".to_owned()]));
+}

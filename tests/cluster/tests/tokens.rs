@@ -371,6 +371,36 @@ fn a_token_sees_only_its_share_and_its_streams_end_with_it() {
 }
 
 #[test]
+fn a_partitioned_manager_keeps_its_tokens_and_a_restarted_one_waits_for_a_leader() {
+    let mut cluster = cluster(3, 0);
+    let leader = cluster.leader(0);
+    let node = (leader + 1) % 3;
+    let ann = Remote::new(&cluster, node, "ann --role read");
+    cluster.isolate(&[node]);
+    shoal(cluster.host(leader), "token revoke ann");
+    let status = || ann.statuses(&[("GET", "/version".to_owned())]).concat();
+    assert_eq!(status(), "200");
+    cluster.heal();
+    wait_for("the revocation", status, |status| status == "401");
+
+    let token = Remote::new(&cluster, node, "bob --role read").token;
+    cluster.host_mut(node).kill_daemon();
+    cluster.isolate(&[node]);
+    cluster.host_mut(node).start();
+    let bob = Remote {
+        cluster: &cluster,
+        node,
+        token,
+    };
+    let version = || bob.try_run("version");
+    wait_for("the refusal", version, |output| {
+        output.stderr.contains("cannot check tokens now")
+    });
+    cluster.heal();
+    wait_for("a leader", version, |output| output.status.success());
+}
+
+#[test]
 fn a_ci_job_builds_and_deploys_without_touching_other_images() {
     let cluster = cluster(1, 1);
     let manager = cluster.host(0);

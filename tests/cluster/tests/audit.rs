@@ -13,6 +13,19 @@ use crate::deploy_tokens::{Holder, manager, spec};
 const AUDIT: &str = "audit --format {{.Caller}}|{{.Action}}|{{.Object}}|{{.Outcome}}";
 
 #[test]
+fn an_exec_in_a_task_is_recorded_with_the_name_of_the_task() {
+    let host = manager();
+    shoal(&host, "service create -d --name web shoal/hello");
+    host.wait_running("web", 1);
+    let id = shoal(&host, "ps -q --no-trunc");
+    let path = format!("/containers/{}/exec", id.trim());
+    let ci = Holder::new(&host, "ci", &["exec"]);
+    ci.post(&path, &json!({"Cmd": ["/hello"]}));
+    let recorded = shoal(&host, &format!("{AUDIT} --filter object=web.1."));
+    assert!(recorded.contains("/exec|web.1."), "{recorded}");
+}
+
+#[test]
 fn changes_and_denials_are_recorded_without_bodies_and_tokens_need_the_log() {
     let host = manager();
     let ci = Holder::new(&host, "ci", &[]);

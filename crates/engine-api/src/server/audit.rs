@@ -159,6 +159,13 @@ fn stored_name(state: &State, route: &Route, reference: &str) -> Option<String> 
         "configs" => &find::named::<kind::Config>(state, reference).ok()?.name,
         "tokens" => &find::named::<kind::Token>(state, reference).ok()?.name,
         "alerts" => &find::named::<kind::Alert>(state, reference).ok()?.name,
+        "containers" => {
+            let task = state.tasks().find(|task| {
+                let container = task.status.container.as_ref();
+                container.is_some_and(|container| container.id.as_str() == reference)
+            });
+            return task.map(|task| task.name());
+        }
         _ => return None,
     };
     Some(name.clone())

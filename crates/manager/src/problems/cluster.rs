@@ -22,6 +22,8 @@ const MAX_CLOCK_OFFSET: Duration = Duration::from_secs(5);
 const CLOCK_DELAY: Duration = Duration::from_secs(25);
 /// Covers a router that is restarting, and a task that is about to be placed.
 const BRIEFLY: Duration = Duration::from_secs(5);
+/// Commands that select or discard data appear only in messages, next to their consequences.
+const LIST_VOLUMES: &str = "shoal volume ls --cluster";
 
 pub(super) fn check(findings: &mut Findings<'_>) {
     let state = findings.state;
@@ -132,9 +134,12 @@ fn check_machine(findings: &mut Findings<'_>, node: &Node) {
 fn check_waiting(findings: &mut Findings<'_>, volume: &Volume) {
     let state = findings.state;
     let home = match volume.body.home.map(|home| state.node(&home)) {
-        Some(None) => "a node that was removed".to_owned(),
+        Some(None) => "a node that was removed. Restore a backup".to_owned(),
         Some(Some(node)) if node.status.state == NodeState::Down => {
-            format!("{}, which is down", node_name(state, node))
+            format!(
+                "{}, which is down. Bring that node back",
+                node_name(state, node)
+            )
         }
         _ => return,
     };
@@ -146,10 +151,12 @@ fn check_waiting(findings: &mut Findings<'_>, volume: &Volume) {
     });
     if let Some(service) = waiting {
         let message = format!(
-            "{} waits for its data on {home}. The command starts it without the data",
-            service.spec.name
+            "{} waits for its data on {home}. If the data is lost for good, \"shoal volume release {}\" starts the \
+             service with an empty or outdated volume",
+            service.spec.name,
+            quoted(&volume.name)
         );
-        let command = format!("shoal volume release {}", quoted(&volume.name));
+        let command = LIST_VOLUMES.to_owned();
         findings
             .add(ProblemKind::VolumeWaiting, &volume.name, &message, command)
             .affects(service)

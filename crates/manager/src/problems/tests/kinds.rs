@@ -358,7 +358,10 @@ fn a_volume_is_listed_while_a_task_waits_for_it_or_has_left_it_behind() {
     world.set_node(2, NodeState::Down);
     let waiting = world.task(1, Pending, "its volume data is on node-2");
     world.wait(5);
-    assert_eq!(world.problems()[1].command, "shoal volume release data");
+    let problem = world.problems().remove(1);
+    assert_eq!(problem.command, "shoal volume ls --cluster");
+    let advice = "web waits for its data on node-2, which is down. Bring that node back.";
+    assert!(problem.message.starts_with(advice), "{problem:?}");
 
     world.apply(Change::RemoveTask { id: waiting });
     world.apply(claim(Some(5), 9, 1));

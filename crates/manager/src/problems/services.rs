@@ -368,8 +368,11 @@ fn check_runs(findings: &mut Findings<'_>, service: &Service, schedule: &Schedul
             return;
         }
         _ => (
-            "missed a scheduled run, because the swarm had no leader in time".to_owned(),
-            format!("shoal service run {name}"),
+            format!(
+                "missed a scheduled run, because the swarm had no leader in time. If the job may run late, start it \
+                 with \"shoal service run {name}\""
+            ),
+            list_tasks(service),
         ),
     };
     findings

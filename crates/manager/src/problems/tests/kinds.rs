@@ -234,6 +234,10 @@ fn a_failed_or_missed_run_is_listed_until_a_later_one_succeeds() {
     let due = world.now;
     step(&mut world, RunStep::Skip { due });
     assert_eq!(world.keys(), ["run_failed/web", "run_missed/web"]);
+    assert_eq!(
+        world.problems()[1].command,
+        "shoal service ps --no-trunc web"
+    );
     world.wait(60);
     step(
         &mut world,

@@ -1,11 +1,11 @@
 //! The problems of the swarm, its nodes, its volumes and its alerts.
 
-use std::time::Duration;
+use std::{cmp::Reverse, time::Duration};
 
 use shoal_types::{
     TaskState, Timestamp,
     object::{Node, NodeState, Volume, kind},
-    spec::Availability,
+    spec::{Availability, VolumePolicy},
     wire::{Farewell, RouterStatus},
 };
 
@@ -164,7 +164,9 @@ fn check_waiting(findings: &mut Findings<'_>, volume: &Volume) {
     }
 }
 
-/// Finds the data of an earlier claim, which remains when a task has started on an empty volume.
+/// Finds the copies of earlier claims, which remain when a task has started without its data or a user has selected a copy.
+///
+/// It recommends none of them, because the state does not record whether a move of an earlier claim has superseded a copy.
 fn check_left_behind(findings: &mut Findings<'_>, volume: &Volume) {
     let (state, claim) = (findings.state, &volume.body);
     let Some(home) = claim.home.and_then(|home| state.node(&home)) else {
@@ -177,25 +179,34 @@ fn check_left_behind(findings: &mut Findings<'_>, volume: &Volume) {
     let earlier = state.volume_copies(&volume.name).filter(|(node, copy)| {
         node.id != home.id && !copy.has_options && (1..claim.first_epoch).contains(&copy.epoch)
     });
-    // A copy that a move left lacks the later writes, and has a lower epoch than the one that replaced it.
-    let Some((holder, _)) = earlier.max_by_key(|(_, copy)| copy.epoch) else {
-        return;
+    let mut holders: Vec<_> = earlier
+        .map(|(node, copy)| (Reverse(copy.epoch), node_name(state, node)))
+        .collect();
+    holders.sort();
+    let holders: Vec<String> = holders.into_iter().map(|(_, name)| name).collect();
+    let others = match holders.as_slice() {
+        [] => return,
+        [only] => format!("another copy is on {only}"),
+        _ => format!("other copies are on {} (newest first)", holders.join(", ")),
     };
-    let holder = node_name(state, holder);
+    let (user, home) = (&service.spec.name, node_name(state, home));
+    let name = quoted(&volume.name);
+    // With a stricter policy than `prefer`, only a user's command makes a task switch to another copy.
+    let is_selected = claim.was_found && state.volume_policy(&service.spec) > VolumePolicy::Prefer;
+    let (kind, switch) = if is_selected {
+        (ProblemKind::VolumeCopyUnused, String::new())
+    } else {
+        let switch = format!(
+            " If {user} lacks data, \"shoal volume home {name} NODE\" switches to a copy, which may be outdated."
+        );
+        (ProblemKind::VolumeLeftBehind, switch)
+    };
     let message = format!(
-        "{0} uses the volume on {1}, but its earlier data is on {holder}. To return to that data, scale {0} to 0 and \
-         run the command; to discard it, remove the volume on {holder}",
-        service.spec.name,
-        node_name(state, home)
+        "{user} uses the volume on {home}, and {others}.{switch} To delete a copy for good, run on its node: \
+         shoal rm $(shoal ps -aq --filter volume={name}); shoal volume rm {name}"
     );
-    let command = format!("shoal volume home {} {holder}", quoted(&volume.name));
     findings
-        .add(
-            ProblemKind::VolumeLeftBehind,
-            &volume.name,
-            &message,
-            command,
-        )
+        .add(kind, &volume.name, &message, LIST_VOLUMES.to_owned())
         .affects(service)
         .since(claim.since);
 }

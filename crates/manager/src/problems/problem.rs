@@ -45,6 +45,7 @@ kinds! {
     QuorumAtRisk: "quorum_at_risk", "swarm", critical false;
     DiskFull: "disk_full", "node", critical false;
     ClockSkew: "clock_skew", "node", critical false;
+    VolumeCopyUnused: "volume_copy_unused", "volume", critical false;
     OutOfMemory: "out_of_memory", "service", critical false;
     Throttled: "throttled", "service", critical false;
     UpdatePaused: "update_paused", "service", critical false;

@@ -11,7 +11,10 @@ use shoal_types::{
         File, IssuedCertificate, NodeState, RunOutcome, RunStep, Secret, Sensitive, UpdateState,
         UpdateStatus, VolumeCopy,
     },
-    spec::{FailureAction, RestartCondition, Route, Schedule, ServiceMode, ServiceSpec, Times},
+    spec::{
+        FailureAction, RestartCondition, Route, Schedule, ServiceMode, ServiceSpec, Times,
+        VolumePolicy,
+    },
     wire::{RouterStatus, TaskUsage},
 };
 
@@ -372,40 +375,66 @@ fn a_volume_is_listed_while_a_task_waits_for_it_or_has_left_it_behind() {
     world.task(1, Running, "");
     world.set_node(2, NodeState::Ready);
     assert_eq!(world.keys(), ["volume_left_behind/data"]);
-    assert_eq!(world.problems()[0].command, "shoal volume home data node-2");
+    assert_eq!(
+        world.only(),
+        "volume_left_behind/data: web uses the volume on node-1, and another copy is on node-2. If web lacks data, \
+         \"shoal volume home data NODE\" switches to a copy, which may be outdated. To delete a copy for good, run on its \
+         node: shoal rm $(shoal ps -aq --filter volume=data); shoal volume rm data $ shoal volume ls --cluster"
+    );
 
     let description = Box::new(testing::node(2).description);
     world.apply(Change::SetNodeDescription { id, description });
     world.assert_healthy();
 }
 
-#[test]
-fn the_newest_copy_that_was_left_behind_is_suggested() {
-    for (epochs, holder) in [([3, 5], "node-3"), ([5, 3], "node-2")] {
-        let mut world = World::new(1, |_| {});
-        for (node, epoch) in [(2, epochs[0]), (3, epochs[1])] {
-            let (id, mut description) = (node_id(node), Box::new(testing::node(node).description));
-            let copy = VolumeCopy {
-                epoch,
-                has_options: false,
-            };
-            let volumes = &mut description.extensions.volumes;
-            volumes.insert("data".to_owned(), copy);
-            world.apply(Change::SetNodeDescription { id, description });
-        }
-        world.apply(Change::Volume(VolumeChange::Claim {
-            id: Id::from_random([7; 17]),
-            name: "data".to_owned(),
-            previous: None,
-            epoch: 9,
-            home: node_id(1),
-            user: Some(("web".to_owned(), Slot(1))),
-        }));
-        world.task(1, Running, "");
-        assert_eq!(world.keys(), ["volume_left_behind/data"]);
-        let expected = format!("shoal volume home data {holder}");
-        assert_eq!(world.problems()[0].command, expected);
+/// Returns the problem after the first node has become the home. `copies` has the number and the epoch of each holder.
+fn problem_after_claim(policy: VolumePolicy, copies: &[(u32, u64)]) -> String {
+    let mut world = World::new(1, |spec| spec.extensions.volume_policy = Some(policy));
+    for &(node, epoch) in copies {
+        let (id, mut description) = (node_id(node), Box::new(testing::node(node).description));
+        let copy = VolumeCopy {
+            epoch,
+            has_options: false,
+        };
+        let volumes = &mut description.extensions.volumes;
+        volumes.insert("data".to_owned(), copy);
+        world.apply(Change::SetNodeDescription { id, description });
     }
+    world.apply(Change::Volume(VolumeChange::Claim {
+        id: Id::from_random([7; 17]),
+        name: "data".to_owned(),
+        previous: None,
+        epoch: 9,
+        home: node_id(1),
+        user: Some(("web".to_owned(), Slot(1))),
+    }));
+    world.task(1, Running, "");
+    world.only()
+}
+
+#[test]
+fn copies_that_were_left_behind_are_listed_newest_first() {
+    for (copies, holders) in [
+        ([(2, 3), (3, 5)], "node-3, node-2 (newest first)"),
+        ([(2, 5), (3, 3)], "node-2, node-3 (newest first)"),
+    ] {
+        let problem = problem_after_claim(VolumePolicy::Follow, &copies);
+        assert!(problem.starts_with("volume_left_behind/"), "{problem}");
+        assert!(problem.contains(holders), "{problem}");
+    }
+}
+
+#[test]
+fn no_switch_is_advised_after_a_user_has_selected_a_copy() {
+    let copies = [(1, 5), (2, 3)];
+    let selected = problem_after_claim(VolumePolicy::Follow, &copies);
+    assert!(selected.starts_with("volume_copy_unused/"), "{selected}");
+    assert!(!selected.contains("volume home"), "{selected}");
+
+    // This task may have fallen back to an outdated copy by itself.
+    let unknown = problem_after_claim(VolumePolicy::Prefer, &copies);
+    assert!(unknown.starts_with("volume_left_behind/"), "{unknown}");
+    assert!(!unknown.contains("volume home data node-2"), "{unknown}");
 }
 
 #[test]

@@ -101,7 +101,8 @@ pub(crate) async fn run(session: &Session, command: TokenCommand) -> Result {
                 allow: args.allow,
                 expires_in: args.expires.unwrap_or(0),
             };
-            output::line(api.create_token(&spec).await.map_err(explain)?.token)?;
+            let created = api.create_token(&spec).await.map_err(without_field);
+            output::line(created.map_err(explain)?.token)?;
             if output::is_terminal() {
                 output::note(
                     "\nStore this token now: it cannot be shown again. Use it with a manager that has --api-addr:\n  \
@@ -134,6 +135,19 @@ pub(crate) async fn run(session: &Session, command: TokenCommand) -> Result {
             for_each_name(&names, false, |name| api.remove_token(name)).await
         }
     }
+}
+
+/// Removes the name of the API field from a message that already names a flag.
+fn without_field(mut error: ClientError) -> ClientError {
+    if let ClientError::Refused { body, .. } = &mut error
+        && (body.message.contains("--allow") || body.message.contains("--stack"))
+        && let Some(field) = body.field.take()
+        && let Some(message) = body.message.strip_suffix(&format!(" ({field})"))
+    {
+        let end = message.len();
+        body.message.truncate(end);
+    }
+    error
 }
 
 fn explain(error: ClientError) -> CliError {

@@ -274,10 +274,12 @@ fn a_token_sees_only_its_share_and_its_streams_end_with_it() {
         &shoal(manager, "token ls"),
         &["ann", "never", "deploy", "shop", "exec"],
     );
-    refused(
-        &try_shoal(manager, "token create a --role deploy"),
-        "--stack",
-    );
+    for (flags, end) in [
+        ("--role deploy", "add --stack NAME\n"),
+        ("--role read --allow exec", "only to the deploy role\n"),
+    ] {
+        refused(&try_shoal(manager, &format!("token create a {flags}")), end);
+    }
     refused(
         &try_shoal(manager, "token create ci --role read"),
         "already exists",

@@ -4,8 +4,10 @@
 
 use std::ffi::OsString;
 
-use shoal_api_types::client::ClientError;
+use shoal_api_types::client::{ClientError, Endpoint};
 use shoal_api_types::wire::{ErrorBody, ErrorCode};
+
+use crate::error::CliError;
 
 pub(crate) const EXTRA_HOST: &str = "\nWrite NAME=ADDRESS";
 pub(crate) const FLAG_AFTER_IMAGE: &str =
@@ -72,6 +74,17 @@ pub(crate) fn for_transport(error: &ClientError) -> &'static str {
             "\nThe daemon runs only on Linux. Select a server with --host ssh://USER@HOST, or set one up with: shoal node add USER@HOST"
         }
         _ => "",
+    }
+}
+
+/// Adds a hint to a connection that was lost while a token was in use. The daemon closes it without a reason when the token ends.
+pub(crate) fn add_for_token(error: CliError, endpoint: &Endpoint) -> CliError {
+    match (&error, endpoint) {
+        (CliError::Client(ClientError::Lost(_)), Endpoint::Token(..)) => error.wrap(
+            "",
+            "\nThe connection was closed. The token may have expired or been revoked",
+        ),
+        _ => error,
     }
 }
 
@@ -212,7 +225,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_port_that_does_not_speak_http_has_a_hint() {
-        use shoal_api_types::client::{Client, Endpoint};
+        use shoal_api_types::client::Client;
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("socket");

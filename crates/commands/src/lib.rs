@@ -138,7 +138,7 @@ fn client(global: &Global, target: &Target<'_>, command: TopCommand) -> Result {
         .map_err(|error| runtime.block_on(suggest::with_names(&session.api, error).boxed_local()));
     // A blocked read of standard input must not keep the process alive.
     runtime.shutdown_background();
-    result
+    result.map_err(|error| error_hints::add_for_token(error, session.api.endpoint()))
 }
 
 async fn run(session: &Session, command: TopCommand) -> Result {

@@ -79,8 +79,10 @@ impl<'a> Remote<'a> {
     fn stream(&self, line: &str) -> (Child, String) {
         let path = self.cluster.host(0).path(&line.replace(' ', "_"));
         let mut command = self.command(line);
-        command.stdin(Stdio::null()).stderr(Stdio::null());
         let file = fs::File::create(&path).unwrap();
+        command
+            .stdin(Stdio::null())
+            .stderr(file.try_clone().unwrap());
         (command.stdout(file).spawn().unwrap(), path)
     }
 
@@ -349,6 +351,9 @@ fn a_token_sees_only_its_share_and_its_streams_end_with_it() {
             || child.try_wait().unwrap(),
             Option::is_some,
         );
+    }
+    for (_, path) in &streams[..2] {
+        contains_all(&read(path), &["may have expired or been revoked"]);
     }
     refused(&ci.try_run("service ls"), "revoked");
 

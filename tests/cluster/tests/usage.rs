@@ -238,6 +238,14 @@ fn autoscaling_that_cannot_work_is_refused() {
             "--autoscale max=3,cpu=50",
             "set --reserve-cpu or --limit-cpu",
         ),
+        (
+            "--autoscale max=3,cpu=150 --limit-cpu 1",
+            "lower the target",
+        ),
+        (
+            "--autoscale max=3,cpu=200 --reserve-cpu 0.5 --limit-cpu 1",
+            "lower the target",
+        ),
         ("--autoscale max=3,requests=5", "add a route"),
         (
             "--autoscale max=3,cpu=50 --limit-cpu 1 --mode global",

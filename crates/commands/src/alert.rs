@@ -2,10 +2,10 @@
 
 use clap::{Args, Subcommand};
 use shoal_api_types::{
-    client::{Client, ClientError},
+    client::{Client, ClientError, Filters},
     wire::{Alert, AlertSpec},
 };
-use shoal_types::object::Sensitive;
+use shoal_types::{object::Sensitive, spec::STACK_LABEL};
 
 use crate::{
     error::{CliError, Result},
@@ -121,7 +121,21 @@ async fn add(api: &Client, args: AddArgs) -> Result {
         interval: args.interval.unwrap_or_default().0,
     };
     api.create_alert(&spec).await.map_err(explain)?;
+    if !spec.stack.is_empty() {
+        warn_of_missing_stack(api, &spec.stack).await;
+    }
     output::line(spec.name)
+}
+
+/// A missing stack is not an error, because an alert may be added before the first deployment.
+async fn warn_of_missing_stack(api: &Client, stack: &str) {
+    let filters = Filters::default().with("label", format!("{STACK_LABEL}={stack}"));
+    let services = api.services(&filters, false).await;
+    if services.is_ok_and(|services| services.is_empty()) {
+        output::note(format!(
+            "WARNING: stack {stack} does not exist. Check its name with: shoal stack ls"
+        ));
+    }
 }
 
 async fn list(api: &Client, format: &str, quiet: bool) -> Result {

@@ -73,6 +73,10 @@ fn each_format_is_delivered_and_a_failing_alert_is_reported_without_its_url() {
     let removed = try_shoal(host, "alert rm broken nope slack text");
     refused(&removed, "nope not found");
     assert_eq!(shoal(host, "alert ls -q"), "json\npulse\nshop\n");
+
+    let added = try_shoal(host, &format!("alert add typo --stack nope {origin}"));
+    contains_all(&added.stderr, &["stack nope does not exist"]);
+    assert!(added.status.success());
 }
 
 /// Returns whether Alertmanager has a firing alert for the loss of a node.

@@ -10,7 +10,10 @@ use clap::{Args, Subcommand};
 use futures_util::TryStreamExt;
 use jiff::{Timestamp, tz::TimeZone};
 use serde_json::{Value, json};
-use shoal_api_types::{client::EventOptions, wire::Event};
+use shoal_api_types::{
+    client::{Client, EventOptions, Filters},
+    wire::Event,
+};
 
 pub(crate) use self::{
     info::info,
@@ -77,7 +80,7 @@ pub(crate) async fn events(session: &Session, args: &EventsArgs) -> Result {
     let options = EventOptions {
         since: logs::point_in_time(&args.since, now, "since")?,
         until: logs::point_in_time(&args.until, now, "until")?,
-        filters: opts::filters(&args.filter),
+        filters: with_node_ids(&session.api, opts::filters(&args.filter)).await,
         after: args.after.clone(),
     };
     let mut events = session.api.events(&options).await?;
@@ -101,6 +104,22 @@ pub(crate) async fn events(session: &Session, args: &EventsArgs) -> Result {
         }
     }
     Ok(())
+}
+
+/// Adds the IDs of the nodes that the `node` filter names by hostname, because task events have only their node's ID.
+async fn with_node_ids(api: &Client, mut filters: Filters) -> Filters {
+    let mut wanted = filters.take("node");
+    // A worker cannot list nodes, and has no task events.
+    if !wanted.is_empty()
+        && let Ok(mut nodes) = api.nodes(&Filters::default()).await
+    {
+        nodes.retain(|node| wanted.contains(&node.description.hostname));
+        wanted.extend(nodes.into_iter().map(|node| node.id));
+    }
+    for node in wanted {
+        filters.add("node", node);
+    }
+    filters
 }
 
 /// The fields of an event by their Go names, which templates use instead of the JSON keys.

@@ -99,6 +99,8 @@ fn events_resume_on_any_manager_and_logs_continue_when_the_leader_is_killed() {
     let attributes = &failed["Actor"]["Attributes"];
     let values = ["name", "exitCode", "com.docker.stack.namespace"].map(|key| &attributes[key]);
     assert_eq!(values, ["crash.1", "3", "shop"]);
+    let on = |node| stored(host, &format!("--filter node={}", Cluster::hostname(node)));
+    assert!(on(node).contains(&failed) && !on(via).contains(&failed));
 
     // A cursor of the former leader continues with the next event on another manager.
     let cursor = before[0]["cursor"].as_str().unwrap();

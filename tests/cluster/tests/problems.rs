@@ -224,7 +224,7 @@ fn top_shows_tasks_logs_and_a_shell_and_restores_the_terminal() {
     tmux.press(&["Enter"], "web.2");
     tmux.press(&["l"], r"ready\x1b[2J");
     tmux.press(&["Left"], "[Tasks of web]");
-    tmux.press(&["s"], "/ # ");
+    tmux.press(&["s"], "/ #");
     tmux.press(&["stty size", "Enter"], "24 80");
     tmux.press(&["exit", "Enter"], "[Tasks of web]");
 

@@ -190,7 +190,7 @@ fn replicas_follow_the_cpu_load_without_changing_the_spec() {
 
     shoal(&host, "service rollback -d web");
     wait_replicas(&host, "web", "3/3 (auto 1-3)");
-    let events = shoal(&host, "events --since 0 --until 0s --filter type=service");
+    let events = shoal(&host, "events --since 1 --until 0s --filter type=service");
     assert!(events.contains("replicas.old=1"), "{events}");
 
     fs::write(format!("{load}/over"), "").unwrap();

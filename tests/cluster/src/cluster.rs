@@ -498,8 +498,26 @@ impl Cluster {
         }
     }
 
-    /// Makes the current inventory the one that the hosts must return to. Call it before the swarm is formed.
-    pub fn reset_baseline(&mut self) {
+    /// Runs a container on each host. This creates the default bridge, which stays until the daemon restarts without containers.
+    #[track_caller]
+    pub fn create_default_bridges(&self) {
+        for host in &self.hosts {
+            let id = host.shoal(&["run", "--detach", "shoal/hello"]);
+            host.shoal(&["rm", "--force", id.trim()]);
+        }
+    }
+
+    /// Adds the default bridges to the inventory that the hosts must return to. Call it before the swarm is formed.
+    #[track_caller]
+    pub fn keep_default_bridges(&mut self) {
+        self.create_default_bridges();
+        for host in &self.hosts {
+            wait_for(
+                "the container to be gone",
+                || host.inventory().processes,
+                |processes| processes.iter().all(|p| !p.ends_with("DNS client")),
+            );
+        }
         self.before = self.inventory();
     }
 

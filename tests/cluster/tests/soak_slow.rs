@@ -11,12 +11,12 @@ mod footprint;
 mod operations;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     env, thread,
     time::{Duration, Instant},
 };
 
-use cluster_tests::{Cluster, busybox_tar, wait_for};
+use cluster_tests::{Cluster, busybox_tar};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use self::{faults::Fault, footprint::Footprint};
@@ -34,13 +34,6 @@ fn setting(name: &str, default: u64) -> u64 {
     env::var(name).map_or(default, |value| value.parse().expect("a number"))
 }
 
-/// The first container creates the default bridge, which stays until the daemon restarts without containers.
-fn create_default_bridges(cluster: &Cluster) {
-    for host in cluster.hosts() {
-        host.shoal(&["run", "--rm", "busybox", "true"]);
-    }
-}
-
 #[test]
 fn random_operations_and_faults_end_in_agreement_without_leaks() {
     let duration = Duration::from_secs(setting("SHOAL_SOAK_SECONDS", 120));
@@ -52,17 +45,7 @@ fn random_operations_and_faults_end_in_agreement_without_leaks() {
             .with_args(&["--api-addr", clients::API_ADDR]))
     });
     cluster.import("busybox", busybox_tar);
-    create_default_bridges(&cluster);
-    for host in cluster.hosts() {
-        let is_gone =
-            |processes: &BTreeSet<String>| processes.iter().all(|p| !p.ends_with("DNS client"));
-        wait_for(
-            "the container to be gone",
-            || host.inventory().processes,
-            is_gone,
-        );
-    }
-    cluster.reset_baseline();
+    cluster.keep_default_bridges();
     cluster.form(MANAGERS);
     operations::prepare(&cluster);
 
@@ -103,5 +86,5 @@ fn random_operations_and_faults_end_in_agreement_without_leaks() {
         assert_eq!(panic, None);
     }
     operations::clean_up(&cluster);
-    create_default_bridges(&cluster);
+    cluster.create_default_bridges();
 }

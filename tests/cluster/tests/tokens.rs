@@ -20,9 +20,15 @@ const ROLES: [&str; 5] = ["discover", "read", "deploy", "exec", "admin"];
 const STACK: &str = "com.docker.stack.namespace";
 
 /// Returns a cluster whose nodes listen for tokens.
+fn hosts(count: usize) -> Cluster {
+    Cluster::with_hosts(
+        count,
+        |_, host| Ok(host.with_args(&["--api-addr", ":2376"])),
+    )
+}
+
 fn cluster(managers: usize, workers: usize) -> Cluster {
-    let flags = ["--api-addr", ":2376"];
-    let cluster = Cluster::with_hosts(managers + workers, |_, host| Ok(host.with_args(&flags)));
+    let cluster = hosts(managers + workers);
     cluster.form(managers);
     cluster
 }
@@ -409,7 +415,10 @@ fn a_partitioned_manager_keeps_its_tokens_and_a_restarted_one_waits_for_a_leader
 
 #[test]
 fn a_ci_job_builds_and_deploys_without_touching_other_images() {
-    let cluster = cluster(1, 1);
+    let mut cluster = hosts(2);
+    // Build steps use the default bridge.
+    cluster.keep_default_bridges();
+    cluster.form(1);
     let manager = cluster.host(0);
     load_busybox(manager);
     let ci = Remote::new(

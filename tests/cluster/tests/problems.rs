@@ -234,6 +234,6 @@ fn top_shows_tasks_logs_and_a_shell_and_restores_the_terminal() {
         small.lines().last().unwrap().starts_with("Enter open"),
         "{small}"
     );
-    tmux.press(&["q"], "$SHOAL top");
+    tmux.press(&["q"], "/ # exit\n#");
     tmux.press(&["stty -a | grep -o ' icanon' | rev", "Enter"], "nonaci");
 }

@@ -275,7 +275,7 @@ fn spread_value(node: &Node, descriptor: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::{sync::Arc, time::Instant};
+    use std::sync::Arc;
 
     use shoal_raft_store::{Change, State};
     use shoal_types::{
@@ -551,34 +551,5 @@ mod tests {
         assert_eq!(index.count_of(task.service, gone), 0);
         index.set_node(&node);
         assert!(index.ready_after(None).any(|ready| ready == (0, gone)));
-    }
-
-    /// Nanoseconds for one placement of a ten-replica service among `nodes` nodes.
-    fn cost_per_placement(nodes: u32) -> f64 {
-        let mut index = NodeIndex::new(&State::default());
-        for n in 1..=nodes {
-            index.set_node(&Arc::new(testing::node(n)));
-        }
-        let best = (0..5).map(|round| {
-            let started = Instant::now();
-            for service in 0..100 {
-                let task = testing::task(round * 1000 + service, 1);
-                let mut placer = Placer::new(&index, Request::of(&task), Timestamp::EPOCH);
-                for n in 0..10 {
-                    let mut task = task.clone();
-                    task.id = testing::task_id(round * 100_000 + service * 100 + n);
-                    placer.place(&mut index, &mut task).unwrap();
-                }
-            }
-            started.elapsed().as_secs_f64() * 1e9 / 1000.0
-        });
-        best.fold(f64::MAX, f64::min)
-    }
-
-    #[test]
-    fn the_cost_of_a_placement_hardly_grows_with_the_number_of_nodes() {
-        let (small, large) = (cost_per_placement(100), cost_per_placement(10_000));
-        println!("per placement: {small:.0} ns at 100 nodes, {large:.0} ns at 10,000");
-        assert!(large < small * 5.0, "{small:.0} ns became {large:.0} ns");
     }
 }

@@ -17,8 +17,15 @@ const CREATE: &str = "service create -d --stop-grace-period 0s";
 const IN_SHOP: &str = "--label com.docker.stack.namespace=shop";
 const KEYS: &str = "status --format {{.Kind}}/{{.Object}}";
 
+/// Each host has its own disk, because a nearly full disk of the test machine would be a problem.
+const DISK_MIB: u32 = 200;
+
 fn host_with_busybox() -> Host {
-    let host = Host::local();
+    let host = Host::new()
+        .unwrap()
+        .with_disk(DISK_MIB)
+        .unwrap()
+        .into_local();
     let tar = busybox_tar(host.dir()).unwrap();
     host.shoal(&["import", tar.to_str().unwrap(), "busybox"]);
     host
@@ -98,8 +105,22 @@ fn status_explains_failures_until_they_are_fixed() {
 }
 
 #[test]
+fn a_nearly_full_disk_is_listed_until_space_is_freed() {
+    let host = Host::new().unwrap().with_disk(DISK_MIB).unwrap();
+    let host = host.with_args(&["--usage-interval", "1"]).into_local();
+    let node = shoal(&host, "node ls --format {{.Hostname}}");
+    let filler = host.path("disk/filler");
+    let disk = nix::sys::statvfs::statvfs(host.path("disk").as_str()).unwrap();
+    let free = usize::try_from(disk.blocks_available() * disk.fragment_size()).unwrap();
+    fs::write(&filler, vec![1; free - (16 << 20)]).unwrap();
+    wait_problems(&host, &[&format!("disk_full/{}", node.trim())]);
+    fs::remove_file(filler).unwrap();
+    wait_problems(&host, &[]);
+}
+
+#[test]
 fn status_is_useful_on_every_kind_of_node() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = Cluster::with_hosts(3, |_, host| host.with_disk(DISK_MIB));
     contains_all(
         &shoal(cluster.host(2), "status"),
         &["No problems.", "not part of a swarm"],

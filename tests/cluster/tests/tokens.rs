@@ -33,6 +33,22 @@ fn cluster(managers: usize, workers: usize) -> Cluster {
     cluster
 }
 
+/// Runs a command in `container`, and checks that neither the events nor their filters reveal it to the role `read`.
+fn assert_exec_commands_are_hidden(cluster: &Cluster, container: &str) {
+    shoal(cluster.host(0), &format!("exec {container} echo hunter2"));
+    let ann = Remote::new(cluster, 0, "ann --role read");
+    let line = "events --since 1 --until 0s";
+    let events = ann.run(line);
+    assert!(
+        events.contains("exec_start") && !events.contains("hunter2"),
+        "{events}"
+    );
+    let mut guess = ann.command(line);
+    guess.args(["--filter", "event=exec_start: echo hunter2"]);
+    let events = output(guess).success(line);
+    assert!(!events.contains("exec_start"), "{events}");
+}
+
 /// A client outside the cluster that has only an address and a token.
 struct Remote<'a> {
     cluster: &'a Cluster,
@@ -456,12 +472,7 @@ fn a_ci_job_builds_and_deploys_without_touching_other_images() {
     ci.run(&format!("{deploy} --rollback"));
     assert_eq!(running(), "1\n");
     let container = shoal(manager, "ps -q");
-    shoal(manager, &format!("exec {container} echo hunter2"));
-    let events = Remote::new(&cluster, 0, "ann --role read").run("events --since 1 --until 0s");
-    assert!(
-        events.contains("exec_start") && !events.contains("hunter2"),
-        "{events}"
-    );
+    assert_exec_commands_are_hidden(&cluster, &container);
     assert_eq!(shoal(manager, "image inspect -f {{.Id}} shop-web"), admins);
     refused(&ci.try_run(&format!("{deploy} -p blog")), "stack");
     let image = "service inspect -f {{.Spec.TaskTemplate.ContainerSpec.Image}} shop_web";

@@ -102,14 +102,15 @@ pub(crate) async fn events(
     // The journal's other events have no cursor, so a resumed stream omits them.
     let recorded = recorded.take(if is_resumed { 0 } else { usize::MAX });
     let events = stream::select(recorded, replayed.map(Arc::new))
+        // Redacts first, because a filter would otherwise confirm a guess of the hidden text.
+        .map(move |event| redact::event(&caller, Arc::unwrap_or_clone(event)))
         .filter(move |event| {
             future::ready(event.kind == GAP || (in_time(event, end) && wanted(&filters, event)))
         })
         .filter(move |event| {
             future::ready(!(is_old && event.kind == "image" && event.action == "create"))
         })
-        .filter(move |event| future::ready(visible.contains(event)))
-        .map(move |event| redact::event(&caller, Arc::unwrap_or_clone(event)));
+        .filter(move |event| future::ready(visible.contains(event)));
     let media_type = media_type(&headers);
     let separator: &[u8] = if media_type == JSON_SEQ { b"\x1e" } else { b"" };
     let records = events.map(move |event| [separator, &json::to_bytes(&event)[..]].concat().into());

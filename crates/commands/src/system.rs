@@ -95,10 +95,6 @@ pub(crate) async fn events(session: &Session, args: &EventsArgs) -> Result {
             if event.kind == "task" || !args.after.is_empty() {
                 let attributes = &mut event.actor.attributes;
                 attributes.insert("cursor".to_owned(), event.cursor.clone());
-                // A task's error can quote the output of a container.
-                if let Some(error) = attributes.get_mut("error") {
-                    *error = output::printable::one_line(error).into_owned();
-                }
             }
             output::line(event_line(&event, TimeZone::system()))?;
         }
@@ -157,7 +153,8 @@ fn event_line(event: &Event, zone: TimeZone) -> String {
     if !attributes.is_empty() {
         line.push_str(&format!(" ({})", attributes.join(", ")));
     }
-    line
+    // Labels, exec commands and task errors can contain line breaks.
+    output::printable::one_line(&line).into_owned()
 }
 
 /// `shoal doctor`: prints the differences between the node's desired state and its kernel state, and fails if there are any.
@@ -223,6 +220,14 @@ mod tests {
             .is_ok()
         );
         assert!(fill("{{.Client.Foo}}", &versions, version_fields()).is_err());
+    }
+
+    #[test]
+    fn a_label_cannot_add_a_line_to_the_events() {
+        let event = json!({"Type": "container", "Action": "start", "timeNano": 1_767_225_600_000_000_005_i64,
+            "Actor": {"ID": "c1", "Attributes": {"a": "1\n2"}}});
+        let line = event_line(&crate::json::typed(event), TimeZone::UTC);
+        assert!(line.ends_with(r"container start c1 (a=1\n2)"), "{line}");
     }
 
     #[test]

@@ -137,11 +137,12 @@ pub(crate) async fn run(session: &Session, command: TokenCommand) -> Result {
     }
 }
 
-/// Removes the name of the API field from a message that already names a flag.
+/// Removes the name of the API field from errors about the stack and the exceptions, whose messages are written for the command line.
 fn without_field(mut error: ClientError) -> ClientError {
     if let ClientError::Refused { body, .. } = &mut error
-        && (body.message.contains("--allow") || body.message.contains("--stack"))
-        && let Some(field) = body.field.take()
+        && let Some(field) = body
+            .field
+            .take_if(|field| matches!(field.as_str(), "Allow" | "Stack"))
         && let Some(message) = body.message.strip_suffix(&format!(" ({field})"))
     {
         let end = message.len();

@@ -42,7 +42,7 @@ pub(super) enum Subject {
 }
 
 impl Subject {
-    /// Returns the target for the first decision, which is made before the object is looked up.
+    /// Returns the target to authorize before the request's object is resolved.
     pub(super) fn target(self) -> Target<'static> {
         match self {
             Self::AllStacks => Target::Cluster,

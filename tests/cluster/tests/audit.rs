@@ -99,6 +99,15 @@ fn changes_and_denials_are_recorded_without_bodies_and_tokens_need_the_log() {
 }
 
 #[test]
+fn a_daemon_that_stops_writes_its_queued_outcomes() {
+    let mut host = manager();
+    shoal(&host, "network create --driver overlay last");
+    host.stop_daemon();
+    let lines = fs::read_to_string(format!("{}/audit/actions.log", host.data_root())).unwrap();
+    contains_all(&lines, &[r#""Object":"last""#]);
+}
+
+#[test]
 fn the_logs_of_all_managers_are_merged_and_a_missing_one_is_named() {
     let mut cluster = Cluster::formed(3, 0);
     for i in 0..3 {

@@ -8,7 +8,6 @@ use serde::Deserialize;
 use shoal_engine::clock::now;
 use shoal_manager::{State, access::Target};
 use shoal_types::object::kind;
-use tokio::task::spawn_blocking;
 
 use super::{
     audit_log::{AuditLog, LogFile},
@@ -87,7 +86,7 @@ impl Record {
             status: 0,
         };
         let must_precede = is_action && caller.token_name().is_some();
-        if must_precede && !append(log.clone(), LogFile::ACTIONS, entry.clone()).await {
+        if must_precede && !log.clone().append(LogFile::ACTIONS, entry.clone()).await {
             return Err(ApiError::unavailable(
                 "this manager cannot write its audit log, so it refuses changes by tokens: check its disk, or use another manager",
             ));
@@ -99,7 +98,7 @@ impl Record {
         }))
     }
 
-    /// Records the outcome. The request has had its effect, so a failure is only logged.
+    /// Records the outcome. The request has had its effect, so its response does not wait for the write.
     pub(super) async fn finish(self, status: StatusCode) {
         let file = match status {
             _ if self.is_action => LogFile::ACTIONS,
@@ -107,21 +106,12 @@ impl Record {
             _ => return,
         };
         let status = status.as_u16();
-        append(
-            self.log,
-            file,
-            AuditEntry {
-                status,
-                ..self.entry
-            },
-        )
-        .await;
+        let entry = AuditEntry {
+            status,
+            ..self.entry
+        };
+        self.log.enqueue(file, entry).await;
     }
-}
-
-async fn append(log: Arc<AuditLog>, file: LogFile, entry: AuditEntry) -> bool {
-    let appended = spawn_blocking(move || log.append(file, &entry)).await;
-    appended.unwrap_or(false)
 }
 
 /// Returns whether a route changes something, enters a container, or returns data that only administrators may read.

@@ -4,16 +4,26 @@ use std::{
     collections::BTreeMap,
     fs::{self, DirBuilder, File},
     io::{self, BufRead, BufReader, Write},
+    mem,
     os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::{Path, PathBuf},
+    sync::Arc,
+    thread,
+    time::Duration,
 };
 
 use parking_lot::Mutex;
+use tokio::task::spawn_blocking;
 
 use crate::wire::AuditEntry;
 
+/// The time that an entry waits in the queue for others to share its write.
+const BATCH_DELAY: Duration = Duration::from_millis(10);
+/// The length of the queue at which requests start to wait for the disk.
+const MAX_QUEUED: usize = 1024;
+
 /// A file and its size limit. When it reaches the limit, it replaces the previous generation, `NAME.1`.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LogFile {
     name: &'static str,
     limit: u64,
@@ -36,12 +46,13 @@ impl LogFile {
     }
 }
 
-/// The audit log of one node. Its methods block.
+/// The audit log of one node.
 #[derive(Debug)]
 pub(crate) struct AuditLog {
     directory: PathBuf,
     /// Whether the last write failed. The lock also orders writes and rotations.
     is_failing: Mutex<bool>,
+    queue: Mutex<Vec<(LogFile, AuditEntry)>>,
 }
 
 impl AuditLog {
@@ -49,13 +60,49 @@ impl AuditLog {
         Self {
             directory,
             is_failing: Mutex::new(false),
+            queue: Mutex::default(),
         }
     }
 
-    /// Appends `entry`, and returns whether that succeeded. The first of a series of failures is logged.
-    pub(super) fn append(&self, file: LogFile, entry: &AuditEntry) -> bool {
-        let mut is_failing = self.is_failing.lock();
-        let result = self.write(file, entry);
+    /// Appends `entry`, and returns whether that succeeded.
+    pub(super) async fn append(self: Arc<Self>, file: LogFile, entry: AuditEntry) -> bool {
+        let append = move || self.write_or_log(&mut self.is_failing.lock(), file, &[entry]);
+        spawn_blocking(append).await.unwrap_or(false)
+    }
+
+    /// Queues `entry` for the next batch. This waits only if the queue is full.
+    pub(super) async fn enqueue(self: Arc<Self>, file: LogFile, entry: AuditEntry) {
+        let queued = {
+            let mut queue = self.queue.lock();
+            queue.push((file, entry));
+            queue.len()
+        };
+        if queued == 1 {
+            // Unlike a timer, a blocking task is completed when the daemon stops.
+            spawn_blocking(move || {
+                thread::sleep(BATCH_DELAY);
+                self.flush(&mut self.is_failing.lock());
+            });
+        } else if queued >= MAX_QUEUED {
+            // `flush` logs its own errors.
+            let _ = spawn_blocking(move || self.flush(&mut self.is_failing.lock())).await;
+        }
+    }
+
+    fn flush(&self, is_failing: &mut bool) {
+        let queue = mem::take(&mut *self.queue.lock());
+        let mut batches = BTreeMap::<LogFile, Vec<AuditEntry>>::new();
+        for (file, entry) in queue {
+            batches.entry(file).or_default().push(entry);
+        }
+        for (file, entries) in batches {
+            self.write_or_log(is_failing, file, &entries);
+        }
+    }
+
+    /// Returns whether the write succeeded. The first of a series of failures is logged.
+    fn write_or_log(&self, is_failing: &mut bool, file: LogFile, entries: &[AuditEntry]) -> bool {
+        let result = self.write(file, entries);
         if let Err(error) = &result
             && !*is_failing
         {
@@ -66,10 +113,13 @@ impl AuditLog {
         result.is_ok()
     }
 
-    /// The file is opened for each entry, so that other programs can move or delete it.
-    fn write(&self, file: LogFile, entry: &AuditEntry) -> io::Result<()> {
-        let mut line = serde_json::to_vec(entry)?;
-        line.push(b'\n');
+    /// The file is opened for each write, so that other programs can move or delete it.
+    fn write(&self, file: LogFile, entries: &[AuditEntry]) -> io::Result<()> {
+        let mut lines = Vec::new();
+        for entry in entries {
+            serde_json::to_writer(&mut lines, entry)?;
+            lines.push(b'\n');
+        }
         let [previous, current] = file.paths(&self.directory);
         let mut length = fs::metadata(&current).map_or(0, |data| data.len());
         if length >= file.limit {
@@ -88,20 +138,21 @@ impl AuditLog {
             .create(true)
             .mode(0o600)
             .open(current)?;
-        opened.write_all(&line).inspect_err(|_| {
+        opened.write_all(&lines).inspect_err(|_| {
             // A partial line would corrupt the next one. If this fails too, readers skip both.
             let _ = opened.set_len(length);
         })
     }
 
-    /// Returns the newest `count` entries that are `wanted`, oldest first. The last line of a request replaces its first.
+    /// Returns the newest `count` entries that are `wanted`, oldest first. The last line of a request replaces its first. This blocks.
     pub(super) fn read(
         &self,
         count: usize,
         wanted: &dyn Fn(&AuditEntry) -> bool,
     ) -> io::Result<Vec<AuditEntry>> {
         // Open all files under the lock, so that a rotation cannot hide one.
-        let lock = self.is_failing.lock();
+        let mut lock = self.is_failing.lock();
+        self.flush(&mut lock);
         let mut files = Vec::new();
         for file in [LogFile::ACTIONS, LogFile::DENIALS] {
             for path in file.paths(&self.directory) {
@@ -133,6 +184,7 @@ impl AuditLog {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
     use shoal_types::Timestamp;
 
     use super::*;
@@ -147,10 +199,10 @@ mod tests {
         }
     }
 
-    #[test]
-    fn the_newest_requests_of_both_files_are_read_once_and_in_order() {
+    #[tokio::test]
+    async fn the_newest_requests_of_both_files_are_read_once_and_in_order() {
         let directory = tempfile::tempdir().unwrap();
-        let log = AuditLog::new(directory.path().join("audit"));
+        let log = Arc::new(AuditLog::new(directory.path().join("audit")));
         assert!(log.read(9, &|_| true).unwrap().is_empty());
         for (file, time, status) in [
             (LogFile::ACTIONS, 1, 200),
@@ -159,7 +211,7 @@ mod tests {
             (LogFile::ACTIONS, 4, 0),
             (LogFile::ACTIONS, 2, 201),
         ] {
-            assert!(log.append(file, &entry(time, status)));
+            log.clone().enqueue(file, entry(time, status)).await;
         }
         let newest = [entry(2, 201), entry(3, 401), entry(4, 0)];
         assert_eq!(log.read(3, &|_| true).unwrap(), newest);
@@ -167,15 +219,31 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_of_denials_is_bounded_and_displaces_no_action() {
+    fn a_full_queue_makes_requests_wait_and_loses_no_entry() {
         let directory = tempfile::tempdir().unwrap();
-        let log = AuditLog::new(directory.path().to_owned());
+        let log = Arc::new(AuditLog::new(directory.path().to_owned()));
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let _context = runtime.enter();
+        let stalled_disk = log.is_failing.lock();
+        let enqueue = |time| log.clone().enqueue(LogFile::ACTIONS, entry(time, 200));
+        let answered = (1..2000).map_while(|time| enqueue(time).now_or_never());
+        assert_eq!(answered.count(), MAX_QUEUED - 1);
+        drop(stalled_disk);
+        assert_eq!(log.read(2000, &|_| true).unwrap().len(), MAX_QUEUED);
+    }
+
+    #[tokio::test]
+    async fn a_flood_of_denials_is_bounded_and_displaces_no_action() {
+        let directory = tempfile::tempdir().unwrap();
+        let log = Arc::new(AuditLog::new(directory.path().to_owned()));
         let small = LogFile {
             limit: 1,
             ..LogFile::DENIALS
         };
-        assert!(log.append(LogFile::ACTIONS, &entry(1, 200)));
-        assert!((2..10).all(|time| log.append(small, &entry(time, 401))));
+        assert!(log.clone().append(LogFile::ACTIONS, entry(1, 200)).await);
+        for time in 2..10 {
+            assert!(log.clone().append(small, entry(time, 401)).await);
+        }
         let kept = [entry(1, 200), entry(8, 401), entry(9, 401)];
         assert_eq!(log.read(99, &|_| true).unwrap(), kept);
     }

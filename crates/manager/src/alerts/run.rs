@@ -9,7 +9,10 @@ use shoal_types::{
     Id, NodeId, Timestamp,
     object::{Alert, AlertFormat, AlertState, Cluster, Notice, kind},
 };
-use tokio::time::{Instant, sleep};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -26,6 +29,8 @@ use crate::{
 const NO_LEADER_TICKS: u32 = 30;
 /// The longest message or command, in characters. Notices are stored in the cluster's state.
 const MAX_TEXT: usize = 500;
+/// The delay after a state change, so that a busy cluster's changes are handled in batches.
+const GATHER: Duration = Duration::from_millis(100);
 
 pub(crate) async fn run(port: Arc<Port>, node: NodeId, stop: CancellationToken) {
     let mut states = port.store.watch();
@@ -36,13 +41,20 @@ pub(crate) async fn run(port: Arc<Port>, node: NodeId, stop: CancellationToken) 
                 loops.push(Box::pin(serve(&port, node, alert.clone())));
             }
         }
-        // All arms are cancel-safe.
+        // All arms are cancel-safe: the next iteration reads the newest state.
         tokio::select! {
             Some(id) = loops.next() => { running.remove(&id); }
-            changed = states.changed() => if changed.is_err() { return },
+            is_open = next_change(&mut states) => if !is_open { return },
             () = stop.cancelled() => return,
         }
     }
+}
+
+/// Waits until the state has changed, and for [`GATHER`] longer. Returns `false` if the store is closed.
+async fn next_change(states: &mut watch::Receiver<Arc<State>>) -> bool {
+    let is_open = states.changed().await.is_ok();
+    sleep(GATHER).await;
+    is_open
 }
 
 /// Serves one alert until it is removed. A slow receiver delays only its own alert.

@@ -128,6 +128,8 @@ pub(crate) struct Memory {
     pub(crate) rss: f64,
     /// Divides a shared page among the processes that map it.
     pub(crate) pss: f64,
+    /// The part of `pss` that no file backs: heaps and stacks.
+    pub(crate) anonymous: f64,
 }
 
 /// A process that exits during the measurement counts as zero.
@@ -137,6 +139,7 @@ pub(crate) fn memory(pids: &[u32]) -> Memory {
         Memory {
             rss: sum.rss + mebibytes(&rollup, "Rss:"),
             pss: sum.pss + mebibytes(&rollup, "Pss:"),
+            anonymous: sum.anonymous + mebibytes(&rollup, "Pss_Anon:"),
         }
     })
 }

@@ -88,7 +88,7 @@ impl Plan {
     fn effort(&self) -> Effort {
         Effort {
             clients: &[1, 16, 100],
-            rounds: if self.quick { 1 } else { 20 },
+            rounds: if self.quick { 3 } else { 20 },
             span: Duration::from_secs(1),
         }
     }

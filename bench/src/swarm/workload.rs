@@ -93,7 +93,10 @@ pub(crate) async fn measure_sampling(daemon: &mut Daemon) -> Result<Vec<Series>>
     tokio::time::sleep(Duration::from_secs(5)).await;
     let (mut memory, mut processor) = (idle_memory(TASKS), idle_processor(TASKS));
     take_processor(daemon, &mut processor).await?;
-    take_memory(daemon, &mut memory).await?;
+    // The mapped pages of the binary vary within a sampling interval, so the samples cover three intervals.
+    for _ in 0..15 {
+        take_memory(daemon, &mut memory).await?;
+    }
     Ok(memory.into_iter().chain([processor]).collect())
 }
 
@@ -191,20 +194,22 @@ async fn killed_tasks(
     result.and(removed)
 }
 
-fn idle_memory(tasks: usize) -> [Series; 2] {
+fn idle_memory(tasks: usize) -> [Series; 3] {
     let case = |kind| format!("memory of daemon and helpers, {tasks} tasks ({kind})");
     [
         Series::new(case("PSS"), Unit::Mebibytes),
         Series::new(case("RSS"), Unit::Mebibytes),
+        Series::new(case("anonymous"), Unit::Mebibytes),
     ]
 }
 
-async fn take_memory(daemon: &mut Daemon, [pss, rss]: &mut [Series; 2]) -> Result<()> {
+async fn take_memory(daemon: &mut Daemon, [pss, rss, anonymous]: &mut [Series; 3]) -> Result<()> {
     // Give the daemon time to release temporary memory.
     tokio::time::sleep(Duration::from_secs(2)).await;
     let memory = daemon.sandbox.memory()?;
     pss.samples.push(memory.pss);
     rss.samples.push(memory.rss);
+    anonymous.samples.push(memory.anonymous);
     Ok(())
 }
 

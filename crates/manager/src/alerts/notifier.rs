@@ -10,6 +10,8 @@ use shoal_types::{
     object::{AlertFailure, AlertFormat, AlertState, Notice},
 };
 
+use crate::problems::ProblemKind;
+
 /// The most problems that an alert tracks. Critical ones may fill twice that, so that warnings cannot hide them. One more
 /// notice reports that there are others.
 pub(super) const MAX_NOTICES: usize = 200;
@@ -156,10 +158,16 @@ fn merge(alert: &AlertState, view: View<'_>) -> Vec<Notice> {
         problems.push(&overflow);
     }
     let mut new: BTreeSet<_> = problems.iter().map(|problem| key(problem)).collect();
+    // A crash loop replaces a service's `out_of_memory` in the list, but does not resolve it.
+    let is_replaced = |notice: &Notice| {
+        let crash_loop = (ProblemKind::CrashLoop.as_str(), notice.object.as_str());
+        notice.kind == ProblemKind::OutOfMemory.as_str()
+            && problems.iter().any(|problem| key(problem) == crash_loop)
+    };
     let ended_at = view.is_complete.then_some(view.now.at);
     let mut notices = Vec::new();
     for notice in &alert.notices {
-        let ended = if new.remove(&key(notice)) {
+        let ended = if new.remove(&key(notice)) || is_replaced(notice) {
             None
         } else {
             notice.ended.or(ended_at)

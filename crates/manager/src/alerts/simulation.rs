@@ -198,3 +198,22 @@ fn the_receiver_learns_every_lasting_problem_and_its_end_across_elections() {
         assert_eq!(stored.failure, None, "seed {seed}");
     }
 }
+
+#[test]
+fn out_of_memory_is_resolved_with_the_crash_loop_that_follows_it() {
+    let crash_loop = problem("web", "");
+    let out_of_memory = Notice {
+        kind: "out_of_memory".to_owned(),
+        ..crash_loop.clone()
+    };
+    let mut notifier = notifier(AlertFormat::Json, "");
+    assert_eq!(
+        requests(&mut notifier, 0..20, &[out_of_memory], true),
+        [(2, 1)]
+    );
+    assert_eq!(
+        requests(&mut notifier, 20..40, &[crash_loop], true),
+        [(22, 1)]
+    );
+    assert_eq!(requests(&mut notifier, 40..60, &[], true), [(42, 2)]);
+}

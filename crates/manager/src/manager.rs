@@ -489,10 +489,10 @@ pub enum LogsError {
 /// Why the containers of a node cannot be reached.
 #[derive(Debug, thiserror::Error)]
 pub enum ContainersError {
-    #[error("the container is on node {hostname}, which does not answer")]
+    #[error("the request needs node {hostname}, which does not answer")]
     Silent { hostname: String },
     #[error(
-        "the container is on node {hostname}, which runs Shoal {version}: upgrade it, or run the command on that node"
+        "the request needs node {hostname}, which runs Shoal {version}: upgrade it, or run the command on that node"
     )]
     Old { hostname: String, version: String },
 }

@@ -134,7 +134,10 @@ fn check_machine(findings: &mut Findings<'_>, node: &Node) {
 fn check_waiting(findings: &mut Findings<'_>, volume: &Volume) {
     let state = findings.state;
     let home = match volume.body.home.map(|home| state.node(&home)) {
-        Some(None) => "a node that was removed. Restore a backup".to_owned(),
+        Some(None) => format!(
+            "a node that was removed. Import a backup on a node, then select it with \"shoal volume home {} NODE\"",
+            quoted(&volume.name)
+        ),
         Some(Some(node)) if node.status.state == NodeState::Down => {
             format!(
                 "{}, which is down. Bring that node back",

@@ -19,10 +19,11 @@ fn an_exec_in_a_task_is_recorded_with_the_name_of_the_task() {
     host.wait_running("web", 1);
     let id = shoal(&host, "ps -q --no-trunc");
     let path = format!("/containers/{}/exec", id.trim());
-    let ci = Holder::new(&host, "ci", &["exec"]);
-    ci.post(&path, &json!({"Cmd": ["/hello"]}));
-    let recorded = shoal(&host, &format!("{AUDIT} --filter object=web.1."));
-    assert!(recorded.contains("/exec|web.1."), "{recorded}");
+    for (token, allowed) in [("with-exec", &["exec"][..]), ("without-exec", &[])] {
+        Holder::new(&host, token, allowed).post(&path, &json!({"Cmd": ["/hello"]}));
+        let line = format!("{AUDIT} --filter object=web.1. --filter token={token}");
+        contains_all(&shoal(&host, &line), &["/exec|web.1."]);
+    }
 }
 
 #[test]

@@ -61,13 +61,16 @@ impl Record {
             return Ok(None);
         };
         let time = now().into();
-        let is_action = is_action(route) && caller.authorize(route.permission, Target::Own).is_ok();
-        let object = if !is_action {
-            reference
-        } else if reference.is_empty() {
+        let is_audited = is_action(route);
+        let is_action = is_audited && caller.authorize(route.permission, Target::Own).is_ok();
+        // A client without a valid token must not cause a search of the state.
+        let is_named = is_action || (is_audited && caller.token_name().is_some());
+        let object = if is_action && reference.is_empty() {
             new_name(route, request).await?
-        } else {
+        } else if is_named && !reference.is_empty() {
             stored_name(&control.local_state(), route, &reference).unwrap_or(reference)
+        } else {
+            reference
         };
         let (uid, address) = match request.extensions().get::<Peer>() {
             Some(Peer::User(uid)) => (Some(*uid), String::new()),

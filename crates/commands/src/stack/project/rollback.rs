@@ -11,6 +11,7 @@ use super::{
 };
 use crate::{
     error::{CliError, Result},
+    object,
     service::{Operation, Watch},
     stack::{
         convert::Stack, desired::DesiredService, plan, rollout::is_current, route_order,
@@ -52,7 +53,8 @@ impl<'a> Rollback<'a> {
                 spec.task_template.force_update = old.spec.task_template.force_update;
                 if !is_current(old, &spec, &[]) {
                     plan.push(format!("Update service {name}"));
-                    let changes = plan::changes(old.spec.clone(), spec.clone());
+                    let mut changes = plan::changes(old.spec.clone(), spec.clone());
+                    changes.extend(restored_files(&old.spec, &spec));
                     plan.extend(changes.iter().map(|change| format!("  {change}")));
                 }
             } else {
@@ -103,6 +105,21 @@ impl<'a> Rollback<'a> {
     }
 }
 
+/// Describes the secrets and configs that keep their name, but have other content in `restored`.
+fn restored_files(current: &ServiceSpec, restored: &ServiceSpec) -> Vec<String> {
+    let mut lines = Vec::new();
+    for kind in DataKind::ALL {
+        for file in object::files(restored, kind) {
+            let mut others = object::files(current, kind).iter();
+            if others.any(|other| other.source() == file.source() && other.id() != file.id()) {
+                let (noun, name) = (kind.singular(), file.source());
+                lines.push(format!("{noun} {name}: other content"));
+            }
+        }
+    }
+    lines
+}
+
 /// The cluster keeps replaced content only for a service's previous spec. Points `spec` to the current content of each older
 /// secret and config, and returns a plan line for it.
 async fn replace_removed_files(api: &Client, spec: &mut ServiceSpec) -> Result<Vec<String>> {
@@ -135,4 +152,23 @@ async fn replace_removed_files(api: &Client, spec: &mut ServiceSpec) -> Result<V
         }
     }
     Ok(notes)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_plan_names_a_secret_whose_content_changes() {
+        let spec = |id: &str| {
+            let secrets = json!([{"SecretName": "key", "SecretID": id}]);
+            let spec = json!({"TaskTemplate": {"ContainerSpec": {"Secrets": secrets}}});
+            serde_json::from_value::<ServiceSpec>(spec).unwrap()
+        };
+        let changed = restored_files(&spec("new"), &spec("old"));
+        assert_eq!(changed, ["secret key: other content"]);
+        assert!(restored_files(&spec("old"), &spec("old")).is_empty());
+    }
 }

@@ -25,6 +25,8 @@ impl Site {
     /// The application has no health check, starts in two seconds and exits at once on SIGTERM.
     pub(crate) fn start(managers: usize, workers: usize) -> Self {
         let cluster = Cluster::formed(managers, workers);
+        // Under this load, an unoptimised daemon can take longer to restart than the default 4 s, after which its tasks are replaced.
+        shoal(cluster.host(0), "swarm update --dispatcher-heartbeat 15s");
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("programs/server.c");
         cluster.import("server", |directory| program_tar(directory, &source));
         for (name, replicas) in [("chat", 1), ("web", cluster.len())] {

@@ -109,17 +109,17 @@ struct Text<const N: usize>([u8; N]);
 
 impl<const N: usize> Ord for Text<N> {
     /// Compares eight bytes at a time, which is faster than calling `memcmp`. The last chunk comes first, because it
-    /// holds the creation version of a task id.
+    /// holds the creation version of a task id. Iterator adapters would not be inlined across codegen units.
+    #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
         let (ours, our_rest) = self.0.as_chunks();
         let (theirs, their_rest) = other.0.as_chunks();
-        let number = |chunk: &[u8; 8]| u64::from_be_bytes(*chunk);
-        let order = ours
-            .iter()
-            .rev()
-            .map(number)
-            .cmp(theirs.iter().rev().map(number));
-        order.then_with(|| our_rest.iter().cmp(their_rest))
+        for at in (0..ours.len()).rev() {
+            if ours[at] != theirs[at] {
+                return u64::from_be_bytes(ours[at]).cmp(&u64::from_be_bytes(theirs[at]));
+            }
+        }
+        our_rest.cmp(their_rest)
     }
 }
 

@@ -35,8 +35,47 @@ pub struct SharedParts {
     newest: Option<Arc<State>>,
     cached: BTreeMap<NetworkId, Arc<NetworkAssignment>>,
     images: Option<ImagePlan>,
+    nodes: Option<NodeList>,
     /// The last router assignment that was computed, and whether that was for the newest state.
     router: (RouterAssignment, bool),
+}
+
+/// The parts of assignments that depend on every node.
+#[derive(Debug)]
+struct NodeList {
+    managers: Vec<ManagerPeer>,
+    /// Includes nodes that are down, because their containers and connections may outlive their daemon.
+    peers: Vec<DataPeer>,
+    all_proxy_ipv6: bool,
+}
+
+impl NodeList {
+    fn new(state: &State) -> Self {
+        let peer = |node: &Arc<Node>| {
+            Some(DataPeer {
+                node: node.id,
+                addr: node.description.data_addr?,
+                is_down: node.status.state == NodeState::Down,
+                key: node.description.extensions.tunnel_key,
+            })
+        };
+        Self {
+            managers: managers(state),
+            peers: state.nodes().filter_map(peer).collect(),
+            all_proxy_ipv6: state.supports(FeatureLevel::NETWORKS),
+        }
+    }
+
+    /// Returns the data path addresses of the nodes other than `node`. Keys are sent only `with_keys`, because release 0.1.0
+    /// cannot read them.
+    fn peers_of(&self, node: NodeId, with_keys: bool) -> Vec<DataPeer> {
+        let mut peers = self.peers.clone();
+        peers.retain(|peer| peer.node != node);
+        for peer in &mut peers {
+            peer.key = peer.key.filter(|_| with_keys);
+        }
+        peers
+    }
 }
 
 impl SharedParts {
@@ -59,7 +98,7 @@ impl SharedParts {
             }
             true
         });
-        self.images = None;
+        (self.images, self.nodes) = (None, None);
         self.router.1 = false;
         self.newest.insert(state.clone()).clone()
     }
@@ -149,7 +188,6 @@ pub fn assignments_with(shared: &mut SharedParts, state: &State, node: NodeId) -
     }
     let subnet6 = |network: &&Arc<Network>| Some((network.id, network.spec.extensions.subnet6?));
     extensions.subnets6 = networks.values().filter_map(subnet6).collect();
-    extensions.all_nodes_proxy_ipv6 = state.supports(FeatureLevel::NETWORKS);
     let lan = |network: &&Arc<Network>| Some((network.id, network.spec.extensions.lan.clone()?));
     extensions.lans = networks.values().filter_map(lan).collect();
     let are_any_encrypted = networks.values().any(|network| network.spec.is_encrypted());
@@ -159,18 +197,19 @@ pub fn assignments_with(shared: &mut SharedParts, state: &State, node: NodeId) -
         let plan = shared.images.get_or_insert_with(|| ImagePlan::new(state));
         extensions.images = plan.roles(state, own, &tasks);
     }
+    let networks = networks.into_values();
+    let networks = networks.map(|network| shared.get(state, network)).collect();
+    let nodes = shared.nodes.get_or_insert_with(|| NodeList::new(state));
+    extensions.all_nodes_proxy_ipv6 = nodes.all_proxy_ipv6;
     Assignments {
         generation: generation(state),
         tasks,
-        networks: networks
-            .into_values()
-            .map(|network| shared.get(state, network))
-            .collect(),
+        networks,
         secrets: secrets.into_values().collect(),
         configs: configs.into_values().collect(),
         role: own.map_or(Role::Worker, |node| node.spec.role),
-        managers: managers(state),
-        peers: peers(state, node, are_any_encrypted),
+        managers: nodes.managers.clone(),
+        peers: nodes.peers_of(node, are_any_encrypted),
         data_path_port: state.cluster().map_or(0, |cluster| cluster.data_path_port),
         containers,
         extensions,
@@ -196,24 +235,6 @@ pub(crate) fn managers(state: &State) -> Vec<ManagerPeer> {
         })
     };
     state.nodes().filter_map(peer).collect()
-}
-
-/// Returns the data path addresses of the other nodes. Nodes that are down are included, because their containers and
-/// connections may outlive their daemon. Keys are sent only `with_keys`, because release 0.1.0 cannot read them.
-fn peers(state: &State, node: NodeId, with_keys: bool) -> Vec<DataPeer> {
-    let others = state.nodes().filter(|other| other.id != node);
-    let peer = |other: &Arc<Node>| {
-        let addr = other.description.data_addr?;
-        Some(DataPeer {
-            node: other.id,
-            addr,
-            is_down: other.status.state == NodeState::Down,
-            key: with_keys
-                .then(|| other.description.extensions.tunnel_key)
-                .flatten(),
-        })
-    };
-    others.filter_map(peer).collect()
 }
 
 /// Returns whether the task belongs in its node's set. An ended task stays until it is reaped, so that the node keeps

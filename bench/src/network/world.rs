@@ -186,7 +186,7 @@ pub(super) fn states(vips: Vec<Vip>) -> Vec<NetworkState> {
         subnet6: None,
         vips: vips.clone(),
         published: Vec::new(),
-        names: BTreeMap::new(),
+        names: BTreeMap::new().into(),
         group_names: BTreeMap::new(),
         overlay: Some(Overlay {
             vni: 4097,

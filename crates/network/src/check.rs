@@ -59,7 +59,9 @@ pub(crate) fn check(
         check_vips(&mut state, &mut refusals);
         check_remote(&mut state, &mut refusals);
         check_published(&mut state, &mut ports, &mut refusals);
-        state.names = fold_names(state.names);
+        if !are_normalized(&state.names) {
+            state.names = Arc::new(fold_names(&state.names));
+        }
         state.group_names = fold_group_names(state.group_names);
         state.ipv6 =
             state.ipv6 && (state.has_egress() || state.subnet6.is_some()) && can_ipv6(&state);
@@ -87,17 +89,21 @@ pub(crate) fn is_id(id: &str) -> bool {
             .all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
 }
 
+/// Returns whether [`fold_names`] would change nothing.
+fn are_normalized(names: &BTreeMap<String, Vec<Ipv4Addr>>) -> bool {
+    let is_sorted = |addrs: &[Ipv4Addr]| addrs.is_sorted_by(|one, next| one < next);
+    names
+        .iter()
+        .all(|(name, addrs)| is_folded(name) && is_sorted(addrs))
+}
+
 /// Converts names to lower case, and merges the addresses of names that differ only in case.
 pub(crate) fn fold_names(
-    names: BTreeMap<String, Vec<Ipv4Addr>>,
+    names: &BTreeMap<String, Vec<Ipv4Addr>>,
 ) -> BTreeMap<String, Vec<Ipv4Addr>> {
-    let is_sorted = |addrs: &Vec<Ipv4Addr>| addrs.is_sorted_by(|one, next| one < next);
-    if names.keys().all(|name| is_folded(name)) && names.values().all(is_sorted) {
-        return names;
-    }
     let mut folded: BTreeMap<String, Vec<Ipv4Addr>> = BTreeMap::new();
-    for (name, mut addrs) in names {
-        folded.entry(fold(&name)).or_default().append(&mut addrs);
+    for (name, addrs) in names {
+        folded.entry(fold(name)).or_default().extend(addrs);
     }
     for addrs in folded.values_mut() {
         addrs.sort_unstable();

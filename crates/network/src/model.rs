@@ -42,8 +42,9 @@ pub struct NetworkState {
     pub subnet6: Option<Subnet6>,
     pub vips: Vec<Vip>,
     pub published: Vec<Published>,
-    /// Names that all containers on the network can resolve. They are case-insensitive.
-    pub names: BTreeMap<String, Vec<Ipv4Addr>>,
+    /// Names that all containers on the network can resolve. They are case-insensitive. The map is shared, because it has
+    /// two entries for each container in the cluster.
+    pub names: Arc<BTreeMap<String, Vec<Ipv4Addr>>>,
     /// Names that each group of containers can define for itself, such as `db`. They take precedence over `names`.
     pub group_names: BTreeMap<String, Vec<GroupName>>,
     /// How to reach the network's containers on other nodes, or `None` if there are no other nodes.
@@ -124,7 +125,7 @@ impl NetworkState {
             subnet6: None,
             vips: Vec::new(),
             published: Vec::new(),
-            names: BTreeMap::new(),
+            names: Arc::default(),
             group_names: BTreeMap::new(),
             overlay: None,
         }

@@ -54,7 +54,7 @@ fn has_names(container: &Container) -> bool {
 
 fn networks() -> [NetworkState; 3] {
     let named = |id, subnet| NetworkState {
-        names: [("me".to_owned(), vec![ip("192.0.2.1")])].into(),
+        names: std::sync::Arc::new([("me".to_owned(), vec![ip("192.0.2.1")])].into()),
         driver: bridge_driver(BridgeMode::Routed),
         ..network(id, subnet)
     };

@@ -87,7 +87,7 @@ fn named(id: &str, subnet: &str, names: &[(&str, &[&str])]) -> NetworkState {
         .iter()
         .map(|(name, addrs)| ((*name).to_owned(), addrs.iter().map(|a| ip(a)).collect()));
     NetworkState {
-        names: names.collect(),
+        names: std::sync::Arc::new(names.collect()),
         ..network(id, subnet)
     }
 }

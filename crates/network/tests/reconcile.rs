@@ -530,14 +530,15 @@ fn measure_changes(services: u32) -> Duration {
         let datapath = world.open().await;
         let mut state = network("a", "10.0.0.0/16");
         let at = |n: u32| std::net::Ipv4Addr::from(u32::from(ip("10.0.0.0")) + n);
+        let names = std::sync::Arc::make_mut(&mut state.names);
         for n in 0..services {
             let backends: Vec<_> = (0..3).map(|b| at(10_000 + 3 * n + b)).collect();
             for (slot, backend) in backends.iter().enumerate() {
                 let name = format!("service{n}.{slot}");
-                state.names.insert(name, vec![*backend]);
+                names.insert(name, vec![*backend]);
             }
             let vip = at(40_000 + n);
-            state.names.insert(format!("service{n}"), vec![vip]);
+            names.insert(format!("service{n}"), vec![vip]);
             if n < 500 {
                 let port = u16::try_from(2000 + n).unwrap();
                 state.published.push(publish(port, &vip.to_string(), 80));

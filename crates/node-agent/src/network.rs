@@ -69,7 +69,7 @@ pub fn desired(
             published: ingress_ports(network)
                 .chain(host_ports(network, &assignments.tasks, ports))
                 .collect(),
-            names: names.plain,
+            names: names.plain.into(),
             group_names: names.by_stack,
             overlay: nodes.overlay(network).filter(|_| !is_lan),
         })

@@ -66,7 +66,7 @@ pub(super) fn state(network: &LocalNetwork, members: &Members) -> NetworkState {
         }),
         vips: Vec::new(),
         published: published(&network.id, members),
-        names,
+        names: names.into(),
         group_names: BTreeMap::new(),
         overlay: None,
     }

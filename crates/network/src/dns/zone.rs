@@ -126,7 +126,7 @@ impl Client {
             owner: container.owner.clone(),
             endpoints,
             group: container.group.clone(),
-            names: fold_names(container.names.clone()),
+            names: fold_names(&container.names),
             upstreams: container.dns.clone(),
         }
     }

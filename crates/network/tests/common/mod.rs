@@ -520,7 +520,7 @@ pub(crate) fn network(id: &str, subnet: &str) -> NetworkState {
         subnet6: None,
         vips: Vec::new(),
         published: Vec::new(),
-        names: BTreeMap::new(),
+        names: BTreeMap::new().into(),
         group_names: BTreeMap::new(),
         overlay: None,
     }

@@ -61,7 +61,7 @@ pub use shoal_raft_store::{
     StoreStats,
 };
 pub use usage::{ClusterUsage, NodeReport, ServiceHistory};
-pub use volumes::claimable_volumes;
+pub use volumes::{claimable_volumes, volume_services};
 
 use shoal_types::text::error_chain;
 

@@ -42,13 +42,26 @@ impl<'a> User<'a> {
     }
 }
 
-/// Returns the recorded users of `volume` that still mount it and follow its home.
-pub(super) fn users<'a>(state: &'a State, volume: &Volume) -> Vec<User<'a>> {
+/// Returns the recorded users of `volume` that still mount it.
+fn current_users<'a>(state: &'a State, volume: &Volume) -> impl Iterator<Item = User<'a>> {
     let recorded = volume.body.users.iter();
     recorded
         .filter_map(|(name, slot)| Some(User::new(state, state.service_named(name)?, *slot)))
-        .filter(|user| user.policy != VolumePolicy::Any && user.volumes.contains(&volume.name))
+        .filter(|user| user.volumes.contains(&volume.name))
+}
+
+/// Returns the recorded users of `volume` that still mount it and follow its home.
+pub(super) fn users<'a>(state: &'a State, volume: &Volume) -> Vec<User<'a>> {
+    let users = current_users(state, volume);
+    users
+        .filter(|user| user.policy != VolumePolicy::Any)
         .collect()
+}
+
+/// Returns the names of the services that have used `volume` and still mount it.
+pub fn volume_services(state: &State, volume: &Volume) -> Vec<String> {
+    let users = current_users(state, volume);
+    users.map(|user| user.service.spec.name.clone()).collect()
 }
 
 /// Volumes with the same home that move together, because tasks mount several of them.

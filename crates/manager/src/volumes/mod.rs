@@ -19,6 +19,7 @@ pub(crate) use self::{
     placement::{Placement, Site, likely_home},
 };
 pub use self::{
+    group::volume_services,
     mounts::claimable_volumes,
     requests::{VolumeError, move_volume, release_volume, set_volume_home},
     transfers::{Discard, Transfer, TransferredVolume, discards, transfers},

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use axum::extract::Path;
-use shoal_manager::State;
+use shoal_manager::{State, volume_services};
 use shoal_types::{
     NodeId,
     object::{NodeState, VolumeState},
@@ -85,7 +85,8 @@ async fn target(backend: &Backend, query: &Query) -> ApiResult<NodeId> {
 }
 
 pub(super) fn show(state: &State, name: &str) -> wire::SwarmVolume {
-    let claim = state.volume(name).map(|volume| &volume.body);
+    let volume = state.volume(name);
+    let claim = volume.map(|volume| &volume.body);
     let node = |id: NodeId| wire::VolumeNode {
         id: id.to_string(),
         hostname: state
@@ -106,14 +107,10 @@ pub(super) fn show(state: &State, name: &str) -> wire::SwarmVolume {
             .map_or("unclaimed", |claim| status(state, name, claim))
             .to_owned(),
         copies: copies.collect(),
+        services: volume.map_or_else(Vec::new, |volume| volume_services(state, volume)),
         ..wire::SwarmVolume::default()
     };
     if let Some(claim) = claim {
-        let users = claim
-            .users
-            .keys()
-            .filter(|user| state.service_named(user).is_some());
-        shown.services = users.cloned().collect();
         shown.home = claim.home.map(node);
         shown.moving = claim.moving.map(|moving| wire::VolumeMove {
             to: node(moving.to),

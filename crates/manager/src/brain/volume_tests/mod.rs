@@ -397,6 +397,17 @@ fn slots_keep_their_volumes_and_a_node_takes_one_move_at_a_time() {
 }
 
 #[test]
+fn a_service_is_listed_only_while_it_mounts_the_volume() {
+    let mut world = database(Follow);
+    world.create(spec("backup", 1, Follow, &["data"]));
+    let listed =
+        |world: &World| crate::volume_services(&world.state, world.state.volume("data").unwrap());
+    assert_eq!(listed(&world), ["backup", "db"]);
+    world.update("db", |spec| spec.task.container.mounts.clear());
+    assert_eq!(listed(&world), ["backup"]);
+}
+
+#[test]
 fn the_record_outlives_the_service_until_the_volume_is_removed() {
     let mut world = database(Follow);
     let id = world.state.service_named("db").unwrap().id;

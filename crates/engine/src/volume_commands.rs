@@ -1,5 +1,8 @@
 //! Volume operations for users. File system work runs on blocking threads.
 
+#[cfg(test)]
+mod tests;
+
 use shoal_types::{ContainerId, text::error_chain};
 
 use crate::{
@@ -64,9 +67,13 @@ impl Engine {
                 )));
             }
         }
-        let inner = self.inner.clone();
+        let (inner, deleted) = (self.inner.clone(), self.deleted_users(name).await);
         self.on_volume("remove", name, move |volumes, name| {
-            let users = || inner.users_of_volume(name, None);
+            let users = || {
+                let mut users = inner.users_of_volume(name, None);
+                users.retain(|id| !deleted.contains(id));
+                users
+            };
             match volumes.remove(name, users) {
                 Err(VolumeError::Plugin(error)) if force && !error.is_refusal() => {
                     volumes.remove_copy(name, None, users)
@@ -75,6 +82,24 @@ impl Engine {
             }
         })
         .await
+    }
+
+    /// Returns the IDs of the volume's managed containers that have ended and are no longer listed. Their owners are still
+    /// cleaning up, but a user cannot see them, so they must not prevent the volume's removal.
+    async fn deleted_users(&self, name: &str) -> Vec<String> {
+        let rows = self.inner.containers().all();
+        let mut deleted = Vec::new();
+        for (id, row) in rows {
+            if let Row::Managed(owner) = row
+                && owner.stage() == Stage::Ended
+                && has_volume(&owner.mounts(), name)
+                && let Ok(state) = self.runtime().state(id.as_str()).await
+                && owner.observe(state.as_ref()).is_none()
+            {
+                deleted.push(id.to_string());
+            }
+        }
+        deleted
     }
 
     /// Returns whether a container that runs or is about to run mounts the volume.

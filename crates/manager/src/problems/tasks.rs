@@ -8,6 +8,9 @@ use shoal_types::{
     object::{NodeState, Service, Task, TaskSlot},
 };
 
+/// The start of a task's error if its process exited.
+const EXITED: &str = "task: ";
+
 pub(super) fn is_running(state: &State, task: &Task) -> bool {
     let is_up = || {
         let node = task.node.and_then(|id| state.node(&id));
@@ -71,7 +74,7 @@ pub(super) fn cause(task: &Task) -> String {
     match task.spec.limits.memory_bytes {
         _ if !task.status.is_out_of_memory() => {
             let error = &task.status.err;
-            let error = error.strip_prefix("task: ").unwrap_or(error);
+            let error = error.strip_prefix(EXITED).unwrap_or(error);
             error.replacen("dockerexec: ", "", 1)
         }
         0 => "out of memory (no limit is set, so its node ran out)".to_owned(),
@@ -84,7 +87,10 @@ pub(super) fn remedy(service: &Service, task: &Task) -> String {
     let name = &service.spec.name;
     match task.status.state {
         _ if task.status.is_out_of_memory() => more_memory(service),
-        TaskState::Failed => format!("shoal service logs --tail 50 {name}"),
+        // Other errors come from the node, for example a missing executable. The container has logged nothing about them.
+        TaskState::Failed if task.status.err.starts_with(EXITED) => {
+            format!("shoal service logs --tail 50 {name}")
+        }
         _ => list_tasks(service),
     }
 }

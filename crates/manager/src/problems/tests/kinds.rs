@@ -148,6 +148,18 @@ fn missing_replicas_are_listed_after_two_minutes_or_when_nothing_restarts_them()
 }
 
 #[test]
+fn logs_are_not_suggested_for_a_task_that_failed_to_start() {
+    let mut world = World::new(1, |_| {});
+    world.crash(1, "exec: \"web\": executable file not found in $PATH");
+    world.wait(2);
+    let problem = world.only();
+    assert!(
+        problem.ends_with("not found in $PATH $ shoal service ps --no-trunc web"),
+        "{problem}"
+    );
+}
+
+#[test]
 fn successful_tasks_and_slow_updates_lack_no_replicas() {
     let mut finished = World::new(1, |spec| {
         spec.task.restart.condition = RestartCondition::None;

@@ -106,6 +106,8 @@ impl Kind {
 pub(crate) struct Server {
     stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
+    /// Keeps the port open for [`Self::end`], even if the threads have stopped already.
+    _listener: Arc<TcpListener>,
 }
 
 impl Server {
@@ -126,14 +128,18 @@ impl Server {
             })
         };
         let threads = (0..SERVERS).map(serve).collect();
-        // An empty connection wakes a thread that is blocked in `accept`.
-        Ok(Self { stop, threads })
+        Ok(Self {
+            stop,
+            threads,
+            _listener: listener,
+        })
     }
 
     /// Stops the server, which runs in the namespace `on`.
     pub(crate) fn end(self, on: &Namespace) -> Result<()> {
         self.stop.store(true, Ordering::Relaxed);
         let count = self.threads.len();
+        // An empty connection wakes a thread that is blocked in `accept`.
         let wake =
             move || (0..count).try_for_each(|_| TcpStream::connect(("127.0.0.1", PORT)).map(drop));
         join(on.thread(wake)?)??;

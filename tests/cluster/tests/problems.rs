@@ -63,10 +63,11 @@ fn status_explains_failures_until_they_are_fixed() {
     );
 
     let greedy = format!("--name shop_api {IN_SHOP} --restart-delay 100ms --limit-memory 8m");
+    // With enough memory the task must keep running, because a task that exits pauses the update.
     create(
         &host,
         &greedy,
-        "exec dd if=/dev/zero of=/dev/null bs=64M count=1",
+        "dd if=/dev/zero of=/dev/null bs=64M count=1 && exec sleep 1000",
     );
     create(
         &host,
@@ -95,7 +96,7 @@ fn status_explains_failures_until_they_are_fixed() {
     shoal(&host, "service rm once");
     shoal(
         &host,
-        "service update -d --limit-memory 128m --restart-delay 1h shop_api",
+        "service update --limit-memory 128m --update-monitor 1s shop_api",
     );
     wait_problems(&host, &[]);
     contains_all(

@@ -54,8 +54,12 @@ fn prometheus_discovers_all_nodes_and_every_dashboard_query_has_data() {
     prometheus.wait_values(r#"count(up{instance=~"node[123]"} == 1) == 3"#);
     prometheus.wait_values(&format!("sum({SUCCESSES}) == 3"));
     prometheus.wait_values(r#"count(container_memory_working_set_bytes{name=~"web.*"}) == 2"#);
-    // A rate needs a change between two scrapes.
-    request_on_all_nodes();
+    // A rate needs a change between two scrapes, and an idle task accumulates no CPU periods.
+    let periods = || {
+        request_on_all_nodes();
+        prometheus.wait_values(r#"sum(rate(container_cpu_cfs_periods_total{name=~"web.*"}[5m]))"#)
+    };
+    wait_for("CPU periods", periods, |rates| rates[0] > 0.0);
     for query in [
         "sum(shoal_healthy) == 3",
         "sum(shoal_node_ready) == 3",

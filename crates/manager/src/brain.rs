@@ -457,6 +457,7 @@ impl Brain {
                 task.extensions.routes = TaskRoute::of(&service.spec.extensions.routes);
                 let confined = &service.spec.extensions.confined;
                 task.extensions.confined.clone_from(confined);
+                task.extensions.compose = service.spec.extensions.compose;
                 new_tasks.push(task);
                 return;
             }

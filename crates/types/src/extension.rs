@@ -150,6 +150,9 @@ extensions! {
         7 => autoscale: Option<crate::spec::Autoscale>, level OPERATIONS;
         /// Set if a deploy token stored the spec. Tasks copy it when they are created.
         8 => confined: Option<crate::Confined>, level OPERATIONS;
+        /// The service behaves as in Compose where Compose and Swarm differ. Tasks copy it when they are created, so
+        /// setting it replaces no task.
+        9 => compose: bool, level PROJECTS;
     }
 
     /// Extension fields of a [`Task`](crate::object::Task).
@@ -163,6 +166,8 @@ extensions! {
         6 => routes: Vec<crate::spec::TaskRoute>, level ROUTES;
         /// The checks that the node makes, because a deploy token stored the task's spec.
         7 => confined: Option<crate::Confined>, level OPERATIONS;
+        /// The value of [`ServiceSpecExtensions::compose`] when the task was created.
+        8 => compose: bool, level PROJECTS;
     }
 
     /// Extension fields of a [`TaskSpec`](crate::spec::TaskSpec). Changing one replaces the service's tasks.

@@ -65,8 +65,10 @@ impl FeatureLevel {
     pub const NETWORKS: Self = Self(4);
     /// Nodes report usage, enforce access tokens, and handle alerts and autoscaling.
     pub const OPERATIONS: Self = Self(5);
+    /// Nodes handle services with Compose's behaviour, volume groups and stored deployments.
+    pub const PROJECTS: Self = Self(6);
     /// The highest level that this build supports.
-    pub const CURRENT: Self = Self::OPERATIONS;
+    pub const CURRENT: Self = Self::PROJECTS;
 }
 
 impl fmt::Display for FeatureLevel {

@@ -14,6 +14,9 @@ const PREFIX: &str = "shoal.";
 /// The bounds and targets of autoscaling.
 pub const AUTOSCALE: &str = Autoscale::LABEL;
 
+/// With `true`, the service behaves as in Compose where Compose and Swarm differ. `shoal deploy` sets it.
+pub const COMPOSE: &str = "shoal.compose";
+
 /// The limit up to which the restart delay doubles while tasks keep failing.
 pub const RESTART_MAX_DELAY: &str = "shoal.restart.max-delay";
 
@@ -34,6 +37,7 @@ pub const WRITERS: &str = ServiceSpec::WRITERS_LABEL;
 /// The labels that are options.
 const KNOWN: &[&str] = &[
     AUTOSCALE,
+    COMPOSE,
     SCHEDULE,
     SCHEDULE_LATE,
     SCHEDULE_OVERLAP,
@@ -59,6 +63,8 @@ pub(super) fn apply(spec: &mut ServiceSpec) -> Result<()> {
         .transpose()
         .map_err(|error| invalid(AUTOSCALE, error))?;
     spec.extensions.volume_policy = volume_policy(&spec.labels)?;
+    let compose = choice(&spec.labels, COMPOSE, &[("true", true), ("false", false)])?;
+    spec.extensions.compose = compose.unwrap_or(false);
     let single_writer = choice(&spec.labels, WRITERS, &[("one", true), ("many", false)])?;
     spec.extensions.single_writer = single_writer.unwrap_or(false);
     if choice(&spec.labels, SOCKET, &[("discover", ())])?.is_some() {

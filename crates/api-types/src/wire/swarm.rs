@@ -139,6 +139,8 @@ object! {
         replaced_configs: Vec<String> = "ReplacedConfigs" omitempty;
         /// Whether every node supports encrypted networks.
         can_encrypt: bool = "CanEncrypt" omitempty;
+        /// Whether every node supports the label `shoal.compose` and stored deployments.
+        supports_projects: bool = "SupportsProjects" omitempty;
     }
 
     DeploymentProblem {

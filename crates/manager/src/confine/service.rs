@@ -39,6 +39,7 @@ impl Confinement<'_> {
             routes,
             _autoscale,
             _confined,
+            _compose,
         ) = extensions.all();
         let stored = state.service_named(name);
         if stored.is_some_and(|stored| self.owns(&stored.spec.labels)) {

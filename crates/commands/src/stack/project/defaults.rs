@@ -19,6 +19,8 @@ pub(super) struct Cluster {
     pub(super) can_encrypt: bool,
     /// The swarm has a default volume policy.
     pub(super) has_volume_policy: bool,
+    /// No node is older than release 0.4.0.
+    pub(super) supports_projects: bool,
 }
 
 /// Applies the defaults, and returns their descriptions, each with the objects that it applies to.
@@ -79,6 +81,11 @@ pub(super) fn keep_platforms(desired: &mut Desired, existing: &Existing) {
 
 fn service(spec: &mut ServiceSpec, must_complete: bool, cluster: Cluster) -> Vec<&'static str> {
     let mut applied = Vec::new();
+    if cluster.supports_projects {
+        let label = spec.labels.entry(options::COMPOSE.to_owned());
+        label.or_insert_with(|| "true".to_owned());
+    }
+
     let has_volume = writable(spec).any(|mount| mount.kind == "volume");
     if has_volume && !cluster.has_volume_policy && !spec.labels.contains_key(options::VOLUMES) {
         spec.labels

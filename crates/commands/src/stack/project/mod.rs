@@ -290,6 +290,7 @@ async fn cluster(api: &Client) -> Result<defaults::Cluster> {
     let labels = info.swarm.cluster.and_then(|cluster| cluster.spec.labels);
     Ok(defaults::Cluster {
         can_encrypt: verdict.can_encrypt,
+        supports_projects: verdict.supports_projects,
         has_volume_policy: labels.is_some_and(|labels| labels.contains_key(options::VOLUMES)),
     })
 }

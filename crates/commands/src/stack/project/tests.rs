@@ -167,6 +167,7 @@ networks: {old: }
     let cluster = defaults::Cluster {
         can_encrypt: true,
         has_volume_policy: false,
+        supports_projects: false,
     };
     let applied = defaults::apply(&mut desired, &existing, cluster);
     assert!(applied.contains(&"traffic between nodes is encrypted: s_default".to_owned()));

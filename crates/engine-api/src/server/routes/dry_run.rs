@@ -41,6 +41,7 @@ pub(super) async fn check(
         can_encrypt: state
             .nodes()
             .all(|node| node.description.extensions.tunnel_key.is_some()),
+        supports_projects: state.supports(shoal_types::format::FeatureLevel::PROJECTS),
         ..wire::DeploymentVerdict::default()
     };
     // Stops at the first kind with problems: services would only report that the refused objects are missing.

@@ -122,8 +122,12 @@ pub(super) fn check_routes(backend: &Backend, spec: &wire::ServiceSpec) -> ApiRe
     require(backend, FeatureLevel::ROUTES)
 }
 
-/// Requires [`FeatureLevel::OPERATIONS`] if the spec has the label for autoscaling or for the discover socket.
+/// Requires [`FeatureLevel::OPERATIONS`] if the spec has the label for autoscaling or for the discover socket, and
+/// [`FeatureLevel::PROJECTS`] if it asks for Compose's behaviour.
 pub(super) fn check_operations(backend: &Backend, spec: &wire::ServiceSpec) -> ApiResult<()> {
+    if spec.labels.contains_key(options::COMPOSE) {
+        return require(backend, FeatureLevel::PROJECTS);
+    }
     if spec.labels.contains_key(options::AUTOSCALE) || spec.labels.contains_key(options::SOCKET) {
         return require(backend, FeatureLevel::OPERATIONS);
     }

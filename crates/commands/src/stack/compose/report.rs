@@ -48,6 +48,8 @@ pub(crate) struct Report {
     pub(super) references: usize,
     /// The resolved sources of the bind mounts that have a relative path.
     pub(crate) relative_sources: BTreeSet<String>,
+    /// Informational lines for the plan of `shoal deploy`.
+    pub(crate) plan_notes: Vec<String>,
     /// Fields that were removed because they could not be parsed.
     unparsed: Vec<Vec<String>>,
 }

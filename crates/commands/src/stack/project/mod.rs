@@ -5,6 +5,7 @@ mod defaults;
 mod history;
 mod images;
 mod lease;
+mod prepare;
 mod probe;
 mod removal;
 mod rollback;
@@ -17,21 +18,15 @@ use std::io::{self, IsTerminal as _};
 
 use clap::Args;
 use futures_util::FutureExt as _;
-use shoal_api_types::{
-    client::{Client, DataKind, Endpoint},
-    convert::options,
-    wire::DeploymentCheck,
-};
+use shoal_api_types::client::DataKind;
 
-use self::{history::History, rollback::Rollback, transaction::Transaction};
+use self::{history::History, prepare::Prepared, rollback::Rollback, transaction::Transaction};
 use super::{
     compose::{self, Loaded},
     convert::Stack,
-    deploy::{Deployment, check_new_name},
-    desired::Desired,
-    dry_run, plan,
+    deploy::check_new_name,
+    plan,
     rollout::Rollout,
-    route_order,
     submit::Submitter,
 };
 use crate::{
@@ -102,57 +97,14 @@ pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
         .await
 }
 
-async fn deploy(session: &Session, args: &DeployArgs, mut loaded: Loaded) -> Result {
+async fn deploy(session: &Session, args: &DeployArgs, loaded: Loaded) -> Result {
     let (api, name) = (&session.api, loaded.name.clone());
     check_new_name(&name)?;
-    adapt::services(&mut loaded);
-    if !loaded.report.relative_sources.is_empty() {
-        adapt::mounts(&mut loaded, local_node(api).await?.as_deref());
-    }
-    let options = images::Options {
-        no_cache: args.no_cache,
-        pull: args.pull,
-        quiet: args.quiet,
-    };
-    let builds = images::requests(&mut loaded, options);
-    images::drop_build_secrets(&mut loaded);
-    let stack = Stack(&name);
-    let desired = Desired::of(&mut loaded, &stack)?;
-    loaded.warn();
-    if desired.services.is_empty() {
-        return Err(CliError::message(
-            "the project has no services to deploy: add one under services, or enable its profile with --profile",
-        ));
-    }
-    defaults::volume_warnings(&desired)
-        .iter()
-        .for_each(output::note);
-    let cluster = cluster(api).await?;
-
-    // The cluster's objections come before the builds, which may take minutes.
-    let mut deployment = Deployment {
-        api,
-        stack,
-        desired,
-    };
-    let mut existing = deployment.existing().await?;
-    route_order::apply(&mut deployment.desired.services, &existing.services);
-    let defaults = defaults::apply(&mut deployment.desired, &existing, cluster);
-    let requests = dry_run::requests(
-        &deployment.desired,
-        &existing,
-        &deployment.stack,
-        args.prune,
-    );
-    let replaced = dry_run::check(api, &mut loaded, &deployment.stack, requests).await?;
-    loaded.report.check()?;
-    deployment.check(&existing).await?;
-    if !builds.is_empty() {
-        images::build(session, builds, &deployment.stack, &mut deployment.desired).await?;
-        existing = deployment.existing().await?;
-    }
-    existing.replaced = replaced;
-    defaults::keep_platforms(&mut deployment.desired, &existing);
+    let Prepared {
+        deployment,
+        existing,
+        notes,
+    } = prepare::run(session, args, loaded, Stack(&name)).await?;
 
     let (stack, desired) = (&deployment.stack, &deployment.desired);
     let mut lines = Vec::new();
@@ -171,10 +123,8 @@ async fn deploy(session: &Session, args: &DeployArgs, mut loaded: Loaded) -> Res
     if !lines.is_empty() && !args.no_check {
         lines.extend(urls::dns(desired).await);
     }
-    let mut new = desired.services.iter();
-    if new.any(|new| existing.service(&new.spec.name).is_none()) && !defaults.is_empty() {
-        lines.push("Defaults that differ from stack deploy:".to_owned());
-        lines.extend(defaults.iter().map(|line| format!("  {line}")));
+    if !lines.is_empty() {
+        lines.extend(notes);
     }
     if !confirm(session, args, &name, &lines)? {
         return Ok(());
@@ -227,7 +177,7 @@ async fn roll_back(
     number: Option<u64>,
 ) -> Result {
     let api = &session.api;
-    cluster(api).await?;
+    prepare::cluster(api).await?;
     let running = api.services(&stack.filters(), false).await?;
     let history = History::of(&api.data_objects(DataKind::Config, &stack.filters()).await?);
     let record = history.target(number, &running)?;
@@ -262,46 +212,6 @@ fn submitter<'a>(session: &'a Session, args: &DeployArgs) -> Submitter<'a> {
         resolve_image: if args.pull { "always" } else { "changed" },
         with_registry_auth: args.with_registry_auth,
     }
-}
-
-/// Fails unless the daemon is a manager that supports this command.
-async fn cluster(api: &Client) -> Result<defaults::Cluster> {
-    let (endpoint, create) = (api.endpoint(), "create one with shoal node add USER@HOST");
-    let info = api.info().await.map_err(|error| {
-        let next = format!("\nshoal deploy needs a cluster. If you have none, {create}");
-        match CliError::from(error) {
-            error if matches!(endpoint, Endpoint::Unix(_)) => error.wrap("", next),
-            error => error,
-        }
-    })?;
-    if !info.swarm.control_available {
-        return Err(CliError::message(format!(
-            "{endpoint} is not a manager of a cluster. Select a cluster with shoal context use NAME, {create}, or run shoal swarm init"
-        )));
-    }
-    let verdict = match api.check_deployment(&DeploymentCheck::default()).await {
-        Err(error) if matches!(error.status(), Some(404 | 405 | 501)) => {
-            return Err(CliError::message(format!(
-                "the leader of {endpoint} runs Docker or Shoal 0.2.0, which shoal deploy does not support: upgrade the nodes, or use shoal stack deploy"
-            )));
-        }
-        verdict => verdict?,
-    };
-    let labels = info.swarm.cluster.and_then(|cluster| cluster.spec.labels);
-    Ok(defaults::Cluster {
-        can_encrypt: verdict.can_encrypt,
-        supports_projects: verdict.supports_projects,
-        has_volume_policy: labels.is_some_and(|labels| labels.contains_key(options::VOLUMES)),
-    })
-}
-
-/// Returns the node's ID if this machine is the only node of the cluster.
-async fn local_node(api: &Client) -> Result<Option<String>> {
-    if !matches!(api.endpoint(), Endpoint::Unix(_)) {
-        return Ok(None);
-    }
-    let swarm = api.info().await?.swarm;
-    Ok((swarm.nodes <= 1).then_some(swarm.node_id))
 }
 
 /// Shows the plan, and returns whether to apply it. Fails if the user declines.

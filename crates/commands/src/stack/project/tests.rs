@@ -4,7 +4,10 @@ use serde_json::json;
 use shoal_api_types::wire::{Route, RouterNode, Service, ServiceSpec};
 
 use super::{history::Record, probe::Answer, *};
-use crate::{json::typed, stack::plan::Existing};
+use crate::{
+    json::typed,
+    stack::{desired::Desired, plan::Existing},
+};
 
 const OPTIONS: images::Options = images::Options {
     no_cache: false,

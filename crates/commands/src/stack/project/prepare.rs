@@ -1,0 +1,144 @@
+//! Turns a loaded project into the objects to deploy: adapts it to the cluster, checks it, and
+//! builds its images.
+
+use shoal_api_types::{
+    client::{Client, Endpoint},
+    convert::options,
+    wire::DeploymentCheck,
+};
+
+use super::{DeployArgs, adapt, defaults, images};
+use crate::{
+    error::{CliError, Result},
+    output,
+    session::Session,
+    stack::{
+        compose::Loaded, convert::Stack, deploy::Deployment, desired::Desired, dry_run,
+        plan::Existing, route_order,
+    },
+};
+
+/// The inputs of a plan.
+pub(super) struct Prepared<'a> {
+    pub(super) deployment: Deployment<'a>,
+    pub(super) existing: Existing,
+    /// Lines that follow the steps of a plan that changes something.
+    pub(super) notes: Vec<String>,
+}
+
+pub(super) async fn run<'a>(
+    session: &'a Session,
+    args: &DeployArgs,
+    mut loaded: Loaded,
+    stack: Stack<'a>,
+) -> Result<Prepared<'a>> {
+    let api = &session.api;
+    // Errors in the files are reported first, even if there is no cluster.
+    let reached = cluster(api).await;
+    let cluster = reached.as_ref().copied().unwrap_or(defaults::Cluster {
+        supports_projects: true,
+        ..defaults::Cluster::default()
+    });
+
+    adapt::services(&mut loaded);
+    if !loaded.report.relative_sources.is_empty() {
+        adapt::mounts(&mut loaded, local_node(api).await?.as_deref());
+    }
+    let options = images::Options {
+        no_cache: args.no_cache,
+        pull: args.pull,
+        quiet: args.quiet,
+    };
+    let builds = images::requests(&mut loaded, options);
+    images::drop_build_secrets(&mut loaded);
+
+    let desired = Desired::of(&mut loaded, &stack)?;
+    loaded.warn();
+    if desired.services.is_empty() {
+        return Err(CliError::message(
+            "the project has no services to deploy: add one under services, or enable its profile with --profile",
+        ));
+    }
+    defaults::volume_warnings(&desired)
+        .iter()
+        .for_each(output::note);
+    reached?;
+
+    // The cluster's objections come before the builds, which may take minutes.
+    let mut deployment = Deployment {
+        api,
+        stack,
+        desired,
+    };
+    let mut existing = deployment.existing().await?;
+    route_order::apply(&mut deployment.desired.services, &existing.services);
+    let defaults = defaults::apply(&mut deployment.desired, &existing, cluster);
+    let requests = dry_run::requests(
+        &deployment.desired,
+        &existing,
+        &deployment.stack,
+        args.prune,
+    );
+    let replaced = dry_run::check(api, &mut loaded, &deployment.stack, requests).await?;
+    loaded.report.check()?;
+    deployment.check(&existing).await?;
+
+    if !builds.is_empty() {
+        images::build(session, builds, &deployment.stack, &mut deployment.desired).await?;
+        existing = deployment.existing().await?;
+    }
+    existing.replaced = replaced;
+    defaults::keep_platforms(&mut deployment.desired, &existing);
+
+    let mut notes = std::mem::take(&mut loaded.report.plan_notes);
+    let mut new = deployment.desired.services.iter();
+    if new.any(|new| existing.service(&new.spec.name).is_none()) && !defaults.is_empty() {
+        notes.push("Defaults that differ from stack deploy:".to_owned());
+        notes.extend(defaults.iter().map(|line| format!("  {line}")));
+    }
+    Ok(Prepared {
+        deployment,
+        existing,
+        notes,
+    })
+}
+
+/// Fails unless the daemon is a manager that supports this command.
+pub(super) async fn cluster(api: &Client) -> Result<defaults::Cluster> {
+    let (endpoint, create) = (api.endpoint(), "create one with shoal node add USER@HOST");
+    let info = api.info().await.map_err(|error| {
+        let next = format!("\nshoal deploy needs a cluster. If you have none, {create}");
+        match CliError::from(error) {
+            error if matches!(endpoint, Endpoint::Unix(_)) => error.wrap("", next),
+            error => error,
+        }
+    })?;
+    if !info.swarm.control_available {
+        return Err(CliError::message(format!(
+            "{endpoint} is not a manager of a cluster. Select a cluster with shoal context use NAME, {create}, or run shoal swarm init"
+        )));
+    }
+    let verdict = match api.check_deployment(&DeploymentCheck::default()).await {
+        Err(error) if matches!(error.status(), Some(404 | 405 | 501)) => {
+            return Err(CliError::message(format!(
+                "the leader of {endpoint} runs Docker or Shoal 0.2.0, which shoal deploy does not support: upgrade the nodes, or use shoal stack deploy"
+            )));
+        }
+        verdict => verdict?,
+    };
+    let labels = info.swarm.cluster.and_then(|cluster| cluster.spec.labels);
+    Ok(defaults::Cluster {
+        can_encrypt: verdict.can_encrypt,
+        supports_projects: verdict.supports_projects,
+        has_volume_policy: labels.is_some_and(|labels| labels.contains_key(options::VOLUMES)),
+    })
+}
+
+/// Returns the node's ID if this machine is the only node of the cluster.
+async fn local_node(api: &Client) -> Result<Option<String>> {
+    if !matches!(api.endpoint(), Endpoint::Unix(_)) {
+        return Ok(None);
+    }
+    let swarm = api.info().await?.swarm;
+    Ok((swarm.nodes <= 1).then_some(swarm.node_id))
+}

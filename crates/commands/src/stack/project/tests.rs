@@ -1,7 +1,10 @@
 use std::{fs, io, path::Path};
 
 use serde_json::json;
-use shoal_api_types::wire::{Route, RouterNode, Service, ServiceSpec};
+use shoal_api_types::{
+    convert::options,
+    wire::{Route, RouterNode, Service, ServiceSpec},
+};
 
 use super::{history::Record, probe::Answer, *};
 use crate::{

@@ -78,6 +78,8 @@ DESTDIR=$root PREFIX=/usr UNITS=/usr/lib/systemd/system "$work/$name/install.sh"
 gzip -n9 "$root"/usr/share/man/man1/*.1
 # Debian expects the licence at this path.
 mv "$root/usr/share/doc/shoal/LICENSE" "$root/usr/share/doc/shoal/copyright"
+# dpkg sorts 0.4.0~dev before 0.4.0, but 0.4.0-dev after it.
+version=${version/-/\~}
 cat >"$root/DEBIAN/control" <<CONTROL
 Package: shoal
 Version: $version

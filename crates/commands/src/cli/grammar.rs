@@ -28,7 +28,7 @@ use crate::{
 #[derive(Debug, Parser)]
 #[command(
     name = "shoal",
-    version,
+    version = env!("SHOAL_BUILD_VERSION"),
     disable_version_flag = true,
     disable_help_subcommand = true,
     subcommand_required = true,

@@ -9,7 +9,7 @@ use shoal_api_types::{
 
 use crate::{error::Result, inspect, output, session::Session};
 
-/// The commit that this program was built from; empty for a development build.
+/// The commit that this program was built from; empty if it was built outside a checkout.
 pub const COMMIT: &str = env!("SHOAL_BUILD_COMMIT");
 
 /// Whether the program was started through a link named `docker`. Scripts then compare its version with Docker's releases.

@@ -74,16 +74,35 @@ impl Survey {
         })
     }
 
-    /// Whether the installed program is a later release than `version`, which is the output of `shoal --version`.
+    /// Returns whether installing the program whose `--version` prints `version` would be a
+    /// downgrade.
     pub(super) fn is_newer_than(&self, version: &str) -> bool {
-        release(&self.version) > release(version)
+        Build::parse(&self.version) > Build::parse(version)
     }
 }
 
-fn release(version: &str) -> Vec<u32> {
-    let number = version.split_whitespace().nth(1).unwrap_or_default();
-    let parts = number.split(['.', '-', '+']).take(3);
-    parts.map_while(|part| part.parse().ok()).collect()
+/// The position of a build in the project's history. The fields are compared in order.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Build<'a> {
+    numbers: Vec<u32>,
+    /// A release follows the development builds of its version.
+    is_release: bool,
+    /// The UTC time of a development build's commit. A build without one counts as the oldest.
+    committed_at: Option<&'a str>,
+}
+
+impl<'a> Build<'a> {
+    /// Parses `shoal 0.4.0` or `shoal 0.4.0-dev (COMMIT TIME)`.
+    fn parse(line: &'a str) -> Self {
+        let mut words = line.split_whitespace();
+        let version = words.nth(1).unwrap_or_default();
+        let parts = version.split(['.', '-', '+']).take(3);
+        Self {
+            numbers: parts.map_while(|part| part.parse().ok()).collect(),
+            is_release: !version.contains('-'),
+            committed_at: words.nth(1),
+        }
+    }
 }
 
 #[cfg(test)]
@@ -107,6 +126,24 @@ mod tests {
         ] {
             let problem = survey(lines).problem().unwrap();
             assert!(problem.contains(expected), "{problem}");
+        }
+    }
+
+    #[test]
+    fn development_builds_are_ordered_by_commit_time_between_releases() {
+        let history = [
+            "shoal 0.2.0",
+            "shoal 0.4.0-dev",
+            "shoal 0.4.0-dev (ffff 2026-12-28T09:00:00Z)",
+            "shoal 0.4.0-dev (0000+ 2027-01-02T08:00:00Z)",
+            "shoal 0.4.0",
+            "shoal 0.5.0-dev",
+        ];
+        for (i, installed) in history.iter().enumerate() {
+            let survey = survey(&format!("version={installed}"));
+            for (j, new) in history.iter().enumerate() {
+                assert_eq!(survey.is_newer_than(new), i > j, "{installed} and {new}");
+            }
         }
     }
 

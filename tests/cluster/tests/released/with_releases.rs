@@ -26,9 +26,18 @@ fn releases() -> Vec<PathBuf> {
     releases
 }
 
-/// Unpacks the binary of the last release into `directory`, and returns its path.
-fn last_release(directory: &Path) -> PathBuf {
-    let release = releases().pop().unwrap();
+/// Unpacks the binary of the release `version` into `directory`, and returns its path.
+pub(crate) fn release(version: &str, directory: &Path) -> PathBuf {
+    let prefix = format!("{version}-");
+    let is_wanted = |path: &PathBuf| {
+        path.file_name()
+            .unwrap()
+            .to_string_lossy()
+            .starts_with(&prefix)
+    };
+    let release = releases().into_iter().find(is_wanted);
+    let release = release.unwrap_or_else(|| panic!("SHOAL_RELEASES has no release {version}"));
+
     let released = directory.join("shoal");
     let mut zstd = Command::new("zstd");
     zstd.args(["-dq"]).arg(release.join("shoal.zst"));
@@ -116,9 +125,19 @@ fn every_released_command_and_flag_is_taken() {
 
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
-fn a_cluster_of_the_last_release_is_upgraded_without_a_restarted_task_or_a_lost_request() {
+fn upgrading_a_0_2_0_cluster_restarts_no_task_and_loses_no_request() {
+    upgrade_under_load("0.2.0");
+}
+
+#[test]
+#[ignore = "needs SHOAL_RELEASES"]
+fn upgrading_a_0_3_0_cluster_restarts_no_task_and_loses_no_request() {
+    upgrade_under_load("0.3.0");
+}
+
+fn upgrade_under_load(version: &str) {
     let programs = tempfile::tempdir().unwrap();
-    let released = last_release(programs.path());
+    let released = release(version, programs.path());
 
     let mut cluster = Cluster::with_hosts(3, |_, mut host| {
         host.set_binary(&released);
@@ -181,22 +200,24 @@ fn a_cluster_of_the_last_release_is_upgraded_without_a_restarted_task_or_a_lost_
 
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
-fn a_container_of_the_last_release_runs_through_an_upgrade() {
-    let programs = tempfile::tempdir().unwrap();
-    let mut host = Host::new().unwrap();
-    host.set_binary(&last_release(programs.path()));
-    host.start();
-    let container = Standalone::start(&host);
-    host.stop_daemon();
-    host.set_binary(&binary());
-    host.start();
-    container.is_managed_by_the_new_build(&host);
+fn a_container_keeps_running_through_an_upgrade() {
+    for version in ["0.2.0", "0.3.0"] {
+        let programs = tempfile::tempdir().unwrap();
+        let mut host = Host::new().unwrap();
+        host.set_binary(&release(version, programs.path()));
+        host.start();
+        let container = Standalone::start(&host);
+        host.stop_daemon();
+        host.set_binary(&binary());
+        host.start();
+        container.is_managed_by_the_new_build(&host);
+    }
 }
 
 /// Deploys a local image and a registry's image beside the old node `old`, and a cluster image after its upgrade.
 fn images_beside_an_older_release(old: usize, managers: usize) {
     let programs = tempfile::tempdir().unwrap();
-    let released = last_release(programs.path());
+    let released = release("0.2.0", programs.path());
     let mut cluster = Cluster::with_hosts(2, |i, mut host| {
         if i == old {
             host.set_binary(&released);
@@ -264,7 +285,7 @@ fn images_are_pinned_and_copied_only_after_an_old_worker_is_upgraded() {
 #[ignore = "needs SHOAL_RELEASES"]
 fn volume_features_are_refused_with_the_name_of_a_node_of_an_older_release() {
     let programs = tempfile::tempdir().unwrap();
-    let released = last_release(programs.path());
+    let released = release("0.2.0", programs.path());
     // The old node leads, so it would accept the labels and ignore them.
     let mut cluster = Cluster::with_hosts(2, |i, mut host| {
         if i == 0 {
@@ -314,7 +335,7 @@ fn volume_features_are_refused_with_the_name_of_a_node_of_an_older_release() {
 #[ignore = "needs SHOAL_RELEASES"]
 fn routes_are_refused_beside_an_older_release_whose_route_labels_never_block_an_update() {
     let programs = tempfile::tempdir().unwrap();
-    let released = last_release(programs.path());
+    let released = release("0.2.0", programs.path());
     // The old node leads, so it would accept the labels and ignore them.
     let mut cluster = Cluster::with_hosts(2, |i, mut host| {
         if i == 0 {
@@ -367,7 +388,7 @@ fn routes_are_refused_beside_an_older_release_whose_route_labels_never_block_an_
 #[ignore = "needs SHOAL_RELEASES"]
 fn ipv6_clients_reach_a_running_task_through_an_older_node_that_joins_later() {
     let programs = tempfile::tempdir().unwrap();
-    let released = last_release(programs.path());
+    let released = release("0.2.0", programs.path());
     let mut cluster = Cluster::with_hosts(2, |i, mut host| {
         if i == 1 {
             host.set_binary(&released);

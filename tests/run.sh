@@ -149,6 +149,8 @@ case ${1:-} in
     phase "gRPC programs of the slow tier" grpc_programs || status=1
     phase "Traefik for the slow tier" traefik_program || status=1
     phase "Docker clients of the slow tier" newest_clients || status=1
+    SHOAL_RELEASES=${SHOAL_RELEASES:-$(tests/releases.sh)} || status=1
+    export SHOAL_RELEASES
     phase "tests of both tiers" cargo xtask test "$@" || status=1
     phase "clients for macOS and Windows" tests/clients.sh || status=1
     phase "virtual machine" tests/vm.sh --tests encrypted::with_wireguard,isolation:: || status=1

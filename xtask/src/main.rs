@@ -80,6 +80,9 @@ fn test(args: &[String]) -> anyhow::Result<()> {
         full,
         wireguard: skips::kernel_has_wireguard(),
         releases: releases.is_some(),
+        data_roots: releases
+            .as_ref()
+            .is_some_and(|directory| directory.join("check.py").exists()),
     });
 
     if !args.contains(&"--") {

@@ -14,8 +14,10 @@ pub(crate) struct Conditions {
     /// The slow tier was requested.
     pub(crate) full: bool,
     pub(crate) wireguard: bool,
-    /// The binaries and data roots of earlier releases are available.
+    /// The binaries of earlier releases are available.
     pub(crate) releases: bool,
+    /// So are their large data roots, which cannot be built from a commit.
+    pub(crate) data_roots: bool,
 }
 
 /// Tests whose names contain `pattern` are skipped.
@@ -59,7 +61,12 @@ pub(crate) fn skips(conditions: Conditions) -> Vec<Skip> {
         (
             !conditions.releases,
             "released::with_releases::",
-            "SHOAL_RELEASES names no directory with earlier releases",
+            "SHOAL_RELEASES names no directory with earlier releases; tests/releases.sh builds them",
+        ),
+        (
+            !conditions.data_roots,
+            "recorded_data_roots",
+            "SHOAL_RELEASES has no large data roots; those in testdata/released are still tested",
         ),
     ];
     conditional
@@ -101,6 +108,7 @@ mod tests {
             full: present,
             wireguard: present,
             releases: present,
+            data_roots: present,
         };
         assert_eq!(conditional(all(true)), ["encrypted::without_wireguard"]);
         assert_eq!(
@@ -108,7 +116,8 @@ mod tests {
             [
                 "_slow::",
                 "encrypted::with_wireguard",
-                "released::with_releases::"
+                "released::with_releases::",
+                "recorded_data_roots"
             ]
         );
     }

@@ -1,6 +1,7 @@
 //! Tests that need the binaries and large data roots of the releases, in the directory that `SHOAL_RELEASES` names.
 
 use std::{
+    collections::BTreeSet,
     fs,
     net::SocketAddr,
     path::{Path, PathBuf},
@@ -43,17 +44,6 @@ pub(crate) fn release(version: &str, directory: &Path) -> PathBuf {
     zstd.args(["-dq"]).arg(release.join("shoal.zst"));
     assert!(zstd.arg("-o").arg(&released).status().unwrap().success());
     released
-}
-
-/// Runs a script that lies beside the releases, in a network of its own.
-#[track_caller]
-fn run(release: &Path, script: &str, argument: &Path) {
-    let host = Host::new().unwrap();
-    let script = release.with_file_name(script);
-    let mut python = host.in_network("python3");
-    let output = python.arg(script).arg(binary()).arg(argument).output();
-    let output = output.unwrap();
-    assert!(output.status.success(), "{output:#?}");
 }
 
 /// A container that the release started and that runs through the upgrade.
@@ -105,22 +95,53 @@ impl Standalone {
 
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
-fn everything_in_a_large_data_root_is_there_and_runs() {
+fn recorded_data_roots_open_and_their_services_run() {
     for release in releases() {
-        run(
-            &release,
-            "check.py",
-            Path::new(release.file_name().unwrap()),
-        );
+        let host = Host::new().unwrap();
+        let mut check = host.in_network("python3");
+        check.arg(release.with_file_name("check.py")).arg(binary());
+        let output = check.arg(release.file_name().unwrap()).output().unwrap();
+        assert!(output.status.success(), "{output:#?}");
     }
 }
 
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
-fn every_released_command_and_flag_is_taken() {
-    for release in releases() {
-        run(&release, "commands.py", &release.join("commands.txt"));
+fn every_released_command_and_flag_still_exists() {
+    let current = grammar(&binary(), "");
+    for version in ["0.1.0", "0.2.0", "0.3.0"] {
+        let programs = tempfile::tempdir().unwrap();
+        let released = grammar(&release(version, programs.path()), "");
+        assert!(released.contains(" service create --replicas"), "{version}");
+
+        let missing: Vec<_> = released.difference(&current).collect();
+        assert!(missing.is_empty(), "{version} had {missing:?}");
     }
+}
+
+/// Returns the subcommands and flags of `command`, recursively, as `--help` lists them.
+fn grammar(program: &Path, command: &str) -> BTreeSet<String> {
+    let words = command.split_whitespace().chain(["--help"]);
+    let help = Command::new(program).args(words).output().unwrap();
+
+    let (mut found, mut lists_commands) = (BTreeSet::new(), false);
+    for line in String::from_utf8(help.stdout).unwrap().lines() {
+        let indent = line.len() - line.trim_start().len();
+        let mut words = line
+            .split([' ', ',', '*', '[', '=', '.'])
+            .filter(|word| !word.is_empty());
+        if indent == 0 && !line.is_empty() {
+            lists_commands = line.ends_with("Commands:");
+        } else if lists_commands && indent == 2 {
+            let subcommand = format!("{command} {}", words.next().unwrap());
+            found.extend(grammar(program, &subcommand));
+            found.insert(subcommand);
+        } else if indent <= 6 {
+            let flags = words.take_while(|word| word.starts_with('-'));
+            found.extend(flags.map(|flag| format!("{command} {flag}")));
+        }
+    }
+    found
 }
 
 #[test]

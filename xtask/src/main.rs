@@ -64,7 +64,9 @@ fn check(lints: bool) -> anyhow::Result<()> {
     if has("cargo-deny") {
         cargo(&["deny", "--offline", "check", "bans", "licenses", "sources"])?;
     } else {
-        println!("cargo-deny is not installed; licences and sources were not checked");
+        println!(
+            "skipped the licence check: install cargo-deny with cargo install --locked cargo-deny"
+        );
     }
     Ok(())
 }

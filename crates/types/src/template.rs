@@ -20,10 +20,18 @@ pub enum TemplateError {
     Unclosed { text: String },
 }
 
-/// Expands `text` for display. If expansion fails, the task has no container, and `text` is
-/// returned unchanged.
+/// Expands the supported placeholders in `text`, and keeps all other braces as text.
 pub fn expanded(text: &str, task: &Task, node: &NodeDescription) -> String {
-    expand(text, task, node).unwrap_or_else(|_| text.to_owned())
+    expand(text, task, node).unwrap_or_else(|_| {
+        let expand_end = |part: &str| {
+            let (before, action) = part.strip_suffix("}}")?.rsplit_once("{{")?;
+            Some([before, &value(action.trim(), task, node)?].concat())
+        };
+        let parts = text.split_inclusive("}}");
+        parts
+            .map(|part| expand_end(part).unwrap_or_else(|| part.to_owned()))
+            .collect()
+    })
 }
 
 /// Replaces every `{{…}}` in `text` with its value for `task`.
@@ -225,6 +233,17 @@ mod tests {
             .as_deref(),
             Ok("front/")
         );
+    }
+
+    #[test]
+    fn other_braces_stay_text_beside_placeholders() {
+        for (text, expected) in [
+            ("a {{- .Extension }}", "a {{- .Extension }}"),
+            ("{{x}}-{{ .Task.Slot }}-{{", "{{x}}-3-{{"),
+            (r#"{"a":{{{.Task.Slot}}}}"#, r#"{"a":{3}}"#),
+        ] {
+            assert_eq!(expanded(text, &task(), &node()), expected);
+        }
     }
 
     #[test]

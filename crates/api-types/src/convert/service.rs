@@ -70,6 +70,9 @@ pub fn service_spec(
         extensions: Default::default(),
     };
     options::apply(&mut stored)?;
+    if !stored.extensions.compose {
+        super::validate::variable_templates(&stored.task.container)?;
+    }
     stored.extensions.schedule = schedule(&stored, resolve)?;
     stored.extensions.client_diff = client_diff::compute(service_spec_out(&stored, false), sent);
     Ok(stored)

@@ -162,16 +162,21 @@ fn texts(spec: &ContainerSpec) -> Result<()> {
     Ok(())
 }
 
-/// Refuses placeholders that no node can expand.
+/// Refuses unknown placeholders in variables, as Swarm does. A Compose service keeps them as text.
+pub(super) fn variable_templates(spec: &ContainerSpec) -> Result<()> {
+    for (n, variable) in spec.env.iter().enumerate() {
+        let (_, value) = variable.split_once('=').unwrap_or_default();
+        template::check(value).map_err(|error| invalid(&format!("Env[{n}]"), error.to_string()))?;
+    }
+    Ok(())
+}
+
+/// Refuses placeholders in the host name and mounts that no node can expand.
 fn templates(spec: &ContainerSpec) -> Result<()> {
     let check = |field: &str, text: &str| {
         template::check(text).map_err(|error| invalid(field, error.to_string()))
     };
     check("Hostname", &spec.hostname)?;
-    for (n, variable) in spec.env.iter().enumerate() {
-        let (_, value) = variable.split_once('=').unwrap_or_default();
-        check(&format!("Env[{n}]"), value)?;
-    }
     for (n, mount) in spec.mounts.iter().enumerate() {
         let field = format!("Mounts[{n}]");
         check(&format!("{field}.Target"), &mount.target.to_string_lossy())?;

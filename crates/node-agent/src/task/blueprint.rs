@@ -25,10 +25,10 @@ pub(crate) fn blueprint(
     let expand = |text: &str| template::expand(text, task, node);
     let spec = &task.spec.container;
     let variable = |variable: &String| match variable.split_once('=') {
-        Some((key, value)) => Ok(format!("{key}={}", expand(value)?)),
-        None => Ok(variable.clone()),
+        Some((key, value)) => format!("{key}={}", template::expanded(value, task, node)),
+        None => variable.clone(),
     };
-    let mut env: Vec<String> = spec.env.iter().map(variable).collect::<Result<_, _>>()?;
+    let mut env: Vec<String> = spec.env.iter().map(variable).collect();
     let resources = resource_variables(&task.generic).into_iter();
     env.extend(resources.map(|(name, value)| format!("{name}={value}")));
     Ok(Blueprint {

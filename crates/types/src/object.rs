@@ -436,6 +436,12 @@ impl Task {
         label.is_some_and(|writers| writers == "one")
     }
 
+    /// Returns whether the task's Compose service has no `restart`, so that only its behaviour shows
+    /// whether it is a one-shot command or a long-running program.
+    pub fn may_be_one_shot(&self) -> bool {
+        self.extensions.compose && self.service_labels.contains_key(ServiceSpec::RESTART_LABEL)
+    }
+
     /// Docker's name for the task and its container: `SERVICE.SLOT.ID`, or `SERVICE.NODE.ID`.
     pub fn name(&self) -> String {
         match &self.slot {

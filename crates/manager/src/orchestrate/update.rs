@@ -10,7 +10,7 @@ use shoal_types::{
     Desired, TaskState, Timestamp,
     format::FeatureLevel,
     object::{Task, TaskSlot, UpdateState, UpdateStatus},
-    spec::{Availability, FailureAction, UpdateConfig},
+    spec::{Availability, FailureAction, RestartCondition, UpdateConfig},
 };
 
 use super::{
@@ -124,7 +124,11 @@ impl<'a> Progress<'a> {
                 continue;
             };
             progress.slots += 1;
-            let early = |task: &&Task| ended_by_itself(task) && ran(view, task) <= monitor;
+            let early = |task: &&Task| {
+                ended_by_itself(task)
+                    && ran(view, task) <= monitor
+                    && !is_one_shot(view, slot, task)
+            };
             progress.failed.extend(created.iter().copied().rfind(early));
             let since = newest.meta.updated_at;
             let running = newest.status.state == TaskState::Running;
@@ -311,4 +315,21 @@ fn ended_by_itself(task: &Task) -> bool {
         task.status.state,
         TaskState::Complete | TaskState::Failed | TaskState::Rejected | TaskState::Orphaned
     )
+}
+
+/// Returns whether `task` is a one-shot Compose service that has succeeded. If it replaces a running
+/// task, its exit is more likely a broken release of a long-running program.
+fn is_one_shot(view: &ServiceView<'_>, slot: &SlotTasks<'_>, task: &Task) -> bool {
+    let replaces_running_task = || {
+        let mut others = slot.tasks.iter().filter(|other| !view.in_update(other));
+        others.any(|other| match other.status.state {
+            TaskState::Running => true,
+            TaskState::Shutdown => other.meta.updated_at >= task.meta.created_at,
+            _other => false,
+        })
+    };
+    task.status.state == TaskState::Complete
+        && view.service.spec.extensions.compose
+        && task.spec.restart.condition != RestartCondition::Any
+        && !replaces_running_task()
 }

@@ -257,11 +257,12 @@ impl TaskContainer {
 
     /// Fails with a conflict if the container does not run. Resumes a paused container, which could not react otherwise.
     async fn signal(&self, signal: Signal) -> Result {
-        let _signalling = self.requests.signalling().await;
+        let mut was_signalled = self.requests.signalling().await;
         let (runtime, id) = (self.runtime(), self.id.as_str());
         let paused = self.running().await?.paused;
         let sent = runtime.signal(id, signal).await;
         sent.map_err(|error| self.error(error))?;
+        *was_signalled = true;
         self.emit(EventKind::Signalled {
             signal: signal.as_raw(),
         });

@@ -15,7 +15,7 @@ pub(crate) struct Removal {
 pub(crate) struct Requests {
     changed: Notify,
     removal: OnceLock<Removal>,
-    signalling: Mutex<()>,
+    signalling: Mutex<bool>,
 }
 
 impl Requests {
@@ -39,7 +39,8 @@ impl Requests {
     }
 
     /// Held while a signal is sent and reported, so that the `kill` event precedes the `die` event.
-    pub(crate) async fn signalling(&self) -> MutexGuard<'_, ()> {
+    /// The value is whether a user has sent a signal.
+    pub(crate) async fn signalling(&self) -> MutexGuard<'_, bool> {
         self.signalling.lock().await
     }
 }

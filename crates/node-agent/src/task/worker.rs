@@ -30,7 +30,7 @@ use tokio::sync::watch;
 use tracing::warn;
 
 use super::{
-    blueprint, machine, ports,
+    blueprint, machine, one_shot, ports,
     readiness::{Probe, Readiness},
     requests::Requests,
 };
@@ -228,7 +228,11 @@ impl Workload for Worker {
                 self.report_exit(&exit, observed.was_stopped).await;
                 return Ok(Flow::Unchanged);
             }
-            Action::Enter(transition) => {
+            Action::Enter(mut transition) => {
+                if let Some(shoal_engine::runtime::Phase::Exited(exit)) = phase {
+                    let was_signalled = observed.was_stopped || *self.requests.signalling().await;
+                    one_shot::correct(&mut transition, &self.task(), exit, was_signalled);
+                }
                 self.enter(transition, phase).await;
                 return Ok(Flow::Unchanged);
             }

@@ -33,6 +33,8 @@ impl ServiceSpec {
     pub const RESERVED_LABEL: &str = "shoal.wording";
     /// The label from which `extensions.single_writer` is derived.
     pub const WRITERS_LABEL: &str = "shoal.writers";
+    /// See [`Task::may_be_one_shot`](crate::object::Task::may_be_one_shot).
+    pub const RESTART_LABEL: &str = "shoal.restart";
 
     /// A service with Docker's defaults for everything else.
     pub fn new(name: impl Into<String>, task: TaskSpec, mode: ServiceMode) -> Self {

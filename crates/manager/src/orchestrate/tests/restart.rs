@@ -191,3 +191,30 @@ fn the_delay_doubles_up_to_its_maximum_while_tasks_fail_early() {
         scene.now = due;
     }
 }
+
+#[test]
+fn a_compose_task_that_exits_with_0_fails_an_update_only_if_it_replaces_a_running_task() {
+    for (old, expected) in [
+        (TaskState::Complete, UpdateState::Completed),
+        (TaskState::Running, UpdateState::Paused),
+    ] {
+        let mut scene = Scene::replicas(1);
+        scene.edit(|spec| {
+            spec.extensions.compose = true;
+            spec.task.restart.condition = RestartCondition::OnFailure;
+            spec.update.order = UpdateOrder::StartFirst;
+        });
+        scene.task(1, 1, 1, old);
+        scene.step(2);
+        scene.pass_time(Duration::from_secs(1));
+
+        scene.edit(|spec| spec.task.force_update = 1);
+        scene.step(10);
+        scene.status(11, TaskState::Complete);
+        scene.step(20);
+        scene.step(30);
+
+        let update = scene.service().update.as_ref().unwrap();
+        assert_eq!(update.state, expected, "{old}");
+    }
+}

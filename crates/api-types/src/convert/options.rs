@@ -9,7 +9,8 @@ use shoal_types::spec::{Autoscale, Mount, MountKind, Route, ServiceSpec, VolumeP
 
 use super::error::{Result, SpecError};
 
-const PREFIX: &str = "shoal.";
+/// The start of every option's label.
+pub const PREFIX: &str = "shoal.";
 
 /// The bounds and targets of autoscaling.
 pub const AUTOSCALE: &str = Autoscale::LABEL;
@@ -17,6 +18,9 @@ pub const AUTOSCALE: &str = Autoscale::LABEL;
 /// With `true`, the service behaves as in Compose where Compose and Swarm differ. `shoal deploy` sets it.
 pub const COMPOSE: &str = "shoal.compose";
 
+/// With `auto`, the condition `on-failure` also restarts a long-running program that exits with
+/// status 0.
+pub const RESTART: &str = ServiceSpec::RESTART_LABEL;
 /// The limit up to which the restart delay doubles while tasks keep failing.
 pub const RESTART_MAX_DELAY: &str = "shoal.restart.max-delay";
 
@@ -43,6 +47,7 @@ const KNOWN: &[&str] = &[
     SCHEDULE_OVERLAP,
     SCHEDULE_TIMEOUT,
     SCHEDULE_ZONE,
+    RESTART,
     RESTART_MAX_DELAY,
     SOCKET,
     VOLUMES,
@@ -65,6 +70,9 @@ pub(super) fn apply(spec: &mut ServiceSpec) -> Result<()> {
     spec.extensions.volume_policy = volume_policy(&spec.labels)?;
     let compose = choice(&spec.labels, COMPOSE, &[("true", true), ("false", false)])?;
     spec.extensions.compose = compose.unwrap_or(false);
+    if spec.extensions.compose {
+        choice(&spec.labels, RESTART, &[("auto", ())])?;
+    }
     let single_writer = choice(&spec.labels, WRITERS, &[("one", true), ("many", false)])?;
     spec.extensions.single_writer = single_writer.unwrap_or(false);
     if choice(&spec.labels, SOCKET, &[("discover", ())])?.is_some() {

@@ -141,6 +141,8 @@ object! {
         can_encrypt: bool = "CanEncrypt" omitempty;
         /// Whether every node supports the label `shoal.compose` and stored deployments.
         supports_projects: bool = "SupportsProjects" omitempty;
+        /// Whether the router serves Traefik's labels.
+        traefik_labels: bool = "TraefikLabels" omitempty;
     }
 
     DeploymentProblem {

@@ -97,8 +97,7 @@ impl Progress {
     }
 }
 
-const ENDS: &str =
-    "the program exits with status 0 and is restarted; use --mode replicated-job to run it once";
+const ENDS: &str = "the program exits with status 0 and is restarted; use --mode replicated-job to run it once, or restart: \"no\" in a Compose file";
 
 fn obstacle_of<'a>(task: &Task, others: impl Iterator<Item = &'a Task>) -> Option<Obstacle> {
     let error = |task: &Task| task_error(&task.status.err);

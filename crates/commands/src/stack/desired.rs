@@ -96,7 +96,9 @@ impl Desired {
             let mut errors = ServiceErrors::default();
             errors.take("pre_start", check_steps(name, service, stack, &project));
             errors.take("image", check_image(service));
-            if let Some((label, _)) = options::route_labels(&service.labels).next() {
+            if let Some((label, _)) = options::route_labels(&service.labels)
+                .find(|(label, _)| !service.deploy.labels.contains_key(*label))
+            {
                 let path = ["services", name, "labels", label.as_str()];
                 let message = "has no effect on a container: use x-routes";
                 loaded.report.warning_at(&path, message);

@@ -77,6 +77,7 @@ sections! {
         pre_start: Vec<Hook> = "pre_start";
         privileged: Ignored<bool> = "privileged";
         profiles: Vec<String> = "profiles";
+        pull_policy: Ignored<String> = "pull_policy";
         read_only: bool = "read_only";
         restart: String = "restart";
         scale: Option<Count> = "scale";

@@ -34,7 +34,12 @@ const BUILD_KEYS: [&str; 14] = [
 
 /// Checks each `build` section, and drops the warnings about the keys that only `stack deploy` ignores.
 pub(super) fn check_builds(root: &Node, warnings: &mut Warnings) -> Faults {
-    let is_dropped = |key: &str| matches!(key, "build" | "container_name" | "develop" | "expose");
+    let is_dropped = |key: &str| {
+        matches!(
+            key,
+            "build" | "container_name" | "develop" | "expose" | "pull_policy"
+        )
+    };
     warnings.0.retain(|(key, _), _| !is_dropped(key));
     let mut faults = Faults::default();
     for service in root.get("services").map_or(&[][..], Node::entries) {

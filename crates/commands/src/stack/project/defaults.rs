@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use shoal_api_types::{
-    convert::options,
+    convert::{options, traefik},
     wire::{Mount, ServiceSpec, UpdateConfig},
 };
 use shoal_types::spec::NetworkSpec;
 
+use super::one_shot;
 use crate::stack::{convert::IMAGE, desired::Desired, plan::Existing};
 
 /// How long a new task must run for its update to succeed, in nanoseconds.
@@ -21,6 +22,7 @@ pub(super) struct Cluster {
     pub(super) has_volume_policy: bool,
     /// No node is older than release 0.4.0.
     pub(super) supports_projects: bool,
+    pub(super) reads_traefik_labels: bool,
 }
 
 /// Applies the defaults, and returns their descriptions, each with the objects that it applies to.
@@ -81,11 +83,6 @@ pub(super) fn keep_platforms(desired: &mut Desired, existing: &Existing) {
 
 fn service(spec: &mut ServiceSpec, must_complete: bool, cluster: Cluster) -> Vec<&'static str> {
     let mut applied = Vec::new();
-    if cluster.supports_projects {
-        let label = spec.labels.entry(options::COMPOSE.to_owned());
-        label.or_insert_with(|| "true".to_owned());
-    }
-
     let has_volume = writable(spec).any(|mount| mount.kind == "volume");
     if has_volume && !cluster.has_volume_policy && !spec.labels.contains_key(options::VOLUMES) {
         spec.labels
@@ -116,6 +113,7 @@ fn service(spec: &mut ServiceSpec, must_complete: bool, cluster: Cluster) -> Vec
             "updates stop the old task first, because two cannot share a volume, port or node",
         )
     };
+    let may_end = restart.condition == "on-failure" && !one_shot::restarts_automatically(spec);
     let initial = UpdateConfig {
         parallelism: 1,
         ..UpdateConfig::default()
@@ -129,7 +127,7 @@ fn service(spec: &mut ServiceSpec, must_complete: bool, cluster: Cluster) -> Vec
         update.monitor = MONITOR;
     }
     // The cluster then recovers even if the client is gone. With `on-failure`, an exit may be a success.
-    if update.failure_action.is_empty() && restart.condition != "on-failure" {
+    if update.failure_action.is_empty() && !may_end {
         "rollback".clone_into(&mut update.failure_action);
     }
     let rollback = spec.rollback_config.get_or_insert(initial);
@@ -146,10 +144,15 @@ fn service(spec: &mut ServiceSpec, must_complete: bool, cluster: Cluster) -> Vec
 /// restarted counts as one, unless it accepts connections from outside.
 pub(super) fn runs_once(spec: &ServiceSpec) -> bool {
     let policy = spec.task_template.restart_policy.as_ref();
-    let is_server =
-        !spec.ports().is_empty() || options::route_labels(&spec.labels).next().is_some();
-    let ends = policy.is_some_and(|policy| policy.condition == "none") && !is_server;
+    let ends =
+        policy.is_some_and(|policy| policy.condition == "none") && !accepts_connections(spec);
     spec.runs_when_updated() || (ends && !spec.mode.is_job())
+}
+
+/// Returns whether the service has a published port or a route.
+pub(super) fn accepts_connections(spec: &ServiceSpec) -> bool {
+    let mut routes = options::route_labels(&spec.labels);
+    !spec.ports().is_empty() || routes.next().is_some() || traefik::has_any(&spec.labels)
 }
 
 /// Returns the named volumes and bind mounts that a service can write to.

@@ -4,9 +4,12 @@ mod adapt;
 mod defaults;
 mod history;
 mod images;
+mod labels;
 mod lease;
+mod one_shot;
 mod prepare;
 mod probe;
+mod pull_policy;
 mod removal;
 mod rollback;
 #[cfg(test)]

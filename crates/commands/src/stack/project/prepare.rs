@@ -7,7 +7,7 @@ use shoal_api_types::{
     wire::DeploymentCheck,
 };
 
-use super::{DeployArgs, adapt, defaults, images};
+use super::{DeployArgs, adapt, defaults, images, labels, one_shot, pull_policy};
 use crate::{
     error::{CliError, Result},
     output,
@@ -40,6 +40,8 @@ pub(super) async fn run<'a>(
         ..defaults::Cluster::default()
     });
 
+    labels::apply(&mut loaded, cluster);
+    pull_policy::check(&mut loaded);
     adapt::services(&mut loaded);
     if !loaded.report.relative_sources.is_empty() {
         adapt::mounts(&mut loaded, local_node(api).await?.as_deref());
@@ -72,6 +74,8 @@ pub(super) async fn run<'a>(
     };
     let mut existing = deployment.existing().await?;
     route_order::apply(&mut deployment.desired.services, &existing.services);
+    let restarts = one_shot::apply(&mut deployment.desired, &existing, cluster);
+    loaded.report.plan_notes.extend(restarts);
     let defaults = defaults::apply(&mut deployment.desired, &existing, cluster);
     let requests = dry_run::requests(
         &deployment.desired,
@@ -89,6 +93,7 @@ pub(super) async fn run<'a>(
     }
     existing.replaced = replaced;
     defaults::keep_platforms(&mut deployment.desired, &existing);
+    pull_policy::apply(session, &loaded, &mut deployment, args.with_registry_auth).await?;
 
     let mut notes = std::mem::take(&mut loaded.report.plan_notes);
     let mut new = deployment.desired.services.iter();
@@ -130,6 +135,7 @@ pub(super) async fn cluster(api: &Client) -> Result<defaults::Cluster> {
     Ok(defaults::Cluster {
         can_encrypt: verdict.can_encrypt,
         supports_projects: verdict.supports_projects,
+        reads_traefik_labels: verdict.traefik_labels,
         has_volume_policy: labels.is_some_and(|labels| labels.contains_key(options::VOLUMES)),
     })
 }

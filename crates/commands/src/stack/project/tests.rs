@@ -19,7 +19,7 @@ const OPTIONS: images::Options = images::Options {
 };
 
 /// Loads a project from the directory `My Shop`. Its Compose file is the first of `files`.
-fn load(files: &[(&str, &str)]) -> (tempfile::TempDir, Loaded) {
+pub(super) fn load(files: &[(&str, &str)]) -> (tempfile::TempDir, Loaded) {
     let root = tempfile::tempdir().unwrap();
     let directory = root.path().join("My Shop");
     for (name, text) in files {
@@ -33,11 +33,11 @@ fn load(files: &[(&str, &str)]) -> (tempfile::TempDir, Loaded) {
     (root, loaded)
 }
 
-fn desired(loaded: &mut Loaded) -> Desired {
+pub(super) fn desired(loaded: &mut Loaded) -> Desired {
     Desired::of(loaded, &Stack("s")).unwrap()
 }
 
-fn spec<'a>(desired: &'a Desired, name: &str) -> &'a ServiceSpec {
+pub(super) fn spec<'a>(desired: &'a Desired, name: &str) -> &'a ServiceSpec {
     let mut specs = desired.services.iter().map(|service| &service.spec);
     specs.find(|spec| spec.name == name).unwrap()
 }
@@ -172,8 +172,7 @@ networks: {old: }
     };
     let cluster = defaults::Cluster {
         can_encrypt: true,
-        has_volume_policy: false,
-        supports_projects: false,
+        ..defaults::Cluster::default()
     };
     let applied = defaults::apply(&mut desired, &existing, cluster);
     assert!(applied.contains(&"traffic between nodes is encrypted: s_default".to_owned()));

@@ -42,6 +42,7 @@ pub(super) async fn check(
             .nodes()
             .all(|node| node.description.extensions.tunnel_key.is_some()),
         supports_projects: state.supports(shoal_types::format::FeatureLevel::PROJECTS),
+        traefik_labels: super::route_labels::reads_traefik_labels(&state),
         ..wire::DeploymentVerdict::default()
     };
     // Stops at the first kind with problems: services would only report that the refused objects are missing.

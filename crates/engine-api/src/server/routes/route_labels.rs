@@ -45,7 +45,7 @@ pub(super) fn apply(
     }))
 }
 
-fn reads_traefik_labels(state: &State) -> bool {
+pub(super) fn reads_traefik_labels(state: &State) -> bool {
     let cluster = state.cluster();
     cluster.is_some_and(|cluster| cluster.extensions.router.traefik_labels)
 }

@@ -205,6 +205,11 @@ async fn run(session: &Session, command: ObjectCommand, kind: DataKind) -> Resul
                 DataKind::Config => (&CONFIGS, "configFormat"),
             };
             let mut objects = api.data_objects(kind, &opts::filters(&args.filter)).await?;
+            // The list of one stack's configs includes its deployments, for `stack rm`.
+            objects.retain(|o| {
+                kind == DataKind::Secret
+                    || !shoal_types::object::is_deployment_config(&o.spec.labels)
+            });
             objects.sort_by(|a, b| human::natural(&a.spec.name, &b.spec.name));
             let now = Timestamp::now();
             let rows: Vec<Row> = objects

@@ -12,8 +12,8 @@ use shoal_raft_store::State;
 use shoal_types::{
     NodeId,
     format::FeatureLevel,
-    image::{CopyStatus, ImageRole, KEEP_LABEL, digest_of},
-    object::{Node, NodeState, Service, Task, kind},
+    image::{CopyStatus, ImageRole, digest_of},
+    object::{Node, NodeState, Service, Task},
     spec::TaskSpec,
 };
 
@@ -165,9 +165,7 @@ impl ImagePlan {
                 });
             }
         }
-        let configs = state.list::<kind::Config>();
-        let lists = configs.filter_map(|config| config.labels.get(KEEP_LABEL));
-        for reference in lists.flat_map(|list| list.split_whitespace()) {
+        for reference in crate::deployments::images(state) {
             all.entry(reference.to_owned()).or_insert(ImageRole::Keep);
         }
         let mut arriving: BTreeMap<NodeId, Roles> = BTreeMap::new();

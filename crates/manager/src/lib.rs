@@ -19,6 +19,7 @@ mod clock;
 mod cluster;
 mod confine;
 mod control;
+pub mod deployments;
 mod dispatch;
 mod draft;
 #[doc(hidden)]

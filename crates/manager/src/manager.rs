@@ -229,6 +229,7 @@ impl Manager {
             quorum: port.quorum.subscribe(),
             claims: port.claims.clone(),
             hub: port.hub.clone(),
+            lease: None,
         }
     }
 

@@ -8,9 +8,9 @@ use shoal_types::{
     Timestamp, Version,
     format::{FeatureLevel, variant_since_6, variant_since_data, variant_since_routes},
     object::{
-        AnyNamed, Cluster, Config, ContainerAttachment, Endpoint, Kind, ManagerStatus, Network,
-        NetworkAttachment, Node, NodeDescription, NodeStatus, RunStep, Secret, Task, UpdateStatus,
-        VolumeClaim,
+        AnyNamed, Cluster, Config, ContainerAttachment, Endpoint, Kind, LeaseId, ManagerStatus,
+        Network, NetworkAttachment, Node, NodeDescription, NodeStatus, RunStep, Secret, Task,
+        UpdateStatus, VolumeClaim,
     },
     spec::{GenericResource, NodeSpec, ServiceSpec},
 };
@@ -234,6 +234,10 @@ pub enum Change {
         spec_version: Version,
         replicas: u64,
     },
+
+    /// Accompanies a write of a deployment, and records it in the lease. Rejected unless the lease
+    /// is still held.
+    UseLease(#[serde(serialize_with = "shoal_types::format::variant_since_projects")] LeaseId),
 }
 
 impl Change {

@@ -2,6 +2,7 @@
 
 pub(crate) mod alert;
 pub(crate) mod certificate;
+pub(crate) mod deployment;
 mod meta;
 pub(crate) mod named;
 pub(crate) mod root_rotation;
@@ -32,7 +33,9 @@ use crate::{
     },
 };
 
-pub use self::{certificate::*, meta::Meta, named::*, router_settings::*, volume::*};
+pub use self::{
+    certificate::*, deployment::*, meta::Meta, named::*, router_settings::*, volume::*,
+};
 pub use alert::{AlertFailure, AlertFormat, AlertState, Notice};
 pub use root_rotation::RootRotation;
 pub use runs::{Run, RunOutcome, RunStep, Runs};

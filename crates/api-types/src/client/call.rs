@@ -15,7 +15,7 @@ use super::{
     error::{ClientError, Result},
     options::Filters,
 };
-use crate::wire::{AccessToken, ErrorBody, json};
+use crate::wire::{AccessToken, ErrorBody, LEASE_HEADER, json};
 
 /// The API version that this client requests. Every release of the daemon accepts it.
 pub const API_VERSION: &str = "1.51";
@@ -55,6 +55,15 @@ impl Client {
     #[must_use]
     pub fn with_token(mut self, token: &AccessToken) -> Self {
         add_token(&mut self.headers, token);
+        self
+    }
+
+    /// Makes every write depend on the lease `id`. See [`Self::create_lease`].
+    #[must_use]
+    pub fn with_lease(mut self, id: &str) -> Self {
+        // The daemon refuses an empty value.
+        let value = HeaderValue::from_str(id).unwrap_or_else(|_| HeaderValue::from_static(""));
+        self.headers.insert(LEASE_HEADER, value);
         self
     }
 

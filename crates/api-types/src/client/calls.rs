@@ -2,6 +2,7 @@
 
 mod alerts;
 mod containers;
+mod deployments;
 mod images;
 mod networks;
 mod overview;

@@ -55,6 +55,7 @@ pub enum ErrorCode {
     InvalidSignal,
     InvalidSubnetSize,
     InvalidUlimit,
+    LeaseLost,
     ListenAddressInUse,
     ManifestUnknown,
     OutOfSequence,

@@ -11,6 +11,7 @@ mod alert;
 mod audit;
 mod common;
 mod container;
+mod deployment;
 pub mod docker_phrases;
 mod error;
 mod event;
@@ -40,6 +41,7 @@ pub use self::{
     audit::*,
     common::{Labelled, Map, Version},
     container::*,
+    deployment::*,
     error::*,
     event::*,
     files::*,

@@ -7,12 +7,6 @@ use super::{
     usage::AutoscaleStatus,
 };
 
-/// The label of a config in which `shoal deploy` records a list of [`ServiceSpec`]. Its value is the deployment's number.
-pub const DEPLOYMENT_LABEL: &str = "shoal-stack.deployment";
-/// The label in which the cluster lists the volumes and images of such a record that deploy tokens chose. A rollback passes its
-/// value in the parameter `confined` when it creates or updates a service.
-pub const CONFINED_LABEL: &str = "shoal-stack.confined";
-
 object! {
     /// A service as listed and inspected.
     Service {

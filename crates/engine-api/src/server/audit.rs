@@ -123,6 +123,7 @@ fn is_action(route: &Route) -> bool {
         route.path,
         "/audit"
             | "/swarm/check"
+            | "/swarm/leases/{id}/renew"
             | "/containers/{id}/wait"
             | "/containers/{id}/resize"
             | "/exec/{id}/resize"
@@ -152,6 +153,7 @@ fn stored_name(state: &State, route: &Route, reference: &str) -> Option<String> 
         "configs" => &find::named::<kind::Config>(state, reference).ok()?.name,
         "tokens" => &find::named::<kind::Token>(state, reference).ok()?.name,
         "alerts" => &find::named::<kind::Alert>(state, reference).ok()?.name,
+        "leases" => &find::named::<kind::Lease>(state, reference).ok()?.name,
         "containers" => {
             let task = state.tasks().find(|task| {
                 let container = task.status.container.as_ref();

@@ -1,11 +1,12 @@
 //! The state that all request handlers share.
 
-use std::{convert::Infallible, path::PathBuf, sync::Arc};
+use std::{path::PathBuf, sync::Arc};
 
 use axum::extract::FromRequestParts;
 use http::{StatusCode, request::Parts};
 use shoal_buildkit::server::Server;
 use shoal_engine::Engine;
+use shoal_types::object::LeaseId;
 use tokio::sync::watch;
 
 use super::{
@@ -18,6 +19,7 @@ use crate::{
     NodeInfo,
     convert::check_build_limits,
     swarm::{ActiveSwarm, Control, Membership, SwarmState},
+    wire::LEASE_HEADER,
 };
 
 /// The parts of a node that serve the API. Cheap to clone.
@@ -30,6 +32,8 @@ pub struct Backend {
     pub(crate) buildkit: Server,
     pub(crate) request_counts: Arc<RequestCounts>,
     pub(crate) audit_log: Option<Arc<AuditLog>>,
+    /// The lease that the current request names. It applies to all writes of [`Self::manager`].
+    pub(crate) lease: Option<LeaseId>,
 }
 
 impl Backend {
@@ -51,6 +55,7 @@ impl Backend {
             journal,
             request_counts: Arc::default(),
             audit_log: None,
+            lease: None,
         }
     }
 
@@ -99,11 +104,17 @@ impl Backend {
 
     /// Returns this node's manager, or Docker's error for a node that is not a manager.
     pub(crate) fn manager(&self) -> ApiResult<Arc<dyn Control>> {
-        if let Some(control) = self.membership.control() {
-            return Ok(control);
+        let control = match self.membership.control() {
+            Some(control) => control,
+            None => self
+                .managed_swarm()?
+                .control
+                .ok_or_else(ApiError::not_a_manager)?,
+        };
+        match self.lease {
+            Some(id) => control.under_lease(id).ok_or_else(ApiError::lease_lost),
+            None => Ok(control),
         }
-        let swarm = self.managed_swarm()?;
-        swarm.control.ok_or_else(ApiError::not_a_manager)
     }
 
     /// Returns the state of the swarm that this node manages.
@@ -127,9 +138,16 @@ impl std::fmt::Debug for Backend {
 
 /// Lets a handler take the backend as an argument.
 impl FromRequestParts<Self> for Backend {
-    type Rejection = Infallible;
+    type Rejection = ApiError;
 
-    async fn from_request_parts(_: &mut Parts, backend: &Self) -> Result<Self, Infallible> {
-        Ok(backend.clone())
+    async fn from_request_parts(parts: &mut Parts, backend: &Self) -> ApiResult<Self> {
+        let lease = parts.headers.get(LEASE_HEADER).map(|value| {
+            let id = value.to_str().ok().and_then(|id| id.parse().ok());
+            id.ok_or_else(|| ApiError::bad_request("invalid X-Shoal-Lease: expected a lease's ID"))
+        });
+        Ok(Self {
+            lease: lease.transpose()?,
+            ..backend.clone()
+        })
     }
 }

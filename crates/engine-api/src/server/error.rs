@@ -93,6 +93,12 @@ impl ApiError {
         Self::new(StatusCode::NOT_IMPLEMENTED, message)
     }
 
+    /// The request names a lease that is no longer held.
+    pub(crate) fn lease_lost() -> Self {
+        let message = "the deployment has lost its lease: another deployment took over, or the stack was removed";
+        Self::new(StatusCode::CONFLICT, message).with_code(ErrorCode::LeaseLost)
+    }
+
     /// Another manager is the leader.
     pub(crate) fn not_the_leader() -> Self {
         let text = docker_phrases::rpc_error("Unavailable", "this manager is not the leader");
@@ -201,6 +207,9 @@ impl From<ControlError> for ApiError {
                 let text = crate::convert::with_field(&message, &field);
                 rpc(StatusCode::BAD_REQUEST, "InvalidArgument", &text).with_field(&field)
             }
+            ControlError::NotFound {
+                kind: Kind::Lease, ..
+            } => Self::lease_lost(),
             ControlError::NotFound { kind, reference } => {
                 Self::not_found(kind.as_str(), &reference)
             }

@@ -4,6 +4,7 @@ use http::StatusCode;
 use shoal_manager::{
     State,
     access::{Object, ObjectKind, Target},
+    deployments::configs,
 };
 use shoal_types::{
     Allow,
@@ -100,9 +101,12 @@ pub(super) fn check_stored(
         Subject::Secret => each_named::<kind::Secret>(state, reference, &|name, labels| {
             check(ObjectKind::Secret, name, labels)
         }),
-        Subject::Config => each_named::<kind::Config>(state, reference, &|name, labels| {
-            check(ObjectKind::Config, name, labels)
-        }),
+        Subject::Config => match configs::find(state, reference) {
+            Some((config, _)) => check(ObjectKind::Config, "", &config.labels),
+            None => each_named::<kind::Config>(state, reference, &|name, labels| {
+                check(ObjectKind::Config, name, labels)
+            }),
+        },
         _ => caller.authorize(permission, Target::Cluster),
     }
 }

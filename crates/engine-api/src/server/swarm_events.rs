@@ -123,6 +123,10 @@ fn of_object(object: &ObjectChange, at: Timestamp) -> Option<Event> {
             if object.kind() == shoal_types::object::Kind::Volume {
                 return None;
             }
+            // A lease is renewed every few seconds.
+            if matches!(object, AnyNamed::Lease(_)) {
+                return None;
+            }
             // An alert is updated only with the progress of its deliveries.
             if matches!((before, after), (Some(_), Some(AnyNamed::Alert(_)))) {
                 return None;

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use futures_util::{future::BoxFuture, stream::BoxStream};
 use shoal_manager::{
     ClusterUsage, Commits, NoQuorum, ObjectChange, Problems, ServiceHistory, State, StoreStats,
+    deployments::LeaseRequest,
 };
 use shoal_types::{
     NetworkId, NodeId, ServiceId, Timestamp, Version,
-    object::{AnyNamed, RouterSettings},
+    object::{AnyNamed, LeaseId, RouterSettings},
     spec::{NetworkSpec, NodeSpec, ServiceSpec},
     wire::Period,
 };
@@ -132,4 +133,20 @@ pub trait Control: Send + Sync + 'static {
         new: AnyNamed,
     ) -> BoxFuture<'_, ControlResult<()>>;
     fn remove_named(&self, object: AnyNamed) -> BoxFuture<'_, ControlResult<()>>;
+
+    /// Acquires, renews or releases the lease of a deployment.
+    fn change_lease(
+        &self,
+        _id: LeaseId,
+        _request: LeaseRequest,
+    ) -> BoxFuture<'_, ControlResult<()>> {
+        let message = "this manager stores no leases".to_owned();
+        Box::pin(std::future::ready(Err(ControlError::NotSupported {
+            message,
+        })))
+    }
+    /// Returns a handle whose writes fail unless the lease is held, if the manager stores leases.
+    fn under_lease(&self, _id: LeaseId) -> Option<Arc<dyn Control>> {
+        None
+    }
 }

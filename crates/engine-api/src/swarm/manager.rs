@@ -9,10 +9,11 @@ use futures_util::{
 };
 use shoal_manager::{
     ClusterUsage, Commits, NoQuorum, Problems, RecvError, ServiceHistory, State, StoreStats,
+    deployments::LeaseRequest,
 };
 use shoal_types::{
     NetworkId, NodeId, ServiceId, Version,
-    object::{AnyNamed, RouterSettings},
+    object::{AnyNamed, LeaseId, RouterSettings},
     spec::{NetworkSpec, NodeSpec, ServiceSpec},
     wire::Period,
 };
@@ -201,5 +202,13 @@ impl Control for Manager {
 
     fn remove_named(&self, object: AnyNamed) -> BoxFuture<'_, ControlResult<()>> {
         done(Self::remove_named(self, object))
+    }
+
+    fn change_lease(&self, id: LeaseId, request: LeaseRequest) -> BoxFuture<'_, ControlResult<()>> {
+        Box::pin(Self::change_lease(self, id, request))
+    }
+
+    fn under_lease(&self, id: LeaseId) -> Option<Arc<dyn Control>> {
+        Some(Arc::new(Self::under_lease(self, id)))
     }
 }

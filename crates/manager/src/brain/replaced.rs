@@ -1,4 +1,4 @@
-//! Removes replaced secrets and configs once no spec, previous spec or task uses them.
+//! Removes replaced secrets and configs once no spec, previous spec, task or record uses them.
 
 use std::collections::BTreeSet;
 
@@ -13,6 +13,10 @@ use shoal_types::{
 /// that only a task uses is removed by the next periodic resync.
 pub(super) fn may_release(change: &ObjectChange) -> bool {
     match change {
+        ObjectChange::Named {
+            before: Some(AnyNamed::Deployment(_)),
+            ..
+        } => true,
         ObjectChange::Named { after, .. } => after.as_ref().is_some_and(AnyNamed::is_replaced),
         ObjectChange::Service {
             before: Some(before),
@@ -41,6 +45,9 @@ pub(super) fn removals(state: &State) -> Vec<Change> {
         for file in files(spec) {
             unused.remove(&(file.kind, file.id));
         }
+    }
+    for record in state.list::<kind::Deployment>() {
+        unused.retain(|(_, id)| !record.body.files.contains(id));
     }
     let remove = |(kind, id)| Change::remove_named(kind, id);
     unused.into_iter().map(remove).collect()

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use shoal_raft_store::{
     Applied, Change, Commits, Leadership, ProposeError, State, Store, StoreStats,
 };
-use shoal_types::Version;
+use shoal_types::{Version, object::LeaseId};
 use tokio::sync::watch;
 
 use super::{claims::Claims, error::ControlError};
@@ -19,6 +19,8 @@ pub struct Control {
     pub(crate) quorum: watch::Receiver<Option<Arc<NoQuorum>>>,
     pub(crate) claims: Claims,
     pub(crate) hub: Arc<Hub>,
+    /// The lease that every write of this handle depends on.
+    pub(crate) lease: Option<LeaseId>,
 }
 
 impl Control {
@@ -93,7 +95,11 @@ impl Control {
         sent.map_err(|error| self.explained(error))
     }
 
-    pub(super) async fn send(&self, changes: Vec<Change>) -> Result<Applied, ProposeError> {
+    pub(super) async fn send(&self, mut changes: Vec<Change>) -> Result<Applied, ProposeError> {
+        if let Some(id) = self.lease {
+            changes.insert(0, Change::UseLease(id));
+        }
+
         // Fail at once if the quorum is known to be lost.
         tokio::select! {
             biased;

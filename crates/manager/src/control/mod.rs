@@ -10,6 +10,7 @@ mod cluster;
 mod dry_run;
 mod error;
 mod handle;
+mod lease;
 mod named;
 pub(crate) mod network;
 mod node;

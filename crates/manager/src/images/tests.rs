@@ -179,7 +179,9 @@ fn managers_keep_the_images_that_a_config_lists() {
     let mut state = cluster(1, 2);
     let mut record = Config::new(ConfigId::from_random([1; 17]), "record", File::default());
     let list = format!("{APP} old:1@sha256:02");
-    record.labels.insert(KEEP_LABEL.to_owned(), list);
+    record
+        .labels
+        .insert(shoal_types::image::KEEP_LABEL.to_owned(), list);
     apply(&mut state, vec![Change::create_named(record)]);
     let kept = roles(&state, node_id(0), &[]);
     assert_eq!(kept["old:1@sha256:02"], ImageRole::Keep);

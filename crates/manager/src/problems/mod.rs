@@ -4,6 +4,7 @@
 //! leader's loop in `run` publishes its result, which the API, the alerts and the metrics read.
 
 mod cluster;
+mod deployments;
 mod failures;
 mod findings;
 pub(crate) mod problem;

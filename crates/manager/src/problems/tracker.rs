@@ -6,7 +6,7 @@ use shoal_raft_store::{ObjectChange, State};
 use shoal_types::Timestamp;
 
 use super::{
-    cluster,
+    cluster, deployments,
     failures::Failures,
     findings::{Finding, Findings, Key},
     problem::Problems,
@@ -65,6 +65,7 @@ impl Tracker {
             wake_at: None,
         };
         cluster::check(&mut findings);
+        deployments::check(&mut findings);
         routes::check(&mut findings);
         for service in state.services() {
             services::check(&mut findings, &mut self.failures, service);

@@ -8,7 +8,11 @@ use std::{collections::BTreeMap, fmt, hash::Hash, sync::Arc};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
-    alert::AlertState, certificate::CertificateState, meta::Meta, token::TokenState,
+    alert::AlertState,
+    certificate::CertificateState,
+    deployment::{DeploymentState, LeaseState},
+    meta::Meta,
+    token::TokenState,
     volume::VolumeState,
 };
 use crate::{
@@ -188,17 +192,23 @@ named_kinds! {
     Token(TokenState): "token", level OPERATIONS, check check_token;
     /// A webhook that is notified of problems, and the progress of its deliveries.
     Alert(AlertState): "alert", level OPERATIONS, check check_alert;
+    /// A successful deployment of a stack by `shoal deploy`.
+    Deployment(DeploymentState): "deployment", level PROJECTS, check check_stack_object;
+    /// The right to deploy the stack of this name. It remains after an unfinished deployment.
+    Lease(LeaseState): "lease", level PROJECTS, check check_stack_object;
 }
 
+pub type LeaseId = Id<kind::Lease>;
 pub type VolumeId = Id<kind::Volume>;
 pub type SecretId = Id<kind::Secret>;
 pub type ConfigId = Id<kind::Config>;
 
 impl Kind {
     /// Returns the form in which names of this kind are compared. Volumes are directories, so their case matters.
+    /// So does the case of stacks, which are values of a label.
     pub fn name_key(self, name: &str) -> String {
         match self {
-            Self::Volume => name.to_owned(),
+            Self::Volume | Self::Deployment | Self::Lease => name.to_owned(),
             _ => name.to_lowercase(),
         }
     }
@@ -274,6 +284,14 @@ fn check_token(token: &Token) -> Result<(), InvalidObject> {
 
 fn check_alert(alert: &Alert) -> Result<(), InvalidObject> {
     check_file_name(&alert.name)
+}
+
+fn check_stack_object<K: NamedKind>(object: &Named<K>) -> Result<(), InvalidObject> {
+    ensure(
+        crate::spec::stack_of(&object.labels).is_some(),
+        "Labels",
+        || format!("a {} must belong to a stack", K::KIND),
+    )
 }
 
 fn check_file_name(name: &str) -> Result<(), InvalidObject> {

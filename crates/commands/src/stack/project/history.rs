@@ -2,11 +2,12 @@
 
 use shoal_api_types::{
     client::{Client, DataKind},
-    wire::{
-        CONFINED_LABEL, DEPLOYMENT_LABEL, Secret, SecretSpec, Service, ServiceSpec, Time, json,
-    },
+    wire::{Secret, SecretSpec, Service, ServiceSpec, Time, json},
 };
-use shoal_types::image::KEEP_LABEL;
+use shoal_types::{
+    image::KEEP_LABEL,
+    object::{CONFINED_LABEL, DEPLOYMENT_LABEL},
+};
 
 use crate::{
     error::{CliError, Result},

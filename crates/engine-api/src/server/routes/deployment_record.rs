@@ -1,4 +1,5 @@
-//! Checks the records of `shoal deploy` that a deploy token stores.
+//! Checks the records of `shoal deploy` that a deploy token stores as configs, as release 0.3.0
+//! does, and finds the marks that an administrator's write restores.
 //!
 //! `shoal deploy --rollback` submits the recorded specs with the access of its caller, who may be an administrator.
 
@@ -6,7 +7,7 @@ use http::StatusCode;
 use shoal_manager::{Confinement, State};
 use shoal_types::{
     Confined, Id,
-    object::NamedKind,
+    object::{CONFINED_LABEL, LeaseId, NamedKind},
     spec::{FileReference, stack_of},
 };
 
@@ -20,7 +21,7 @@ use crate::{
     wire::{self, json},
 };
 
-/// Checks a record that a token stores, and sets [`wire::CONFINED_LABEL`].
+/// Checks a record that a token stores, and sets [`CONFINED_LABEL`].
 pub(super) fn admit(
     state: &State,
     confinement: Option<Confinement<'_>>,
@@ -48,15 +49,26 @@ pub(super) fn admit(
         all.images.extend(mark.images);
     }
     let value = json::to_value(&all).to_string();
-    labels.insert(wire::CONFINED_LABEL.to_owned(), value);
+    labels.insert(CONFINED_LABEL.to_owned(), value);
     Ok(())
 }
 
-/// Returns the marks of the record that a request restores. The client sends them, because a token could remove the record first.
-pub(super) fn restored(query: &Query) -> ApiResult<Option<Confined>> {
+/// Returns the marks that a rollback or an undo restores with `service`. The lease has them. A
+/// client whose lease is a config sends them in the parameter `confined`.
+pub(super) fn restored(
+    state: &State,
+    lease: Option<LeaseId>,
+    query: &Query,
+    service: &str,
+) -> ApiResult<Option<Confined>> {
+    if let Some(id) = lease {
+        let lease = state.get(id).ok_or_else(ApiError::lease_lost)?;
+        return Ok(lease.body.mark_of(service).cloned());
+    }
+
     let text = Some(query.text("confined")).filter(|text| !text.is_empty());
     text.map(serde_json::from_str).transpose().map_err(|_| {
-        let label = wire::CONFINED_LABEL;
+        let label = CONFINED_LABEL;
         let message = format!("invalid confined: expected the value of the label {label}");
         ApiError::bad_request(message).with_field("confined")
     })
@@ -80,7 +92,10 @@ fn check(state: &State, confinement: Confinement<'_>, data: &[u8]) -> ApiResult<
 }
 
 /// A rollback finds a removed secret or config by its name, so a reference must have the name of the object that was checked.
-fn check_names<K: NamedKind>(state: &State, files: &[FileReference<Id<K>>]) -> ApiResult<()> {
+pub(super) fn check_names<K: NamedKind>(
+    state: &State,
+    files: &[FileReference<Id<K>>],
+) -> ApiResult<()> {
     for file in files {
         if let Some(found) = state.get::<K>(file.id)
             && !found.name.eq_ignore_ascii_case(&file.name)

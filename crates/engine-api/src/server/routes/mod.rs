@@ -3,8 +3,10 @@
 mod alerts;
 mod audit;
 mod build;
+mod configs;
 mod containers;
 mod deployment_record;
+mod deployments;
 mod dry_run;
 mod feature_gate;
 pub(super) mod images;

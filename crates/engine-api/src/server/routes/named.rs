@@ -16,6 +16,7 @@ use crate::{
         backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},
+        filters::Filters,
         find,
         query::Query,
     },
@@ -57,15 +58,25 @@ pub(crate) async fn list<K: Resource>(
     let manager = backend.manager()?;
     let filters = query.filters(K::FILTERS)?;
     let state = manager.state().await?;
-    let objects = state.list::<K>().filter(|object| {
+    let objects = state.list::<K>().map(|object| &**object);
+    Ok(Json(select(objects, &filters, &caller)))
+}
+
+/// Returns the objects that match `filters`, as `caller` may see them.
+pub(super) fn select<'a, K: Resource>(
+    objects: impl Iterator<Item = &'a Named<K>>,
+    filters: &Filters,
+    caller: &Caller,
+) -> Vec<K::Inspect> {
+    let objects = objects.filter(|object| {
         !object.extensions.replaced
             && filters.exact("names", &object.name)
             && filters.prefix("name", &object.name)
             && filters.prefix("id", object.id.as_str())
             && filters.labels("label", &object.labels)
     });
-    let objects = objects.filter_map(|object| K::inspect_as(object, &caller));
-    Ok(Json(objects.collect()))
+    let objects = objects.filter_map(|object| K::inspect_as(object, caller));
+    objects.collect()
 }
 
 pub(crate) async fn inspect<K: Resource>(

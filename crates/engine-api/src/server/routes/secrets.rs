@@ -3,7 +3,7 @@
 use shoal_manager::{Confinement, State, access::ObjectKind};
 use shoal_types::{
     Id,
-    object::{File, Kind, Named, NamedKind, kind},
+    object::{DEPLOYMENT_LABEL, File, Kind, Named, NamedKind, kind},
 };
 
 use super::{deployment_record, named::Resource};
@@ -79,7 +79,7 @@ impl<K: FileKind> Resource for K {
         state: &State,
         confinement: Option<Confinement<'_>>,
     ) -> ApiResult<()> {
-        if K::IS_SECRET || !object.labels.contains_key(wire::DEPLOYMENT_LABEL) {
+        if K::IS_SECRET || !object.labels.contains_key(DEPLOYMENT_LABEL) {
             return Ok(());
         }
         deployment_record::admit(state, confinement, &mut object.labels, &object.body.data)

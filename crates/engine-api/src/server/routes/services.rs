@@ -94,7 +94,12 @@ fn mode_name(mode: ServiceMode) -> &'static str {
     }
 }
 
-fn show(state: &Cluster, caller: &Caller, service: &Service, defaults: bool) -> wire::Service {
+pub(super) fn show(
+    state: &Cluster,
+    caller: &Caller,
+    service: &Service,
+    defaults: bool,
+) -> wire::Service {
     let prefix = |id| state.network(&id).map_or(32, |n| n.subnet.prefix());
     let mut shown = convert::service(service, defaults, &prefix);
     // A deployment keeps the running image if this label is unchanged. It must not give a token's image the file's privileges.
@@ -186,7 +191,9 @@ pub(crate) async fn create(
     if let Some(confinement) = caller.confinement() {
         confinement.service(&state, &spec)?;
         confinement.mark(None, &mut spec);
-    } else if let Some(recorded) = deployment_record::restored(&query)? {
+    } else if let Some(recorded) =
+        deployment_record::restored(&state, backend.lease, &query, &spec.name)?
+    {
         mark_restored(&recorded, None, &mut spec);
     }
     let id = manager.create_service(spec).await?;
@@ -277,7 +284,9 @@ pub(crate) async fn update(
             if !has_own_auth {
                 limit_stored_credentials(service, &mut spec);
             }
-        } else if let Some(recorded) = deployment_record::restored(&query)? {
+        } else if let Some(recorded) =
+            deployment_record::restored(&state, backend.lease, &query, &spec.name)?
+        {
             let adds_image = mark_restored(&recorded, Some(&service.spec), &mut spec);
             if adds_image && !has_own_auth {
                 limit_stored_credentials(service, &mut spec);

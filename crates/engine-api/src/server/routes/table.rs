@@ -6,9 +6,9 @@ use http::Method;
 use shoal_types::object::kind;
 
 use super::{
-    alerts, audit, build,
+    alerts, audit, build, configs,
     containers::{self, exec, files, inspect, lifecycle, stats, streams, websocket},
-    dry_run, feature_gate,
+    deployments, dry_run, feature_gate,
     images::{self, cluster, transfer},
     metrics, named, networks, nodes, overview, plugins, services, swarm, swarm_router,
     swarm_volumes, system, tasks, tokens, usage, volumes,
@@ -148,6 +148,11 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         POST   "/swarm/update"             both(feature_gate::options), Admin   => swarm::update;
         POST   "/swarm/check"                     Cluster,     Deploy(Filtered) => dry_run::check;
 
+        GET    "/swarm/deployments"               Cluster,     Deploy(Filtered) => deployments::list;
+        POST   "/swarm/leases/create"             Cluster,     Deploy(Filtered) => deployments::acquire;
+        POST   "/swarm/leases/{id}/renew"         Cluster,     Deploy(Filtered) => deployments::renew;
+        POST   "/swarm/leases/{id}/release"       Cluster,     Deploy(Filtered) => deployments::release;
+
         GET    "/swarm/volumes"                both(feature_gate::data), Inspect => swarm_volumes::list;
         GET    "/swarm/volumes/{name}"         Leader,                   Inspect => swarm_volumes::inspect;
         POST   "/swarm/volumes/{name}/move"    both(feature_gate::data), Admin   => swarm_volumes::start_move;
@@ -199,10 +204,10 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         DELETE "/secrets/{id}"                    Cluster,     Deploy(Secret) => named::remove::<kind::Secret>;
         POST   "/secrets/{id}/update" both(feature_gate::replacement), Deploy(Secret) => named::update::<kind::Secret>;
 
-        GET    "/configs"                         Cluster,     Inspect(Filtered) => named::list::<kind::Config>;
-        POST   "/configs/create"                  Cluster,     Deploy(Filtered) => named::create::<kind::Config>;
-        GET    "/configs/{id}"                    Cluster,     Inspect(Config) => named::inspect::<kind::Config>;
-        DELETE "/configs/{id}"                    Cluster,     Deploy(Config) => named::remove::<kind::Config>;
+        GET    "/configs"                         Cluster,     Inspect(Filtered) => configs::list;
+        POST   "/configs/create"                  Cluster,     Deploy(Filtered) => configs::create;
+        GET    "/configs/{id}"                    Cluster,     Inspect(Config) => configs::inspect;
+        DELETE "/configs/{id}"                    Cluster,     Deploy(Config) => configs::remove;
         POST   "/configs/{id}/update" both(feature_gate::replacement), Deploy(Config) => named::update::<kind::Config>;
     }
 }

@@ -1,3 +1,4 @@
+mod deployments;
 mod kinds;
 mod properties;
 mod world;

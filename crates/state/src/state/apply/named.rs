@@ -2,7 +2,7 @@
 
 use shoal_types::{
     Id, ObjectId, Version,
-    object::{AnyNamed, Kind, NamedKind},
+    object::{AnyNamed, Kind, Lease, LeaseId, NamedKind},
 };
 
 use super::transaction::Transaction;
@@ -66,6 +66,18 @@ pub(super) fn remove(tx: &mut Transaction<'_>, kind: Kind, id: ObjectId) -> Resu
     }
     tx.set(ObjectChange::named(Some(object), None));
     Ok(())
+}
+
+pub(super) fn use_lease(tx: &mut Transaction<'_>, id: LeaseId) -> Result<(), Rejection> {
+    let lease = tx.get(id).filter(|lease| lease.body.renewed_at.is_some());
+    let lease = lease.ok_or_else(|| Rejection::not_found(Kind::Lease, id))?;
+    if lease.body.has_written {
+        return Ok(());
+    }
+
+    let mut lease = Lease::clone(lease);
+    lease.body.has_written = true;
+    update(tx, lease.meta.version, lease.into())
 }
 
 fn existing(state: &State, kind: Kind, id: ObjectId) -> Result<AnyNamed, Rejection> {

@@ -1,0 +1,29 @@
+//! The deployments of `shoal deploy` and their leases.
+
+use crate::{
+    client::{Call, Client},
+    wire,
+};
+
+impl Client {
+    /// Fails with status 404 or 501 while a node is older than release 0.4.0.
+    pub fn deployments(&self, stack: &str) -> Call<wire::Deployments> {
+        let call = self.get(&["swarm", "deployments"]);
+        call.query("stack", stack).decode()
+    }
+
+    /// Fails with status 409 while another deployment holds the stack's lease.
+    pub fn create_lease(&self, spec: &wire::LeaseSpec) -> Call<wire::Created> {
+        let call = self.post(&["swarm", "leases", "create"]);
+        call.json(spec).decode()
+    }
+
+    pub fn renew_lease(&self, id: &str) -> Call<()> {
+        self.post(&["swarm", "leases", id, "renew"])
+    }
+
+    pub fn release_lease(&self, id: &str, body: &wire::LeaseRelease) -> Call<wire::LeaseReleased> {
+        let call = self.post(&["swarm", "leases", id, "release"]);
+        call.json(body).decode()
+    }
+}

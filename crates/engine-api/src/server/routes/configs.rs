@@ -1,0 +1,100 @@
+//! The handlers of configs, which also present deployments and leases as configs.
+//!
+//! A client of release 0.3.0 looks for them among the configs of its stack. `stack rm`, including
+//! Docker's, removes them with those configs. Other lists show only the users' configs.
+
+use axum::extract::Path;
+use http::StatusCode;
+use shoal_manager::{ControlError, deployments::configs};
+use shoal_types::{
+    object::{AnyNamed, Kind, is_deployment_config, kind::Config},
+    spec::STACK_LABEL,
+};
+
+use super::named::{self, Resource};
+use crate::{
+    server::{
+        auth::Caller,
+        backend::Backend,
+        body::Json,
+        error::{ApiError, ApiResult},
+        query::Query,
+    },
+    wire,
+};
+
+pub(crate) async fn list(
+    backend: Backend,
+    caller: Caller,
+    query: Query,
+) -> ApiResult<Json<Vec<wire::Secret>>> {
+    let manager = backend.manager()?;
+    let filters = query.filters(Config::FILTERS)?;
+    let state = manager.state().await?;
+    let mut labels = filters.get("label").iter();
+    let stack = labels.find_map(|label| label.strip_prefix(STACK_LABEL)?.strip_prefix('='));
+
+    let presented = stack
+        .map(|stack| configs::of_stack(&state, stack))
+        .unwrap_or_default();
+    let all = state
+        .list::<Config>()
+        .map(|config| &**config)
+        .chain(&presented);
+    let all = all.filter(|config| stack.is_some() || !is_deployment_config(&config.labels));
+    Ok(Json(named::select(all, &filters, &caller)))
+}
+
+pub(crate) async fn inspect(
+    backend: Backend,
+    caller: Caller,
+    Path(id): Path<String>,
+) -> ApiResult<Json<wire::Secret>> {
+    let state = backend.manager()?.basis().await?;
+    let Some((config, _)) = configs::find(&state, &id) else {
+        return named::inspect::<Config>(backend, caller, Path(id)).await;
+    };
+    let shown = Config::inspect_as(&config, &caller);
+    shown
+        .map(Json)
+        .ok_or_else(|| ApiError::not_found("config", &id))
+}
+
+pub(crate) async fn create(
+    backend: Backend,
+    caller: Caller,
+    Json(spec): Json<wire::SecretSpec>,
+) -> ApiResult<(StatusCode, Json<wire::Created>)> {
+    let manager = backend.manager()?;
+    if is_deployment_config(&spec.labels)
+        && let Some((config, object)) = configs::find(&*manager.basis().await?, &spec.name)
+        && caller.sees(&config.labels)
+    {
+        // The older client waits for the lease to expire, unless its holder has given up.
+        if !matches!(&object, AnyNamed::Lease(lease) if lease.body.renewed_at.is_none()) {
+            let (kind, name) = (Kind::Config, spec.name);
+            return Err(ControlError::NameConflict { kind, name }.into());
+        }
+        let created = named::create::<Config>(backend, caller, Json(spec)).await?;
+        manager.remove_named(object).await?;
+        return Ok(created);
+    }
+    named::create::<Config>(backend, caller, Json(spec)).await
+}
+
+pub(crate) async fn remove(
+    backend: Backend,
+    caller: Caller,
+    Path(id): Path<String>,
+) -> ApiResult<StatusCode> {
+    let manager = backend.manager()?;
+    let Some((config, object)) = configs::find(&*manager.basis().await?, &id) else {
+        return named::remove::<Config>(backend, Path(id)).await;
+    };
+    if let Some(confinement) = caller.confinement() {
+        confinement.owned(Kind::Config, &id, &config.labels)?;
+    }
+
+    manager.remove_named(object).await?;
+    Ok(StatusCode::NO_CONTENT)
+}

@@ -1,0 +1,205 @@
+//! The deployments of `shoal deploy` and their leases. See [`shoal_manager::deployments`].
+
+use std::collections::BTreeSet;
+
+use axum::extract::Path;
+use http::StatusCode;
+use shoal_manager::{
+    State,
+    deployments::{self, LeaseRequest, Outcome, configs},
+};
+use shoal_types::{
+    format::FeatureLevel,
+    object::{Deployer, Deployment, DeploymentState, HOLDER_LABEL, Kind, Lease, LeaseId, kind},
+    spec::{STACK_LABEL, stack_of},
+};
+
+use super::{deployment_record::check_names, services};
+use crate::{
+    convert,
+    server::{
+        auth::Caller,
+        backend::Backend,
+        body::Json,
+        error::{ApiError, ApiResult},
+        query::Query,
+    },
+    wire::{self, DeploymentOutcome, json},
+};
+
+/// The longest name of a stack or user, in bytes.
+const MAX_NAME: usize = 256;
+/// The largest list of specs that is recorded. It must fit in one entry of the Raft log.
+const MAX_RECORD: usize = 2 << 20;
+
+pub(crate) async fn list(
+    backend: Backend,
+    caller: Caller,
+    query: Query,
+) -> ApiResult<Json<wire::Deployments>> {
+    let stack = query.text("stack");
+    check_stack(&caller, "stack", stack)?;
+    let state = backend.manager()?.state().await?;
+    let admitted = state.admit(FeatureLevel::PROJECTS);
+    admitted.map_err(|error| ApiError::new(StatusCode::NOT_IMPLEMENTED, error.to_string()))?;
+
+    let records = deployments::records(&state, stack);
+    Ok(Json(wire::Deployments {
+        records: records.iter().filter_map(|record| show(record)).collect(),
+        lease: show_lease(&state, stack),
+    }))
+}
+
+/// Returns `None` for a config that has the labels of a record, but other content.
+fn show(record: &Deployment) -> Option<wire::DeploymentRecord> {
+    let body = &record.body;
+    Some(wire::DeploymentRecord {
+        id: record.id.to_string(),
+        number: body.number,
+        created_at: body.deployed_at.into(),
+        user: body.deployer.user.clone(),
+        token: body.deployer.token.clone(),
+        services: json::from_slice(body.services.0.as_bytes()).ok()?,
+    })
+}
+
+fn show_lease(state: &State, stack: &str) -> Option<wire::Lease> {
+    if let Some(config) = configs::lease(state, stack) {
+        return Some(wire::Lease {
+            version: convert::version(&config.meta),
+            holder: config.labels.get(HOLDER_LABEL)?.clone(),
+            is_partial: false,
+        });
+    }
+
+    let lease = state.get_by_name::<kind::Lease>(stack)?;
+    Some(wire::Lease {
+        version: convert::version(&lease.meta),
+        holder: lease.body.holder.to_string(),
+        is_partial: lease.body.is_partial(),
+    })
+}
+
+pub(crate) async fn acquire(
+    backend: Backend,
+    caller: Caller,
+    Json(spec): Json<wire::LeaseSpec>,
+) -> ApiResult<(StatusCode, Json<wire::Created>)> {
+    check_stack(&caller, "Name", &spec.name)?;
+    check_text("User", &spec.user)?;
+
+    let id = LeaseId::from_random(rand::random());
+    let request = LeaseRequest::Acquire {
+        stack: spec.name,
+        holder: Deployer {
+            user: spec.user,
+            token: caller.token_name().unwrap_or_default().to_owned(),
+        },
+        restore: Some(spec.restore).filter(|id| !id.is_empty()),
+    };
+    backend.manager()?.change_lease(id, request).await?;
+    let id = id.to_string();
+    Ok((StatusCode::CREATED, Json(wire::Created { id })))
+}
+
+pub(crate) async fn renew(
+    backend: Backend,
+    caller: Caller,
+    Path(id): Path<String>,
+) -> ApiResult<()> {
+    let manager = backend.manager()?;
+    let state = manager.state().await?;
+    let lease = find(&state, &caller, &id)?;
+    Ok(manager.change_lease(lease.id, LeaseRequest::Renew).await?)
+}
+
+pub(crate) async fn release(
+    backend: Backend,
+    caller: Caller,
+    Path(id): Path<String>,
+    Json(body): Json<wire::LeaseRelease>,
+) -> ApiResult<Json<wire::LeaseReleased>> {
+    let manager = backend.manager()?;
+    let state = manager.state().await?;
+    // The client repeats a request whose response was lost.
+    let recorded = id
+        .parse()
+        .ok()
+        .and_then(|id| state.get::<kind::Deployment>(id));
+    if let Some(record) = recorded.filter(|record| caller.sees(&record.labels)) {
+        let number = Some(record.body.number);
+        return Ok(Json(wire::LeaseReleased { number }));
+    }
+
+    let lease = find(&state, &caller, &id)?;
+    let outcome = match body.outcome {
+        DeploymentOutcome::Deployed => {
+            Outcome::Deployed(record(&state, &caller, &lease.name, &body.services)?)
+        }
+        DeploymentOutcome::Undone => Outcome::Undone,
+        DeploymentOutcome::Unfinished => Outcome::Unfinished,
+    };
+    let is_recorded = matches!(outcome, Outcome::Deployed(Some(_)));
+    manager
+        .change_lease(lease.id, LeaseRequest::Release(outcome))
+        .await?;
+
+    let newest = deployments::records(&manager.local_state(), &lease.name).pop();
+    let number = newest
+        .filter(|_| is_recorded)
+        .map(|record| record.body.number);
+    Ok(Json(wire::LeaseReleased { number }))
+}
+
+/// Copies the stored specs, so that a record holds only what the cluster has accepted. Returns
+/// `None` if they are too large.
+fn record(
+    state: &State,
+    caller: &Caller,
+    stack: &str,
+    names: &[String],
+) -> ApiResult<Option<Box<DeploymentState>>> {
+    let (mut stored, mut shown, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
+    for name in names {
+        let service = state.service_named(name);
+        let service = service.filter(|service| stack_of(&service.spec.labels) == Some(stack));
+        let service = service.ok_or_else(|| ApiError::not_found("service", name))?;
+        if seen.insert(service.id) {
+            check_names(state, &service.spec.task.container.secrets)?;
+            check_names(state, &service.spec.task.container.configs)?;
+            stored.push(&service.spec);
+            shown.push(services::show(state, caller, service, false).spec);
+        }
+    }
+
+    let json = String::from_utf8_lossy(&json::to_bytes(&shown)).into_owned();
+    Ok((json.len() <= MAX_RECORD).then(|| Box::new(deployments::record_of(&stored, json))))
+}
+
+fn find<'a>(state: &'a State, caller: &Caller, id: &str) -> ApiResult<&'a Lease> {
+    let lease = id.parse().ok().and_then(|id| state.get::<kind::Lease>(id));
+    let lease = lease.filter(|lease| caller.sees(&lease.labels));
+    lease.map(AsRef::as_ref).ok_or_else(ApiError::lease_lost)
+}
+
+fn check_stack(caller: &Caller, field: &str, stack: &str) -> ApiResult<()> {
+    if stack.is_empty() {
+        let message = format!("invalid {field}: the name of a stack is required");
+        return Err(ApiError::bad_request(message).with_field(field));
+    }
+    check_text(field, stack)?;
+
+    if let Some(confinement) = caller.confinement() {
+        let labels = [(STACK_LABEL.to_owned(), stack.to_owned())].into();
+        confinement.owned(Kind::Deployment, stack, &labels)?;
+    }
+    Ok(())
+}
+
+fn check_text(field: &str, text: &str) -> ApiResult<()> {
+    if text.len() <= MAX_NAME && !text.contains(char::is_control) {
+        return Ok(());
+    }
+    let message = format!("invalid {field}: use at most {MAX_NAME} bytes of printable text");
+    Err(ApiError::bad_request(message).with_field(field))
+}

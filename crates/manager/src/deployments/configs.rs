@@ -1,0 +1,117 @@
+//! Converts between deployments or leases, and the configs in which release 0.3.0 keeps them.
+
+use std::sync::Arc;
+
+use shoal_raft_store::State;
+use shoal_types::{
+    image::KEEP_LABEL,
+    object::{
+        AnyNamed, CONFINED_LABEL, Config, DEPLOYMENT_LABEL, Deployment, DeploymentState, File,
+        HOLDER_LABEL, Lease, Sensitive, kind,
+    },
+    spec::{STACK_LABEL, stack_of},
+};
+
+pub(super) fn record_name(stack: &str, number: u64) -> String {
+    format!("{stack}_deployment-{number}")
+}
+
+fn lease_name(stack: &str) -> String {
+    format!("{stack}_deploy-lease")
+}
+
+/// Returns the lease of a client that runs release 0.3.0.
+pub fn lease<'a>(state: &'a State, stack: &str) -> Option<&'a Arc<Config>> {
+    let config = state.get_by_name::<kind::Config>(&lease_name(stack))?;
+    let is_own = stack_of(&config.labels) == Some(stack);
+    (is_own && config.labels.contains_key(HOLDER_LABEL)).then_some(config)
+}
+
+/// Returns the deployment that `config` records, with the same ID.
+pub(super) fn to_record(config: &Config) -> Option<Deployment> {
+    if config.extensions.replaced {
+        return None;
+    }
+    let label = |key: &str| config.labels.get(key).map(String::as_str);
+    let stack = stack_of(&config.labels)?;
+    let images = label(KEEP_LABEL).unwrap_or_default().split_whitespace();
+    let body = DeploymentState {
+        number: label(DEPLOYMENT_LABEL)?.parse().ok()?,
+        deployed_at: config.meta.created_at,
+        services: Sensitive(String::from_utf8(config.body.data.clone()).ok()?),
+        images: images.map(str::to_owned).collect(),
+        confined: label(CONFINED_LABEL)
+            .map(serde_json::from_str)
+            .transpose()
+            .ok()?,
+        ..DeploymentState::default()
+    };
+
+    let name = record_name(stack, body.number);
+    let mut record = Deployment::new(config.id.erase().into(), name, body);
+    record
+        .labels
+        .insert(STACK_LABEL.to_owned(), stack.to_owned());
+    Some(record)
+}
+
+fn from_record(record: &Deployment) -> Config {
+    let body = &record.body;
+    let data = File::new(body.services.0.as_str());
+    let mut config = Config::new(record.id.erase().into(), &record.name, data);
+    config.meta = record.meta;
+    config.meta.created_at = body.deployed_at;
+
+    let images: Vec<&str> = body.images.iter().map(String::as_str).collect();
+    let labels = &mut config.labels;
+    labels.clone_from(&record.labels);
+    labels.insert(DEPLOYMENT_LABEL.to_owned(), body.number.to_string());
+    labels.insert(KEEP_LABEL.to_owned(), images.join(" "));
+    if let Some(mark) = &body.confined {
+        labels.insert(
+            CONFINED_LABEL.to_owned(),
+            serde_json::json!(mark).to_string(),
+        );
+    }
+    config
+}
+
+fn from_lease(lease: &Lease) -> Config {
+    let name = lease_name(&lease.name);
+    let mut config = Config::new(lease.id.erase().into(), name, File::default());
+    config.meta = lease.meta;
+    config.labels.clone_from(&lease.labels);
+    config
+        .labels
+        .insert(HOLDER_LABEL.to_owned(), lease.body.holder.to_string());
+    config
+}
+
+/// Returns the stored deployments and the lease of `stack` as configs.
+pub fn of_stack(state: &State, stack: &str) -> Vec<Config> {
+    let records = state.list::<kind::Deployment>();
+    let records = records.filter(|record| stack_of(&record.labels) == Some(stack));
+    let lease = state
+        .get_by_name::<kind::Lease>(stack)
+        .map(|lease| from_lease(lease));
+    records
+        .map(|record| from_record(record))
+        .chain(lease)
+        .collect()
+}
+
+/// Finds a deployment or lease by its full ID or by the name of its config, unless a real config
+/// has that name.
+pub fn find(state: &State, reference: &str) -> Option<(Config, AnyNamed)> {
+    if state.get_by_name::<kind::Config>(reference).is_some() {
+        return None;
+    }
+    let mut records = state.list::<kind::Deployment>();
+    if let Some(record) = records.find(|r| r.id.as_str() == reference || r.name == reference) {
+        return Some((from_record(record), AnyNamed::Deployment(record.clone())));
+    }
+
+    let mut leases = state.list::<kind::Lease>();
+    let lease = leases.find(|l| l.id.as_str() == reference || lease_name(&l.name) == reference)?;
+    Some((from_lease(lease), AnyNamed::Lease(lease.clone())))
+}

@@ -1,0 +1,24 @@
+//! The cluster's side of `shoal deploy`. All functions are pure.
+//!
+//! 1. The client acquires the lease of its stack, and renews it every few seconds.
+//! 2. Each of its writes is committed together with `Change::UseLease`. After another deployment
+//!    has taken over, or the stack was removed, `apply` rejects those writes.
+//! 3. The client releases the lease. A successful deployment replaces it with a record.
+//!
+//! If the client gives up or disappears after a write, its lease stays. It is listed as a problem
+//! until another deployment finishes.
+
+pub mod configs;
+mod lease;
+mod records;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use self::{
+    lease::decide,
+    records::{images, maintenance},
+};
+pub use self::{
+    lease::{LeaseRequest, Outcome},
+    records::{record_of, records},
+};

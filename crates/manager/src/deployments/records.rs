@@ -1,0 +1,100 @@
+//! The last successful deployments of each stack.
+
+use std::sync::Arc;
+
+use shoal_raft_store::{Change, State};
+use shoal_types::{
+    Confined,
+    image::KEEP_LABEL,
+    object::{Deployment, DeploymentState, Kind, Sensitive, kind},
+    spec::{MountKind, ServiceSpec, stack_of},
+};
+
+use super::configs;
+
+/// The number of deployments that are kept for each stack.
+const KEPT: usize = 5;
+
+/// Returns the deployments of `stack`, oldest first, including those that are still configs.
+pub fn records(state: &State, stack: &str) -> Vec<Arc<Deployment>> {
+    let stored = state.list::<kind::Deployment>();
+    let stored = stored.filter(|record| stack_of(&record.labels) == Some(stack));
+    let configs = state.list::<kind::Config>();
+    let configs = configs.filter(|config| stack_of(&config.labels) == Some(stack));
+    let converted = configs.filter_map(|config| configs::to_record(config).map(Arc::new));
+
+    let mut records: Vec<_> = stored.cloned().chain(converted).collect();
+    records.sort_by_key(|record| record.body.number);
+    records
+}
+
+/// Returns a record of `specs` without a number, time or deployer. `json` has the same specs in
+/// the API's format.
+pub fn record_of(specs: &[&ServiceSpec], json: String) -> DeploymentState {
+    let marks = specs
+        .iter()
+        .filter_map(|spec| spec.extensions.confined.as_ref());
+    let mut record = DeploymentState {
+        services: Sensitive(json),
+        confined: union(marks),
+        ..DeploymentState::default()
+    };
+
+    for spec in specs {
+        let container = &spec.task.container;
+        record.files.extend(spec.references().map(|file| file.id));
+        record.images.insert(container.image.clone());
+        for mount in &container.mounts {
+            if let MountKind::Image { image, .. } = &mount.kind {
+                record.images.insert(image.clone());
+            }
+        }
+    }
+    record
+}
+
+/// Combines the marks of one stack.
+pub(super) fn union<'a>(marks: impl Iterator<Item = &'a Confined>) -> Option<Confined> {
+    marks.cloned().reduce(|mut all, mark| {
+        all.volumes.extend(mark.volumes);
+        all.images.extend(mark.images);
+        all
+    })
+}
+
+/// Returns the images of all recorded deployments.
+pub(crate) fn images(state: &State) -> impl Iterator<Item = &str> {
+    let stored = state
+        .list::<kind::Deployment>()
+        .flat_map(|record| &record.body.images);
+    let lists = state
+        .list::<kind::Config>()
+        .filter_map(|config| config.labels.get(KEEP_LABEL));
+    stored
+        .map(String::as_str)
+        .chain(lists.flat_map(|list| list.split_whitespace()))
+}
+
+/// Returns the commands that remove the oldest records of `stack`, and migrate those that are
+/// configs. They are independent, and together they could exceed the size of a log entry.
+pub(crate) fn maintenance(state: &State, stack: &str) -> Vec<Vec<Change>> {
+    let mut commands = Vec::new();
+    for (age, record) in records(state, stack).into_iter().rev().enumerate() {
+        let is_config = state.get(record.id).is_none();
+        let kind = if is_config {
+            Kind::Config
+        } else {
+            Kind::Deployment
+        };
+        let removal = Change::remove_named(kind, record.id.erase());
+        if age >= KEPT {
+            commands.push(vec![removal]);
+        } else if is_config {
+            commands.push(vec![
+                removal,
+                Change::create_named(Arc::unwrap_or_clone(record)),
+            ]);
+        }
+    }
+    commands
+}

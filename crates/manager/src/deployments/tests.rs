@@ -1,0 +1,238 @@
+use std::time::Duration;
+
+use shoal_raft_store::{Change, Command, State};
+use shoal_types::{
+    Confined, Id, Timestamp, Version,
+    object::{Config, Deployer, File, LeaseId, LeaseState, kind},
+    spec::{STACK_LABEL, ServiceMode},
+};
+
+use super::*;
+use crate::{control::ControlError, testing};
+
+#[derive(Default)]
+struct Cluster {
+    state: State,
+    now: Timestamp,
+    ids: u8,
+}
+
+impl Cluster {
+    fn apply(&mut self, changes: Vec<Change>) -> Result<(), ControlError> {
+        let version = Version(self.state.version().0 + 1);
+        self.state.apply(
+            version,
+            &Command {
+                at: self.now,
+                changes,
+            },
+        )?;
+        Ok(())
+    }
+
+    fn id<K>(&mut self) -> Id<K> {
+        self.ids += 1;
+        Id::from_random([self.ids; 17])
+    }
+
+    fn request(&mut self, id: LeaseId, request: LeaseRequest) -> Result<(), ControlError> {
+        self.apply(decide(&self.state, id, &request, self.now)?)?;
+        maintenance(&self.state, "shop")
+            .into_iter()
+            .try_for_each(|changes| self.apply(changes))
+    }
+
+    fn acquire(&mut self, restore: Option<String>) -> Result<LeaseId, ControlError> {
+        let (id, stack) = (self.id(), "shop".to_owned());
+        let holder = Deployer {
+            user: "ann".to_owned(),
+            token: "ci".to_owned(),
+        };
+        self.request(
+            id,
+            LeaseRequest::Acquire {
+                stack,
+                holder,
+                restore,
+            },
+        )?;
+        Ok(id)
+    }
+
+    fn deploy(&mut self, writes: bool, outcome: Outcome) {
+        let id = self.acquire(None).unwrap();
+        if writes {
+            self.apply(vec![Change::UseLease(id)]).unwrap();
+        }
+        self.request(id, LeaseRequest::Release(outcome)).unwrap();
+        assert!(self.apply(vec![Change::UseLease(id)]).is_err());
+    }
+
+    fn config(&mut self, name: &str, labels: &[(&str, &str)]) -> Config {
+        let mut config = Config::new(self.id(), name, File::new("[]"));
+        let labels = labels.iter().chain(&[(STACK_LABEL, "shop")]);
+        config.labels = labels
+            .map(|&(key, value)| (key.into(), value.into()))
+            .collect();
+        self.apply(vec![Change::create_named(config.clone())])
+            .unwrap();
+        config
+    }
+}
+
+fn deployed(json: &str) -> Outcome {
+    Outcome::Deployed(Some(Box::new(record_of(&[], json.to_owned()))))
+}
+
+fn mark(volume: &str) -> Confined {
+    Confined {
+        stack: "shop".to_owned(),
+        volumes: [volume.to_owned()].into(),
+        ..Confined::default()
+    }
+}
+
+#[test]
+fn writes_are_rejected_after_another_deployment_has_taken_over() {
+    let mut cluster = Cluster::default();
+    let first = cluster.acquire(None).unwrap();
+    for _ in 0..3 {
+        cluster.now = cluster.now.after(Duration::from_secs(19));
+        assert!(cluster.acquire(None).is_err());
+        cluster.request(first, LeaseRequest::Renew).unwrap();
+    }
+
+    cluster.now = cluster.now.after(LeaseState::EXPIRY);
+    let second = cluster.acquire(None).unwrap();
+    let write = Change::create_named(Config::new(cluster.id(), "a", File::new("")));
+    assert!(
+        cluster
+            .apply(vec![Change::UseLease(first), write.clone()])
+            .is_err()
+    );
+    assert!(cluster.request(first, LeaseRequest::Renew).is_err());
+    assert!(
+        cluster
+            .request(first, LeaseRequest::Release(deployed("1")))
+            .is_err()
+    );
+    cluster
+        .apply(vec![Change::UseLease(second), write])
+        .unwrap();
+}
+
+#[test]
+fn a_lease_expires_if_the_clock_was_set_back() {
+    let mut cluster = Cluster {
+        now: Timestamp::from_unix(5000, 0),
+        ..Cluster::default()
+    };
+    cluster.acquire(None).unwrap();
+    cluster.now = Timestamp::from_unix(1000, 0);
+    cluster.acquire(None).unwrap();
+}
+
+#[test]
+fn a_partial_deployment_is_remembered_until_another_one_succeeds() {
+    let mut cluster = Cluster::default();
+    for (writes, outcome, leases) in [
+        (false, Outcome::Unfinished, 0),
+        (true, Outcome::Undone, 0),
+        (true, Outcome::Unfinished, 1),
+        (false, Outcome::Unfinished, 1),
+        (true, Outcome::Undone, 1),
+        (false, deployed("1"), 0),
+    ] {
+        cluster.deploy(writes, outcome.clone());
+        assert_eq!(
+            cluster.state.list::<kind::Lease>().count(),
+            leases,
+            "{outcome:?}"
+        );
+    }
+}
+
+#[test]
+fn the_last_five_different_deployments_are_kept() {
+    let mut cluster = Cluster::default();
+    for json in ["a", "b", "b", "c", "d", "e", "a", "a"] {
+        cluster.deploy(true, deployed(json));
+    }
+
+    let records = records(&cluster.state, "shop");
+    let numbers: Vec<_> = records.iter().map(|record| record.body.number).collect();
+    assert_eq!(numbers, [2, 3, 4, 5, 6]);
+    assert_eq!(records[0].body.deployer.to_string(), "ann (token ci)");
+}
+
+#[test]
+fn a_config_of_release_0_3_is_migrated_without_loss() {
+    let mut cluster = Cluster::default();
+    let confined = serde_json::to_value(mark("old")).unwrap().to_string();
+    let labels = [
+        ("shoal-stack.deployment", "7"),
+        ("shoal-stack.keep-images", "db:1 web:1"),
+        ("shoal-stack.confined", &confined),
+    ];
+    let config = cluster.config("shop_deployment-7", &labels);
+    cluster.config("shop_deploy-lease", &[("shoal-stack.holder", "bob")]);
+    assert!(cluster.acquire(None).is_err());
+
+    cluster.now = cluster.now.after(LeaseState::EXPIRY);
+    cluster.deploy(true, deployed("new"));
+    assert_eq!(cluster.state.list::<kind::Config>().count(), 0);
+    assert_eq!(
+        images(&cluster.state).collect::<Vec<_>>(),
+        ["db:1", "web:1"]
+    );
+    assert_eq!(records(&cluster.state, "shop")[1].body.number, 8);
+
+    let (shown, _) = configs::find(&cluster.state, "shop_deployment-7").unwrap();
+    assert_eq!(shown.meta.created_at, Timestamp::default());
+    assert_eq!(
+        Config {
+            meta: config.meta,
+            ..shown
+        },
+        config
+    );
+}
+
+#[test]
+fn a_lease_keeps_the_marks_of_the_services_and_of_the_restored_record() {
+    let mut cluster = Cluster::default();
+    cluster.apply(testing::cluster_changes()).unwrap();
+    let mut spec = testing::service_spec("shop_db", ServiceMode::Global);
+    spec.labels
+        .insert(STACK_LABEL.to_owned(), "shop".to_owned());
+    spec.extensions.confined = Some(mark("old"));
+    let record = Box::new(record_of(&[&spec], String::new()));
+    spec.extensions.confined = Some(mark("new"));
+    let (id, spec) = (testing::service_id(1), Box::new(spec));
+    cluster
+        .apply(vec![Change::CreateService { id, spec }])
+        .unwrap();
+
+    let first = cluster.acquire(None).unwrap();
+    let lease = &cluster.state.get(first).unwrap().body;
+    assert_eq!(lease.mark_of("shop_db"), Some(&mark("new")));
+    assert_eq!(lease.mark_of("shop_web"), None);
+    cluster
+        .request(
+            first,
+            LeaseRequest::Release(Outcome::Deployed(Some(record))),
+        )
+        .unwrap();
+
+    assert!(cluster.acquire(Some("removed".to_owned())).is_err());
+    let rollback = cluster.acquire(Some(first.to_string())).unwrap();
+    let lease = &cluster.state.get(rollback).unwrap().body;
+    assert!(
+        lease
+            .mark_of("shop_web")
+            .unwrap()
+            .volumes
+            .iter()
+            .eq(["new", "old"])
+    );
+}

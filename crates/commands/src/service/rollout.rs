@@ -232,6 +232,11 @@ impl Rollout {
         }
         let waited = now.duration_since(self.progress_at);
         let (timeout, why) = match &view.obstacle {
+            // The task waits for its volumes, which may take minutes to copy.
+            Some(Obstacle::Unplaced(why)) if why.contains(" is moving to ") => {
+                self.progress_at = now;
+                return Status::InProgress;
+            }
             Some(Obstacle::Unplaced(why)) => (UNPLACED, why),
             Some(Obstacle::Rejected(why)) if self.failures.len() >= FAILURES => (UNPLACED, why),
             Some(Obstacle::Failed(why)) if self.failures.len() >= FAILURES => (CRASHING, why),

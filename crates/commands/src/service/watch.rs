@@ -42,6 +42,8 @@ struct Pending {
     rollout: Rollout,
     /// The service has no rollout, so its update status describes an earlier one.
     is_settled: bool,
+    /// When a container with the service's current spec was first seen to have started.
+    started_at: Option<Instant>,
 }
 
 /// The state of one service, with its description.
@@ -78,17 +80,27 @@ impl<'a> Watch<'a> {
     }
 
     fn push(&mut self, name: &str, operation: Operation, is_settled: bool) {
+        self.pending.retain(|other| other.name != name);
         self.pending.push(Pending {
             name: name.to_owned(),
             operation,
             rollout: Rollout::new(operation, Instant::now()),
             is_settled,
+            started_at: None,
         });
     }
 
-    /// Returns when the service `name` has succeeded. Fails as soon as any added service has failed.
-    pub(crate) async fn wait(&mut self, name: &str) -> Result {
-        let is_pending = |watch: &Self| watch.pending.iter().any(|other| other.name == name);
+    /// Returns when the service `name` has succeeded, or `after_start` after the start of its first
+    /// container. Fails as soon as any added service has failed.
+    pub(crate) async fn wait(&mut self, name: &str, after_start: Option<Duration>) -> Result {
+        let is_pending = |watch: &Self| {
+            let mut named = watch.pending.iter().filter(|other| other.name == name);
+            named.any(|own| {
+                own.started_at
+                    .zip(after_start)
+                    .is_none_or(|(at, time)| at.elapsed() < time)
+            })
+        };
         let mut result = Ok(());
         while result.is_ok() && is_pending(self) {
             result = Box::pin(self.poll()).await;
@@ -99,13 +111,6 @@ impl<'a> Watch<'a> {
         // The caller prints lines of its own.
         self.board.clear();
         result
-    }
-
-    pub(crate) async fn wait_for_all(&mut self) -> Result {
-        while let Some(name) = self.pending.first().map(|first| first.name.clone()) {
-            self.wait(&name).await?;
-        }
-        Ok(())
     }
 
     async fn poll(&mut self) -> Result {
@@ -129,6 +134,9 @@ impl<'a> Watch<'a> {
                 filters.add("_up-to-date", "true");
             }
             let tasks = api.tasks(&filters).await?;
+            if tasks.iter().any(has_started) {
+                pending.started_at.get_or_insert_with(Instant::now);
+            }
             let progress = view(service, &tasks, &active, false)?;
             match pending.observe(service, &progress, &tasks) {
                 Outcome::InProgress(text) => lines.push((name, text)),
@@ -206,6 +214,12 @@ impl Pending {
             Status::Aborted(why) => task_failed(&why),
         }
     }
+}
+
+/// A task is `starting` from the start of its container until it is healthy. Ended tasks do not
+/// count, because they may belong to an earlier run.
+fn has_started(task: &Task) -> bool {
+    matches!(&*task.status.state, "starting" | "running") && task.desired_state != "shutdown"
 }
 
 fn update_state(service: &Service) -> &str {

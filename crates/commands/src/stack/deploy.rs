@@ -1,18 +1,20 @@
 //! `stack deploy`: creates or updates a project's networks, secrets, configs and services, in that order.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
 use shoal_api_types::{
     client::{Client, DataKind, Filters},
-    wire::ErrorCode,
+    wire::Secret,
 };
 
 use super::{
-    compose, conflicts,
+    compose::{self, Condition},
+    conflicts,
     convert::{self, Stack},
     desired::Desired,
     dry_run,
-    objects::{self, Kind, failed},
-    plan::{self, Existing},
+    plan::{self, Existing, Mode},
     rollout::Rollout,
     route_order,
     submit::Submitter,
@@ -20,7 +22,6 @@ use super::{
 use crate::{
     error::{CliError, Result},
     output, router,
-    service::WaitFlags,
     session::Session,
 };
 
@@ -88,34 +89,52 @@ pub(super) async fn run(session: &Session, args: &DeployArgs) -> Result {
     let stack = &deployment.stack;
     let requests = dry_run::requests(&deployment.desired, &existing, stack, args.prune);
     existing.replaced = dry_run::check(&session.api, &mut loaded, stack, requests).await?;
-    if args.plan {
-        output::line(plan::show(&deployment.desired, &existing, args.prune))?;
+    let checked = deployment
+        .check(&existing)
+        .await
+        .and_then(|()| loaded.report.check());
+    // With `--plan`, the objections follow the plan.
+    if checked.is_err() && !args.plan {
+        return checked;
     }
-    deployment.check(&existing).await?;
-    loaded.report.check()?;
-    if args.plan {
-        return Ok(());
-    }
-    deployment.prepare(&existing, args.prune).await?;
+
     let submitter = Submitter {
         session,
         api: &session.api,
         resolve_image: &args.resolve_image,
         with_registry_auth: args.with_registry_auth,
+        confined: "",
     };
-    let own = session.api.services(&stack.filters(), false).await?;
-    let flags = WaitFlags {
-        detach: args.detach.unwrap_or(true),
-        quiet: args.quiet,
-    };
-    let mut rollout = Rollout::new(submitter, &deployment.desired, own, flags);
-    rollout.deploy().await?;
+    let notes = submitter
+        .pin_all(&mut deployment.desired, &existing)
+        .await?;
+    let (desired, detach) = (&deployment.desired, args.detach.unwrap_or(true));
+    let plan = plan::plan(desired, &existing, Mode::Stack { detach }, args.prune);
+    if args.plan {
+        match plan.lines().as_slice() {
+            [] => output::line("Nothing would change.")?,
+            lines => output::line(lines.join("\n"))?,
+        }
+        return checked;
+    }
+
+    for (note, _) in notes {
+        output::note(note);
+    }
+    plan.execute(&mut Rollout::new(submitter, stack, args.quiet))
+        .await?;
+
+    let mut conditions = desired.services.iter().flat_map(|s| &s.depends_on);
+    if !desired.awaits_conditions(detach) && conditions.any(|on| on.condition != Condition::Started)
+    {
+        output::note("The conditions of depends_on are waited for only with --detach=false.");
+    }
     if args.detach.is_none() {
         output::note(
             "Tasks start in the background. With --detach=false, this command waits for them.",
         );
     }
-    rollout.finish().await
+    Ok(())
 }
 
 /// The stack's name is a prefix of service and network names, so it must follow their rules.
@@ -140,11 +159,25 @@ impl Deployment<'_> {
         let own = self.stack.filters();
         Ok(Existing {
             networks: self.api.networks(&Filters::default()).await?,
-            secrets: self.api.data_objects(DataKind::Secret, &own).await?,
-            configs: self.api.data_objects(DataKind::Config, &own).await?,
+            secrets: self.data(DataKind::Secret).await?,
+            configs: self.data(DataKind::Config).await?,
             services: self.api.services(&own, false).await?,
             ..Existing::default()
         })
+    }
+
+    /// Returns the stack's secrets or configs, and the external ones that it uses.
+    async fn data(&self, kind: DataKind) -> Result<Vec<Secret>> {
+        let mut objects = self.api.data_objects(kind, &self.stack.filters()).await?;
+        let external = self.desired.external_data(kind);
+        if !external.is_empty() {
+            let names = external
+                .iter()
+                .fold(Filters::default(), |names, name| names.with("name", *name));
+            let found = self.api.data_objects(kind, &names).await?.into_iter();
+            objects.extend(found.filter(|object| external.contains(object.spec.name.as_str())));
+        }
+        Ok(objects)
     }
 
     /// Fails if the deployment would stop halfway.
@@ -158,7 +191,7 @@ impl Deployment<'_> {
             output::note(format!("WARNING: {}", router::explain(error)));
         }
         for kind in DataKind::ALL {
-            self.check_external_data(kind).await?;
+            self.check_data(kind, existing)?;
         }
         conflicts::networks(&self.desired.networks, &existing.networks)
             .iter()
@@ -166,26 +199,6 @@ impl Deployment<'_> {
         let all = self.api.services(&Filters::default(), false).await?;
         let found = conflicts::find(&self.desired, existing, &all);
         CliError::all(found.into_iter().map(CliError::message).collect())
-    }
-
-    /// Applies all changes that precede those of the stack's services.
-    pub(super) async fn prepare(&self, existing: &Existing, prunes: bool) -> Result {
-        if prunes {
-            self.prune().await?;
-        }
-        self.networks().await?;
-        for kind in DataKind::ALL {
-            self.data_objects(kind, existing.replaced.of(kind)).await?;
-        }
-        Ok(())
-    }
-
-    /// Removes the services that are no longer in the project.
-    async fn prune(&self) -> Result {
-        let mut services = Kind::Service.list(self.api, &self.stack.filters()).await?;
-        services.retain(|(name, _)| !self.desired.has_service(name));
-        objects::remove(self.api, Kind::Service, services).await?;
-        Ok(())
     }
 
     async fn check_external_networks(&self) -> Result {
@@ -212,14 +225,23 @@ impl Deployment<'_> {
         Ok(())
     }
 
-    async fn check_external_data(&self, kind: DataKind) -> Result {
+    fn check_data(&self, kind: DataKind, existing: &Existing) -> Result {
+        for service in &self.desired.services {
+            let files = match kind {
+                DataKind::Secret => &service.secrets,
+                DataKind::Config => &service.configs,
+            };
+            let mut targets = BTreeSet::new();
+            if let Some(file) = files.iter().find(|file| !targets.insert(&file.target)) {
+                let (service, kind, name) = (&service.spec.name, kind.singular(), &file.source);
+                return Err(CliError::message(format!(
+                    "service {service}: duplicate {kind} target for {name} not allowed"
+                )));
+            }
+        }
+
         let mut missing = self.desired.external_data(kind);
-        if missing.is_empty() {
-            return Ok(());
-        }
-        for object in self.api.data_objects(kind, &Filters::default()).await? {
-            missing.remove(object.spec.name.as_str());
-        }
+        missing.retain(|name| existing.data(kind, name).is_none());
         let kind = kind.singular();
         match missing.first() {
             Some(name) => Err(CliError::message(format!(
@@ -227,55 +249,6 @@ impl Deployment<'_> {
             ))),
             None => Ok(()),
         }
-    }
-
-    async fn networks(&self) -> Result {
-        let existing = self.api.networks(&self.stack.filters()).await?;
-        for network in &self.desired.networks {
-            let name = &network.name;
-            if !existing.iter().any(|other| other.name == *name) {
-                output::line(format!("Creating network {name}"))?;
-                self.api
-                    .create_network(network)
-                    .await
-                    .map_err(failed("create", "network", name))?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Creates secrets or configs. Existing ones get new labels, and those in `replaced` also new content.
-    async fn data_objects(&self, kind: DataKind, replaced: &[String]) -> Result {
-        let (api, noun) = (self.api, kind.singular());
-        for spec in self.desired.data(kind) {
-            let name = &spec.name;
-            match api.data_object(kind, name).await {
-                Ok(found) => {
-                    let replaces = replaced.contains(name);
-                    if replaces {
-                        output::line(format!("Replacing {noun} {name}"))?;
-                    }
-                    let update = api.replace_data_object(kind, &found, spec);
-                    let updated = update.flag("replace", replaces).await;
-                    match updated.map_err(failed("update", noun, name)) {
-                        Err(error) if error.code() == Some(ErrorCode::ImmutableContent) => {
-                            let fix =
-                                "\nThis daemon cannot replace its content: give it another name";
-                            return Err(error.wrap("", fix));
-                        }
-                        result => result?,
-                    }
-                }
-                Err(error) if error.is_not_found() => {
-                    output::line(format!("Creating {noun} {name}"))?;
-                    api.create_data_object(kind, spec)
-                        .await
-                        .map_err(failed("create", noun, name))?;
-                }
-                Err(error) => return Err(error.into()),
-            }
-        }
-        Ok(())
     }
 }
 

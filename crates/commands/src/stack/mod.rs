@@ -2,6 +2,7 @@
 //!
 //! The daemon has no stack object. A stack's objects carry its name in a label and as a name prefix.
 
+mod changes;
 mod compose;
 mod convert;
 mod deploy;
@@ -15,8 +16,10 @@ mod order;
 mod plan;
 mod pre_start;
 pub(crate) mod project;
+mod retry;
 mod rollout;
 mod route_order;
+mod step;
 mod submit;
 
 use std::collections::{BTreeMap, BTreeSet};

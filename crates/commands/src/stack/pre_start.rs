@@ -9,7 +9,7 @@ use shoal_api_types::{
 };
 use shoal_image_name::digest::Digest;
 
-use super::compose::Hook;
+use super::{compose::Hook, plan::is_compose};
 use crate::{names::NAMESPACE, service::no_healthcheck};
 
 /// The label with the [`revision`]. On a service, it records that the steps have succeeded.
@@ -17,7 +17,7 @@ pub(super) const LABEL: &str = "shoal-stack.pre-start";
 pub(super) const MAX_STEPS: usize = 32;
 
 /// The settings in which a step differs from its service. Empty ones are not set.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Step {
     pub(super) image: String,
     command: Vec<String>,
@@ -64,8 +64,14 @@ impl Step {
     /// Returns the job that runs this step once, with the settings of `service`. It receives none of the service's traffic.
     pub(super) fn job(&self, service: &ServiceSpec, index: usize) -> ServiceSpec {
         let mut labels: Map = service.labels.clone();
-        let kept = [NAMESPACE, LABEL, options::SOCKET, options::VOLUMES];
-        labels.retain(|key, _| kept.contains(&key.as_str()));
+        let kept = [
+            NAMESPACE,
+            LABEL,
+            options::SOCKET,
+            options::VOLUMES,
+            options::COMPOSE,
+        ];
+        labels.retain(|key, _| kept.contains(&key.as_str()) || key.starts_with("shoal.group."));
         let mut job = ServiceSpec {
             name: job_name(&service.name, index),
             labels,
@@ -117,7 +123,7 @@ impl Step {
             env.extend(value.iter().map(|value| format!("{name}={value}")));
         }
         // The job is a single writer. Its claim would attract all replicas of a service that claims nothing itself.
-        let is_strict = matches!(volume_policy(&job), Some("follow" | "stay"));
+        let is_strict = is_compose(&job) || matches!(volume_policy(&job), Some("follow" | "stay"));
         if !is_strict && !is_single(&service.mode) && !named_volumes(&job).is_empty() {
             job.labels
                 .insert(options::VOLUMES.to_owned(), "any".to_owned());

@@ -1,20 +1,22 @@
-//! Deploys the services of a stack in `depends_on` order, and runs their `pre_start` steps.
-//!
-//! The cluster knows nothing of this order. All progress is read from the services, so a second run finishes an interrupted one.
+//! Performs the steps of a plan through the API.
 
-use std::collections::BTreeMap;
+use std::time::Duration;
 
 use shoal_api_types::{
     client::{Client, DataKind},
-    wire::{NetworkInspect, Service, ServiceSpec},
+    wire::{ErrorCode, NetworkCreate, SecretSpec, Service, ServiceSpec},
 };
+use tokio::time::timeout;
 
 use super::{
-    compose::Condition,
-    desired::{Desired, DesiredService},
-    objects::{self, Kind},
-    plan, pre_start,
+    changes,
+    convert::Stack,
+    objects::failed,
+    pre_start,
+    retry::retry,
+    step::{Content, Effects, Step, Submission, Until},
     submit::Submitter,
+    wait_until_ended,
 };
 use crate::{
     error::{CliError, Result},
@@ -22,185 +24,230 @@ use crate::{
     service::{self, Operation, WaitFlags, Watch},
 };
 
+const STOP_TIMEOUT: Duration = Duration::from_mins(5);
+/// The longest time between [`Until::Started`] and [`Until::WarmedUp`].
+const WARM_UP: Duration = Duration::from_secs(10);
+
 pub(super) struct Rollout<'a> {
     submitter: Submitter<'a>,
-    desired: &'a Desired,
-    /// The stack's services before the deployment.
-    existing: Vec<Service>,
-    flags: WaitFlags,
-    /// Whether a service succeeded, for those that were waited for or skipped.
-    outcomes: BTreeMap<&'a str, bool>,
+    api: &'a Client,
+    stack: &'a Stack<'a>,
+    quiet: bool,
     /// See [`Self::watched`].
-    watch: Option<(Watch<'a>, &'a [NetworkInspect])>,
+    watch: Option<Watch<'a>>,
+}
+
+impl Effects for Rollout<'_> {
+    async fn perform(&mut self, step: &Step) -> Result<bool> {
+        if self.watch.is_none() {
+            return Box::pin(self.attempt(step, false)).await;
+        }
+        retry(async |is_repeated| self.attempt(step, is_repeated).await).await
+    }
 }
 
 impl<'a> Rollout<'a> {
-    pub(super) fn new(
-        submitter: Submitter<'a>,
-        desired: &'a Desired,
-        existing: Vec<Service>,
-        flags: WaitFlags,
-    ) -> Self {
+    /// Waits for one service at a time. A failed service does not stop the others.
+    pub(super) fn new(submitter: Submitter<'a>, stack: &'a Stack<'a>, quiet: bool) -> Self {
         Self {
             submitter,
-            desired,
-            existing,
-            flags,
-            outcomes: BTreeMap::new(),
+            api: submitter.api,
+            stack,
+            quiet,
             watch: None,
         }
     }
 
-    /// Waits for all services at once, leaves unchanged services alone, and stops at the first failure. `networks` are the
-    /// networks that the existing services use.
-    pub(super) fn watched(mut self, watch: Watch<'a>, networks: &'a [NetworkInspect]) -> Self {
-        self.watch = Some((watch, networks));
-        self
+    /// Watches all services at once, and stops at the first failure. Repeats a step whose
+    /// connection breaks.
+    pub(super) fn watched(submitter: Submitter<'a>, stack: &'a Stack<'a>, quiet: bool) -> Self {
+        Self {
+            watch: Some(Watch::new(submitter.api, stack.filters(), quiet)),
+            ..Self::new(submitter, stack, true)
+        }
     }
 
-    /// Creates or updates each service, unless a dependency or a `pre_start` step fails.
-    pub(super) async fn deploy(&mut self) -> Result {
-        let desired = self.desired;
-        let mut specs = Vec::new();
-        for service in &desired.services {
-            let (name, spec) = (
-                &service.spec.name,
-                resolve(self.submitter.api, service).await,
-            );
-            specs.push(spec.map_err(|error| error.wrap(format!("service {name}: "), ""))?);
-        }
-        let awaits = desired.awaits_conditions(self.flags.detach);
-        for (service, spec) in desired.services.iter().zip(specs) {
-            let name = service.spec.name.as_str();
-            if awaits && let Some(dependency) = self.failed_dependency(service).await? {
-                output::note(format!(
-                    "{name}: not deployed, because its dependency {dependency} failed"
-                ));
-                self.outcomes.insert(name, false);
-            } else if !Box::pin(self.deploy_service(service, spec, awaits)).await? {
-                self.outcomes.insert(name, false);
+    /// With `is_repeated`, an earlier attempt may have taken effect.
+    async fn attempt(&mut self, step: &Step, is_repeated: bool) -> Result<bool> {
+        match step {
+            Step::Remove(service) => self.remove(service).await?,
+            Step::AwaitStop(service) => self.await_stop(service).await?,
+            Step::CreateNetwork(network) => self.create_network(network).await?,
+            Step::Store(kind, spec, content) => self.store(*kind, spec, content).await?,
+            Step::PreStart(submission) => {
+                let (spec, old) = (self.bind(submission).await?, submission.old.as_ref());
+                return Box::pin(self.run_steps(&submission.pre_start, &spec, old)).await;
             }
+            Step::Submit(submission) => Box::pin(self.submit(submission, is_repeated)).await?,
+            Step::RemoveJobs { jobs, .. } => {
+                for name in jobs {
+                    if let Some(job) = self.find(name).await? {
+                        self.remove(&job).await?;
+                    }
+                }
+            }
+            Step::Revert {
+                service,
+                has_started,
+                is_awaited,
+            } => {
+                output::line(format!("Rolling back service {}", service.spec.name))?;
+                if !has_started {
+                    self.revert(service).await?;
+                }
+                if let Some(watch) = self.watch.as_mut().filter(|_| *is_awaited) {
+                    watch.add(&service.spec.name, Operation::Rollback);
+                }
+            }
+            Step::Keep(service) => {
+                if let Some(watch) = &mut self.watch {
+                    watch.add_unchanged(service);
+                }
+            }
+            Step::Await(name, until) => return Box::pin(self.await_service(name, *until)).await,
+            Step::Require { .. } => {}
         }
-        let mut conditions = desired.services.iter().flat_map(|s| &s.depends_on);
-        if !awaits && conditions.any(|other| other.condition != Condition::Started) {
-            output::note("The conditions of depends_on are waited for only with --detach=false.");
+        Ok(true)
+    }
+
+    async fn remove(&self, service: &Service) -> Result {
+        let name = &service.spec.name;
+        output::line(format!("Removing service {name}"))?;
+        match self.api.remove_service(&service.id).await {
+            Err(error) if !error.is_not_found() => Err(failed("remove", "service", name)(error)),
+            _ => Ok(()),
+        }
+    }
+
+    async fn await_stop(&self, service: &Service) -> Result {
+        let ended = wait_until_ended(self.api, self.stack.0, Some(&service.id));
+        timeout(STOP_TIMEOUT, ended).await.map_err(|_| {
+            CliError::message(format!(
+                "the tasks of the removed service {} may still write to their volumes. Check their nodes with: shoal node ls",
+                service.spec.name
+            ))
+        })?
+    }
+
+    async fn create_network(&self, network: &NetworkCreate) -> Result {
+        let name = &network.name;
+        let own = self.api.networks(&self.stack.filters()).await?;
+        if !own.iter().any(|other| other.name == *name) {
+            output::line(format!("Creating network {name}"))?;
+            let created = self.api.create_network(network).await;
+            created.map_err(failed("create", "network", name))?;
         }
         Ok(())
     }
 
-    /// Waits for the remaining services unless the deployment is detached. Fails if any service has failed.
-    pub(super) async fn finish(mut self) -> Result {
-        let desired = self.desired;
-        if !self.flags.detach {
-            for service in &desired.services {
-                self.outcome(&service.spec.name).await?;
+    async fn store(&self, kind: DataKind, spec: &SecretSpec, content: &Content) -> Result {
+        let (api, noun, name) = (self.api, kind.singular(), &spec.name);
+        match api.data_object(kind, name).await {
+            Err(error) if error.is_not_found() => {
+                output::line(format!("Creating {noun} {name}"))?;
+                let created = api.create_data_object(kind, spec).await;
+                created.map_err(failed("create", noun, name))?;
+            }
+            found => {
+                let update = api.replace_data_object(kind, &found?, spec);
+                let replaces = *content == Content::Replaced;
+                if replaces {
+                    output::line(format!("Replacing {noun} {name}"))?;
+                }
+                match update
+                    .flag("replace", replaces)
+                    .await
+                    .map_err(failed("update", noun, name))
+                {
+                    Err(error) if error.code() == Some(ErrorCode::ImmutableContent) => {
+                        let fix = "\nThis daemon cannot replace its content: give it another name";
+                        return Err(error.wrap("", fix));
+                    }
+                    result => result?,
+                }
             }
         }
-        if self.outcomes.values().all(|succeeded| *succeeded) {
-            Ok(())
-        } else {
-            Err(CliError::SAID)
+
+        if let Content::Same(id) = content
+            && api.data_object(kind, name).await?.id != *id
+        {
+            let message = format!("the {noun} {name} has changed since the plan was made");
+            return Err(CliError::Message(message));
+        }
+        Ok(())
+    }
+
+    /// Returns the spec with the IDs of the secrets and configs that earlier steps have created.
+    async fn bind(&self, submission: &Submission) -> Result<ServiceSpec> {
+        let mut ids = Vec::new();
+        for (kind, name) in submission.unbound() {
+            ids.push(((kind, name), self.api.data_object(kind, name).await?.id));
+        }
+        Ok(submission.bind(|kind, name| {
+            let found = ids.iter().find(|(key, _)| *key == (kind, name));
+            found.map(|(_, id)| id.clone())
+        }))
+    }
+
+    async fn submit(&mut self, submission: &Submission, is_repeated: bool) -> Result {
+        let (spec, old) = (self.bind(submission).await?, submission.old.as_ref());
+        if !(is_repeated && self.was_submitted(old, &spec).await?) {
+            self.submitter.submit(old, &spec).await?;
+        }
+        if let Some(watch) = &mut self.watch {
+            watch.add(&spec.name, submission.operation);
+        }
+        Ok(())
+    }
+
+    /// Returns whether a request whose response was lost has stored `spec`.
+    async fn was_submitted(&self, old: Option<&Service>, spec: &ServiceSpec) -> Result<bool> {
+        let networks = self.api.networks(&Default::default()).await?;
+        Ok(self.find(&spec.name).await?.is_some_and(|now| {
+            old.is_none_or(|old| old.version != now.version)
+                && changes::is_same(&now.spec, spec, &networks)
+        }))
+    }
+
+    async fn revert(&self, service: &Service) -> Result {
+        let update = self.api.replace_service(service, &service.spec);
+        match update
+            .query("rollback", "previous")
+            .await
+            .map_err(CliError::from)
+        {
+            // A conflict means that the cluster or an earlier attempt has started the rollback.
+            Err(error) if !error.is_out_of_sequence() => {
+                Err(failed("roll back", "service", &service.spec.name)(error))
+            }
+            _ => Ok(()),
         }
     }
 
-    /// Waits for the conditions of the service's dependencies. Returns the first required dependency that failed.
-    async fn failed_dependency(&mut self, service: &'a DesiredService) -> Result<Option<&'a str>> {
-        for dependency in &service.depends_on {
-            let name = dependency.service.as_str();
-            // A step is not restarted, so it needs its dependencies to be running. In a watched rollout, a service that
-            // crashes while its dependency pulls an image would fail the deployment.
-            let waits = dependency.condition != Condition::Started
-                || !service.pre_start.is_empty()
-                || self.watch.is_some();
-            let succeeded = if waits {
-                self.outcome(name).await?
-            } else {
-                self.outcomes.get(name) != Some(&false)
+    async fn await_service(&mut self, name: &str, until: Until) -> Result<bool> {
+        if let Some(watch) = &mut self.watch {
+            let after_start = match until {
+                Until::Started => Some(Duration::ZERO),
+                Until::WarmedUp => Some(WARM_UP),
+                Until::Ready | Until::Completed => None,
             };
-            if !succeeded && dependency.is_required {
-                return Ok(Some(name));
-            }
+            return watch.wait(name, after_start).await.map(|()| true);
         }
-        Ok(None)
-    }
 
-    /// Waits for a service once, and returns whether it succeeded.
-    async fn outcome(&mut self, name: &'a str) -> Result<bool> {
-        if let Some(succeeded) = self.outcomes.get(name) {
-            return Ok(*succeeded);
-        }
-        if let Some((watch, _)) = &mut self.watch {
-            return watch.wait(name).await.map(|()| true);
-        }
-        let succeeded = match self.wait(name, self.operation(name)).await {
-            Ok(()) => true,
-            Err(error) if error.is_silent() => return Err(error),
-            // Report it now, because the next service may take minutes.
-            Err(error) => {
-                output::note(format!("{name}: {error}"));
-                false
-            }
-        };
-        self.outcomes.insert(name, succeeded);
-        Ok(succeeded)
-    }
-
-    fn operation(&self, name: &str) -> Operation {
-        if self.desired.must_complete(name) {
+        let operation = if until == Until::Completed {
             Operation::Completion
         } else {
             Operation::Rollout
-        }
-    }
-
-    /// Returns `false` if a `pre_start` step failed. The service is then unchanged.
-    async fn deploy_service(
-        &mut self,
-        service: &DesiredService,
-        mut spec: ServiceSpec,
-        awaits: bool,
-    ) -> Result<bool> {
-        let old = self.existing.iter().find(|old| old.spec.name == spec.name);
-        let old = old.cloned();
-        let old = old.as_ref();
-        let note = self.submitter.pin(old, &mut spec).await?;
-        if awaits && old.is_some() && self.desired.must_complete(&spec.name) {
-            // Like a job, it runs again with each deployment. Otherwise a failure would be permanent.
-            spec.task_template.force_update += 1;
-        }
-        let steps = &service.pre_start;
-        if !steps.is_empty() {
-            let revision = pre_start::revision(steps, &spec);
-            let has_run =
-                old.and_then(|old| old.spec.labels.get(pre_start::LABEL)) == Some(&revision);
-            spec.labels.insert(pre_start::LABEL.to_owned(), revision);
-            if !has_run && !Box::pin(self.run_steps(steps, &spec, old)).await? {
-                return Ok(false);
+        };
+        match self.wait(name, operation).await {
+            Ok(()) => Ok(true),
+            Err(error) if error.is_silent() => Err(error),
+            // Report it now, because the next service may take minutes.
+            Err(error) => {
+                output::note(format!("{name}: {error}"));
+                Ok(false)
             }
         }
-        let operation = self.operation(&spec.name);
-        if let Some((watch, networks)) = &mut self.watch {
-            if let Some(old) = old.filter(|old| is_current(old, &spec, networks)) {
-                watch.add_unchanged(old);
-            } else {
-                self.submitter.submit(old, &spec).await?;
-                watch.add(&spec.name, operation);
-            }
-            // The user knows that a built image is in no registry.
-            let is_pinned = spec.image().contains('@');
-            note.filter(|_| !is_pinned)
-                .into_iter()
-                .for_each(output::note);
-        } else {
-            self.submitter.submit(old, &spec).await?;
-            note.into_iter().for_each(output::note);
-        }
-        let mut jobs = Vec::new();
-        for name in service.step_names() {
-            jobs.extend(self.job(&name).await?.map(|job| (job.spec.name, job.id)));
-        }
-        objects::remove(self.submitter.api, Kind::Service, jobs).await?;
-        Ok(true)
     }
 
     /// Runs the steps in order, and returns whether all succeeded. `current` is the service as it is deployed now.
@@ -214,7 +261,7 @@ impl<'a> Rollout<'a> {
         let mut earlier = Vec::new();
         for index in 0..steps.len() {
             let name = pre_start::job_name(&service.name, index);
-            let job = self.job(&name).await?;
+            let job = self.find(&name).await?;
             let mut has_succeeded = false;
             if let Some(job) = &job {
                 output::line(format!("Waiting for the earlier run of {name}"))?;
@@ -224,6 +271,7 @@ impl<'a> Rollout<'a> {
             }
             earlier.push((job, has_succeeded));
         }
+
         let pending = steps.iter().zip(earlier).enumerate();
         for (index, (step, (old, _))) in pending.skip_while(|(_, (_, (_, done)))| *done) {
             let mut job = step.job(service, index);
@@ -235,9 +283,9 @@ impl<'a> Rollout<'a> {
                 note.into_iter().for_each(output::note);
             }
             self.submitter.submit(old.as_ref(), &job).await?;
-            if let Some((watch, _)) = &mut self.watch {
+            if let Some(watch) = &mut self.watch {
                 watch.add(&job.name, Operation::Completion);
-                watch.wait(&job.name).await?;
+                watch.wait(&job.name, None).await?;
             } else if let Some(why) = self.job_failure(&job.name).await? {
                 output::note(format!(
                     "{}: not deployed, because pre_start step {} failed: {why}\nSee its output with: shoal service logs {}",
@@ -251,9 +299,9 @@ impl<'a> Rollout<'a> {
         Ok(true)
     }
 
-    async fn job(&self, name: &str) -> Result<Option<Service>> {
-        match self.submitter.api.service(name, false).await {
-            Ok(job) => Ok(Some(job)),
+    async fn find(&self, name: &str) -> Result<Option<Service>> {
+        match self.api.service(name, false).await {
+            Ok(service) => Ok(Some(service)),
             Err(error) if error.is_not_found() => Ok(None),
             Err(error) => Err(error.into()),
         }
@@ -271,23 +319,8 @@ impl<'a> Rollout<'a> {
     async fn wait(&self, name: &str, operation: Operation) -> Result {
         let flags = WaitFlags {
             detach: false,
-            ..self.flags
+            quiet: self.quiet,
         };
-        service::wait(self.submitter.api, name, flags, operation).await
+        service::wait(self.api, name, flags, operation).await
     }
-}
-
-/// Whether `old` needs no update to reach `spec`. An update with the same spec resumes a paused rollout and runs a job again.
-pub(super) fn is_current(old: &Service, spec: &ServiceSpec, networks: &[NetworkInspect]) -> bool {
-    let state = old.update_status.as_ref().map(|status| &*status.state);
-    !matches!(state, Some("paused" | "rollback_paused"))
-        && !spec.runs_when_updated()
-        && plan::is_same(&old.spec, spec, networks)
-}
-
-/// Returns the spec with its secrets and configs resolved to IDs.
-async fn resolve(api: &Client, service: &DesiredService) -> Result<ServiceSpec> {
-    let secrets = service::references(api, DataKind::Secret, &service.secrets).await?;
-    let configs = service::references(api, DataKind::Config, &service.configs).await?;
-    Ok(service.with_files(secrets, configs))
 }

@@ -5,18 +5,36 @@ use shoal_api_types::{
     wire::{Service, ServiceSpec},
 };
 
-use super::{convert::IMAGE, objects::failed, order};
+use super::{convert::IMAGE, desired::Desired, objects::failed, order, plan::Existing};
 use crate::{error::Result, output, service, session::Session};
 
+#[derive(Clone, Copy)]
 pub(super) struct Submitter<'a> {
     pub(super) session: &'a Session,
     pub(super) api: &'a Client,
     /// The value of `--resolve-image`.
     pub(super) resolve_image: &'a str,
     pub(super) with_registry_auth: bool,
+    /// The marks of a restored record that is a config. Otherwise the cluster has them.
+    pub(super) confined: &'a str,
 }
 
 impl Submitter<'_> {
+    /// Pins the images of all services. Returns the notes for the user, each with whether its image
+    /// has a digest now.
+    pub(super) async fn pin_all(
+        &self,
+        desired: &mut Desired,
+        existing: &Existing,
+    ) -> Result<Vec<(String, bool)>> {
+        let mut notes = Vec::new();
+        for spec in desired.services.iter_mut().map(|service| &mut service.spec) {
+            let note = self.pin(existing.service(&spec.name), spec).await?;
+            notes.extend(note.map(|note| (note, spec.image().contains('@'))));
+        }
+        Ok(notes)
+    }
+
     /// Pins the image of `spec`, which is about to replace the spec of `old`. Returns a note for the user.
     pub(super) async fn pin(
         &self,
@@ -64,16 +82,6 @@ impl Submitter<'_> {
 
     /// Updates `old`, or creates the service.
     pub(super) async fn submit(&self, old: Option<&Service>, spec: &ServiceSpec) -> Result {
-        self.restore(old, spec, "").await
-    }
-
-    /// Like [`Self::submit`], for a spec from a record. `confined` is the record's list of what deploy tokens chose.
-    pub(super) async fn restore(
-        &self,
-        old: Option<&Service>,
-        spec: &ServiceSpec,
-        confined: &str,
-    ) -> Result {
         let name = &spec.name;
         let auth = service::registry_auth(self.session, spec, self.with_registry_auth)?;
         let warnings = if let Some(old) = old {
@@ -81,13 +89,13 @@ impl Submitter<'_> {
             let update = self
                 .api
                 .replace_service(old, spec)
-                .query("confined", confined);
+                .query("confined", self.confined);
             let updated = update.registry_auth(auth.as_deref()).await;
             updated.map_err(failed("update", "service", name))?.warnings
         } else {
             output::line(format!("Creating service {name}"))?;
             let create = self.api.create_service(spec, auth.as_deref());
-            let created = create.query("confined", confined).await;
+            let created = create.query("confined", self.confined).await;
             created.map_err(failed("create", "service", name))?.warnings
         };
         output::warnings(warnings);

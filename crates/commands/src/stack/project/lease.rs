@@ -1,129 +1,159 @@
-//! Serializes the deployments of a stack with a config that its holder keeps updating.
-//!
-//! A lease has expired if its version stays the same for [`EXPIRY`], so no two clocks are compared.
+//! Acquires, renews and releases the lease that lets one deployment change a stack.
 
 use std::time::Duration;
 
 use shoal_api_types::{
-    client::{Client, DataKind},
-    wire::SecretSpec,
+    client::Client,
+    wire::{self, DeploymentOutcome, ErrorCode, LeaseRelease, LeaseSpec, Version},
 };
-use tokio::time::{Instant, sleep, timeout};
+use shoal_types::object::LeaseState;
+use tokio::time::{sleep, timeout};
 
+use super::{
+    configs,
+    history::{History, Record},
+};
 use crate::{
     error::{CliError, Result},
-    names::NAMESPACE,
-    output::{self, progress::POLL},
-    stack::{convert::Stack, objects::failed},
+    output,
+    stack::{convert::Stack, retry::retry},
 };
 
 const RENEWAL: Duration = Duration::from_secs(3);
-const EXPIRY: Duration = Duration::from_secs(20);
-/// The label with the name of the user who deploys.
-const HOLDER: &str = "shoal-stack.holder";
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time between attempts to acquire a lease.
+pub(super) const POLL: Duration = Duration::from_secs(1);
 
 pub(super) struct Lease<'a> {
     api: &'a Client,
+    stack: &'a Stack<'a>,
+    history: &'a History,
     id: String,
-    spec: SecretSpec,
 }
 
 impl<'a> Lease<'a> {
-    /// Fails if another deployment is running. Waits for the lease of an interrupted one to expire.
-    pub(super) async fn acquire(api: &'a Client, stack: &Stack<'_>) -> Result<Self> {
+    /// Fails if another deployment is running. Waits for the lease of a killed one to expire.
+    pub(super) async fn acquire(
+        api: &'a Client,
+        stack: &'a Stack<'a>,
+        history: &'a History,
+        restored: Option<&Record>,
+    ) -> Result<Self> {
         let user = std::env::var("USER").or_else(|_| std::env::var("USERNAME"));
-        let user = user.unwrap_or_else(|_| "an unknown user".to_owned());
-        let spec = SecretSpec {
-            name: stack.scope("deploy-lease"),
-            labels: [
-                (NAMESPACE.to_owned(), stack.0.to_owned()),
-                (HOLDER.to_owned(), user),
-            ]
-            .into(),
-            data: b"shoal deploy is running\n".to_vec(),
-            ..SecretSpec::default()
+        let spec = LeaseSpec {
+            name: stack.0.to_owned(),
+            user: user.unwrap_or_default(),
+            restore: restored.map(|record| record.id.clone()).unwrap_or_default(),
         };
-        loop {
-            match api.create_data_object(DataKind::Config, &spec).await {
-                Ok(created) => {
-                    return Ok(Self {
-                        api,
-                        id: created.id,
-                        spec,
-                    });
-                }
-                Err(error) if error.status() == Some(409) => {
-                    wait_for_expiry(api, &spec.name, stack).await?;
-                }
-                Err(error) => return Err(failed("create", "config", &spec.name)(error)),
-            }
+
+        let id = if history.uses_configs {
+            retry(async |_| configs::acquire(api, stack, &spec.user).await).await?
+        } else {
+            retry(async |_| create(api, &spec).await).await?
+        };
+        Ok(Self {
+            api,
+            stack,
+            history,
+            id,
+        })
+    }
+
+    /// Returns a client whose writes the leader refuses once the lease is lost.
+    pub(super) fn client(&self) -> Client {
+        let api = self.api.clone();
+        if self.history.uses_configs {
+            api
+        } else {
+            api.with_lease(&self.id)
         }
     }
 
     /// Renews the lease, and returns only if it was lost.
     pub(super) async fn hold(&self) -> CliError {
-        let mut spec = self.spec.clone();
         loop {
             sleep(RENEWAL).await;
-            let nonce = rand::random::<u32>().to_string();
-            spec.labels.insert("shoal-stack.renewal".to_owned(), nonce);
-            let renewed = match self.api.data_object(DataKind::Config, &self.id).await {
-                Ok(config) => {
-                    self.api
-                        .replace_data_object(DataKind::Config, &config, &spec)
-                        .await
-                }
-                Err(error) => Err(error),
-            };
-            // Other errors may be transient, and the next renewal shows whether the lease survived them.
-            if renewed.is_err_and(|error| error.is_not_found()) {
-                return CliError::message(format!(
-                    "the deployment stopped, because its lease {} was removed: another deployment took over, or the stack was removed",
-                    spec.name
-                ));
+            // After any other error, the next renewal shows whether the lease has survived.
+            if let Ok(Err(error)) = timeout(REQUEST_TIMEOUT, self.renew()).await
+                && (error.is_not_found() || error.code() == Some(ErrorCode::LeaseLost))
+            {
+                return CliError::message(
+                    "the deployment has lost its lease: another deployment took over, or the stack was removed",
+                );
             }
         }
     }
 
-    pub(super) async fn release(self) {
-        // After a failure the lease expires.
-        let removal = self.api.remove_data_object(DataKind::Config, &self.id);
-        let _ = timeout(RENEWAL, removal.into_future()).await;
+    async fn renew(&self) -> Result {
+        if self.history.uses_configs {
+            return configs::renew(self.api, &self.id).await;
+        }
+        Ok(self.api.renew_lease(&self.id).await?)
+    }
+
+    /// Records the services `names` and releases the lease. Returns the deployment's number, or
+    /// `None` if it could not be recorded.
+    pub(super) async fn commit(self, names: &[String]) -> Result<Option<u64>> {
+        if self.history.uses_configs {
+            let number = configs::record(self.api, self.stack, self.history, names).await;
+            self.release(DeploymentOutcome::Deployed).await;
+            return Ok(number
+                .inspect_err(|error| output::note(error.to_string()))
+                .ok());
+        }
+
+        let body = LeaseRelease {
+            outcome: DeploymentOutcome::Deployed,
+            services: names.to_vec(),
+        };
+        retry(async |_| Ok(self.api.release_lease(&self.id, &body).await?.number)).await
+    }
+
+    /// Releases the lease without a record. If that fails, the lease expires.
+    pub(super) async fn release(self, outcome: DeploymentOutcome) {
+        let request = async {
+            if self.history.uses_configs {
+                return configs::remove(self.api, &self.id).await;
+            }
+            let body = LeaseRelease {
+                outcome,
+                services: Vec::new(),
+            };
+            self.api.release_lease(&self.id, &body).await?;
+            Ok(())
+        };
+        let _ = timeout(REQUEST_TIMEOUT, request).await;
     }
 }
 
-/// Returns when the lease `name` no longer exists.
-async fn wait_for_expiry(api: &Client, name: &str, stack: &Stack<'_>) -> Result {
-    let (mut first, since) = (None, Instant::now());
+async fn create(api: &Client, spec: &LeaseSpec) -> Result<String> {
+    let mut first = None;
     loop {
-        let lease = match api.data_object(DataKind::Config, name).await {
-            Err(error) if error.is_not_found() => return Ok(()),
-            lease => lease?,
-        };
-        let Some(holder) = lease.spec.labels.get(HOLDER) else {
-            return Err(CliError::message(format!(
-                "shoal deploy needs the name {name} for its lease: give that config another name"
-            )));
-        };
-        let first = *first.get_or_insert_with(|| {
-            output::note(format!(
-                "Waiting up to {} seconds to see whether the deployment by {holder} is still running",
-                EXPIRY.as_secs()
-            ));
-            lease.version
-        });
-        if lease.version != first {
-            return Err(CliError::message(format!(
-                "{holder} is deploying {} now; try again when that deployment has ended",
-                stack.0
-            )));
+        match api.create_lease(spec).await {
+            Err(error) if error.status() == Some(409) => {}
+            created => return Ok(created?.id),
         }
-        if since.elapsed() >= EXPIRY {
-            return match api.remove_data_object(DataKind::Config, &lease.id).await {
-                Err(error) if !error.is_not_found() => Err(error.into()),
-                _ => Ok(()),
-            };
+        if let Some(lease) = api.deployments(&spec.name).await?.lease {
+            check_idle(&lease, &mut first, &spec.name)?;
         }
         sleep(POLL).await;
     }
+}
+
+/// Fails if another deployment has renewed `lease` since it had the version `first`.
+pub(super) fn check_idle(lease: &wire::Lease, first: &mut Option<Version>, stack: &str) -> Result {
+    let holder = &lease.holder;
+    if first.is_none() {
+        output::note(format!(
+            "Waiting up to {} seconds to see whether the deployment by {holder} is still running",
+            LeaseState::EXPIRY.as_secs()
+        ));
+    }
+
+    if *first.get_or_insert(lease.version) == lease.version {
+        return Ok(());
+    }
+    Err(CliError::message(format!(
+        "{holder} is deploying {stack} now; try again when that deployment has ended"
+    )))
 }

@@ -1,41 +1,43 @@
 //! `shoal deploy`: builds the Compose project in the working directory, shows the plan, rolls it out, and checks its URLs.
 
 mod adapt;
+mod configs;
 mod defaults;
 mod history;
 mod images;
 mod labels;
 mod lease;
 mod one_shot;
+#[cfg(test)]
+mod plan_tests;
 mod prepare;
 mod probe;
 mod pull_policy;
-mod removal;
 mod rollback;
 #[cfg(test)]
 mod tests;
 mod transaction;
+mod undo;
 mod urls;
 
 use std::io::{self, IsTerminal as _};
 
 use clap::Args;
 use futures_util::FutureExt as _;
-use shoal_api_types::client::DataKind;
 
-use self::{history::History, prepare::Prepared, rollback::Rollback, transaction::Transaction};
+use self::{history::History, prepare::Prepared, transaction::Transaction};
 use super::{
     compose::{self, Loaded},
     convert::Stack,
     deploy::check_new_name,
-    plan,
-    rollout::Rollout,
+    plan::{self, Mode},
+    retry::retry,
+    route_order,
     submit::Submitter,
 };
 use crate::{
     error::{CliError, Result},
     output,
-    service::{WaitFlags, Watch},
     session::Session,
 };
 
@@ -104,29 +106,28 @@ async fn deploy(session: &Session, args: &DeployArgs, loaded: Loaded) -> Result 
     let (api, name) = (&session.api, loaded.name.clone());
     check_new_name(&name)?;
     let Prepared {
-        deployment,
+        mut deployment,
         existing,
         notes,
     } = prepare::run(session, args, loaded, Stack(&name)).await?;
 
-    let (stack, desired) = (&deployment.stack, &deployment.desired);
-    let mut lines = Vec::new();
-    let changes = plan::show(desired, &existing, args.prune);
-    if changes != plan::NO_CHANGES {
-        lines.extend(changes.lines().map(str::to_owned));
-    }
-    for old in existing.services.iter().map(|old| &old.spec) {
-        if desired.must_complete(&old.name) && !old.mode.is_job() {
-            lines.push(format!("Run {} again", old.name));
+    let (stack, desired) = (&deployment.stack, &mut deployment.desired);
+    let submitter = submitter(session, args);
+    for (note, is_pinned) in submitter.pin_all(desired, &existing).await? {
+        // The user knows that a built image is in no registry.
+        if !is_pinned {
+            output::note(note);
         }
     }
-    if args.pull {
-        lines.push("Update each service whose image has a newer version".to_owned());
-    }
-    if !lines.is_empty() && !args.no_check {
-        lines.extend(urls::dns(desired).await);
-    }
+    plan::initializers_first(&mut desired.services);
+    route_order::apply(&mut desired.services, &existing.services);
+    let plan = plan::plan(desired, &existing, Mode::Project, args.prune);
+
+    let mut lines = plan.lines();
     if !lines.is_empty() {
+        if !args.no_check {
+            lines.extend(urls::dns(desired).await);
+        }
         lines.extend(notes);
     }
     if !confirm(session, args, &name, &lines)? {
@@ -137,40 +138,16 @@ async fn deploy(session: &Session, args: &DeployArgs, loaded: Loaded) -> Result 
     let lasting =
         specs.filter(|spec| !defaults::runs_once(spec) && !desired.must_complete(&spec.name));
     let transaction = Transaction {
-        submitter: submitter(session, args),
+        submitter,
         stack,
+        plan: &plan,
         planned: &existing.services,
-        history: &History::of(&existing.configs),
-        names: lasting.map(|spec| spec.name.as_str()).collect(),
+        history: &retry(async |_| History::read(api, stack).await).await?,
+        restored: None,
+        names: lasting.map(|spec| spec.name.clone()).collect(),
         quiet: args.quiet,
     };
-    let change = async {
-        if args.prune {
-            let services = existing.services.iter();
-            let pruned: Vec<_> = services
-                .filter(|s| !desired.has_service(&s.spec.name))
-                .collect();
-            removal::remove(api, stack, &pruned).await?;
-        }
-        deployment.prepare(&existing, false).await?;
-        // Only the wait for a step of an earlier deployment uses these flags.
-        let flags = WaitFlags {
-            detach: false,
-            quiet: true,
-        };
-        let watch = Watch::new(api, stack.filters(), args.quiet);
-        let rollout = Rollout::new(
-            submitter(session, args),
-            desired,
-            existing.services.clone(),
-            flags,
-        );
-        let mut rollout = rollout.watched(watch, &existing.networks);
-        rollout.deploy().await?;
-        rollout.finish().await
-    };
-    transaction.run(change.boxed_local()).await?;
-    urls::report(api, stack, !args.no_check, args.quiet).await
+    apply(&transaction, args).await
 }
 
 async fn roll_back(
@@ -181,30 +158,43 @@ async fn roll_back(
 ) -> Result {
     let api = &session.api;
     prepare::cluster(api).await?;
-    let running = api.services(&stack.filters(), false).await?;
-    let history = History::of(&api.data_objects(DataKind::Config, &stack.filters()).await?);
-    let record = history.target(number, &running)?;
-    let rollback = Rollback::to(api, record, &history, &running).await?;
+    let now = transaction::snapshot(api, stack).await?;
+    let history = History::read(api, stack).await?;
+    let mut record = history.target(number, &now.services)?.clone();
+
+    let mut notes = Vec::new();
+    for spec in &mut record.services {
+        notes.extend(rollback::replace_removed_files(api, spec).await?);
+    }
+    let (mut plan, names) = rollback::plan(&record, &history, &now);
+    plan.notes.extend(notes);
+
     output::line(format!(
         "Returning to deployment {} from {}. Migrations are not undone.",
         record.number,
-        record.age().to_lowercase()
+        record.origin()
     ))?;
-    if !confirm(session, args, stack.0, &rollback.plan)? {
+    if !confirm(session, args, stack.0, &plan.lines())? {
         return Ok(());
     }
+
     let transaction = Transaction {
         submitter: submitter(session, args),
         stack,
-        planned: &running,
+        plan: &plan,
+        planned: &now.services,
         history: &history,
-        names: rollback.names(),
+        restored: Some(&record),
+        names,
         quiet: args.quiet,
     };
-    let watch = Watch::new(api, stack.filters(), args.quiet);
-    let change = rollback.apply(submitter(session, args), stack, watch);
-    transaction.run(change.boxed_local()).await?;
-    urls::report(api, stack, !args.no_check, args.quiet).await
+    apply(&transaction, args).await
+}
+
+async fn apply(transaction: &Transaction<'_>, args: &DeployArgs) -> Result {
+    let (api, stack) = (transaction.submitter.api, transaction.stack);
+    let check = retry(async |_| urls::report(api, stack, !args.no_check, args.quiet).await);
+    transaction.run(check).boxed_local().await
 }
 
 fn submitter<'a>(session: &'a Session, args: &DeployArgs) -> Submitter<'a> {
@@ -214,6 +204,7 @@ fn submitter<'a>(session: &'a Session, args: &DeployArgs) -> Submitter<'a> {
         // As with `docker compose up`, a deployment does not upgrade the database unless the user asks for it.
         resolve_image: if args.pull { "always" } else { "changed" },
         with_registry_auth: args.with_registry_auth,
+        confined: "",
     }
 }
 

@@ -1,128 +1,181 @@
-//! `shoal deploy --rollback`: restores the services of a recorded deployment.
+//! `shoal deploy --rollback`: computes the steps that restore a recorded deployment.
+//!
+//! A rollback restores programs and settings, but not data: services keep their current volumes.
+
+use std::collections::BTreeMap;
 
 use shoal_api_types::{
     client::{Client, DataKind},
-    wire::{Service, ServiceSpec},
+    convert::options,
+    wire::{Mount, ServiceSpec},
 };
 
 use super::{
     history::{History, Record},
-    removal,
+    undo::Snapshot,
 };
 use crate::{
     error::{CliError, Result},
-    object,
-    service::{Operation, Watch},
     stack::{
-        convert::Stack, desired::DesiredService, plan, rollout::is_current, route_order,
-        submit::Submitter,
+        changes::{self, holds_data, mounts},
+        desired::DesiredService,
+        plan::is_compose,
+        route_order,
+        step::{Plan, Step, Submission, Until},
     },
 };
 
-/// The changes that restore a record.
-pub(super) struct Rollback<'a> {
-    /// Each spec to restore, with its running service.
-    services: Vec<(Option<&'a Service>, ServiceSpec)>,
-    /// The services that later deployments added.
-    removed: Vec<&'a Service>,
-    /// The record's volumes and images that the nodes must check.
-    confined: String,
-    /// The description of the changes.
-    pub(super) plan: Vec<String>,
+/// Returns the steps, and the names of the record's services in the order of those steps.
+pub(super) fn plan(record: &Record, history: &History, now: &Snapshot) -> (Plan, Vec<String>) {
+    // Later services may hold ports or hosts that the restored ones need.
+    let mut plan = Plan::default();
+    let added = now
+        .services
+        .iter()
+        .filter(|service| history.was_added_after(record, service));
+    plan.remove(added.collect(), true);
+
+    let desired = |spec: &ServiceSpec| DesiredService {
+        spec: spec.clone(),
+        ..DesiredService::default()
+    };
+    let mut ordered: Vec<_> = record.services.iter().map(desired).collect();
+    route_order::apply(&mut ordered, &now.services);
+    let names = ordered
+        .iter()
+        .map(|service| service.spec.name.clone())
+        .collect();
+
+    let successors = successors(record, now);
+    let is_project = now.services.iter().any(|service| is_compose(&service.spec));
+    let (mut waits, mut unchanged) = (Vec::new(), Vec::new());
+    for DesiredService { mut spec, .. } in ordered {
+        let name = spec.name.clone();
+        let old = now.service(&name);
+        if now.has_completed(&spec) {
+            continue;
+        }
+
+        plan.notes.extend(keep_volumes(
+            &mut spec,
+            old.map(|old| &old.spec),
+            &successors,
+        ));
+        // Under Swarm's rules, which older records have, a shared volume could be split again.
+        if is_project {
+            spec.labels
+                .entry(options::COMPOSE.to_owned())
+                .or_insert_with(|| "true".to_owned());
+        }
+        if let Some(old) = old {
+            spec.task_template.force_update = old.spec.task_template.force_update;
+        }
+
+        let wait = Step::Await(name, Until::Ready);
+        if let Some(old) = old.filter(|old| changes::is_current(old, &spec, &[])) {
+            unchanged.extend([Step::Keep(Box::new(old.clone())), wait]);
+        } else {
+            plan.steps
+                .push(Step::Submit(Box::new(Submission::new(old, spec))));
+            waits.push(wait);
+        }
+    }
+
+    plan.steps.extend(waits.into_iter().chain(unchanged));
+    (plan, names)
 }
 
-impl<'a> Rollback<'a> {
-    pub(super) async fn to(
-        api: &Client,
-        record: &Record,
-        history: &History,
-        running: &'a [Service],
-    ) -> Result<Self> {
-        let (mut services, mut plan) = (Vec::new(), Vec::new());
-        let desired = |spec: &ServiceSpec| DesiredService {
-            spec: spec.clone(),
-            ..DesiredService::default()
+/// Returns the named volume that `current` mounts in the place of the `recorded` volume.
+fn successor<'a>(recorded: &Mount, current: &'a ServiceSpec) -> Option<&'a Mount> {
+    let mut volumes = mounts(current)
+        .iter()
+        .filter(|mount| mount.kind == "volume" && holds_data(mount));
+    let is_moved = volumes
+        .clone()
+        .any(|mount| location(mount) == location(recorded));
+    let is_data = recorded.kind == "volume" && !changes::is_shipped(recorded);
+    volumes.find(|mount| is_data && !is_moved && mount.target == recorded.target)
+}
+
+/// Returns the volumes that have replaced recorded ones, by the recorded location.
+fn successors<'a>(record: &Record, now: &'a Snapshot) -> BTreeMap<String, &'a Mount> {
+    let mut found = BTreeMap::new();
+    for spec in &record.services {
+        let Some(current) = now.service(&spec.name) else {
+            continue;
         };
-        let mut ordered: Vec<_> = record.services.iter().map(desired).collect();
-        route_order::apply(&mut ordered, running);
-        for DesiredService { mut spec, .. } in ordered {
-            let name = spec.name.clone();
-            let notes = replace_removed_files(api, &mut spec).await?;
-            let old = running.iter().find(|old| old.spec.name == name);
-            if let Some(old) = old {
-                spec.task_template.force_update = old.spec.task_template.force_update;
-                if !is_current(old, &spec, &[]) {
-                    plan.push(format!("Update service {name}"));
-                    let mut changes = plan::changes(old.spec.clone(), spec.clone());
-                    changes.extend(restored_files(&old.spec, &spec));
-                    plan.extend(changes.iter().map(|change| format!("  {change}")));
-                }
-            } else {
-                plan.push(format!("Create service {name}"));
-            }
-            plan.extend(notes);
-            services.push((old, spec));
+        for mount in mounts(spec).iter().filter(|mount| holds_data(mount)) {
+            found.extend(successor(mount, &current.spec).map(|new| (location(mount), new)));
         }
-        let mut removed = Vec::new();
-        for service in running {
-            let name = &service.spec.name;
-            if history.was_added_after(record, service) {
-                plan.push(format!("Remove service {name}"));
-                removed.push(service);
-            }
+    }
+    found
+}
+
+/// Points the recorded `spec` to the current volumes. Returns a warning for each of them, and for
+/// each other mount whose data changes.
+fn keep_volumes(
+    spec: &mut ServiceSpec,
+    current: Option<&ServiceSpec>,
+    successors: &BTreeMap<String, &Mount>,
+) -> Vec<String> {
+    let (name, mut warnings) = (spec.name.clone(), Vec::new());
+    let mounted = current.map(mounts).unwrap_or_default();
+    let is_in =
+        |all: &[Mount], mount: &Mount| all.iter().any(|other| location(other) == location(mount));
+
+    for mount in &mut spec.container_mut().mounts {
+        if is_in(mounted, mount) && holds_data(mount) {
+            continue;
         }
-        Ok(Self {
-            services,
-            removed,
-            confined: record.confined.clone(),
-            plan,
-        })
+        let (recorded, target) = (location(mount), &mount.target);
+        let own = current.and_then(|current| successor(mount, current));
+        if let Some(kept) = own.or_else(|| successors.get(&recorded).copied()) {
+            warnings.push(format!(
+                "WARNING: {name} keeps the current data of {} at {target}, although that deployment used {recorded}. To switch, change the Compose file and deploy it",
+                location(kept)
+            ));
+            mount.source.clone_from(&kept.source);
+            mount.volume_options.clone_from(&kept.volume_options);
+        } else if holds_data(mount) {
+            warnings.push(format!(
+                "WARNING: {name} mounts {recorded} at {target} again, whose data may be outdated"
+            ));
+        }
     }
 
-    /// Returns the names of the services, in the order in which they are restored.
-    pub(super) fn names(&self) -> Vec<&str> {
-        let services = self.services.iter();
-        services.map(|(_, spec)| spec.name.as_str()).collect()
-    }
+    let dropped = mounted
+        .iter()
+        .filter(|mount| holds_data(mount) && !is_in(mounts(spec), mount));
+    warnings.extend(dropped.map(|mount| {
+        format!(
+            "WARNING: {name} no longer sees the data of {} at {}",
+            location(mount),
+            mount.target
+        )
+    }));
+    warnings
+}
 
-    pub(super) async fn apply(
-        &self,
-        submitter: Submitter<'_>,
-        stack: &Stack<'_>,
-        mut watch: Watch<'_>,
-    ) -> Result {
-        // They may hold ports or hosts that the restored services need.
-        removal::remove(submitter.api, stack, &self.removed).await?;
-        for (old, spec) in &self.services {
-            if let Some(old) = old.filter(|old| is_current(old, spec, &[])) {
-                watch.add_unchanged(old);
-            } else {
-                submitter.restore(*old, spec, &self.confined).await?;
-                watch.add(&spec.name, Operation::Rollout);
-            }
-        }
-        watch.wait_for_all().await
+/// Names the data of a volume or bind mount.
+fn location(mount: &Mount) -> String {
+    let subpath = mount
+        .volume_options
+        .as_ref()
+        .map_or("", |options| &options.subpath);
+    match (mount.kind.as_str(), mount.source.as_str()) {
+        ("volume", "") => "an anonymous volume".to_owned(),
+        ("volume", name) if subpath.is_empty() => format!("the volume {name}"),
+        ("volume", name) => format!("{subpath} in the volume {name}"),
+        (_, path) => path.to_owned(),
     }
 }
 
-/// Describes the secrets and configs that keep their name, but have other content in `restored`.
-fn restored_files(current: &ServiceSpec, restored: &ServiceSpec) -> Vec<String> {
-    let mut lines = Vec::new();
-    for kind in DataKind::ALL {
-        for file in object::files(restored, kind) {
-            let mut others = object::files(current, kind).iter();
-            if others.any(|other| other.source() == file.source() && other.id() != file.id()) {
-                let (noun, name) = (kind.singular(), file.source());
-                lines.push(format!("{noun} {name}: other content"));
-            }
-        }
-    }
-    lines
-}
-
-/// The cluster keeps replaced content only for a service's previous spec. Points `spec` to the current content of each older
-/// secret and config, and returns a plan line for it.
-async fn replace_removed_files(api: &Client, spec: &mut ServiceSpec) -> Result<Vec<String>> {
+/// Points `spec` to the current content of each secret and config whose recorded content is gone,
+/// and returns a plan line for it. Records of release 0.3.0 do not keep their content.
+pub(super) async fn replace_removed_files(
+    api: &Client,
+    spec: &mut ServiceSpec,
+) -> Result<Vec<String>> {
     let mut notes = Vec::new();
     let container = spec.container_mut();
     let lists = [&mut container.secrets, &mut container.configs];
@@ -152,23 +205,4 @@ async fn replace_removed_files(api: &Client, spec: &mut ServiceSpec) -> Result<V
         }
     }
     Ok(notes)
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn the_plan_names_a_secret_whose_content_changes() {
-        let spec = |id: &str| {
-            let secrets = json!([{"SecretName": "key", "SecretID": id}]);
-            let spec = json!({"TaskTemplate": {"ContainerSpec": {"Secrets": secrets}}});
-            serde_json::from_value::<ServiceSpec>(spec).unwrap()
-        };
-        let changed = restored_files(&spec("new"), &spec("old"));
-        assert_eq!(changed, ["secret key: other content"]);
-        assert!(restored_files(&spec("old"), &spec("old")).is_empty());
-    }
 }

@@ -206,7 +206,10 @@ fn a_rollback_selects_the_deployment_before_the_running_one() {
         services: vec![typed(spec(image))],
         ..Record::default()
     };
-    let history = History(vec![record(4, "a"), record(5, "b"), record(6, "c")]);
+    let history = History {
+        records: vec![record(4, "a"), record(5, "b"), record(6, "c")],
+        ..History::default()
+    };
     let target = |number, image: &str| {
         let running: Vec<Service> = typed(json!([{"Spec": spec(image)}]));
         history.target(number, &running).map(|record| record.number)
@@ -233,14 +236,17 @@ fn a_rollback_removes_only_the_services_that_later_deployments_created() {
             .collect(),
         ..Record::default()
     };
-    let history = History(vec![
-        record(1, &["db"]),
-        record(2, &["web"]),
-        record(3, &["web", "cache"]),
-    ]);
+    let history = History {
+        records: vec![
+            record(1, &["db"]),
+            record(2, &["web"]),
+            record(3, &["web", "cache"]),
+        ],
+        ..History::default()
+    };
     let removed = [("db", 1), ("web", 3), ("cache", 5), ("manual", 5)].map(|(name, created)| {
         let service: Service = typed(json!({"CreatedAt": day(created), "Spec": {"Name": name}}));
-        history.was_added_after(&history.0[1], &service)
+        history.was_added_after(&history.records[1], &service)
     });
     assert_eq!(removed, [false, false, true, false]);
 }
@@ -259,6 +265,7 @@ fn each_problem_of_a_url_has_a_next_step() {
     };
     for (answers, expected) in [
         (vec![], "Create DNS records"),
+        (vec![("192.0.2.1:443", Answer::Status(500))], "ready=PATH"),
         (
             vec![("192.0.2.1:443", failed(io::ErrorKind::TimedOut))],
             "port 443 of node1 (192.0.2.1): timed out. Open 443/tcp",

@@ -22,7 +22,7 @@ use crate::{
         self,
         progress::{Board, POLL},
     },
-    stack::{convert::Stack, desired::Desired},
+    stack::{changes::port_scope, convert::Stack, desired::Desired},
 };
 
 /// The timeout for the first certificate of a host.
@@ -56,14 +56,9 @@ pub(super) async fn report(api: &Client, stack: &Stack<'_>, checks: bool, quiet:
             .iter()
             .filter(|port| port.published_port != 0)
         {
-            let (protocol, mode) = port.protocol_and_mode();
-            let nodes = if mode == "host" {
-                "the nodes of its tasks"
-            } else {
-                "every node"
-            };
+            let (protocol, scope) = (port.protocol_and_mode().0, port_scope(&service.spec, port));
             output::line(format!(
-                "{}  port {}/{protocol} on {nodes}",
+                "{}  port {}/{protocol} {scope}",
                 service.spec.name, port.published_port
             ))?;
         }
@@ -96,6 +91,7 @@ pub(super) async fn report(api: &Client, stack: &Stack<'_>, checks: bool, quiet:
     }
     Err(CliError::message(
         "The services are deployed, but not every URL works. Fix the cause above, and run shoal deploy again.\n\
+         If the new version is at fault, return to the previous one with: shoal deploy --rollback\n\
          If the URLs are not meant to work from this machine, pass --no-check.",
     ))
 }
@@ -263,6 +259,10 @@ pub(super) fn problems(
             (Answer::NoResponse(_), None) => {
                 format!("Check that the DNS records of {host} point to {target}")
             }
+            // The router itself answers only with 502, 503 or 504.
+            (Answer::Status(500 | 501 | 505..), _) => format!(
+                "See shoal service logs {service}. With ready=PATH in the route, a version that answers with an error gets no traffic and is rolled back"
+            ),
             _ => format!(
                 "See shoal service logs {service}. If the request did not arrive, check that the program listens on port {}, and that the firewalls allow the cluster's ports between the nodes",
                 route.port

@@ -1,0 +1,169 @@
+use serde_json::{Value, json};
+
+use super::*;
+use crate::json::typed;
+
+const DETACHED: Mode = Mode::Stack { detach: true };
+
+/// Returns a Compose service, with the top-level `fields` replaced.
+fn service(name: &str, fields: Value) -> DesiredService {
+    let mut spec = json!({
+        "Name": name,
+        "Labels": {options::COMPOSE: "true"},
+        "TaskTemplate": {"ContainerSpec": {"Image": "web:1"}},
+    });
+    spec.as_object_mut()
+        .unwrap()
+        .extend(fields.as_object().unwrap().clone());
+    DesiredService {
+        spec: typed(spec),
+        ..DesiredService::default()
+    }
+}
+
+fn stored(services: &[DesiredService]) -> Existing {
+    let services = services
+        .iter()
+        .map(|service| typed(json!({"Spec": service.spec})));
+    Existing {
+        services: services.collect(),
+        ..Existing::default()
+    }
+}
+
+fn lines(old: Option<Value>, new: Value, mode: Mode) -> Vec<String> {
+    let existing = stored(old.map(|old| service("web", old)).as_slice());
+    let desired = Desired {
+        services: vec![service("web", new)],
+        ..Desired::default()
+    };
+    plan(&desired, &existing, mode, false).lines()
+}
+
+#[test]
+fn the_plan_lists_changes_in_the_order_of_execution_without_values_of_variables() {
+    let web = |env: &str| {
+        service(
+            "web",
+            json!({"TaskTemplate": {"ContainerSpec": {"Image": "x", "Env": [env, "B=1"]}}}),
+        )
+    };
+    let existing = stored(&[web("A=secret"), service("old", json!({}))]);
+    let desired = |env| Desired {
+        networks: typed(json!([{"Name": "net"}])),
+        services: vec![web(env)],
+        ..Desired::default()
+    };
+
+    assert_eq!(
+        plan(&desired("A=other"), &existing, DETACHED, true).lines(),
+        [
+            "Remove service old",
+            "Create network net",
+            "Update service web",
+            "  TaskTemplate.ContainerSpec.Env: A"
+        ]
+    );
+    assert_eq!(
+        plan(&desired("A=secret"), &existing, DETACHED, false).lines(),
+        [
+            "Create network net",
+            "Keep service old, which is not in the Compose files (--prune removes it)"
+        ]
+    );
+}
+
+#[test]
+fn a_job_runs_with_each_deployment() {
+    let job = json!({"Mode": {"GlobalJob": {}}});
+    for mode in [DETACHED, Mode::Project] {
+        assert_eq!(
+            lines(Some(job.clone()), job.clone(), mode),
+            ["Run job web again"]
+        );
+    }
+}
+
+#[test]
+fn the_plan_names_each_port_that_opens() {
+    let redis = json!({"TargetPort": 6379, "PublishedPort": 6379});
+    let dns = json!({"TargetPort": 53, "Protocol": "udp", "PublishMode": "host"});
+    let one = json!({"EndpointSpec": {"Ports": [redis]}});
+    assert_eq!(
+        lines(None, one.clone(), Mode::Project),
+        ["Create service web", "  opens port 6379/tcp on every node"]
+    );
+
+    let mut updated = lines(
+        Some(one),
+        json!({"EndpointSpec": {"Ports": [redis, dns]}}),
+        Mode::Project,
+    );
+    updated.retain(|line| line.contains("opens"));
+    assert_eq!(
+        updated,
+        ["  opens a free port for 53/udp on the nodes of its tasks"]
+    );
+}
+
+#[test]
+fn the_plan_explains_the_compose_label() {
+    assert_eq!(
+        lines(Some(json!({"Labels": {}})), json!({}), Mode::Project),
+        [
+            "Update service web",
+            "  switches to Compose's rules for volumes and names"
+        ]
+    );
+}
+
+#[test]
+fn an_initializer_is_deployed_before_anything_waits_for_the_health_of_its_database() {
+    let dependant = |name, condition| DesiredService {
+        depends_on: vec![Dependency {
+            service: "db".to_owned(),
+            condition,
+            is_required: true,
+        }],
+        ..service(name, json!({}))
+    };
+    let mut services = vec![
+        service("db", json!({})),
+        dependant("app", Condition::Healthy),
+        dependant("setup", Condition::Started),
+    ];
+    initializers_first(&mut services);
+    let mut desired = Desired {
+        services,
+        ..Desired::default()
+    };
+    let outline = |desired: &Desired, existing: &Existing, mode| {
+        let steps = plan(desired, existing, mode, false).steps.into_iter();
+        let words = steps.filter_map(|step| match step {
+            Step::Submit(submission) => Some(submission.spec.name),
+            Step::Await(name, until) if name == "db" => Some(format!("{until:?}")),
+            _ => None,
+        });
+        words.collect::<Vec<_>>().join(" ")
+    };
+
+    let (empty, older) = (
+        Existing::default(),
+        stored(&[service("setup", json!({"Labels": {}}))]),
+    );
+    for (existing, mode, expected) in [
+        (&empty, Mode::Project, "db Started setup Ready app"),
+        (&older, Mode::Project, "db WarmedUp setup Ready app"),
+        (&empty, Mode::Stack { detach: false }, "db setup Ready app"),
+        (&empty, DETACHED, "db setup app"),
+    ] {
+        assert_eq!(outline(&desired, existing, mode), expected);
+    }
+
+    // Beside a node of release 0.3.0, a task is unreachable until it is healthy.
+    desired.services[1].spec.labels.clear();
+    assert_eq!(
+        outline(&desired, &empty, Mode::Project),
+        "db Ready setup app"
+    );
+}

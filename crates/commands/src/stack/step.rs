@@ -1,0 +1,264 @@
+//! The steps that change a stack, and the loop that executes them.
+//!
+//! `stack deploy`, `shoal deploy`, a rollback and an undo each compute a [`Plan`] without IO. The
+//! same value is printed and executed. No progress is stored: the plan of a second run is computed
+//! from the cluster's objects, and so contains what an interrupted run has left.
+
+use std::collections::BTreeSet;
+
+use shoal_api_types::{
+    client::DataKind,
+    wire::{Mount, NetworkCreate, SecretSpec, Service, ServiceSpec},
+};
+
+use super::{changes, pre_start};
+use crate::{
+    error::{CliError, Result},
+    object, output,
+    service::Operation,
+};
+
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    pub(super) steps: Vec<Step>,
+    /// Lines about what the steps leave as it is, or put at risk.
+    pub(super) notes: Vec<String>,
+}
+
+#[derive(Debug)]
+pub(super) enum Step {
+    Remove(Box<Service>),
+    /// Waits until the tasks of a removed service have ended.
+    AwaitStop(Box<Service>),
+    CreateNetwork(Box<NetworkCreate>),
+    /// Creates or updates a secret or config.
+    Store(DataKind, Box<SecretSpec>, Content),
+    /// Runs the `pre_start` steps of a service as jobs.
+    PreStart(Box<Submission>),
+    /// Creates or updates a service.
+    Submit(Box<Submission>),
+    /// Removes the jobs of the `pre_start` steps that have succeeded.
+    RemoveJobs {
+        service: String,
+        jobs: Vec<String>,
+    },
+    /// Returns a service to its previous spec, unless the cluster has started to do so.
+    Revert {
+        service: Box<Service>,
+        has_started: bool,
+        is_awaited: bool,
+    },
+    /// Starts to watch a service that keeps its spec.
+    Keep(Box<Service>),
+    Await(String, Until),
+    /// Skips the remaining steps of `service` if `dependency` has failed.
+    Require {
+        service: String,
+        dependency: String,
+    },
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Content {
+    New,
+    Replaced,
+    /// Only the labels may change. The plan's specs refer to this ID.
+    Same(String),
+}
+
+/// The end of a wait. Each variant includes those before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Until {
+    /// A container has started.
+    Started,
+    /// A container has started, and has had some seconds to become ready.
+    WarmedUp,
+    Ready,
+    Completed,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Submission {
+    /// The service to update, or `None` to create one.
+    pub(super) old: Option<Service>,
+    /// Secrets and configs that earlier steps create have no ID yet; see [`Self::bind`].
+    pub(super) spec: ServiceSpec,
+    pub(super) pre_start: Vec<pre_start::Step>,
+    pub(super) operation: Operation,
+    pub(super) reason: Reason,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Reason {
+    /// The service is new or differs. The lines describe how.
+    Changed(Vec<String>),
+    /// The service runs with every deployment.
+    Rerun,
+    /// `stack deploy` also updates unchanged services, as Docker does.
+    Unchanged,
+}
+
+impl Submission {
+    /// Returns the creation or update of a service without `pre_start` steps.
+    pub(super) fn new(old: Option<&Service>, spec: ServiceSpec) -> Self {
+        Self {
+            reason: Reason::Changed(changes::describe(old.map(|old| &old.spec), &spec, &[])),
+            old: old.cloned(),
+            spec,
+            pre_start: Vec::new(),
+            operation: Operation::Rollout,
+        }
+    }
+
+    /// Returns the secrets and configs that have no ID yet.
+    pub(super) fn unbound(&self) -> impl Iterator<Item = (DataKind, &str)> {
+        DataKind::ALL.into_iter().flat_map(|kind| {
+            let files = object::files(&self.spec, kind).iter();
+            files
+                .filter(|file| file.id().is_empty())
+                .map(move |file| (kind, file.source()))
+        })
+    }
+
+    /// Returns the spec with the missing IDs that `id_of` knows, and with the revision of its
+    /// `pre_start` steps, which depends on them.
+    pub(super) fn bind(&self, id_of: impl Fn(DataKind, &str) -> Option<String>) -> ServiceSpec {
+        let mut spec = self.spec.clone();
+        let container = spec.container_mut();
+        for file in container
+            .secrets
+            .iter_mut()
+            .filter(|file| file.id().is_empty())
+        {
+            file.secret_id = id_of(DataKind::Secret, file.source()).unwrap_or_default();
+        }
+        for file in container
+            .configs
+            .iter_mut()
+            .filter(|file| file.id().is_empty())
+        {
+            file.config_id = id_of(DataKind::Config, file.source()).unwrap_or_default();
+        }
+
+        if !self.pre_start.is_empty() {
+            let revision = pre_start::revision(&self.pre_start, &spec);
+            spec.labels.insert(pre_start::LABEL.to_owned(), revision);
+        }
+        spec
+    }
+
+    fn lines(&self) -> Vec<String> {
+        let name = &self.spec.name;
+        match &self.reason {
+            Reason::Changed(changes) => {
+                let verb = if self.old.is_some() {
+                    "Update"
+                } else {
+                    "Create"
+                };
+                let changes = changes.iter().map(|change| format!("  {change}"));
+                [format!("{verb} service {name}")]
+                    .into_iter()
+                    .chain(changes)
+                    .collect()
+            }
+            Reason::Rerun if self.spec.mode.is_job() => vec![format!("Run job {name} again")],
+            Reason::Rerun => vec![format!("Run {name} again")],
+            Reason::Unchanged => Vec::new(),
+        }
+    }
+}
+
+impl Step {
+    /// Returns the name of the service that the step is about.
+    pub(super) fn service(&self) -> Option<&str> {
+        match self {
+            Self::Remove(service)
+            | Self::AwaitStop(service)
+            | Self::Keep(service)
+            | Self::Revert { service, .. } => Some(&service.spec.name),
+            Self::PreStart(submission) | Self::Submit(submission) => Some(&submission.spec.name),
+            Self::RemoveJobs { service, .. }
+            | Self::Await(service, _)
+            | Self::Require { service, .. } => Some(service),
+            Self::CreateNetwork(_) | Self::Store(..) => None,
+        }
+    }
+
+    fn lines(&self) -> Vec<String> {
+        vec![match self {
+            Self::Remove(service) => format!("Remove service {}", service.spec.name),
+            Self::CreateNetwork(network) => format!("Create network {}", network.name),
+            Self::Store(kind, spec, Content::New) => {
+                format!("Create {} {}", kind.singular(), spec.name)
+            }
+            Self::Store(kind, spec, Content::Replaced) => {
+                format!("Replace {} {}", kind.singular(), spec.name)
+            }
+            Self::PreStart(submission) => format!("Run pre_start of {}", submission.spec.name),
+            Self::Revert { service, .. } => format!("Roll back service {}", service.spec.name),
+            Self::Submit(submission) => return submission.lines(),
+            Self::Store(.., Content::Same(_))
+            | Self::AwaitStop(_)
+            | Self::RemoveJobs { .. }
+            | Self::Keep(_)
+            | Self::Await(..)
+            | Self::Require { .. } => return Vec::new(),
+        }]
+    }
+}
+
+/// Performs steps on a cluster.
+pub(super) trait Effects {
+    /// Returns `false` if the step's service has failed, but other services should continue.
+    async fn perform(&mut self, step: &Step) -> Result<bool>;
+}
+
+impl Plan {
+    /// Adds the removal of `services`. With `waits`, later steps start only when none of their
+    /// tasks can write. A renamed database would otherwise open files that are still in use.
+    pub(super) fn remove(&mut self, mut services: Vec<&Service>, waits: bool) {
+        services.sort_by_key(|service| &service.spec.name);
+        let boxed = || services.iter().map(|&service| Box::new(service.clone()));
+        self.steps.extend(boxed().map(Step::Remove));
+
+        let is_writable = |mount: &Mount| changes::holds_data(mount) && !mount.read_only;
+        let writers = boxed().filter(|s| waits && changes::mounts(&s.spec).iter().any(is_writable));
+        self.steps.extend(writers.map(Step::AwaitStop));
+    }
+
+    /// Describes the changes in the order of their execution, followed by the notes.
+    pub(super) fn lines(&self) -> Vec<String> {
+        let steps = self.steps.iter().flat_map(Step::lines);
+        steps.chain(self.notes.iter().cloned()).collect()
+    }
+
+    /// Performs the steps in order, except those of failed services. Stops at the first error.
+    pub(super) async fn execute(&self, effects: &mut impl Effects) -> Result {
+        let mut failed = BTreeSet::new();
+        for step in &self.steps {
+            let has_succeeded = match step {
+                _ if failed.contains(&step.service()) => continue,
+                Step::Require {
+                    service,
+                    dependency,
+                } if failed.contains(&Some(dependency.as_str())) => {
+                    output::note(format!(
+                        "{service}: not deployed, because its dependency {dependency} failed"
+                    ));
+                    false
+                }
+                _ => Box::pin(effects.perform(step)).await?,
+            };
+            if !has_succeeded {
+                failed.insert(step.service());
+            }
+        }
+
+        if failed.is_empty() {
+            Ok(())
+        } else {
+            Err(CliError::SAID)
+        }
+    }
+}

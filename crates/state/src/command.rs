@@ -237,7 +237,12 @@ pub enum Change {
 
     /// Accompanies a write of a deployment, and records it in the lease. Rejected unless the lease
     /// is still held.
-    UseLease(#[serde(serialize_with = "shoal_types::format::variant_since_projects")] LeaseId),
+    UseLease {
+        #[serde(serialize_with = "shoal_types::format::variant_since_projects")]
+        id: LeaseId,
+        /// The service that the write creates.
+        creates: Option<ServiceId>,
+    },
 }
 
 impl Change {

@@ -1,5 +1,7 @@
 //! `shoal deploy` on one node: builds, failed updates, rollbacks and the lease.
 
+mod failures;
+
 use std::{fs, process::Stdio};
 
 use cluster_tests::{
@@ -138,10 +140,7 @@ fn one_deployment_runs_at_a_time_and_an_interrupted_one_is_finished() {
     project.write("go", "");
     project.deploy("--yes");
     assert_eq!(project.log(), "step\na-1\nb-1\n");
-    assert_eq!(
-        shoal(&project.0, "config ls --format {{.Name}}"),
-        "app_deployment-1\n"
-    );
+    assert_eq!(shoal(&project.0, "config ls --format {{.Name}}"), "");
 }
 
 #[test]

@@ -38,6 +38,8 @@ object! {
         holder: String = "Holder";
         /// The stack has been changed since its last finished deployment.
         is_partial: bool = "Partial";
+        /// The IDs of the services that deployments have created since then.
+        created: Vec<String> = "CreatedServices" omitempty;
     }
 
     /// The body of `POST /swarm/leases/create`.

@@ -97,7 +97,13 @@ impl Control {
 
     pub(super) async fn send(&self, mut changes: Vec<Change>) -> Result<Applied, ProposeError> {
         if let Some(id) = self.lease {
-            changes.insert(0, Change::UseLease(id));
+            let creates = changes.iter().find_map(|change| match change {
+                Change::CreateService { id, .. } | Change::CreateServiceWith { id, .. } => {
+                    Some(*id)
+                }
+                _ => None,
+            });
+            changes.insert(0, Change::UseLease { id, creates });
         }
 
         // Fail at once if the quorum is known to be lost.

@@ -109,6 +109,10 @@ fn acquire(state: &State, mut lease: Lease, now: Timestamp) -> Result<Vec<Change
 
     lease.body.follows_unfinished = old.is_some_and(|old| old.body.is_partial());
     lease
+        .body
+        .created
+        .extend(old.iter().flat_map(|old| &old.body.created));
+    lease
         .labels
         .insert(STACK_LABEL.to_owned(), lease.name.clone());
     let mut changes = old.map(|old| remove(old)).unwrap_or_default();

@@ -62,10 +62,10 @@ impl Cluster {
     fn deploy(&mut self, writes: bool, outcome: Outcome) {
         let id = self.acquire(None).unwrap();
         if writes {
-            self.apply(vec![Change::UseLease(id)]).unwrap();
+            self.apply(vec![use_lease(id)]).unwrap();
         }
         self.request(id, LeaseRequest::Release(outcome)).unwrap();
-        assert!(self.apply(vec![Change::UseLease(id)]).is_err());
+        assert!(self.apply(vec![use_lease(id)]).is_err());
     }
 
     fn config(&mut self, name: &str, labels: &[(&str, &str)]) -> Config {
@@ -78,6 +78,10 @@ impl Cluster {
             .unwrap();
         config
     }
+}
+
+fn use_lease(id: LeaseId) -> Change {
+    Change::UseLease { id, creates: None }
 }
 
 fn deployed(json: &str) -> Outcome {
@@ -107,7 +111,7 @@ fn writes_are_rejected_after_another_deployment_has_taken_over() {
     let write = Change::create_named(Config::new(cluster.id(), "a", File::new("")));
     assert!(
         cluster
-            .apply(vec![Change::UseLease(first), write.clone()])
+            .apply(vec![use_lease(first), write.clone()])
             .is_err()
     );
     assert!(cluster.request(first, LeaseRequest::Renew).is_err());
@@ -116,9 +120,7 @@ fn writes_are_rejected_after_another_deployment_has_taken_over() {
             .request(first, LeaseRequest::Release(deployed("1")))
             .is_err()
     );
-    cluster
-        .apply(vec![Change::UseLease(second), write])
-        .unwrap();
+    cluster.apply(vec![use_lease(second), write]).unwrap();
 }
 
 #[test]

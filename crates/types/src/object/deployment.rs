@@ -9,7 +9,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::Sensitive;
-use crate::{Confined, ObjectId, Timestamp};
+use crate::{Confined, ObjectId, ServiceId, Timestamp};
 
 /// The label of a config in which release 0.3.0 records a deployment. Its value is the number.
 pub const DEPLOYMENT_LABEL: &str = "shoal-stack.deployment";
@@ -71,6 +71,9 @@ pub struct LeaseState {
     pub has_written: bool,
     /// An earlier deployment had not finished when this one started.
     pub follows_unfinished: bool,
+    /// The services that this deployment and such earlier ones have created. No record has them,
+    /// but a rollback must remove them.
+    pub created: BTreeSet<ServiceId>,
     /// The marks of the stack's services at the start, by service name. An undo restores them.
     #[serde(with = "as_json")]
     pub marks: BTreeMap<String, Confined>,

@@ -1,5 +1,7 @@
 //! Tests that need the binaries and large data roots of the releases, in the directory that `SHOAL_RELEASES` names.
 
+mod deployments;
+
 use std::{
     collections::BTreeSet,
     fs,

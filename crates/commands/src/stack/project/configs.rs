@@ -42,7 +42,7 @@ pub(super) async fn history(api: &Client, stack: &Stack<'_>) -> Result<History> 
     records.sort_by_key(|record| record.number);
     Ok(History {
         records,
-        is_unfinished: false,
+        unfinished: None,
         uses_configs: true,
     })
 }
@@ -142,7 +142,7 @@ async fn wait_for_expiry(api: &Client, name: &str, stack: &Stack<'_>) -> Result 
         let lease = wire::Lease {
             version: config.version,
             holder,
-            is_partial: false,
+            ..wire::Lease::default()
         };
         check_idle(&lease, &mut first, stack.0)?;
         if since.elapsed() >= LeaseState::EXPIRY {

@@ -2,11 +2,11 @@
 
 use shoal_api_types::{
     client::Client,
-    wire::{Service, ServiceSpec, Time},
+    wire::{Lease, Service, ServiceSpec, Time},
 };
 use shoal_types::object::Deployer;
 
-use super::configs;
+use super::{configs, defaults};
 use crate::{
     error::{CliError, Result},
     output::human,
@@ -30,8 +30,8 @@ pub(super) struct Record {
 pub(super) struct History {
     /// Oldest first.
     pub(super) records: Vec<Record>,
-    /// A deployment has changed the stack since the newest record, and has not finished.
-    pub(super) is_unfinished: bool,
+    /// The lease of a deployment that has changed the stack, and has not finished.
+    pub(super) unfinished: Option<Lease>,
     /// A node runs release 0.3.0; see [`configs`].
     pub(super) uses_configs: bool,
 }
@@ -58,7 +58,7 @@ impl History {
         });
         Ok(Self {
             records: records.collect(),
-            is_unfinished: deployments.lease.is_some_and(|lease| lease.is_partial),
+            unfinished: deployments.lease.filter(|lease| lease.is_partial),
             uses_configs: false,
         })
     }
@@ -80,7 +80,9 @@ impl History {
         };
         let found = match number {
             Some(number) => self.records.iter().find(|record| record.number == number),
-            None if !self.is_unfinished && newest.services.iter().all(is_running) => older.last(),
+            None if self.unfinished.is_none() && newest.services.iter().all(is_running) => {
+                older.last()
+            }
             None => Some(newest),
         };
         found.ok_or_else(|| {
@@ -100,9 +102,15 @@ impl History {
     /// from another profile.
     pub(super) fn was_added_after(&self, record: &Record, service: &Service) -> bool {
         let name = &service.spec.name;
+        // A migration that is still running must not be stopped halfway.
+        let is_unrecorded = !defaults::runs_once(&service.spec)
+            && self
+                .unfinished
+                .iter()
+                .any(|lease| lease.created.contains(&service.id));
         !record.has(name)
             && service.created_at.to_jiff() > record.created_at.to_jiff()
-            && self.records.iter().any(|other| other.has(name))
+            && (is_unrecorded || self.records.iter().any(|other| other.has(name)))
     }
 }
 

@@ -68,7 +68,7 @@ fn show_lease(state: &State, stack: &str) -> Option<wire::Lease> {
         return Some(wire::Lease {
             version: convert::version(&config.meta),
             holder: config.labels.get(HOLDER_LABEL)?.clone(),
-            is_partial: false,
+            ..wire::Lease::default()
         });
     }
 
@@ -77,6 +77,7 @@ fn show_lease(state: &State, stack: &str) -> Option<wire::Lease> {
         version: convert::version(&lease.meta),
         holder: lease.body.holder.to_string(),
         is_partial: lease.body.is_partial(),
+        created: lease.body.created.iter().map(ToString::to_string).collect(),
     })
 }
 

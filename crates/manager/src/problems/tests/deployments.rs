@@ -15,7 +15,7 @@ fn an_expired_lease_is_a_problem_only_if_its_holder_has_written() {
     world.wait(30);
     world.assert_healthy();
 
-    world.apply(Change::UseLease(id));
+    world.apply(Change::UseLease { id, creates: None });
     world.wait(19);
     assert!(world.keys().is_empty());
     world.wait(1);

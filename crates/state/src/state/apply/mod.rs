@@ -138,7 +138,7 @@ fn apply_change(tx: &mut Transaction<'_>, change: &Change) -> Result<(), Rejecti
             labels,
         } => named::set_labels(tx, *id, *version, labels)?,
         Change::RemoveNamed { kind, id } => named::remove(tx, *kind, *id)?,
-        Change::UseLease(id) => named::use_lease(tx, *id)?,
+        Change::UseLease { id, creates } => named::use_lease(tx, *id, *creates)?,
         Change::RemoveSecret { id } => named::remove(tx, Kind::Secret, id.erase())?,
         Change::RemoveConfig { id } => named::remove(tx, Kind::Config, id.erase())?,
     }

@@ -1,7 +1,7 @@
 //! Applies changes to named objects, such as secrets and configs.
 
 use shoal_types::{
-    Id, ObjectId, Version,
+    Id, ObjectId, ServiceId, Version,
     object::{AnyNamed, Kind, Lease, LeaseId, NamedKind},
 };
 
@@ -68,15 +68,21 @@ pub(super) fn remove(tx: &mut Transaction<'_>, kind: Kind, id: ObjectId) -> Resu
     Ok(())
 }
 
-pub(super) fn use_lease(tx: &mut Transaction<'_>, id: LeaseId) -> Result<(), Rejection> {
+pub(super) fn use_lease(
+    tx: &mut Transaction<'_>,
+    id: LeaseId,
+    creates: Option<ServiceId>,
+) -> Result<(), Rejection> {
     let lease = tx.get(id).filter(|lease| lease.body.renewed_at.is_some());
     let lease = lease.ok_or_else(|| Rejection::not_found(Kind::Lease, id))?;
-    if lease.body.has_written {
+    if lease.body.has_written && creates.is_none() {
         return Ok(());
     }
 
     let mut lease = Lease::clone(lease);
     lease.body.has_written = true;
+    lease.body.created.retain(|id| tx.service(id).is_some());
+    lease.body.created.extend(creates);
     update(tx, lease.meta.version, lease.into())
 }
 

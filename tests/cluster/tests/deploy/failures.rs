@@ -1,0 +1,242 @@
+//! Deployments that are cancelled, lose their lease or their connection, or are undone.
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    io::{self, Read, Write},
+    net::Shutdown,
+    os::unix::net::{UnixListener, UnixStream},
+    process::{Child, Stdio},
+    thread,
+};
+
+use cluster_tests::{
+    Cluster, binary,
+    line::{contains_all, refused, shoal, try_shoal},
+    wait_for,
+};
+use nix::sys::signal::Signal;
+use serde_json::json;
+
+use super::Project;
+use crate::deploy_tokens::{Holder, manager, spec};
+
+const IDLE: &str = "image: 'busybox:1', command: sleep 1000, stop_grace_period: 0s";
+const FAST: &str = "deploy: {update_config: {monitor: 200ms}}";
+
+fn spawn(project: &Project, socket: &str) -> Child {
+    let mut command = project.0.in_network(binary());
+    command
+        .args(["--host", socket])
+        .args(project.line("--yes").split(' '));
+    command
+        .env("USER", "ci")
+        .stdout(Stdio::null())
+        .spawn()
+        .unwrap()
+}
+
+#[test]
+fn a_cancelled_deployment_is_a_problem_until_it_is_rolled_back() {
+    let first = format!("services:\n  web: {{{IDLE}, {FAST}}}\n");
+    let project = Project::new(&first);
+    let host = &project.0;
+    project.deploy("--yes");
+
+    let endless = format!("  new: {{{IDLE}, deploy: {{update_config: {{monitor: 1h}}}}}}\n");
+    project.write("compose.yaml", &(first + &endless));
+    let mut client = spawn(&project, &host.socket());
+    let services = || shoal(host, "service ls --format {{.Name}}");
+    wait_for("the new service", services, |names| {
+        names.contains("app_new")
+    });
+    cluster_tests::send(client.id(), Signal::SIGTERM);
+    assert_eq!(client.wait().unwrap().code(), Some(143));
+
+    let status = || try_shoal(host, "status").stdout;
+    wait_for("the problem", status, |text| {
+        text.contains("the deployment by ci did not finish")
+    });
+    contains_all(
+        &project.deploy("--rollback --yes"),
+        &["Returning to deployment 1"],
+    );
+    wait_for("the end of the problem", status, |text| {
+        !text.contains("did not finish")
+    });
+    assert_eq!(services(), "app_web\n");
+
+    shoal(host, "stack rm app");
+    assert_eq!(
+        host.api("GET", "/swarm/deployments?stack=app", None),
+        json!({"Records": []})
+    );
+}
+
+#[test]
+fn the_leader_refuses_a_write_whose_lease_is_lost() {
+    let cluster = Cluster::formed(2, 0);
+    let follower = cluster.host(1 - cluster.leader(0));
+    let lease = follower.api(
+        "POST",
+        "/swarm/leases/create",
+        Some(&json!({"Name": "shop"})),
+    );
+    let create = |name: &str| {
+        let mut curl = follower.in_network("curl");
+        curl.args([
+            "-sS",
+            "--unix-socket",
+            follower.socket().trim_start_matches("unix://"),
+        ])
+        .args([
+            "-H",
+            &format!("X-Shoal-Lease: {}", lease["ID"].as_str().unwrap()),
+        ])
+        .args([
+            "--json",
+            &spec(name, &json!({})).to_string(),
+            "http://localhost/services/create",
+        ]);
+        String::from_utf8(curl.output().unwrap().stdout).unwrap()
+    };
+
+    contains_all(&create("shop_first"), &["\"ID\""]);
+    shoal(follower, "stack rm shop");
+    contains_all(&create("shop_second"), &["lease_lost"]);
+    assert_eq!(shoal(follower, "service ls --quiet"), "");
+}
+
+/// Relays requests to `daemon`. While a lease is held, the first request for each path gets no
+/// response, although the daemon has handled it.
+fn relay(listener: UnixListener, daemon: String) -> io::Result<()> {
+    let (mut seen, mut has_lease) = (BTreeSet::new(), false);
+    loop {
+        let (mut client, mut server) = (listener.accept()?.0, UnixStream::connect(&daemon)?);
+        let mut head = [0; 256];
+        let length = client.read(&mut head)?;
+        server.write_all(&head[..length])?;
+
+        let text = String::from_utf8_lossy(&head[..length]);
+        let path = text.split([' ', '?']).nth(1).unwrap_or_default();
+        let breaks = has_lease && seen.insert(path.to_owned());
+        has_lease |= path.ends_with("/leases/create");
+
+        let (mut from, mut to) = (client.try_clone()?, server.try_clone()?);
+        thread::spawn(move || {
+            io::copy(&mut from, &mut to).and_then(|_| to.shutdown(Shutdown::Both))
+        });
+        thread::spawn(move || {
+            if breaks {
+                server.read_exact(&mut [0])?;
+            } else {
+                io::copy(&mut server, &mut client)?;
+            }
+            client.shutdown(Shutdown::Both)
+        });
+    }
+}
+
+#[test]
+fn a_deployment_survives_broken_connections() {
+    let project = Project::new(&format!("services:\n  web: {{{IDLE}, {FAST}}}\n"));
+    let (host, socket) = (&project.0, project.0.path("relay"));
+    let listener = UnixListener::bind(&socket).unwrap();
+    let daemon = host.socket().replace("unix://", "");
+    thread::spawn(move || relay(listener, daemon));
+
+    assert!(
+        spawn(&project, &format!("unix://{socket}"))
+            .wait()
+            .unwrap()
+            .success()
+    );
+    let deployments = host.api("GET", "/swarm/deployments?stack=app", None);
+    assert_eq!(deployments["Records"][0]["User"], "ci");
+    assert!(deployments["Lease"].is_null());
+}
+
+#[test]
+fn an_undo_and_a_rollback_keep_the_checks_on_the_service_of_a_token() {
+    let host = manager();
+    let ci = Holder::new(&host, "ci", &[]);
+    let file = host.path("compose.yaml");
+    let deploy = format!("deploy -p shop -f {file} --yes --prune");
+    let assert_checked = || {
+        shoal(&host, "service scale -d shop_web=1");
+        let errors = || shoal(&host, "service ps --no-trunc --format {{.Error}} shop_web");
+        wait_for("the rejection", errors, |text| {
+            text.contains("does not belong to the stack")
+        });
+    };
+
+    shoal(
+        &host,
+        "volume create --label com.docker.stack.namespace=blog shop_data",
+    );
+    let web = "{image: shoal/hello, volumes: ['data:/d'], deploy: {replicas: 0}}";
+    fs::write(
+        &file,
+        format!("services: {{web: {web}}}\nvolumes: {{data: }}"),
+    )
+    .unwrap();
+    ci.shoal(&deploy).success(&deploy);
+    refused(&ci.shoal("deploy -p blog --rollback"), "access denied");
+    contains_all(
+        &ci.post("/swarm/leases/create", &json!({"Name": "blog"})),
+        &[" 403"],
+    );
+
+    fs::write(
+        &file,
+        "services: {job: {image: shoal/hello, pre_start: [{command: /missing}]}}",
+    )
+    .unwrap();
+    refused(
+        &try_shoal(&host, &deploy),
+        "back at their previous versions",
+    );
+    assert_checked();
+
+    shoal(&host, "service rm shop_web");
+    contains_all(
+        &shoal(&host, "deploy -p shop --yes --rollback"),
+        &["token ci"],
+    );
+    assert_checked();
+    ci.shoal("stack rm shop").success("stack rm");
+}
+
+#[test]
+fn a_rollback_restores_the_content_of_an_older_config() {
+    let project = Project::new("");
+    for content in ["one", "two", "three"] {
+        let web = "{image: 'busybox:1', configs: [page], deploy: {replicas: 0}}";
+        project.write(
+            "compose.yaml",
+            &format!("services: {{web: {web}}}\nconfigs: {{page: {{content: {content}}}}}"),
+        );
+        project.deploy("--yes");
+    }
+
+    project.deploy("--yes --rollback 1");
+    let service = project.0.api("GET", "/services/app_web", None);
+    let id = &service["Spec"]["TaskTemplate"]["ContainerSpec"]["Configs"][0]["ConfigID"];
+    let config = shoal(
+        &project.0,
+        &format!("config inspect --pretty {}", id.as_str().unwrap()),
+    );
+    assert!(config.trim_end().ends_with("one"), "{config}");
+}
+
+#[test]
+fn a_dependant_can_make_its_dependency_healthy() {
+    let project = Project::new(&format!(
+        "services:
+  db: {{{IDLE}, {FAST}, volumes: ['data:/d'], healthcheck: {{test: test -e /d/ready, interval: 200ms, retries: 150}}}}
+  app: {{{IDLE}, {FAST}, depends_on: {{db: {{condition: service_healthy}}}}}}
+  setup: {{image: 'busybox:1', restart: 'no', command: touch /d/ready, volumes: ['data:/d'], depends_on: [db]}}
+volumes: {{data: }}"
+    ));
+    project.deploy("--yes");
+}

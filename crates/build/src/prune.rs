@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, fs, io, path::Path};
 
 use rustix::fs::{FlockOperation, flock};
+use shoal_engine::runtime::tree_size;
 use shoal_engine::{
     Engine,
     image::{Digest, Image, ImageId, ImageStore, Scratch},
@@ -63,7 +64,7 @@ pub async fn cache_entries(engine: &Engine) -> Vec<CacheEntry> {
                 id: name.to_string_lossy().chars().take(12).collect(),
                 kind: CACHE,
                 // A step may be changing it.
-                bytes: size(&entry.path()).unwrap_or(0),
+                bytes: tree_size(&entry.path()).unwrap_or(0),
                 is_shared: false,
                 used: changed.unwrap_or_default(),
             });
@@ -240,25 +241,7 @@ fn empty(caches: &Path, ids: &BTreeSet<String>, scratch: impl Fn() -> Scratch) -
         }
         let aside = scratch();
         fs::rename(&path, aside.path())?;
-        bytes += size(aside.path())?;
-    }
-    Ok(bytes)
-}
-
-fn size(directory: &Path) -> io::Result<u64> {
-    let mut bytes = 0;
-    let mut open = vec![directory.to_owned()];
-    while let Some(directory) = open.pop() {
-        for entry in fs::read_dir(directory)? {
-            let entry = entry?;
-            // Symbolic links are not followed.
-            let metadata = entry.metadata()?;
-            if metadata.is_dir() {
-                open.push(entry.path());
-            } else {
-                bytes += metadata.len();
-            }
-        }
+        bytes += tree_size(aside.path())?;
     }
     Ok(bytes)
 }

@@ -169,7 +169,10 @@ fn private(root: &Path) -> io::Result<()> {
 
 fn empty_directory(path: &Path) -> io::Result<()> {
     for entry in std::fs::read_dir(path)? {
-        remove_tree(&entry?.path())?;
+        let path = entry?.path();
+        if let Err(error) = remove_tree(&path) {
+            tracing::warn!(path = %path.display(), %error, "failed to remove temporary files");
+        }
     }
     Ok(())
 }

@@ -31,6 +31,7 @@ mod seccomp;
 mod state;
 mod supervisor;
 mod sys;
+mod tree;
 
 pub use capability::capability_names;
 pub use cgroup::{
@@ -61,6 +62,7 @@ pub use sys::file::start_writeback;
 pub use sys::mount::kernel_is_new_enough;
 pub use sys::process::signal;
 pub use sys::terminal::TerminalSize;
+pub use tree::{remove_tree, tree_size};
 
 /// A signal that can be sent to a container.
 pub use rustix::process::Signal;

@@ -61,13 +61,7 @@ pub(crate) fn remove(
 }
 
 fn remove_entry(path: &Path) -> Result<(), DirectoryError> {
-    let is_directory = fs::symlink_metadata(path).is_ok_and(|data| data.is_dir());
-    let result = if is_directory {
-        fs::remove_dir_all(path)
-    } else {
-        fs::remove_file(path)
-    };
-    removed_or_mounted(path, result)
+    removed_or_mounted(path, shoal_engine::runtime::remove_tree(path))
 }
 
 /// Converts the result of a removal. It is not an error if an empty mount point remains, because the operator mounted it.

@@ -44,7 +44,7 @@ impl Drop for Unfinished {
     fn drop(&mut self) {
         if let Some(directory) = self.0.take() {
             // If this fails, the next start deletes the directory.
-            std::thread::spawn(move || fs::remove_dir_all(directory));
+            std::thread::spawn(move || shoal_runtime::remove_tree(&directory));
         }
     }
 }

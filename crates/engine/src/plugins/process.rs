@@ -83,7 +83,7 @@ async fn create(tools: &Tools, plugin: &Installed) -> Result<(), EngineError> {
     let deleted = tools.runtime.delete_keeping(plugin.id.as_str(), KEEP).await;
     deleted.map_err(EngineError::failed)?;
     // Not every plugin replaces the socket of its previous run. The directory does not exist before the first run.
-    let _ = std::fs::remove_dir_all(&plugin.sockets);
+    let _ = shoal_runtime::remove_tree(&plugin.sockets);
     let blueprint = blueprint(plugin);
     let blueprint = tools.stand_ins.fill(&blueprint).unwrap_or(blueprint);
     for mount in &blueprint.mounts {

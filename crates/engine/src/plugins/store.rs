@@ -95,7 +95,7 @@ impl Plugins {
                     plugins.installed.lock().push(installed);
                 }
                 // If this fails, the next start tries again.
-                Ok(None) => drop(fs::remove_dir_all(entry.path())),
+                Ok(None) => drop(shoal_runtime::remove_tree(&entry.path())),
                 Err(error) => warn!(
                     error = error_chain(&error),
                     "failed to load a plugin; skipping it"
@@ -170,8 +170,8 @@ impl Plugins {
         self.installed.lock().retain(|other| other.id != plugin.id);
         json_file::sync_parent(&record)?;
         // The directory exists only if the plugin has run since the host booted.
-        let _ = fs::remove_dir_all(&plugin.sockets);
-        fs::remove_dir_all(&plugin.directory)
+        let _ = shoal_runtime::remove_tree(&plugin.sockets);
+        shoal_runtime::remove_tree(&plugin.directory)
             .map_err(json_file::failed("remove", &plugin.directory))
     }
 }

@@ -24,6 +24,9 @@ const OVERLAYS: [&[u8]; 2] = [b"trusted.overlay.", b"user.overlay."];
 /// The maximum size of an extended attribute, and of a file's list of attribute names.
 const LONGEST: usize = 1 << 16;
 
+/// The maximum nesting of directories. The copy is recursive, and needs three descriptors per level.
+const MAX_DEPTH: usize = 256;
+
 struct TreeCopy<'a> {
     root: BorrowedFd<'a>,
     /// The path of the first copy of each hard-linked file, by device and inode.
@@ -47,6 +50,12 @@ pub(super) fn directory(parent: BorrowedFd<'_>, name: &std::ffi::CStr) -> io::Re
 
 impl TreeCopy<'_> {
     fn directory(&mut self, from: &OwnedFd, to: &OwnedFd, path: &Path) -> io::Result<()> {
+        if path.components().count() > MAX_DEPTH {
+            return Err(io::Error::other(format!(
+                "the image has more than {MAX_DEPTH} nested directories there; mount the volume with nocopy"
+            )));
+        }
+
         for entry in Dir::read_from(from)? {
             let entry = entry?;
             let name = entry.file_name();

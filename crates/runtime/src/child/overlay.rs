@@ -71,7 +71,7 @@ fn directories(lower: &[String], view: &RootDirectories) -> io::Result<Vec<(u64,
 /// them.
 fn renew(view: &RootDirectories) -> Result<(), ChildFailure> {
     for directory in [&view.upper, &view.work] {
-        fs::remove_dir_all(directory)
+        crate::remove_tree(directory)
             .and_then(|()| fs::DirBuilder::new().mode(0o755).create(directory))
             .context(format_args!("recreate {}", directory.display()))?;
     }

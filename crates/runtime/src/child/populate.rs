@@ -17,6 +17,7 @@ use rustix::io::Errno;
 
 use super::copy;
 use crate::process_info::boot_id;
+use crate::tree::remove_tree_at;
 
 /// The prefix of staging directories, followed by the boot id.
 const STAGING: &str = ".shoal-staging-";
@@ -110,7 +111,7 @@ fn publish(volume: BorrowedFd<'_>) -> io::Result<()> {
         }
     }
     flush(volume)?;
-    remove(volume, COMMITTED)?;
+    remove_tree_at(volume, COMMITTED)?;
     flush(volume)
 }
 
@@ -124,31 +125,10 @@ fn discard_all(volume: BorrowedFd<'_>) -> io::Result<()> {
 fn discard(volume: BorrowedFd<'_>, name: &CStr) -> io::Result<()> {
     let trash = CString::new(format!("{STAGING}discarded"))?;
     if name != trash.as_c_str() && exists(volume, name) {
-        remove(volume, &trash)?;
+        remove_tree_at(volume, &trash)?;
         rustix::fs::renameat(volume, name, volume, &trash)?;
     }
-    remove(volume, &trash)
-}
-
-/// Removes a tree without following links.
-pub(super) fn remove(parent: BorrowedFd<'_>, name: &CStr) -> io::Result<()> {
-    // Deeper than any path of an image. A container can create a tree that would overflow the stack.
-    remove_to_depth(parent, name, 2048)
-}
-
-fn remove_to_depth(parent: BorrowedFd<'_>, name: &CStr, depth: u32) -> io::Result<()> {
-    let depth = depth.checked_sub(1).ok_or(Errno::NAMETOOLONG)?;
-    match rustix::fs::unlinkat(parent, name, AtFlags::empty()) {
-        Ok(()) | Err(Errno::NOENT) => return Ok(()),
-        Err(Errno::ISDIR) => {}
-        Err(_) if !exists(parent, name) => return Ok(()),
-        Err(errno) => return Err(errno.into()),
-    }
-    let directory = copy::directory(parent, name)?;
-    for name in names(directory.as_fd())? {
-        remove_to_depth(directory.as_fd(), &name, depth)?;
-    }
-    Ok(rustix::fs::unlinkat(parent, name, AtFlags::REMOVEDIR)?)
+    remove_tree_at(volume, &trash)
 }
 
 fn flush(directory: BorrowedFd<'_>) -> io::Result<()> {

@@ -1,8 +1,6 @@
 //! The files that containers leave on disk, and their removal.
 
-use std::collections::HashSet;
 use std::io;
-use std::io::ErrorKind::NotFound;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
@@ -12,10 +10,10 @@ use tokio::task::spawn_blocking;
 use super::error::{DeleteError, OperationError};
 use super::executor::join;
 use super::runtime::Runtime;
-use crate::errors::ignore;
 use crate::plan::StorageDriver;
 use crate::protocol::Request;
 use crate::quota::{QuotaError, check_quota_support, set_quota};
+use crate::tree::{remove_tree, tree_size};
 
 /// The data that [`Runtime::delete_keeping`] keeps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -101,35 +99,8 @@ impl Runtime {
     /// Returns the size in bytes of the container's writable layer, counting each file once. The container may
     /// keep writing meanwhile. This call blocks.
     pub fn layer_size(&self, id: &str) -> io::Result<u64> {
-        tree_size(self.changes(id, false)?.path().to_owned())
+        tree_size(self.changes(id, false)?.path())
     }
-}
-
-/// Sums the lengths of the files below a directory.
-fn tree_size(root: PathBuf) -> io::Result<u64> {
-    use std::os::unix::fs::MetadataExt;
-    let mut open = vec![root];
-    let mut linked = HashSet::new();
-    let mut bytes = 0;
-    while let Some(directory) = open.pop() {
-        let entries = match std::fs::read_dir(&directory) {
-            // It may have been removed meanwhile.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            other => other?,
-        };
-        for entry in entries.flatten() {
-            // This does not follow symbolic links.
-            let Ok(metadata) = entry.metadata() else {
-                continue;
-            };
-            if metadata.is_dir() {
-                open.push(entry.path());
-            } else if metadata.nlink() == 1 || linked.insert((metadata.dev(), metadata.ino())) {
-                bytes += metadata.len();
-            }
-        }
-    }
-    Ok(bytes)
 }
 
 /// Removes a container's data. It is renamed first, so that a crash leaves no partial state.
@@ -138,14 +109,11 @@ fn remove_state(state: &Path, log: &Path, aside: &Path, keep: Keep) -> Result<()
         let path = path.to_path_buf();
         move |source| DeleteError::Remove { path, source }
     };
-    let remove = |path: &Path| match std::fs::remove_dir_all(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotADirectory => std::fs::remove_file(path),
-        removed => ignore(NotFound, removed),
-    };
     // A rename may fail on a full disk, where removal must still work.
-    let put_aside = |from: &Path, to: &Path| std::fs::rename(from, to).or_else(|_| remove(from));
+    let put_aside =
+        |from: &Path, to: &Path| std::fs::rename(from, to).or_else(|_| remove_tree(from));
     if keep == Keep::default() && std::fs::rename(state, aside).is_ok() {
-        return std::fs::remove_dir_all(aside).map_err(failed(aside));
+        return remove_tree(aside).map_err(failed(aside));
     }
     if !keep.layer {
         // This also creates the trash directory if it does not exist yet.
@@ -161,7 +129,7 @@ fn remove_state(state: &Path, log: &Path, aside: &Path, keep: Keep) -> Result<()
         // The next start replaces these files, so a crash may leave any of them behind.
         for name in ["etc"].iter().chain(&crate::child::ETC) {
             let path = state.join(name);
-            remove(&path).map_err(failed(&path))?;
+            remove_tree(&path).map_err(failed(&path))?;
         }
         if !keep.log {
             for n in 0.. {
@@ -173,5 +141,5 @@ fn remove_state(state: &Path, log: &Path, aside: &Path, keep: Keep) -> Result<()
             }
         }
     }
-    remove(aside).map_err(failed(aside))
+    remove_tree(aside).map_err(failed(aside))
 }

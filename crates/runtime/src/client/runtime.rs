@@ -1,6 +1,5 @@
 //! [`Runtime`], the handle for all operations on containers.
 
-use std::io::ErrorKind::NotFound;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::Arc;
@@ -16,7 +15,6 @@ use super::fake::FakeSupervisor;
 use super::link::{FIRST_BACKOFF, Inner, LONGEST_BACKOFF, TIMEOUT};
 use super::storage;
 use crate::Signal;
-use crate::errors::ignore;
 use crate::paths::Paths;
 use crate::plan::{CreateRequest, Plan};
 use crate::protocol::{Failure, PROTOCOL, Reply, Request, build_of};
@@ -114,7 +112,7 @@ impl Runtime {
             state_root: config.state_root.clone(),
         };
         check(&config, &paths)?;
-        empty_trash(&paths)?;
+        empty_trash(&paths);
         if fake.is_none() {
             config.storage_driver = Some(storage::select(config.storage_driver, &paths));
         }
@@ -339,8 +337,9 @@ pub(super) fn unexpected(id: &str, reply: Reply) -> OperationError {
 }
 
 /// Removes the leftovers of interrupted deletions.
-fn empty_trash(paths: &Paths) -> Result<(), OpenError> {
+fn empty_trash(paths: &Paths) {
     let path = paths.trash();
-    let removed = ignore(NotFound, std::fs::remove_dir_all(&path));
-    removed.map_err(|source| OpenError::Prepare { path, source })
+    if let Err(error) = crate::remove_tree(&path) {
+        tracing::warn!(path = %path.display(), %error, "failed to remove the files of deleted containers");
+    }
 }

@@ -184,7 +184,7 @@ pub(super) fn discard(id: &str, paths: &Paths, cgroups: &CgroupHost) -> Vec<Stri
     let record = fs::read(own.record()).ok();
     let record = record.and_then(|bytes| serde_json::from_slice::<Record>(&bytes).ok());
     if record.is_some_and(|record| record.made_state && !record.ready) {
-        let _ = fs::remove_dir_all(&own.state);
+        let _ = crate::remove_tree(&own.state);
     }
     errors.extend(directories::remove(&own, &cgroup));
     errors

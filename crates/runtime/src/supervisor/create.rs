@@ -80,7 +80,7 @@ pub(super) fn make(
         let _ = groups.remove(CGROUP_TIMEOUT);
         let _ = fs::remove_dir_all(&own.bundle);
         if made_state {
-            let _ = fs::remove_dir_all(&own.state);
+            let _ = crate::remove_tree(&own.state);
         }
     }
     result
@@ -283,6 +283,6 @@ pub(super) fn remove(container: &Container) {
         note(&error);
     }
     if container.record.made_state {
-        let _ = fs::remove_dir_all(&container.paths.state);
+        let _ = crate::remove_tree(&container.paths.state);
     }
 }

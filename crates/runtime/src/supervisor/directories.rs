@@ -38,7 +38,7 @@ pub(super) fn make_state(
     let made = ensure_state(own)?;
     let filled = fill_state(plan, own, made);
     if filled.is_err() && made {
-        let _ = fs::remove_dir_all(&own.state);
+        let _ = crate::remove_tree(&own.state);
     }
     filled.map(|()| (made, true))
 }
@@ -78,7 +78,7 @@ fn renew_layer(own: &ContainerPaths, layer: Layer) -> Result<(), Failure> {
     let is_whole = layer == Layer::Kept || of_this_boot();
     let contents = (!is_whole).then(|| [own.upper(), own.copy()]);
     for directory in contents.into_iter().flatten().chain([own.work()]) {
-        ignore(NotFound, fs::remove_dir_all(&directory)).map_err(step("remove", &directory))?;
+        crate::remove_tree(&directory).map_err(step("remove", &directory))?;
     }
     if layer == Layer::Kept {
         // This marker tells the container's process to check that the layer is not mounted elsewhere.
@@ -98,7 +98,7 @@ pub(crate) fn with_layer<T>(
         .and_then(|()| make_directories(own))
         .and_then(|()| work());
     if made && done.is_err() {
-        let _ = fs::remove_dir_all(&own.state);
+        let _ = crate::remove_tree(&own.state);
     }
     done
 }
@@ -167,7 +167,7 @@ impl SandboxData {
 impl Drop for SandboxData {
     fn drop(&mut self) {
         if let Some(paths) = &self.0 {
-            let _ = fs::remove_dir_all(&paths.state);
+            let _ = crate::remove_tree(&paths.state);
         }
     }
 }

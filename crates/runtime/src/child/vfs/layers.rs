@@ -11,7 +11,8 @@ use rustix::io::Errno;
 
 use super::files::{self, Copier, Entry};
 use crate::child::copy;
-use crate::child::populate::{names, remove};
+use crate::child::populate::names;
+use crate::tree::remove_tree_at;
 
 /// The attribute that makes an empty file a whiteout, on file systems that refuse the usual device.
 const WHITEOUT: &CStr = c"user.overlay.whiteout";
@@ -32,7 +33,7 @@ fn apply_directory(
     for name in names(from.as_fd())? {
         let entry = Entry::open(from, path, &name)?;
         if entry.kind() != FileType::Directory {
-            remove(to.as_fd(), &name)?;
+            remove_tree_at(to.as_fd(), &name)?;
             if !is_whiteout(&entry)? {
                 copier.copy(&entry, to)?;
             }
@@ -43,7 +44,7 @@ fn apply_directory(
         let is_directory =
             existing.is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode).is_dir());
         if !is_directory || is_opaque(&source) {
-            remove(to.as_fd(), &name)?;
+            remove_tree_at(to.as_fd(), &name)?;
             fs::mkdirat(to, &name, Mode::RWXU)?;
         }
         let target = copy::directory(to.as_fd(), &name)?;

@@ -178,9 +178,8 @@ impl Membership for SwarmMembership {
     fn task_logs(&self, task: TaskId, options: LogOptions) -> BoxFuture<'_, Result<LogRecords>> {
         Box::pin(async move {
             let (engine, container) = (self.node.agent().engine(), container_id(&task));
-            let state = engine.runtime().state(container.as_str()).await;
-            let state = state.map_err(failed("look for the task's container"))?;
-            if state.is_some() {
+            let has_logs = engine.has_logs(container).await;
+            if has_logs.map_err(failed("look for the task's container"))? {
                 return Ok(engine.logs(container, options).err_into().boxed());
             }
             let member = self.node.member();

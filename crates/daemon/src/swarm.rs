@@ -62,7 +62,7 @@ pub(crate) async fn task_logs(
 ) -> Result<LogRecords> {
     let nothing = || Ok(Box::pin(stream::empty()) as LogRecords);
     let state = manager.control().local_state();
-    // A task on this node reaches this point only if it has no container, in which case it has no logs.
+    // A task on this node reaches this point only if it has no logs.
     if state
         .task(&task)
         .is_some_and(|task| task.node == Some(here))

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream::BoxStream};
-use shoal_runtime::LogError;
+use shoal_runtime::{LogError, OperationError};
 use shoal_types::{ContainerId, Timestamp, wire::LogOptions};
 
 use crate::{clock, engine::Engine};
@@ -17,6 +17,12 @@ pub struct LogRecord {
 }
 
 impl Engine {
+    /// Returns whether the container exists, or has left a log from before a reboot.
+    pub async fn has_logs(&self, id: ContainerId) -> Result<bool, OperationError> {
+        let (runtime, id) = (self.runtime(), id.as_str());
+        Ok(runtime.state(id).await?.is_some() || runtime.places(id).log.exists())
+    }
+
     /// Streams a container's output. With `follow`, the stream ends when the container has exited.
     pub fn logs(
         &self,

@@ -171,14 +171,12 @@ async fn send_logs(
     let stream = dial_back(dialer, ticket).await?;
     let (mut to_manager, mut from_manager) = session::open::<LogFrame, LogFrame, _>(stream);
     let container = container_id(&task);
-    let state = engine.runtime().state(container.as_str()).await;
     let failed = |error: &dyn std::error::Error| LogFrame::Failed {
         reason: error_chain(error),
     };
-    match state {
-        // A task without a container has no logs.
-        Ok(None) => return Ok(to_manager.close().await?),
-        Ok(Some(_)) => {}
+    match engine.has_logs(container).await {
+        Ok(false) => return Ok(to_manager.close().await?),
+        Ok(true) => {}
         Err(error) => {
             to_manager.send(&failed(&error)).await?;
             return Ok(to_manager.close().await?);

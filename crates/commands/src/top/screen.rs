@@ -142,7 +142,7 @@ fn follow_logs(api: &Client, target: &Target) -> Option<LogBatches> {
 
 pub(crate) async fn run(session: &Session) -> Result {
     if !io::stdin().is_terminal() || !output::is_terminal() {
-        return Err(CliError::Usage(
+        return Err(CliError::Message(
             "shoal top without a container needs a terminal: use shoal status, or shoal top CONTAINER".to_owned(),
         ));
     }

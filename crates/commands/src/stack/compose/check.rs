@@ -110,6 +110,14 @@ fn visit(
     warnings: &mut Warnings,
 ) -> bool {
     if entry.key.starts_with("x-") {
+        // Other tools may use this key, with their own format.
+        let is_map = |node: &Node| matches!(node.data, Data::Map(_));
+        let has_maps = matches!(&entry.value.data, Data::List(items) if items.iter().any(is_map));
+        if path == "services.*.x-routes" && (is_map(&entry.value) || has_maps) {
+            let message = "is ignored, because it has a mapping: write routes as strings, such as example.com:8000";
+            warnings.add(&entry.key, message, entry.line);
+            return false;
+        }
         if matches!(path, "services.*.x-route" | "services.*.deploy.x-routes") {
             let message = "has no effect: put the routes in the service's x-routes";
             warnings.add(&entry.key, message, entry.line);

@@ -25,6 +25,18 @@ fn merged(base: &str, over: &str) -> String {
 }
 
 #[test]
+fn x_routes_of_another_tool_are_ignored() {
+    for routes in ["{web: /app}", "[{path: /app}]"] {
+        assert!(
+            faults(&format!(
+                "services: {{a: {{image: x, x-routes: {routes}}}}}"
+            ))
+            .is_empty()
+        );
+    }
+}
+
+#[test]
 fn a_later_file_replaces_texts_and_adds_to_lists() {
     assert_eq!(
         merged(

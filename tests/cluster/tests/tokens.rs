@@ -374,7 +374,7 @@ fn a_token_sees_only_its_share_and_its_streams_end_with_it() {
             Option::is_some,
         );
     }
-    for (_, path) in &streams[..2] {
+    for (_, path) in &streams {
         contains_all(&read(path), &["may have expired or been revoked"]);
     }
     refused(&ci.try_run("service ls"), "revoked");

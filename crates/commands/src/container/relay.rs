@@ -117,6 +117,16 @@ impl Relay {
         let mut buffer = vec![0; BUFFER_SIZE];
         loop {
             let count = reader.read(&mut buffer).await;
+            // This is how TLS reports a connection that was closed without notice.
+            if count
+                .as_ref()
+                .is_err_and(|error| error.kind() == io::ErrorKind::UnexpectedEof)
+            {
+                output.flush().await?;
+                return Err(CliError::message(
+                    "the daemon closed the connection to the container. If you use a token, it may have expired or been revoked",
+                ));
+            }
             match count.map_err(CliError::file("connection to the container"))? {
                 0 => return output.flush().await,
                 count => output.pass(&buffer[..count]).await?,

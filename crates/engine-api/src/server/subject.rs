@@ -73,7 +73,17 @@ pub(super) fn check_stored(
 ) -> ApiResult<()> {
     let check = |kind, name: &str, labels: &Map| {
         let stack = stack_of(labels);
-        caller.authorize(permission, Target::Object(Object { kind, name, stack }))
+        let checked = caller.authorize(permission, Target::Object(Object { kind, name, stack }));
+
+        // A reference by ID must not reveal the name of another stack's object.
+        checked.map_err(|error| match (kind, caller.stack()) {
+            (ObjectKind::Network, Some(own)) if permission == Permission::Inspect && name == reference && find::builtin_network(name).is_none() => {
+                let needed = Allow::Network(name.to_owned());
+                let message = format!("access denied: network {name} does not belong to the token's stack {own}: this needs a token with --allow {needed}");
+                ApiError { message, ..error }
+            }
+            _ => error,
+        })
     };
     match subject {
         Subject::Service => {

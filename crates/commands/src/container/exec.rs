@@ -85,6 +85,16 @@ pub(super) async fn exec(session: &Session, args: &ExecArgs) -> Result {
     };
     // A missing container is reported before a missing terminal.
     let container = find::inspect(api, &args.container).await?;
+    let is_task = container
+        .config
+        .labels
+        .contains_key("com.docker.swarm.task.id");
+    if crate::remote::dialer::uses_fallback() && !is_task {
+        return Err(CliError::message(format!(
+            "{} is not a task, so it may be another container than on the context's host: select its node with --host",
+            args.container
+        )));
+    }
     terminal::check(request.attach_stdin, args.tty)?;
 
     let id = api.create_exec(&container.id, &request).await?.id;

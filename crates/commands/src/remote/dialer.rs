@@ -4,7 +4,10 @@ use std::{
     fmt, io,
     pin::Pin,
     process::Stdio,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     task::{Context, Poll},
 };
 
@@ -25,9 +28,26 @@ use crate::{
 /// The exit status of a shell that did not find the command.
 const NOT_FOUND: i32 = 127;
 
+static USES_FALLBACK: AtomicBool = AtomicBool::new(false);
+
+/// Returns whether this command has connected to a fallback instead of its context's host.
+pub(crate) fn uses_fallback() -> bool {
+    USES_FALLBACK.load(Ordering::Relaxed)
+}
+
 /// Returns an endpoint for the first of `hosts` whose daemon is reachable. `program` is the shell command for `shoal` there.
 pub(crate) fn endpoint(hosts: Vec<Arc<Ssh>>, program: &str) -> Endpoint {
+    endpoint_with_hint(hosts, program, None)
+}
+
+/// Like [`endpoint`]. If no host is reachable, the error suggests `unused_fallback`.
+pub(super) fn endpoint_with_hint(
+    hosts: Vec<Arc<Ssh>>,
+    program: &str,
+    unused_fallback: Option<String>,
+) -> Endpoint {
     Endpoint::Custom(Arc::new(SshDialer {
+        unused_fallback,
         hosts,
         program: program.to_owned(),
         selected: Mutex::new(None),
@@ -36,6 +56,7 @@ pub(crate) fn endpoint(hosts: Vec<Arc<Ssh>>, program: &str) -> Endpoint {
 
 #[derive(Debug)]
 struct SshDialer {
+    unused_fallback: Option<String>,
     hosts: Vec<Arc<Ssh>>,
     program: String,
     /// A command stays with one host, because later requests depend on that node's images, builds and exec sessions.
@@ -87,12 +108,15 @@ impl SshDialer {
                 continue;
             }
             if !errors.is_empty() {
+                USES_FALLBACK.store(true, Ordering::Relaxed);
                 let (errors, address) = (CliError::Several(errors), ssh.address());
                 output::note(format!("WARNING: {errors}\nUsing {address} instead"));
             }
             *selected = Some(ssh.clone());
             return Ok(ssh.clone());
         }
+
+        errors.extend(self.unused_fallback.iter().map(|fallback| CliError::message(format!("This command acts on one node, so it uses no fallback. To run it on another manager: shoal --host {fallback} ..."))));
         Err(CliError::Several(errors))
     }
 }

@@ -14,7 +14,7 @@ use shoal_api_types::{
 
 use super::{
     address::parse_host,
-    dialer::endpoint,
+    dialer::endpoint_with_hint,
     ssh::Ssh,
     store::{DEFAULT, Store},
 };
@@ -67,6 +67,23 @@ impl Reach {
                 | "service" | "stack" | "status" | "token" | "web",
                 _,
             )) => Self::Cluster,
+            // On a fallback, `exec` accepts only the containers of tasks.
+            Some(("exec", _)) => Self::Cluster,
+            Some(("container", container)) if container.subcommand_name() == Some("exec") => {
+                Self::Cluster
+            }
+            Some(("volume", volume)) => match volume.subcommand() {
+                Some(("home" | "merge" | "move" | "release", _)) => Self::Cluster,
+                Some(("ls", ls)) if ls.get_flag("cluster") => Self::Cluster,
+                Some(("export" | "import", args))
+                    if args
+                        .get_one::<String>("node")
+                        .is_some_and(|node| !matches!(node.as_str(), "" | "self")) =>
+                {
+                    Self::Cluster
+                }
+                _ => Self::Node,
+            },
             Some(("top", top)) if !top.contains_id("container") => Self::Cluster,
             Some(("system", system)) if system.subcommand_name() == Some("dial-stdio") => {
                 Self::Local
@@ -207,6 +224,10 @@ impl Target<'_> {
                 (endpoint, _) => endpoint,
             });
         }
+        let unused = fallbacks
+            .first()
+            .filter(|_| self.reach == Reach::Node)
+            .cloned();
         let fallbacks = fallbacks.iter().filter(|_| self.reach == Reach::Cluster);
         let mut hosts = Vec::new();
         for address in std::iter::once(host).chain(fallbacks.map(String::as_str)) {
@@ -214,7 +235,7 @@ impl Target<'_> {
             ssh.is_interactive = self.is_interactive;
             hosts.push(Arc::new(ssh));
         }
-        Ok(endpoint(hosts, "shoal"))
+        Ok(endpoint_with_hint(hosts, "shoal", unused))
     }
 
     /// Returns the token in `SHOAL_TOKEN`. It is not a flag, because other users can read a command line.
@@ -354,5 +375,23 @@ mod tests {
         assert!(parse_host("ftp://h").is_err());
         assert_eq!(secure_port("h:2375", "tcp://h"), "h:2376");
         assert_eq!(secure_port("h:2375", "h:2375"), "h:2375");
+    }
+
+    #[test]
+    fn commands_that_need_no_particular_node_use_fallbacks() {
+        for (line, reach) in [
+            ("volume ls --cluster", Reach::Cluster),
+            ("volume import --node b data", Reach::Cluster),
+            ("volume home data b", Reach::Cluster),
+            ("exec web.1 sh", Reach::Cluster),
+            ("volume ls", Reach::Node),
+            ("volume import data", Reach::Node),
+            ("volume rm data", Reach::Node),
+        ] {
+            let command = <crate::Cli as clap::CommandFactory>::command();
+            let matches =
+                command.try_get_matches_from(["shoal"].into_iter().chain(line.split(' ')));
+            assert_eq!(Reach::of(&matches.unwrap()), reach, "{line}");
+        }
     }
 }

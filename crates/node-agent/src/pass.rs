@@ -84,7 +84,8 @@ pub enum Effect {
     ScanMounts,
     /// Unmount the volumes that are no longer in use.
     ReleaseVolumes,
-    /// Report the current status of these tasks, because it was not delivered before the agent restarted.
+    /// Report the current status of these tasks, because the agent has restarted or the managers
+    /// were restored from a backup.
     Report(Vec<TaskId>),
     /// Remove the containers and records of tasks that are not in the assignment set.
     Sweep(Arc<Assignments>),
@@ -129,7 +130,8 @@ pub fn pass(view: &View) -> Vec<Effect> {
         effects.push(Effect::ScanMounts);
     }
     effects.push(Effect::ReleaseVolumes);
-    if !is_loaded && !progress.has_reported {
+    let has_reported = progress.has_reported && progress.epoch == set.generation.epoch();
+    if let Some(ahead) = ahead.filter(|_| !is_loaded && !has_reported) {
         effects.push(Effect::Report(ahead));
     }
     if !is_loaded && !progress.has_swept {
@@ -140,8 +142,8 @@ pub fn pass(view: &View) -> Vec<Effect> {
 }
 
 /// Adds the effects that retire, update and start workers. Returns the tasks whose local state is newer than their state in
-/// `set`.
-fn assign_tasks(view: &View, set: &Assignments, effects: &mut Vec<Effect>) -> Vec<TaskId> {
+/// `set`, or `None` while a task waits for its slot.
+fn assign_tasks(view: &View, set: &Assignments, effects: &mut Vec<Effect>) -> Option<Vec<TaskId>> {
     let assigned: BTreeSet<TaskId> = set.tasks.iter().map(|task| task.id).collect();
     for (id, worker) in &view.workers {
         if worker.desired.is_some() && !assigned.contains(id) {
@@ -149,10 +151,11 @@ fn assign_tasks(view: &View, set: &Assignments, effects: &mut Vec<Effect>) -> Ve
         }
     }
     let occupied = occupied_slots(view, set);
-    let mut ahead = Vec::new();
+    let (mut ahead, mut is_complete) = (Vec::new(), true);
     for task in &set.tasks {
         let is_successor = task.desired.wants_run() && !task.status.state.is_terminal();
         if is_successor && occupied.contains(&(task.service, &task.slot)) {
+            is_complete = false;
             continue;
         }
         let state = if let Some(worker) = view.workers.get(&task.id) {
@@ -172,7 +175,7 @@ fn assign_tasks(view: &View, set: &Assignments, effects: &mut Vec<Effect>) -> Ve
             ahead.push(task.id);
         }
     }
-    ahead
+    is_complete.then_some(ahead)
 }
 
 /// Returns the slots of tasks that are still active here although the managers regard them as ended. Outdated saved assignments
@@ -218,6 +221,9 @@ pub struct Progress {
     networks: Option<Vec<NetworkState>>,
     has_failed_networks: bool,
     has_scanned_mounts: bool,
+    /// The cluster's epoch in the last pass.
+    epoch: u64,
+    /// The managers of that epoch have been sent every status that they lacked.
     has_reported: bool,
     has_swept: bool,
 }
@@ -250,6 +256,11 @@ impl Progress {
         (self.reserved, self.networks) = (None, None);
     }
 
+    /// Makes the next pass report every task whose local state is newer than the managers'.
+    pub fn report_again(&mut self) {
+        self.has_reported = false;
+    }
+
     /// Returns the delay after which a pass must run even if nothing changes.
     pub fn retry_after(&self) -> Option<Duration> {
         let networks = self.has_failed_networks.then_some(NETWORK_RETRY);
@@ -268,6 +279,10 @@ impl Progress {
                     (succeeded.then_some(networks), !succeeded);
             }
             Effect::ScanMounts => self.has_scanned_mounts = succeeded,
+            // This precedes the report in every pass.
+            Effect::AttachContainers(set) if set.generation.epoch() != self.epoch => {
+                (self.epoch, self.has_reported) = (set.generation.epoch(), false);
+            }
             Effect::Report(_) => self.has_reported = succeeded,
             Effect::Sweep(_) => self.has_swept = succeeded,
             Effect::Acknowledge(_) if self.has_taken_ports => self.reserved = None,
@@ -475,5 +490,34 @@ mod tests {
         assert_eq!(node.progress.retry_after(), None);
         node.progress.resync();
         assert_eq!(node.reconcile(&set, |_| false)[..2], expected);
+    }
+
+    #[test]
+    fn a_restored_manager_learns_that_its_task_has_ended() {
+        let (set, task) = assigned(TaskState::Running);
+        let mut node = Node::default();
+        node.reconcile(&set, |_| false);
+
+        let restored = Arc::new(Assignments {
+            generation: Generation::of(1, shoal_types::Version(3)),
+            ..Assignments::clone(&set)
+        });
+        let successor = Arc::new(Task {
+            id: TaskId::from_random([99; 17]),
+            ..Task::clone(&task)
+        });
+        node.workers = vec![
+            (task.clone(), Some(Desired::Shutdown), TaskState::Shutdown),
+            (successor, Some(Desired::Running), TaskState::Running),
+        ];
+        let reports = |node: &mut Node| {
+            node.reconcile(&restored, |_| false)
+                .contains(&Report(vec![task.id]))
+        };
+        assert!(!reports(&mut node), "the slot is still occupied");
+
+        node.workers.pop();
+        assert!(reports(&mut node));
+        assert!(!reports(&mut node));
     }
 }

@@ -302,6 +302,21 @@ counter! {
     Generation(u64),
 }
 
+impl Generation {
+    /// The number of low bits that hold the state's version. The higher bits hold the epoch.
+    const VERSION_BITS: u32 = 48;
+
+    /// The epoch takes precedence, because a recovered cluster may restart from an older version.
+    pub fn of(epoch: u16, version: Version) -> Self {
+        Self(u64::from(epoch) << Self::VERSION_BITS | version.0)
+    }
+
+    /// Returns the cluster's epoch, which `swarm init --force-new-cluster` raises.
+    pub fn epoch(self) -> u64 {
+        self.0 >> Self::VERSION_BITS
+    }
+}
+
 fn digit_of(value: u64) -> u8 {
     const DIGITS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
     DIGITS[usize::try_from(value).expect("a digit is small")]

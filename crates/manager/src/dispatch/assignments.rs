@@ -18,14 +18,10 @@ use shoal_types::{
 
 use crate::{images::ImagePlan, root_rotation, routing::router_assignment};
 
-/// The number of low bits of a generation that hold the version. The higher bits hold the epoch.
-const VERSION_BITS: u32 = 48;
-
-/// Returns the generation of `state`. The epoch takes precedence, because a recovered cluster may restart from an older
-/// version.
+/// Returns the generation of `state`.
 pub(crate) fn generation(state: &State) -> Generation {
     let epoch = state.cluster().map_or(0, |cluster| cluster.epoch);
-    Generation(u64::from(epoch) << VERSION_BITS | state.version().0)
+    Generation::of(epoch, state.version())
 }
 
 /// The parts of assignments that are computed once per state and shared by all nodes.
@@ -147,7 +143,7 @@ pub(super) fn empty_assignments(state: &State) -> Assignments {
 pub fn assignments_with(shared: &mut SharedParts, state: &State, node: NodeId) -> Assignments {
     let tasks: Vec<Arc<Task>> = state
         .tasks_on(node)
-        .filter(|task| is_assigned(task))
+        .filter(|task| is_assigned(task) && !is_withheld(state, task))
         .cloned()
         .collect();
     let mut networks: BTreeMap<NetworkId, &Arc<Network>> = state
@@ -214,6 +210,14 @@ pub fn assignments_with(shared: &mut SharedParts, state: &State, node: NodeId) -
         containers,
         extensions,
     }
+}
+
+/// Returns whether the task would start on a volume that it must leave. Its node gets the task once
+/// the orchestrator has stopped it.
+fn is_withheld(state: &State, task: &Task) -> bool {
+    task.status.state == TaskState::Assigned
+        && task.desired.wants_run()
+        && crate::volumes::is_evicted(state, task)
 }
 
 /// Returns the secrets or configs that `files` refer to.

@@ -33,6 +33,8 @@ use crate::{
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time that a starting manager has to learn whether it is the leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a new session waits for the commit of its node's volumes.
+const DESCRIPTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longer status messages are truncated, because every one of them is replicated.
 const MAX_TEXT_BYTES: usize = 4096;
 /// Commits come in bursts. This delay lets one set cover a burst.
@@ -151,7 +153,23 @@ async fn welcome<S: AsyncRead + AsyncWrite>(
     let level = description.extensions.feature_level;
     // Stored only now, because a refused agent's description may be another machine's.
     if known.is_some_and(|known| known.description != description) {
+        let volumes = description.extensions.volumes.clone();
         hub.reports.add_description(node, description);
+
+        // After a restore of the managers, the node's volumes can show that a task must not start.
+        let is_stored = |state: &State| {
+            state
+                .node(&node)
+                .is_none_or(|known| known.description.extensions.volumes == volumes)
+        };
+        let mut states = store.watch();
+        drop(
+            timeout(
+                DESCRIPTION_TIMEOUT,
+                states.wait_for(|state| is_stored(state)),
+            )
+            .await,
+        );
     }
 
     let session = hub
@@ -394,7 +412,8 @@ pub fn assignment_message(
     last: Option<&Assignments>,
     next: &Assignments,
 ) -> Option<ManagerMessage> {
-    match last {
+    // A node ignores the sets of a restored manager until the epoch is raised.
+    match last.filter(|last| last.generation.epoch() == next.generation.epoch()) {
         None => Some(ManagerMessage::Assignments(next.clone())),
         Some(last) if same_content(last, next) => None,
         Some(last) => {
@@ -493,5 +512,19 @@ mod tests {
         };
         let (running, failed) = (with_port(TaskState::Running), with_port(TaskState::Failed));
         assert!(!same_for_node(&running, &failed), "its port is free now");
+    }
+
+    #[test]
+    fn a_new_epoch_sends_the_complete_set_again() {
+        let set = |epoch, version| Assignments {
+            generation: Generation::of(epoch, shoal_types::Version(version)),
+            ..Assignments::default()
+        };
+
+        assert_eq!(assignment_message(Some(&set(0, 5)), &set(0, 6)), None);
+        assert_eq!(
+            assignment_message(Some(&set(0, 5)), &set(1, 6)),
+            Some(ManagerMessage::Assignments(set(1, 6)))
+        );
     }
 }

@@ -292,7 +292,16 @@ pub(crate) fn check_archive(to: Option<&Path>) -> Result {
 }
 
 /// Writes an archive to a file, or to standard output.
-pub(crate) async fn write_archive(mut archive: ByteStream, to: Option<&Path>) -> Result {
+pub(crate) async fn write_archive(archive: ByteStream, to: Option<&Path>) -> Result {
+    write_archive_with_mode(archive, to, 0o666).await
+}
+
+/// Like [`write_archive`]. On Unix, the file gets `mode`, less the umask.
+pub(crate) async fn write_archive_with_mode(
+    mut archive: ByteStream,
+    to: Option<&Path>,
+    mode: u32,
+) -> Result {
     let Some(path) = to else {
         while let Some(chunk) = archive.try_next().await? {
             output::write(chunk)?;
@@ -301,13 +310,15 @@ pub(crate) async fn write_archive(mut archive: ByteStream, to: Option<&Path>) ->
     };
     // The rename below would replace a device or a named pipe.
     if path.exists() && !path.is_file() {
-        return write_file(archive, path, path).await.map(drop);
+        return write_file(archive, path, path, mode).await.map(drop);
     }
     // An existing file is only replaced by a complete archive.
     let mut partial = path.as_os_str().to_owned();
     partial.push(".partial");
+    // The leftover of an interrupted command would keep its mode.
+    let _ = tokio::fs::remove_file(&partial).await;
     let result = async {
-        let file = write_file(archive, Path::new(&partial), path).await?;
+        let file = write_file(archive, Path::new(&partial), path, mode).await?;
         file.sync_all().await.map_err(CliError::path(path))?;
         tokio::fs::rename(&partial, path)
             .await
@@ -322,8 +333,24 @@ pub(crate) async fn write_archive(mut archive: ByteStream, to: Option<&Path>) ->
 }
 
 /// Writes an archive to `to`. Errors name the path `shown`.
-async fn write_file(mut archive: ByteStream, to: &Path, shown: &Path) -> Result<tokio::fs::File> {
-    let file = tokio::fs::File::create(to).await;
+async fn write_file(
+    mut archive: ByteStream,
+    to: &Path,
+    shown: &Path,
+    mode: u32,
+) -> Result<tokio::fs::File> {
+    let mut options = tokio::fs::File::options();
+    #[cfg(unix)]
+    options.mode(mode);
+    #[cfg(not(unix))]
+    let _ = mode;
+
+    let file = options
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .open(to)
+        .await;
     let mut file = file.map_err(CliError::path(shown))?;
     while let Some(chunk) = archive.try_next().await? {
         let written = file.write_all(&chunk).await;

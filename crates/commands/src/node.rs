@@ -1,6 +1,7 @@
 //! `shoal node …`.
 
 mod add;
+mod remove;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use clap::{Args, Subcommand};
@@ -15,7 +16,7 @@ use crate::{
     opts::{self, ListArgs, list},
     output::{self, Columns, Row, human, table},
     service::{TaskListArgs, node_id, print_tasks},
-    session::{Session, for_each_name, refusal},
+    session::{Session, refusal},
 };
 
 #[derive(Debug, Subcommand)]
@@ -99,9 +100,7 @@ pub(crate) async fn run(session: &Session, command: NodeCommand) -> Result {
         NodeCommand::Inspect(args) => inspect_nodes(session, &args).await,
         NodeCommand::Ls(args) => ls(session, &args).await,
         NodeCommand::Ps(args) => ps(session, &args).await,
-        NodeCommand::Rm(args) => {
-            for_each_name(&args.nodes, false, |node| api.remove_node(node, args.force)).await
-        }
+        NodeCommand::Rm(args) => remove::run(session, &args.nodes, args.force).await,
         NodeCommand::Update(args) => {
             let mut node = api.edit_node(&args.node).await?;
             edit(&mut node.spec, &args)?;

@@ -189,10 +189,7 @@ pub(crate) async fn run(session: &Session, command: SwarmCommand) -> Result {
         SwarmCommand::Init(args) => init(session, &args).await,
         SwarmCommand::Join(args) => join(session, &args).await,
         SwarmCommand::JoinToken(args) => join_token(session, &args).await,
-        SwarmCommand::Leave { force } => {
-            session.api.leave_swarm(force).await?;
-            output::line("Node left the swarm.")
-        }
+        SwarmCommand::Leave { force } => leave(session, force).await,
         SwarmCommand::Unlock => unlock(session).await,
         SwarmCommand::UnlockKey(args) => unlock_key(session, &args).await,
         SwarmCommand::Update {
@@ -200,6 +197,23 @@ pub(crate) async fn run(session: &Session, command: SwarmCommand) -> Result {
             volume_policy,
         } => update(session, &settings, volume_policy).await,
     }
+}
+
+async fn leave(session: &Session, force: bool) -> Result {
+    session.api.leave_swarm(force).await?;
+
+    // Docker and earlier releases reject this filter.
+    let filters = shoal_api_types::client::Filters::default().with("service-data", "true");
+    let list = session.api.volumes(&filters).await.unwrap_or_default();
+    let names: Vec<String> = list.volumes.into_iter().map(|volume| volume.name).collect();
+    if !names.is_empty() {
+        output::note(format!(
+            "WARNING: the data of these volumes has not moved to another node: {}\n\
+             Keep this node's disk, or save the data with \"shoal volume export\"",
+            names.join(", ")
+        ));
+    }
+    output::line("Node left the swarm.")
 }
 
 fn apply(spec: &mut SwarmSpec, settings: &Settings, trust_root: Option<&str>) {

@@ -2,6 +2,7 @@
 
 mod archive;
 mod cluster;
+mod merge;
 
 use clap::{Args, Subcommand};
 use shoal_api_types::wire::{Volume, VolumeCreate};
@@ -47,6 +48,8 @@ pub(crate) enum VolumeCommand {
         #[command(flatten)]
         args: ListArgs,
     },
+    /// Combine the copies of a split volume on one node, and gather its tasks there
+    Merge(merge::MergeArgs),
     /// Move a volume, and the tasks that use it, to another node
     Move(cluster::MoveArgs),
     /// Remove unused local volumes
@@ -119,6 +122,7 @@ pub(crate) async fn run(session: &Session, command: VolumeCommand) -> Result {
             args,
         } => cluster::ls(session, &args).await,
         VolumeCommand::Ls { args, .. } => ls(session, &args).await,
+        VolumeCommand::Merge(args) => Box::pin(merge::run(api, &args)).await,
         VolumeCommand::Move(args) => cluster::start_move(session, &args).await,
         VolumeCommand::Home { volume, node } => {
             let node = node_id(api, &node).await?;

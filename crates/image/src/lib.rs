@@ -80,7 +80,7 @@ pub use build_cache::{AssembleError, BuildStore, Scratch};
 pub use catalog::{Descriptor, LookupError};
 pub use changes::ChangeError;
 pub use commit::{Commit, CommitError};
-pub use digest::{Digest, ImageId, ParseDigestError};
+pub use digest::{Digest, Hasher, HashingWriter, ImageId, ParseDigestError};
 pub use disk_space::DiskSpace;
 pub use distribution::DistributionInfo;
 pub use document::{CONFIG_SCHEMA, DockerFields, DocumentError, Healthcheck, ImageDocument};

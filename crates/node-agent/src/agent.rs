@@ -187,6 +187,10 @@ impl Agent {
         inner.report_images();
         let describing = inner.clone();
         let report = move |copies| describing.describe(|node| &mut node.extensions.volumes, copies);
+        // The saved tasks show which volumes an earlier release has used.
+        if let Some(set) = &inner.context.loaded {
+            volumes::mark(inner.engine.volumes(), &volumes::mounted_by(set));
+        }
         // The first description must be complete, because managers act on the volumes that it omits.
         report(volumes::list(inner.engine.volumes()).unwrap_or_default());
         let describing = inner.clone();
@@ -208,7 +212,11 @@ impl Agent {
         let router = Router::new(inner.engine.clone(), &config.volatile, log, reports);
         *inner.loops.lock() = vec![
             tokio::spawn(router.run(inner.router_target.subscribe(), reads)),
-            tokio::spawn(volumes::watch(inner.engine.clone(), report)),
+            tokio::spawn(volumes::watch(
+                inner.engine.clone(),
+                inner.assignments.subscribe(),
+                report,
+            )),
             tokio::spawn(volumes::watch_plugins(inner.engine.clone(), report_plugins)),
             tokio::spawn(inner.clone().track_images()),
             tokio::spawn(inner.clone().fetch_copies()),
@@ -244,6 +252,7 @@ impl Agent {
             tokio::spawn(reply.in_current_span());
         };
         let engine = self.inner.engine.clone();
+        let describing = self.inner.clone();
         let session = Session {
             node,
             dialer,
@@ -260,6 +269,9 @@ impl Agent {
                 assignments: self.inner.assignments.subscribe(),
             }),
             serve: Box::new(on_request),
+            set_ahead: Box::new(move |is_ahead| {
+                describing.describe(|node| &mut node.extensions.is_ahead, is_ahead)
+            }),
             image_dialer: self.inner.context.images.dialer.clone(),
             last_error: self.inner.trouble.clone(),
         };

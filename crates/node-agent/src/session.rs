@@ -105,6 +105,8 @@ pub(crate) struct Session {
     pub(crate) usage: Option<Reporter>,
     /// Starts serving a manager's request for logs or the container API. Must not block.
     pub(crate) serve: Box<dyn Fn(u64, Open) + Send + Sync>,
+    /// Receives whether the last set was ignored because it was older than the current one.
+    pub(crate) set_ahead: Box<dyn Fn(bool) + Send + Sync>,
     /// Holds the dialer while the session's manager serves images.
     pub(crate) image_dialer: watch::Sender<Option<Dialer>>,
     /// The last session error, while there is no session.
@@ -259,6 +261,7 @@ impl Session {
             }
             taken
         });
+        (self.set_ahead)(!taken);
         if let (true, Some(known)) = (taken, self.dialer.managers()) {
             known.set(managers);
         }
@@ -397,6 +400,7 @@ mod tests {
             applied: watch::channel(Applied::default()).1,
             wanted: watch::channel(Vec::new()).1,
             usage: None,
+            set_ahead: Box::new(|_| {}),
             serve: Box::new(|ticket, open| panic!("{ticket}: {open:?}")),
             image_dialer: watch::Sender::new(None),
             last_error: Arc::default(),

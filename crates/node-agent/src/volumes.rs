@@ -1,6 +1,10 @@
 //! Reports the node's volumes to the managers, and checks a task's claims against them.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use shoal_engine::{
     Engine,
@@ -9,16 +13,21 @@ use shoal_engine::{
     volumes::{VolumeError, Volumes},
 };
 use shoal_types::{
-    object::{Task, VolumeCopy},
+    object::{NodeDescription, Task, VolumeCopy},
+    spec::MountKind,
+    template::{self, Scope},
     text::error_chain,
+    wire::Assignments,
 };
-use tokio::{task::spawn_blocking, time};
+use tokio::{sync::watch, task::spawn_blocking, time};
 use tracing::warn;
 
 /// The maximum number of volumes in the node's description, which the managers store. Claimed volumes come first.
 const REPORT_LIMIT: usize = 2000;
 /// The volumes are listed this often even without a notification, because other programs may change their directory.
 const RESCAN: Duration = Duration::from_mins(1);
+/// The interval at which the empty volumes of tasks are checked for their first file.
+const FILL_CHECK: Duration = Duration::from_secs(1);
 /// The interval at which the node looks for plugins that run outside of the daemon.
 const PLUGIN_RESCAN: Duration = Duration::from_secs(10);
 /// The minimum interval between reports, so that a burst of changes causes few writes on the managers.
@@ -38,23 +47,93 @@ pub(crate) fn list(volumes: &Volumes) -> Option<BTreeMap<String, VolumeCopy>> {
         let copy = VolumeCopy {
             epoch: volume.epoch,
             has_options: volume.has_options(),
+            is_empty: volume.is_empty(),
+            was_sent: volumes.was_sent(&volume.name),
+            has_task_data: volumes.has_task_data(&volume.name),
         };
         (volume.name, copy)
     });
     Some(copies.collect())
 }
 
+/// Returns the named volumes of the set's tasks, except those that only one task ever uses.
+pub(crate) fn mounted_by(set: &Assignments) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for task in &set.tasks {
+        for mount in &task.spec.container.mounts {
+            if let MountKind::Volume { name, .. } = &mount.kind
+                && !name.is_empty()
+                && template::scope(name) != Scope::Task
+            {
+                names.insert(template::expanded(name, task, &NodeDescription::default()));
+            }
+        }
+    }
+    names
+}
+
+/// Records that tasks have mounted these volumes, which protects their data from a prune.
+pub(crate) fn mark(volumes: &Volumes, names: &BTreeSet<String>) {
+    for name in names {
+        if let Err(error) = volumes.mark_task_data(name) {
+            let error = error_chain(&error);
+            warn!(
+                volume.name = name,
+                error, "failed to record that a task mounts the volume"
+            );
+        }
+    }
+}
+
 /// Calls `report` with the node's volumes whenever they may have changed. Never returns.
-pub(crate) async fn watch(engine: Engine, report: impl Fn(BTreeMap<String, VolumeCopy>)) {
+pub(crate) async fn watch(
+    engine: Engine,
+    mut assignments: watch::Receiver<Option<Arc<Assignments>>>,
+    report: impl Fn(BTreeMap<String, VolumeCopy>),
+) {
     let mut changed = engine.volumes().watch_named();
+    let mounted_in =
+        |set: &Option<Arc<Assignments>>| set.as_deref().map(mounted_by).unwrap_or_default();
+
     loop {
-        let volumes = engine.volumes().clone();
-        if let Ok(Some(copies)) = spawn_blocking(move || list(&volumes)).await {
+        let mounted = mounted_in(&assignments.borrow());
+        let (volumes, names) = (engine.volumes().clone(), mounted.clone());
+        let listed = spawn_blocking(move || {
+            mark(&volumes, &names);
+            list(&volumes)
+        });
+
+        let mut empty = mounted.clone();
+        if let Ok(Some(copies)) = listed.await {
+            empty.retain(|name| copies.get(name).is_some_and(|copy| copy.is_empty));
             report(copies);
         }
+
         time::sleep(GATHER).await;
-        // The sender lives as long as the engine, and a timeout starts a rescan.
-        let _ = time::timeout(RESCAN, changed.changed()).await;
+        // All arms are cancel-safe. The senders live as long as the agent.
+        tokio::select! {
+            _ = changed.changed() => {}
+            Ok(()) = async { assignments.wait_for(|set| mounted_in(set) != mounted).await.map(drop) } => {}
+            () = first_file(engine.volumes(), &empty), if !empty.is_empty() => {}
+            () = time::sleep(RESCAN) => {}
+        }
+    }
+}
+
+/// Waits until one of the volumes is not empty.
+async fn first_file(volumes: &Arc<Volumes>, names: &BTreeSet<String>) {
+    loop {
+        time::sleep(FILL_CHECK).await;
+
+        let (volumes, names) = (volumes.clone(), names.clone());
+        let are_empty = move || {
+            names
+                .iter()
+                .all(|name| volumes.get(name).is_ok_and(|volume| volume.is_empty()))
+        };
+        if !spawn_blocking(are_empty).await.unwrap_or(false) {
+            return;
+        }
     }
 }
 

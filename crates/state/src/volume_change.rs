@@ -46,4 +46,12 @@ pub enum VolumeChange {
         /// `None` if the move is no longer needed.
         error: Option<String>,
     },
+    /// Gathers the tasks of a split volume on its home, so that the other copies can be merged.
+    Select {
+        #[serde(serialize_with = "shoal_types::format::variant_since_projects")]
+        name: String,
+        epoch: u64,
+        /// The services to add to the volume's users.
+        users: Vec<(String, Slot)>,
+    },
 }

@@ -120,6 +120,10 @@ extensions! {
         5 => router: Option<RouterStatus>, level BASE;
         /// The fingerprints of the root certificates on the node's disk. The first one signed the node's certificate.
         6 => trusted_roots: Vec<String>, level BASE;
+        /// The data addresses of the nodes that have stopped answering this node's overlay probes.
+        21 => silent_peers: Vec<std::net::IpAddr>, level BASE;
+        /// The node ignores the leader's assignments, because it has newer ones.
+        22 => is_ahead: bool, level BASE;
     }
 
     /// Extension fields of a [`Service`](crate::object::Service).
@@ -192,6 +196,8 @@ extensions! {
     pub struct NamedExtensions {
         /// A newer object has taken over the name. This one is not listed, and is removed when nothing uses it.
         1 => replaced: bool, level DATA;
+        /// When a user last asked to gather the tasks of a volume on its home.
+        21 => selected_at: Option<crate::Timestamp>, level PROJECTS;
     }
 
     /// Extension fields of an [`Assignments`](crate::wire::Assignments) set.

@@ -83,6 +83,7 @@ mod plugins;
 mod problems;
 mod programs;
 mod python_sdk;
+mod recovery;
 mod refusals;
 mod registry;
 mod released;

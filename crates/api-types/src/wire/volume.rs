@@ -39,7 +39,7 @@ object! {
     /// A named volume as the managers know it. Docker lacks this object.
     SwarmVolume {
         name: String = "Name";
-        /// `ready`, `moving`, `unavailable`, `missing`, `released` or `unclaimed`.
+        /// `ready`, `moving`, `split`, `unavailable`, `missing`, `released` or `unclaimed`.
         status: String = "Status";
         /// The node that has the current data.
         home: Option<VolumeNode> = "Home" omitempty;
@@ -58,8 +58,29 @@ object! {
     /// A volume that a node has last reported.
     VolumeCopy {
         node: VolumeNode = "Node";
-        /// `current`, `outdated` (left by a move) or `separate` (other data). Empty if the volume is unclaimed.
+        /// `current`, `outdated` (left by a move), `newer` (than the home's) or `separate` (other data).
+        /// Empty if the volume is unclaimed.
         kind: String = "Kind" omitempty;
+        /// A service has used the copy, and it may have files that no other copy has.
+        has_service_data: bool = "HasServiceData" omitempty;
+    }
+
+    /// The copies of a volume that must be merged into its home's.
+    VolumeMergePlan {
+        name: String = "Name";
+        home: VolumeNode = "Home";
+        sources: Vec<VolumeNode> = "Sources";
+    }
+
+    /// The result of merging an archive into a volume.
+    VolumeMerged {
+        /// The number of added entries. A directory counts once with its contents.
+        added: u64 = "Added";
+        conflict_count: u64 = "ConflictCount";
+        /// The first paths that differ. The volume keeps its own version of them.
+        conflicts: Vec<String> = "Conflicts";
+        /// The digest of the archive.
+        digest: String = "Digest";
     }
 
     VolumeMove {

@@ -21,8 +21,8 @@ use crate::{
     session::Session,
 };
 
-/// How long an import waits for the node to report the volume to the managers.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a command waits for the node to report the volume to the managers.
+pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Args)]
 pub(crate) struct ExportArgs {
@@ -47,6 +47,9 @@ pub(crate) struct ImportArgs {
     /// Import on this node (default: the node that has the volume, or else this node)
     #[arg(long, value_name = "string")]
     node: Option<String>,
+    /// Let this stack's deploy tokens mount the volume (default: the stack that uses the name)
+    #[arg(long, value_name = "string")]
+    stack: Option<String>,
     #[arg(value_name = "VOLUME")]
     volume: String,
 }
@@ -57,7 +60,7 @@ pub(super) async fn export(session: &Session, args: &ExportArgs) -> Result {
     let archive = call
         .query("node", args.node.as_deref().unwrap_or_default())
         .await?;
-    image::write_archive(archive, args.output.as_deref()).await
+    image::write_archive_with_mode(archive, args.output.as_deref(), 0o600).await
 }
 
 pub(super) async fn import(session: &Session, args: &ImportArgs) -> Result {
@@ -78,6 +81,7 @@ pub(super) async fn import(session: &Session, args: &ImportArgs) -> Result {
     };
     api.import_volume(&args.volume)
         .query("node", &node)
+        .query("stack", args.stack.as_deref().unwrap_or_default())
         .tar(archive)
         .await?;
     let reported = wait_until_reported(api, &args.volume, &node);

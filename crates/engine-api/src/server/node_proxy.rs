@@ -5,7 +5,7 @@
 
 use axum::{extract::Request, response::Response};
 use http::{HeaderMap, HeaderName, StatusCode};
-use shoal_manager::State;
+use shoal_manager::{State, export_source, volume_owner};
 use shoal_types::{
     ContainerId, NodeId, TaskState,
     format::FeatureLevel,
@@ -22,6 +22,9 @@ use crate::swarm::{BoxDuplex, Forward, SwarmState};
 
 /// The epoch that a node's copy of a volume must have to be exported.
 pub(super) const VOLUME_EPOCH: HeaderName = HeaderName::from_static("x-shoal-volume-epoch");
+
+/// The stack whose label an imported volume gets.
+pub(super) const VOLUME_STACK: HeaderName = HeaderName::from_static("x-shoal-volume-stack");
 
 /// An exec ID starts with this many characters of its container's ID.
 const EXEC_ID_PREFIX: usize = 32;
@@ -60,13 +63,23 @@ pub(super) async fn locate_volume(
     backend: &Backend,
     name: &str,
     requested: &str,
+    is_export: bool,
 ) -> ApiResult<Option<NodeId>> {
     if requested.is_empty() && backend.membership.control().is_none() {
         return Ok(None);
     }
     let state = backend.manager()?.local_state();
+    let used = if is_export && requested.is_empty() {
+        export_source(&state, name)
+            .map_err(|error| ApiError::new(StatusCode::CONFLICT, error.to_string()))?
+    } else {
+        None
+    };
+
     let node = if !requested.is_empty() {
         find::node(&state, requested)?
+    } else if let Some(node) = used.and_then(|id| state.node(&id)) {
+        node
     } else if let Some(home) = state.volume(name).and_then(|volume| volume.body.home) {
         state.node(&home).ok_or_else(|| {
             let message = format!(
@@ -122,6 +135,16 @@ pub(super) fn require_current_copy(backend: &Backend, name: &str, headers: &mut 
         && volume.body.has_data
     {
         headers.insert(VOLUME_EPOCH, volume.body.epoch.into());
+    }
+}
+
+/// Sets [`VOLUME_STACK`] if the volume belongs to a stack. A worker does not know the services.
+pub(super) fn add_volume_stack(backend: &Backend, name: &str, headers: &mut HeaderMap) {
+    if let Some(control) = backend.membership.control()
+        && let Some(stack) = volume_owner(&control.local_state(), name)
+        && let Ok(stack) = stack.try_into()
+    {
+        headers.insert(VOLUME_STACK, stack);
     }
 }
 

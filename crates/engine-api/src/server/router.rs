@@ -184,7 +184,10 @@ async fn serve_client(
         Scope::Volume => {
             let name = segment(route, &request, "{name}");
             let query = Query::parse(request.uri().query().unwrap_or_default());
-            let node = node_proxy::locate_volume(backend, &name, query.text("node")).await?;
+            let is_export = route.method == Method::GET;
+            let node =
+                node_proxy::locate_volume(backend, &name, query.text("node"), is_export).await?;
+            node_proxy::add_volume_stack(backend, &name, request.headers_mut());
             if query.text("node").is_empty() {
                 node_proxy::require_current_copy(backend, &name, request.headers_mut());
             }

@@ -117,6 +117,11 @@ pub trait Control: Send + Sync + 'static {
     fn move_volume(&self, name: String, to: NodeId) -> BoxFuture<'_, ControlResult<()>>;
     /// Declares the copy on the node `home` to be the current data.
     fn set_volume_home(&self, name: String, home: NodeId) -> BoxFuture<'_, ControlResult<()>>;
+    /// Gathers the tasks of a split volume on one node, and returns the copies to merge there.
+    fn gather_volume(
+        &self,
+        name: String,
+    ) -> BoxFuture<'_, ControlResult<Vec<shoal_manager::Merge>>>;
     /// Lets tasks start without the volume's data.
     fn release_volume(&self, name: String) -> BoxFuture<'_, ControlResult<()>>;
 

@@ -171,6 +171,13 @@ impl Control for Manager {
         done(async move { Self::set_volume_home(self, &name, home).await })
     }
 
+    fn gather_volume(
+        &self,
+        name: String,
+    ) -> BoxFuture<'_, ControlResult<Vec<shoal_manager::Merge>>> {
+        Box::pin(async move { Self::gather_volume(self, &name).await })
+    }
+
     fn release_volume(&self, name: String) -> BoxFuture<'_, ControlResult<()>> {
         done(async move { Self::release_volume(self, &name).await })
     }

@@ -520,6 +520,10 @@ impl Control for MemoryCluster {
         self.release_volume(name)
     }
 
+    fn gather_volume(&self, _: String) -> BoxFuture<'_, ControlResult<Vec<shoal_manager::Merge>>> {
+        async { Ok(Vec::new()) }.boxed()
+    }
+
     /// No task of this cluster claims a volume.
     fn release_volume(&self, reference: String) -> BoxFuture<'_, ControlResult<()>> {
         let kind = shoal_types::object::Kind::Volume;

@@ -3,6 +3,7 @@
 pub(crate) mod access;
 mod bundle;
 mod changes;
+mod merge;
 mod open;
 mod owner;
 mod pack;
@@ -51,6 +52,7 @@ pub(crate) use self::tree::{pack_layer, remove_empty};
 pub use self::{
     bundle::{Bundle, ContentId, NewFile},
     changes::{Change, ChangeKind},
+    merge::MergeReport,
     stat::{FileStatus, PathStat},
     stream::Archive,
     tree::{FileContent, Tree, unpack_archive},

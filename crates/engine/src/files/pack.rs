@@ -35,6 +35,8 @@ const WHITEOUT: &[u8] = b".wh.";
 const OPAQUE: &[u8] = b".wh..wh..opq";
 /// The maximum size of an attribute list and of an attribute value (xattr(7)).
 const ATTRIBUTES_MAX: usize = 64 << 10;
+/// The extended attributes that hold POSIX ACLs.
+pub(super) const ACLS: [&str; 2] = ["system.posix_acl_access", "system.posix_acl_default"];
 /// The prefix of extended attributes in pax records.
 pub(super) const PAX_XATTR: &str = "SCHILY.xattr.";
 
@@ -159,7 +161,7 @@ impl Packer<'_> {
         mut header: Header,
     ) -> io::Result<Vec<Vec<u8>>> {
         let opened = reopen(found, OFlags::RDONLY | OFlags::DIRECTORY)?;
-        let attributes = attributes(&opened)?;
+        let attributes = attributes_for(self.form, &opened)?;
         header.set_entry_type(EntryType::Directory);
         self.append(
             header,
@@ -196,7 +198,7 @@ impl Packer<'_> {
             self.links.insert((stat.st_dev, stat.st_ino), name.to_vec());
         }
         let opened = reopen(&found, OFlags::RDONLY)?;
-        let mut attributes = attributes(&opened)?;
+        let mut attributes = attributes_for(self.form, &opened)?;
         if let Some(ids) = self.root.remap_at(path) {
             for (key, value) in &mut attributes {
                 remap::attribute_to_container(&key.as_bytes()[PAX_XATTR.len()..], value, ids);
@@ -269,6 +271,11 @@ pub(super) fn is_portable(name: &str) -> bool {
 
 /// Returns a file's portable extended attributes as pax records.
 pub(super) fn attributes(file: impl AsFd) -> io::Result<Vec<(String, Vec<u8>)>> {
+    attributes_for(Form::Tree, file)
+}
+
+/// A volume also keeps its ACLs. Without them, the mask would become the group's permissions.
+fn attributes_for(form: Form, file: impl AsFd) -> io::Result<Vec<(String, Vec<u8>)>> {
     let mut names = Vec::with_capacity(ATTRIBUTES_MAX);
     match fs::flistxattr(&file, spare_capacity(&mut names)) {
         // FUSE file systems such as rclone's report the lack of attributes as an IO error.
@@ -277,7 +284,9 @@ pub(super) fn attributes(file: impl AsFd) -> io::Result<Vec<(String, Vec<u8>)>> 
     }
     let names = names.split(|byte| *byte == 0).flat_map(std::str::from_utf8);
     let mut attributes = Vec::new();
-    for name in names.filter(|name| is_portable(name)) {
+    for name in
+        names.filter(|name| is_portable(name) || (form == Form::Volume && ACLS.contains(name)))
+    {
         let mut value = Vec::with_capacity(ATTRIBUTES_MAX);
         match fs::fgetxattr(&file, name, spare_capacity(&mut value)) {
             Ok(_) => attributes.push((format!("{PAX_XATTR}{name}"), value[..].to_vec())),

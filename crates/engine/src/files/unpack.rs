@@ -17,7 +17,7 @@ use shoal_image::archive::{Kind, Member, TarError, TarReader, plain, remove_tree
 use shoal_runtime::{IdMap, UnmappedId};
 
 use super::{
-    pack::is_portable,
+    pack::{ACLS, is_portable},
     remap,
     root::{RealPath, Root, by_number, join, kind, reopen},
 };
@@ -318,6 +318,9 @@ impl Unpacker<'_> {
         let (uid, gid) = self.owner(member)?;
         fs::chownat(CWD, path, Some(uid), Some(gid), AtFlags::empty())
             .map_err(failed("set owner"))?;
+        if self.rules.is_restore {
+            restore_acls(path, member)?;
+        }
         fs::chmod(path, Mode::from_raw_mode(member.mode)).map_err(failed("set mode"))?;
         for (name, value) in &member.xattrs {
             if !is_portable(&String::from_utf8_lossy(name)) {
@@ -345,6 +348,25 @@ impl Unpacker<'_> {
             }
         }
     }
+}
+
+/// Sets the entry's ACLs, and removes those that it has inherited from its directory.
+fn restore_acls(path: &str, member: &Member) -> Result<(), Problem> {
+    for acl in ACLS {
+        let stored = member
+            .xattrs
+            .iter()
+            .find(|(name, _)| name[..] == *acl.as_bytes());
+        let result = match stored {
+            Some((_, value)) => fs::setxattr(path, acl, value, XattrFlags::empty()),
+            None => match fs::removexattr(path, acl) {
+                Err(Errno::NODATA | Errno::NOTSUP) => Ok(()),
+                removed => removed,
+            },
+        };
+        result.map_err(failed("set ACL"))?;
+    }
+    Ok(())
 }
 
 fn write_file(

@@ -70,9 +70,12 @@ impl Engine {
     }
 
     /// Fills an empty or missing volume from a tar archive. The volume gets all of the files or none.
+    ///
+    /// A volume that belongs to no stack gets the label of `stack`.
     pub async fn import_volume(
         &self,
         name: &str,
+        stack: Option<String>,
         archive: impl AsyncRead + Unpin + Send + 'static,
     ) -> Result<Volume, EngineError> {
         let (engine, name) = (self.clone(), name.to_owned());
@@ -80,7 +83,9 @@ impl Engine {
         blocking(move || {
             let is_used = || engine.runs_with_volume(&name);
             let write = |directory: &Path| unpack_volume(directory, archive);
-            engine.volumes().import(&name, is_used, write)
+            engine
+                .volumes()
+                .import(&name, stack.as_deref(), is_used, write)
         })
         .await
     }
@@ -164,12 +169,12 @@ fn archive_of(volume: &Volume) -> Archive {
 }
 
 /// The entry `./` holds the owner and mode of the directory itself, which databases check.
-fn pack_volume(directory: &Path, out: &mut dyn Write) -> io::Result<()> {
+pub(super) fn pack_volume(directory: &Path, out: &mut dyn Write) -> io::Result<()> {
     let root = Root::new(open(directory)?);
     pack(&root, b"", Some(b"."), Form::Volume, out)
 }
 
-fn unpack_volume(directory: &Path, archive: impl Read) -> Result<(), EngineError> {
+pub(super) fn unpack_volume(directory: &Path, archive: impl Read) -> Result<(), EngineError> {
     let root = Root::new(open(directory).map_err(EngineError::failed)?);
     let rules = Rules {
         is_restore: true,
@@ -217,7 +222,10 @@ mod tests {
 
         fn import(&self, length: usize, is_used: bool) -> Result<PathBuf, EngineError> {
             let write = |directory: &Path| unpack_volume(directory, &self.archive[..length]);
-            Ok(self.volumes.import("data", || is_used, write)?.mountpoint)
+            Ok(self
+                .volumes
+                .import("data", Some("shop"), || is_used, write)?
+                .mountpoint)
         }
     }
 
@@ -273,5 +281,43 @@ mod tests {
         assert_eq!(fs::read(&file).unwrap(), b"kept");
         fs::remove_file(file).unwrap();
         fixture.import(length, false).unwrap();
+        assert_eq!(
+            shoal_types::spec::stack_of(&fixture.volumes.get("data").unwrap().labels),
+            Some("shop")
+        );
+    }
+
+    #[test]
+    fn an_import_restores_acls_and_adds_no_inherited_ones() {
+        // The owner and user 70 have all permissions. The group has none, although the mask has all.
+        let mut acl = 2_u32.to_le_bytes().to_vec();
+        for (tag, permissions) in [(1, 7), (2, 7), (4, 0), (0x10, 7), (0x20, 0)] {
+            acl.extend([tag, 0, permissions, 0]);
+            acl.extend(if tag == 2 { 70 } else { u32::MAX }.to_le_bytes());
+        }
+        let [access, default] = super::super::pack::ACLS;
+        let mut fixture = Fixture::new();
+        let source = fixture.directory.path().join("source");
+        for (path, name) in [("zeros", access), ("dev", default)] {
+            rustix::fs::setxattr(
+                source.join(path),
+                name,
+                &acl,
+                rustix::fs::XattrFlags::empty(),
+            )
+            .unwrap();
+        }
+        fixture.archive.clear();
+        pack_volume(&source, &mut fixture.archive).unwrap();
+
+        let data = fixture.import(fixture.archive.len(), false).unwrap();
+        let read = |path, name| {
+            let mut value = [0; 64];
+            let length = rustix::fs::getxattr(data.join(path), name, &mut value[..]).ok()?;
+            Some(value[..length].to_vec())
+        };
+        assert_eq!(read("zeros", access).as_ref(), Some(&acl));
+        assert_eq!(read("dev", default), Some(acl));
+        assert_eq!(read("dev/rows", access), None);
     }
 }

@@ -65,12 +65,21 @@ impl Volumes {
         })
     }
 
-    /// Starts to track whether a container uses the volume; see [`Self::is_untouched`].
+    /// Starts to track the use of a volume that is being sent; see [`Self::is_untouched`].
     pub fn mark_untouched(&self, name: &str) -> Result<(), VolumeError> {
         let _changing = self.changing.lock();
         let marker = self.dir.join(name).join(UNTOUCHED);
-        fs::write(&marker, "").map_err(json_file::failed("create", &marker))?;
+        // The length marks the source. It needs no data block, so a full disk can still be drained.
+        fs::File::create(&marker)
+            .and_then(|file| file.set_len(1).and_then(|()| file.sync_all()))
+            .map_err(json_file::failed("create", &marker))?;
+        self.notify(name);
         Ok(json_file::sync_parent(&marker)?)
+    }
+
+    /// Whether the volume was sent to another node, and no container has used it since.
+    pub fn was_sent(&self, name: &str) -> bool {
+        fs::metadata(self.dir.join(name).join(UNTOUCHED)).is_ok_and(|marker| marker.len() > 0)
     }
 
     /// Returns the volumes that are not anonymous, sorted by name.

@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeMap, fs, path::Path};
 
+use shoal_types::spec::STACK_LABEL;
+
 use super::{
     MAKING, Record, UNTOUCHED, Volume, VolumeError, Volumes, check_name, make_dir, remove_tree,
     write_record,
@@ -17,6 +19,7 @@ impl Volumes {
     pub(crate) fn import(
         &self,
         name: &str,
+        stack: Option<&str>,
         is_used: impl Fn() -> bool,
         write: impl FnOnce(&Path) -> Result<(), EngineError>,
     ) -> Result<Volume, EngineError> {
@@ -25,10 +28,10 @@ impl Volumes {
         // The name of a volume cannot start with a dot.
         let staging = format!(".import-{:016x}", rand::random::<u64>());
         let staging = self.dir.join(MAKING).join(staging);
-        let imported = create_staging(&staging)
+        let imported = create_staging(&staging, stack)
             .map_err(EngineError::failed)
             .and_then(|()| write(&staging.join("_data")))
-            .and_then(|()| self.commit_import(name, &staging, &is_used));
+            .and_then(|()| self.commit_import(name, stack, &staging, &is_used));
         let removed = remove_tree(&staging).map_err(EngineError::failed);
         imported.and_then(|volume| removed.map(|()| volume))
     }
@@ -36,6 +39,7 @@ impl Volumes {
     fn commit_import(
         &self,
         name: &str,
+        stack: Option<&str>,
         staging: &Path,
         is_used: &impl Fn() -> bool,
     ) -> Result<Volume, EngineError> {
@@ -45,17 +49,24 @@ impl Volumes {
             .map_err(EngineError::failed)?;
         let _changing = self.changing.lock();
         self.check_importable(name, is_used)?;
-        self.publish_import(name, staging)
+        self.publish_import(name, stack, staging)
             .map_err(EngineError::failed)
     }
 
     /// rename(2) replaces only an empty directory, so a file that appears after the checks is not lost.
-    fn publish_import(&self, name: &str, staging: &Path) -> Result<Volume, VolumeError> {
+    fn publish_import(
+        &self,
+        name: &str,
+        stack: Option<&str>,
+        staging: &Path,
+    ) -> Result<Volume, VolumeError> {
         let directory = self.dir.join(name);
         let is_new = !directory.exists();
         let (from, to) = if is_new {
             (staging.to_owned(), directory)
         } else {
+            self.replace_record(name, &with_stack(self.record(name)?, stack))?;
+
             // The copy gets data of its own, so a move must not replace or delete it.
             let marker = directory.join(UNTOUCHED);
             json_file::remove(&marker)?;
@@ -98,9 +109,20 @@ impl Volumes {
 }
 
 /// Creates an empty volume in `directory`.
-fn create_staging(directory: &Path) -> Result<(), RecordError> {
+fn create_staging(directory: &Path, stack: Option<&str>) -> Result<(), RecordError> {
     let (data, record) = (directory.join("_data"), directory.join("volume.json"));
     make_dir(directory, 0o701).map_err(failed("create", directory))?;
     make_dir(&data, 0o755).map_err(failed("create", &data))?;
-    write_record(&record, &Record::new(BTreeMap::new())).map_err(failed("write", &record))
+    write_record(&record, &with_stack(Record::new(BTreeMap::new()), stack))
+        .map_err(failed("write", &record))
+}
+
+fn with_stack(mut record: Record, stack: Option<&str>) -> Record {
+    if let Some(stack) = stack {
+        record
+            .labels
+            .entry(STACK_LABEL.to_owned())
+            .or_insert_with(|| stack.to_owned());
+    }
+    record
 }

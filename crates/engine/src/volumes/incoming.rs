@@ -69,14 +69,13 @@ impl Volumes {
     /// Deletes the staged copy of `name`, or the volume that [`Self::publish`] has replaced with it.
     pub(crate) fn unstage(&self, name: &str) -> Result<(), VolumeError> {
         check_name(name)?;
-        Ok(remove_tree(&self.staged(name))?)
+        self.discard(&self.staged(name));
+        Ok(())
     }
 
     /// Deletes all staged copies.
     pub(crate) fn unstage_all(&self) -> Result<(), VolumeError> {
-        let path = self.dir.join(INCOMING);
-        remove_tree(&path)?;
-        Ok(make_dir(&path, 0o700).map_err(failed("create", &path))?)
+        self.clear(INCOMING)
     }
 
     fn staged(&self, name: &str) -> PathBuf {

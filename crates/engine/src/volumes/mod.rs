@@ -11,6 +11,7 @@ mod error;
 mod fill;
 mod import;
 pub(crate) mod incoming;
+mod merged;
 pub(crate) mod mounted;
 mod name_locks;
 mod plugin;
@@ -19,6 +20,7 @@ mod plugin_tests;
 pub(crate) mod protocol;
 mod record;
 mod remove;
+mod task_data;
 #[cfg(test)]
 mod tests;
 
@@ -59,6 +61,11 @@ const REMOVED: &str = ".removed";
 /// An empty file next to `volume.json`, present if no container has used the volume since it was sent or received. Only such a copy
 /// is known to hold no data of its own.
 const UNTOUCHED: &str = "untouched";
+/// An empty file next to `volume.json`, present if a task has mounted the volume.
+const TASK_DATA: &str = "task-data";
+/// An empty file next to `volume.json`, present while a merged copy is verified. The start of a
+/// container removes it.
+const MERGING: &str = "merging";
 
 /// A volume of the node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -96,6 +103,12 @@ impl Volume {
         self.plugin.is_some() || !self.options.is_empty()
     }
 
+    /// Whether the volume is known to have no files.
+    pub fn is_empty(&self) -> bool {
+        !self.has_file_system()
+            && fs::read_dir(&self.mountpoint).is_ok_and(|mut entries| entries.next().is_none())
+    }
+
     /// Whether the volume has its own file system, which the engine mounts and unmounts.
     pub fn has_file_system(&self) -> bool {
         self.plugin.is_some()
@@ -111,7 +124,7 @@ impl Volume {
 pub struct Volumes {
     dir: PathBuf,
     /// Held while a volume is created or removed, including the checks before that.
-    changing: Mutex<u64>,
+    changing: Mutex<()>,
     named_changed: watch::Sender<()>,
     drivers: Drivers,
     /// Held while a plugin is called, and taken before `changing`.
@@ -121,18 +134,18 @@ pub struct Volumes {
 impl Volumes {
     /// Creates `dir` if needed, and cleans up after a crash.
     pub fn open(dir: PathBuf) -> Result<Self, VolumeError> {
-        for name in [MAKING, REMOVING, INCOMING] {
-            let path = dir.join(name);
-            remove_tree(&path)?;
-            make_dir(&path, 0o700).map_err(failed("create", &path))?;
-        }
-        Ok(Self {
+        let volumes = Self {
             dir,
-            changing: Mutex::new(0),
+            changing: Mutex::new(()),
             named_changed: watch::Sender::new(()),
             drivers: Drivers::new(Vec::new()),
             locks: NameLocks::default(),
-        })
+        };
+
+        for name in [REMOVING, MAKING, INCOMING] {
+            volumes.clear(name)?;
+        }
+        Ok(volumes)
     }
 
     /// Sets the directories that are searched for external plugins.
@@ -261,24 +274,8 @@ impl Volumes {
 
     /// Returns the total size of the files in the volume `name`.
     pub fn size(&self, name: &str) -> Result<u64, VolumeError> {
-        let mut open = vec![self.get(name)?.mountpoint];
-        let mut bytes = 0;
-        while let Some(directory) = open.pop() {
-            let entries = match fs::read_dir(&directory) {
-                // A container may remove files during the scan.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                other => other.map_err(failed("read", &directory))?,
-            };
-            for entry in entries.flatten() {
-                // This does not follow symbolic links.
-                match entry.metadata() {
-                    Ok(metadata) if metadata.is_dir() => open.push(entry.path()),
-                    Ok(metadata) => bytes += metadata.len(),
-                    Err(_) => {}
-                }
-            }
-        }
-        Ok(bytes)
+        let directory = self.get(name)?.mountpoint;
+        Ok(shoal_runtime::tree_size(&directory).map_err(failed("read", &directory))?)
     }
 
     /// Returns the volume `name`, creating it with the `local` driver if needed. An existing volume keeps its labels and options.
@@ -292,11 +289,13 @@ impl Volumes {
         check_name(name)?;
         VolumeMount::of(options)?;
         let _changing = self.changing.lock();
+        self.cancel_merge(name)?;
         match self.get(name) {
             Err(VolumeError::NotFound { .. }) => {}
             Ok(volume) if volume.epoch != 0 && self.is_untouched(name) => {
                 let marker = self.dir.join(name).join(UNTOUCHED);
                 json_file::remove(&marker)?;
+                self.notify(name);
                 sync_parent(&marker)?;
                 return Ok(volume);
             }
@@ -403,8 +402,5 @@ fn make_dir(path: &Path, mode: u32) -> io::Result<()> {
 }
 
 fn remove_tree(path: &Path) -> Result<(), RecordError> {
-    match fs::remove_dir_all(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("remove", path)(error)),
-        _ => Ok(()),
-    }
+    shoal_runtime::remove_tree(path).map_err(failed("remove", path))
 }

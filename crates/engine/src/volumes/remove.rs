@@ -1,10 +1,13 @@
 //! Removes volumes. One rename moves a volume to `.removing`, where its files are deleted.
 
-use std::{fs, io, path::Path};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
 
 use shoal_types::ContainerId;
 
-use super::{REMOVED, REMOVING, VolumeError, Volumes, is_anonymous_name, remove_tree};
+use super::{REMOVED, REMOVING, VolumeError, Volumes, is_anonymous_name, make_dir, remove_tree};
 use crate::json_file::{self, RecordError, failed};
 
 impl Volumes {
@@ -37,7 +40,7 @@ impl Volumes {
         users: impl FnOnce() -> Vec<String>,
     ) -> Result<(), VolumeError> {
         let aside = {
-            let mut number = self.changing.lock();
+            let _changing = self.changing.lock();
             let volume = self.get(name)?;
             if redundant.is_some_and(|epoch| epoch != volume.epoch) {
                 return Ok(());
@@ -60,15 +63,41 @@ impl Volumes {
                     tracing::warn!(volume.name = name, %error, "failed to record the volume's removal");
                 }
             }
-            *number += 1;
-            // A number is used because the name may already have the maximum length.
-            let aside = self.dir.join(REMOVING).join(number.to_string());
+            let aside = self.trash();
             let directory = self.dir.join(name);
             fs::rename(&directory, &aside).map_err(failed("remove", &directory))?;
             self.notify(name);
             aside
         };
         Ok(remove_tree(&aside)?)
+    }
+
+    /// Returns an unused path in `.removing`. A volume's name may already have the maximum length.
+    fn trash(&self) -> PathBuf {
+        self.dir
+            .join(REMOVING)
+            .join(format!("{:016x}", rand::random::<u64>()))
+    }
+
+    /// Deletes a temporary tree. Files that cannot be deleted, such as immutable ones, move to
+    /// `.removing`, so that the path can be used again.
+    pub(super) fn discard(&self, path: &Path) {
+        if let Err(error) = shoal_runtime::remove_tree(path) {
+            let aside = self.trash();
+            let path = fs::rename(path, &aside).map_or(path, |()| &aside);
+            tracing::warn!(path = %path.display(), %error, "failed to remove the leftovers of a volume; delete them manually");
+        }
+    }
+
+    /// Empties or creates the temporary directory `name`.
+    pub(super) fn clear(&self, name: &str) -> Result<(), VolumeError> {
+        let path = self.dir.join(name);
+        self.discard(&path);
+
+        if !path.exists() {
+            make_dir(&path, 0o700).map_err(failed("create", &path))?;
+        }
+        Ok(())
     }
 
     /// Removes the volumes of the selected owners, continuing after errors. Returns the removed names and the errors.

@@ -40,7 +40,13 @@ impl VolumeQueue {
             ObjectChange::Named { before, after } => {
                 let [old, new] =
                     [before, after].map(|o| o.as_ref().and_then(kind::Volume::downcast));
-                let key = |volume: &Volume| (volume.body.epoch, volume.body.moving);
+                let key = |volume: &Volume| {
+                    (
+                        volume.body.epoch,
+                        volume.body.moving,
+                        volume.extensions.selected_at,
+                    )
+                };
                 if old.map(|volume| key(volume)) == new.map(|volume| key(volume)) {
                     return false;
                 }

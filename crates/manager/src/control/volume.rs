@@ -5,7 +5,10 @@ use shoal_transport::clock;
 use shoal_types::{Id, NodeId, object::Kind};
 
 use super::{error::ControlError, handle::Control};
-use crate::volumes::{self, VolumeError};
+use crate::volumes::{
+    self, VolumeError,
+    merge::{Merge, plan_merge, select_after},
+};
 
 impl From<VolumeError> for ControlError {
     fn from(error: VolumeError) -> Self {
@@ -28,15 +31,30 @@ impl Control {
     /// Declares the copy on `home` to be the current data.
     pub async fn set_volume_home(&self, name: &str, home: NodeId) -> Result<Applied, ControlError> {
         let (state, id) = (self.basis().await?, Id::from_random(rand::random()));
-        let changes = volumes::set_volume_home(&state, name, home, id, clock::now())?;
+        let mut changes = volumes::set_volume_home(&state, name, home, id, clock::now())?;
+        changes.extend(select_after(&state, name, &changes));
         self.change_volume(&state, changes).await
     }
 
     /// Lets the next task start without the volume's data.
     pub async fn release_volume(&self, name: &str) -> Result<Applied, ControlError> {
         let state = self.basis().await?;
-        let changes = volumes::release_volume(&state, name)?;
+        let mut changes = volumes::release_volume(&state, name)?;
+        changes.extend(select_after(&state, name, &changes));
         self.change_volume(&state, changes).await
+    }
+
+    /// Gathers the tasks of a split volume on one node, and returns the copies to merge there.
+    pub async fn gather_volume(&self, name: &str) -> Result<Vec<Merge>, ControlError> {
+        let state = self.basis().await?;
+        let merges = plan_merge(&state, name).map_err(ControlError::precondition)?;
+
+        let changes = merges
+            .iter()
+            .flat_map(|merge| merge.changes(&state, Id::from_random(rand::random()), clock::now()))
+            .collect();
+        self.change_volume(&state, changes).await?;
+        Ok(merges)
     }
 
     async fn change_volume(

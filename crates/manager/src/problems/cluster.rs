@@ -1,17 +1,18 @@
-//! The problems of the swarm, its nodes, its volumes and its alerts.
+//! The problems of the swarm, its nodes and its alerts.
 
-use std::{cmp::Reverse, time::Duration};
+use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
 use shoal_types::{
-    TaskState, Timestamp,
-    object::{Node, NodeState, Volume, kind},
-    spec::{Availability, VolumePolicy},
+    Timestamp,
+    object::{Node, NodeState, kind},
+    spec::Availability,
     wire::{Farewell, RouterStatus},
 };
 
 use super::{
     findings::{Findings, node_name, quoted},
     problem::{Problem, ProblemKind},
+    volumes,
 };
 use crate::liveness;
 
@@ -21,9 +22,7 @@ const MAX_CLOCK_OFFSET: Duration = Duration::from_secs(5);
 /// A report that was delayed looks like a slow clock, so several reports must agree.
 const CLOCK_DELAY: Duration = Duration::from_secs(25);
 /// Covers a router that is restarting, and a task that is about to be placed.
-const BRIEFLY: Duration = Duration::from_secs(5);
-/// Commands that select or discard data appear only in messages, next to their consequences.
-const LIST_VOLUMES: &str = "shoal volume ls --cluster";
+pub(super) const BRIEFLY: Duration = Duration::from_secs(5);
 
 pub(super) fn check(findings: &mut Findings<'_>) {
     let state = findings.state;
@@ -32,14 +31,13 @@ pub(super) fn check(findings: &mut Findings<'_>) {
         if node.status.state == NodeState::Down {
             check_down(findings, node);
         } else {
+            check_ahead(findings, node);
             check_router(findings, node);
             check_machine(findings, node);
         }
     }
-    for volume in state.volumes() {
-        check_waiting(findings, volume);
-        check_left_behind(findings, volume);
-    }
+    check_overlay(findings);
+    volumes::check(findings);
     for alert in state.list::<kind::Alert>() {
         if let Some(failure) = &alert.body.failure {
             let message = format!("failed to deliver the alert: {}", failure.message);
@@ -130,86 +128,66 @@ fn check_machine(findings: &mut Findings<'_>, node: &Node) {
     }
 }
 
-/// Finds a task that waits because its volume's home is lost.
-fn check_waiting(findings: &mut Findings<'_>, volume: &Volume) {
-    let state = findings.state;
-    let home = match volume.body.home.map(|home| state.node(&home)) {
-        Some(None) => format!(
-            "a node that was removed. Import a backup on a node, then select it with \"shoal volume home {} NODE\"",
-            quoted(&volume.name)
-        ),
-        Some(Some(node)) if node.status.state == NodeState::Down => {
-            format!(
-                "{}, which is down. Bring that node back",
-                node_name(state, node)
-            )
-        }
-        _ => return,
-    };
-    let users = volume.body.users.keys();
-    let mut users = users.filter_map(|name| state.service_named(name));
-    let waiting = users.find(|service| {
-        let mut tasks = state.tasks_of(service.id);
-        tasks.any(|task| task.status.state == TaskState::Pending && task.desired.wants_run())
-    });
-    if let Some(service) = waiting {
-        let message = format!(
-            "{} waits for its data on {home}. If the data is lost for good, \"shoal volume release {}\" starts the \
-             service with an empty or outdated volume",
-            service.spec.name,
-            quoted(&volume.name)
+/// Finds a node that ignores the leader, because the managers were restored from a backup.
+fn check_ahead(findings: &mut Findings<'_>, node: &Node) {
+    if node.description.extensions.is_ahead {
+        let name = node_name(findings.state, node);
+        let message = "ignores the managers, because it knows a newer state than theirs. If they were restored from a backup, \
+            run \"shoal swarm init --force-new-cluster\" on that manager until this problem ends";
+        findings.add(
+            ProblemKind::NodeAhead,
+            &name,
+            message,
+            "shoal node ls".to_owned(),
         );
-        let command = LIST_VOLUMES.to_owned();
-        findings
-            .add(ProblemKind::VolumeWaiting, &volume.name, &message, command)
-            .affects(service)
-            .delay(BRIEFLY);
     }
 }
 
-/// Finds the copies of earlier claims, which remain when a task has started without its data or a user has selected a copy.
-///
-/// It recommends none of them, because the state does not record whether a move of an earlier claim has superseded a copy.
-fn check_left_behind(findings: &mut Findings<'_>, volume: &Volume) {
-    let (state, claim) = (findings.state, &volume.body);
-    let Some(home) = claim.home.and_then(|home| state.node(&home)) else {
-        return;
+/// Finds the nodes that reach the leader, but do not answer other nodes through the overlay.
+fn check_overlay(findings: &mut Findings<'_>) {
+    let state = findings.state;
+    let ready = || {
+        state
+            .nodes()
+            .filter(|node| node.status.state == NodeState::Ready)
     };
-    let mut users = claim.users.keys();
-    let Some(service) = users.find_map(|name| state.service_named(name)) else {
-        return;
+    let mut observers: BTreeMap<IpAddr, Vec<&Node>> = BTreeMap::new();
+    for node in ready() {
+        for addr in &node.description.extensions.silent_peers {
+            observers.entry(*addr).or_default().push(node);
+        }
+    }
+
+    let observers_of = |node: &Node| {
+        let found = node
+            .description
+            .data_addr
+            .and_then(|addr| observers.get(&addr));
+        found.map_or(&[][..], Vec::as_slice)
     };
-    let earlier = state.volume_copies(&volume.name).filter(|(node, copy)| {
-        node.id != home.id && !copy.has_options && (1..claim.first_epoch).contains(&copy.epoch)
-    });
-    let mut holders: Vec<_> = earlier
-        .map(|(node, copy)| (Reverse(copy.epoch), node_name(state, node)))
-        .collect();
-    holders.sort();
-    let holders: Vec<String> = holders.into_iter().map(|(_, name)| name).collect();
-    let others = match holders.as_slice() {
-        [] => return,
-        [only] => format!("another copy is on {only}"),
-        _ => format!("other copies are on {} (newest first)", holders.join(", ")),
-    };
-    let (user, home) = (&service.spec.name, node_name(state, home));
-    let name = quoted(&volume.name);
-    // With a stricter policy than `prefer`, only a user's command makes a task switch to another copy.
-    let is_selected = claim.was_found && state.volume_policy(&service.spec) > VolumePolicy::Prefer;
-    let (kind, switch) = if is_selected {
-        (ProblemKind::VolumeCopyUnused, String::new())
-    } else {
-        let switch = format!(
-            " If {user} lacks data, \"shoal volume home {name} NODE\" switches to a copy, which may be outdated."
+    for node in ready() {
+        // An isolated node reports all others, so each broken path counts for its worse end.
+        let own = observers_of(node);
+        let observer = own
+            .iter()
+            .find(|other| observers_of(other).len() <= own.len());
+        let (Some(observer), Some(addr)) = (observer, node.description.data_addr) else {
+            continue;
+        };
+
+        let port = state.cluster().map_or(0, |cluster| cluster.data_path_port);
+        let message = format!(
+            "containers on {} cannot reach it at {addr}, UDP port {port}. Open that port between the nodes. If a node's address \
+             has changed, restore the address, or let that node leave and join again",
+            node_name(state, observer)
         );
-        (ProblemKind::VolumeLeftBehind, switch)
-    };
-    let message = format!(
-        "{user} uses the volume on {home}, and {others}.{switch} To delete a copy for good, run on its node: \
-         shoal rm $(shoal ps -aq --filter volume={name}); shoal volume rm {name}"
-    );
-    findings
-        .add(kind, &volume.name, &message, LIST_VOLUMES.to_owned())
-        .affects(service)
-        .since(claim.since);
+        findings
+            .add(
+                ProblemKind::OverlayBroken,
+                &node_name(state, node),
+                &message,
+                "shoal doctor".to_owned(),
+            )
+            .delay(BRIEFLY);
+    }
 }

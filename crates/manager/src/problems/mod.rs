@@ -15,6 +15,7 @@ mod tasks;
 #[cfg(test)]
 mod tests;
 mod tracker;
+mod volumes;
 
 pub(crate) use self::run::run;
 pub use self::{

@@ -34,8 +34,12 @@ macro_rules! kinds {
 kinds! {
     QuorumLost: "quorum_lost", "swarm", critical true;
     NodeDown: "node_down", "node", critical true;
+    NodeAhead: "node_ahead", "node", critical true;
+    OverlayBroken: "overlay_broken", "node", critical true;
     RouterFailed: "router_failed", "node", critical true;
     VolumeWaiting: "volume_waiting", "volume", critical true;
+    VolumeOutdated: "volume_outdated", "volume", critical true;
+    VolumeSplit: "volume_split", "volume", critical true;
     VolumeLeftBehind: "volume_left_behind", "volume", critical true;
     CrashLoop: "crash_loop", "service", critical true;
     ReplicasMissing: "replicas_missing", "service", critical true;
@@ -45,6 +49,7 @@ kinds! {
     QuorumAtRisk: "quorum_at_risk", "swarm", critical false;
     DiskFull: "disk_full", "node", critical false;
     ClockSkew: "clock_skew", "node", critical false;
+    DrainUnfinished: "drain_unfinished", "node", critical false;
     VolumeCopyUnused: "volume_copy_unused", "volume", critical false;
     OutOfMemory: "out_of_memory", "service", critical false;
     Throttled: "throttled", "service", critical false;

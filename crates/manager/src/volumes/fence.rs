@@ -19,6 +19,9 @@ fn volumes_at_home<'a>(state: &'a State, task: &'a Task) -> impl Iterator<Item =
 /// Returns whether the task must stop, because its volume has another home now or is about to get one.
 pub(crate) fn is_evicted(state: &State, task: &Task) -> bool {
     let Some(node) = task.node else { return false };
+    if super::split::is_gathered_away(state, task) {
+        return true;
+    }
     if task.extensions.volumes.is_empty() {
         // The task may have started before its volume was claimed.
         return volumes_at_home(state, task).any(|volume| {

@@ -2,13 +2,16 @@
 //!
 //! Only tasks with mounts reach this code, and only claimed volumes are planned.
 
+pub(crate) mod archives;
 mod arrivals;
 mod fence;
 mod group;
+pub(crate) mod merge;
 mod mounts;
 mod moves;
 mod placement;
 mod requests;
+pub(crate) mod split;
 mod transfers;
 
 pub(crate) use self::{

@@ -32,6 +32,9 @@ const PATH_PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 /// The interval and the timeout of liveness probes to other nodes. Three probes fit into one second, so a dead node is detected
 /// before a client retransmits its SYN (RFC 6298).
 const NODE_PROBE_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a node must be silent before the managers are told. A node that has failed is usually
+/// marked as down by then.
+const SILENCE_REPORT_DELAY: Duration = Duration::from_secs(15);
 
 impl Inner {
     /// Runs a pass after every change, and at least every [`RESYNC`].
@@ -46,11 +49,17 @@ impl Inner {
         let mut resync = time::interval_at(Instant::now() + RESYNC, RESYNC);
         resync.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut peers, mut probe_paths_at) = (Vec::new(), Instant::now());
+        let mut was_ahead = false;
         // Wait for the first assignment set. Until then, existing containers keep running.
         while assignments.wait_for(Option::is_some).await.is_ok() {
+            // A restored manager can catch up with this node's generation within the same epoch.
+            let is_ahead = described.borrow_and_update().extensions.is_ahead;
+            if std::mem::replace(&mut was_ahead, is_ahead) && !is_ahead {
+                progress.report_again();
+            }
+
             let set = assignments.borrow_and_update().clone().unwrap_or_default();
             changed.mark_unchanged();
-            described.mark_unchanged();
             silent.mark_unchanged();
             let configs = network::per_node::configs(&set);
             self.engine.networks().set_swarm_configs(configs);
@@ -316,8 +325,17 @@ impl Inner {
         let mut assignments = self.assignments.subscribe();
         let has_peers =
             |set: &Option<Arc<Assignments>>| set.as_ref().is_some_and(|set| !set.peers.is_empty());
+        let mut silent_since = BTreeMap::new();
         while assignments.wait_for(has_peers).await.is_ok() {
             let found = self.engine.datapath().silent_nodes().await;
+
+            silent_since.retain(|addr, _| found.contains(addr));
+            let lasting = found.iter().copied().filter(|addr| {
+                let since = silent_since.entry(*addr).or_insert_with(Instant::now);
+                since.elapsed() >= SILENCE_REPORT_DELAY
+            });
+            self.describe(|node| &mut node.extensions.silent_peers, lasting.collect());
+
             self.silent
                 .send_if_modified(|silent| std::mem::replace(silent, found) != *silent);
             time::sleep(NODE_PROBE_INTERVAL).await;

@@ -8,6 +8,7 @@ mod routes;
 pub(crate) mod snapshot;
 #[cfg(test)]
 mod tests;
+mod volume_copies;
 mod volumes;
 
 use std::{net::Ipv4Addr, sync::Arc};

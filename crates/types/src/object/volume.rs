@@ -163,4 +163,13 @@ pub struct VolumeCopy {
     pub epoch: u64,
     /// The volume has mount options, so its data is not in the node's data root and cannot be claimed.
     pub has_options: bool,
+    /// The volume has no files. Nodes of release 0.3.0 never set this.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_empty: bool,
+    /// A task has mounted this copy.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_task_data: bool,
+    /// The node has sent this copy in the final pass of a move, and no container has used it since.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub was_sent: bool,
 }

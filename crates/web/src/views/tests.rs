@@ -82,6 +82,7 @@ fn sample(text: &str) -> Data {
         volumes: vec![wire::SwarmVolume {
             name: text(),
             copies: vec![wire::VolumeCopy {
+                has_service_data: true,
                 node: node(),
                 kind: text(),
             }],

@@ -58,6 +58,34 @@ impl Client {
             .query("node", node)
     }
 
+    /// Gathers the tasks of a split volume on one node, and returns the copies to merge there.
+    pub fn gather_volume(&self, volume: &str, dry_run: bool) -> Call<Vec<wire::VolumeMergePlan>> {
+        self.post(&["swarm", "volumes", volume, "gather"])
+            .flag("dryRun", dry_run)
+            .decode()
+    }
+
+    /// Adds the files of an archive that the volume lacks. Attach the archive with [`Call::tar`].
+    pub fn merge_volume(
+        &self,
+        volume: &str,
+        node: &str,
+        dry_run: bool,
+    ) -> Call<wire::VolumeMerged> {
+        self.post(&["volumes", volume, "merge"])
+            .query("node", node)
+            .flag("dryRun", dry_run)
+            .decode()
+    }
+
+    /// Renames the copy on `node`, if its archive still has `digest`.
+    pub fn set_volume_aside(&self, volume: &str, node: &str, digest: &str) -> Call<wire::Volume> {
+        self.post(&["volumes", volume, "set-aside"])
+            .query("node", node)
+            .query("digest", digest)
+            .decode()
+    }
+
     pub fn release_volume(&self, volume: &str) -> Call<()> {
         self.post(&["swarm", "volumes", volume, "release"])
     }

@@ -49,6 +49,15 @@ pub(crate) async fn operations(
     leader.send().await
 }
 
+/// Forwards a request that always needs [`FeatureLevel::PROJECTS`].
+pub(crate) async fn projects(
+    backend: Backend,
+    Extension(leader): Extension<LeaderRequest>,
+) -> ApiResult<Response> {
+    require(&backend, FeatureLevel::PROJECTS)?;
+    leader.send().await
+}
+
 /// Forwards the request for the list of routes. While a node lacks routes, the list is empty.
 pub(crate) async fn route_list(
     backend: Backend,

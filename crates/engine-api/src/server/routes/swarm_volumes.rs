@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use axum::extract::Path;
-use shoal_manager::{State, volume_services};
+use shoal_manager::{AmbiguousCopy, State, export_source, plan_merge, volume_services};
 use shoal_types::{
     NodeId,
     object::{NodeState, VolumeState},
@@ -75,6 +75,44 @@ pub(crate) async fn release(backend: Backend, Path(name): Path<String>) -> ApiRe
     Ok(manager.release_volume(name).await?)
 }
 
+/// Gathers the tasks of a split volume on one node, and lists the copies to merge there.
+pub(crate) async fn gather(
+    backend: Backend,
+    Path(name): Path<String>,
+    query: Query,
+) -> ApiResult<Json<Vec<wire::VolumeMergePlan>>> {
+    let manager = backend.manager()?;
+    let state = manager.basis().await?;
+    if state.volume(&name).is_none() && state.volume_copies(&name).next().is_none() {
+        return Err(ApiError::not_found("volume", &name));
+    }
+
+    let merges = if query.flag("dryRun") {
+        plan_merge(&state, &name).map_err(|error| ApiError::bad_request(error.to_string()))?
+    } else {
+        manager.gather_volume(name).await?
+    };
+    let plans = merges.into_iter().map(|merge| wire::VolumeMergePlan {
+        name: merge.name,
+        home: volume_node(&state, merge.home),
+        sources: merge
+            .sources
+            .iter()
+            .map(|id| volume_node(&state, *id))
+            .collect(),
+    });
+    Ok(Json(plans.collect()))
+}
+
+fn volume_node(state: &State, id: NodeId) -> wire::VolumeNode {
+    wire::VolumeNode {
+        id: id.to_string(),
+        hostname: state
+            .node(&id)
+            .map_or_else(|| id.to_string(), |node| node.description.hostname.clone()),
+    }
+}
+
 async fn target(backend: &Backend, query: &Query) -> ApiResult<NodeId> {
     let manager = backend.manager()?;
     let state = manager.basis().await?;
@@ -87,16 +125,17 @@ async fn target(backend: &Backend, query: &Query) -> ApiResult<NodeId> {
 pub(super) fn show(state: &State, name: &str) -> wire::SwarmVolume {
     let volume = state.volume(name);
     let claim = volume.map(|volume| &volume.body);
-    let node = |id: NodeId| wire::VolumeNode {
-        id: id.to_string(),
-        hostname: state
-            .node(&id)
-            .map_or_else(|| id.to_string(), |node| node.description.hostname.clone()),
-    };
+    let node = |id| volume_node(state, id);
+    let distinct: BTreeSet<NodeId> = state
+        .distinct_copies(name)
+        .map(|(node, _)| node.id)
+        .collect();
     let copies = state
         .volume_copies(name)
         .map(|(holder, copy)| wire::VolumeCopy {
             node: node(holder.id),
+            has_service_data: distinct.contains(&holder.id)
+                && (copy.has_task_data || copy.epoch != 0),
             kind: claim
                 .map_or("", |claim| copy_kind(claim, holder.id, copy.epoch))
                 .to_owned(),
@@ -110,6 +149,13 @@ pub(super) fn show(state: &State, name: &str) -> wire::SwarmVolume {
         services: volume.map_or_else(Vec::new, |volume| volume_services(state, volume)),
         ..wire::SwarmVolume::default()
     };
+    let is_settled = matches!(shown.status.as_str(), "ready" | "unclaimed");
+    if is_settled
+        && shown.copies.len() > 1
+        && matches!(export_source(state, name), Err(AmbiguousCopy::Split { .. }))
+    {
+        "split".clone_into(&mut shown.status);
+    }
     if let Some(claim) = claim {
         shown.home = claim.home.map(node);
         shown.moving = claim.moving.map(|moving| wire::VolumeMove {
@@ -131,6 +177,8 @@ fn copy_kind(claim: &VolumeState, node: NodeId, epoch: u64) -> &'static str {
         "current"
     } else if claim.supersedes(epoch) {
         "outdated"
+    } else if epoch > claim.last_epoch {
+        "newer"
     } else {
         "separate"
     }

@@ -117,6 +117,8 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         PUT    "/volumes/{name}"                  Node,        Admin   => unsupported("updating volumes");
         GET    "/volumes/{name}/export"           Volume,      Admin   => volumes::export;
         POST   "/volumes/{name}/import"           Volume,      Admin   => volumes::import;
+        POST   "/volumes/{name}/merge"            Volume,      Admin   => volumes::merge;
+        POST   "/volumes/{name}/set-aside"        Volume,      Admin   => volumes::set_aside;
 
         GET    "/networks"                both(networks::node::list),    Inspect(Filtered) => networks::swarm::list;
         GET    "/networks/"               both(networks::node::list),    Inspect(Filtered) => networks::swarm::list;
@@ -158,6 +160,7 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         POST   "/swarm/volumes/{name}/move"    both(feature_gate::data), Admin   => swarm_volumes::start_move;
         POST   "/swarm/volumes/{name}/home"    both(feature_gate::data), Admin   => swarm_volumes::set_home;
         POST   "/swarm/volumes/{name}/release" both(feature_gate::data), Admin   => swarm_volumes::release;
+        POST   "/swarm/volumes/{name}/gather"  both(feature_gate::projects), Admin => swarm_volumes::gather;
 
         GET    "/swarm/problems"    both(feature_gate::overview), Inspect(Filtered) => overview::problems;
         GET    "/swarm/overview"    both(feature_gate::overview), Inspect(Filtered) => overview::overview;

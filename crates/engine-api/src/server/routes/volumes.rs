@@ -27,7 +27,7 @@ use crate::{
         body::{Json, reader},
         error::{ApiError, ApiResult},
         filters::matches,
-        node_proxy::VOLUME_EPOCH,
+        node_proxy::{VOLUME_EPOCH, VOLUME_STACK},
         query::Query,
         version::ApiVersion,
     },
@@ -39,7 +39,8 @@ pub(crate) async fn list(
     caller: Caller,
     query: Query,
 ) -> ApiResult<Json<wire::VolumeList>> {
-    let filters = query.filters(&["dangling", "driver", "label", "name"])?;
+    let filters = query.filters(&["dangling", "driver", "label", "name", "service-data"])?;
+    let service_data = filters.flag("service-data")?;
     let dangling = filters.flag("dangling")?;
     let (volumes, warnings) = backend.engine.list_all_volumes().await?;
     let users = match dangling {
@@ -50,6 +51,7 @@ pub(crate) async fn list(
         filters.any("name", |name| matches(name, &volume.name))
             && filters.any("driver", |driver| names_driver(driver, volume.driver()))
             && filters.labels("label", &volume.labels)
+            && service_data.is_none_or(|wanted| wanted == has_service_data(&backend, volume))
             && dangling.is_none_or(|wanted| wanted != users.contains_key(&volume.name))
     };
     let volumes = volumes.into_iter().filter(wanted);
@@ -58,6 +60,12 @@ pub(crate) async fn list(
         volumes: volumes.collect(),
         warnings: (!warnings.is_empty()).then_some(warnings),
     }))
+}
+
+/// Whether the volume has files of a service that have not moved to another node.
+fn has_service_data(backend: &Backend, volume: &Volume) -> bool {
+    let volumes = backend.engine.volumes();
+    volumes.belongs_to_service(volume) && !volume.is_empty() && !volumes.was_sent(&volume.name)
 }
 
 pub(crate) async fn inspect(
@@ -158,6 +166,11 @@ pub(crate) async fn export(
         );
         return Err(ApiError::new(StatusCode::CONFLICT, message));
     }
+    if query.flag("idle") && backend.engine.runs_with_volume(&name) {
+        let message = format!("volume {name} is in use by a running container");
+        return Err(about(&name, EngineError::Conflict(message)));
+    }
+
     let archive = backend
         .engine
         .export_volume(&name, query.flag("pause"))
@@ -169,13 +182,68 @@ pub(crate) async fn export(
 pub(crate) async fn import(
     backend: Backend,
     Path(name): Path<String>,
+    query: Query,
+    headers: HeaderMap,
     body: Body,
 ) -> ApiResult<Json<wire::Volume>> {
-    let volume = backend.engine.import_volume(&name, reader(body)).await?;
+    let stack = match query.text("stack") {
+        "" => headers
+            .get(VOLUME_STACK)
+            .and_then(|stack| stack.to_str().ok()),
+        stack if name.starts_with(&format!("{stack}_")) => Some(stack),
+        stack => {
+            let message = format!("the name of a volume of stack {stack} must start with {stack}_");
+            return Err(ApiError::bad_request(message).with_field("Stack"));
+        }
+    };
+
+    let volume = backend
+        .engine
+        .import_volume(&name, stack.map(str::to_owned), reader(body))
+        .await?;
     if volume.is_new {
         note(&backend, "create", &name, volume.driver());
     }
     Ok(Json(shown(volume)))
+}
+
+/// Adds the files of the archive that the volume lacks.
+pub(crate) async fn merge(
+    backend: Backend,
+    Path(name): Path<String>,
+    query: Query,
+    body: Body,
+) -> ApiResult<Json<wire::VolumeMerged>> {
+    let merged = backend
+        .engine
+        .merge_volume(&name, query.flag("dryRun"), reader(body))
+        .await;
+    let report = merged.map_err(|error| about(&name, error))?;
+
+    Ok(Json(wire::VolumeMerged {
+        added: report.added,
+        conflict_count: report.conflict_count,
+        conflicts: report.conflicts,
+        digest: report.digest,
+    }))
+}
+
+/// Renames a copy that was merged on another node.
+pub(crate) async fn set_aside(
+    backend: Backend,
+    Path(name): Path<String>,
+    query: Query,
+) -> ApiResult<Json<wire::Volume>> {
+    let digest = query.text("digest");
+    if digest.is_empty() {
+        return Err(ApiError::bad_request("the parameter digest is required").with_field("digest"));
+    }
+
+    let kept = backend.engine.set_volume_aside(&name, digest).await;
+    let kept = kept.map_err(|error| about(&name, error))?;
+    note(&backend, "destroy", &name, LOCAL_DRIVER);
+    note(&backend, "create", &kept, LOCAL_DRIVER);
+    Ok(Json(shown(backend.engine.inspect_volume(&kept).await?)))
 }
 
 fn note(backend: &Backend, action: &str, name: &str, driver: &str) {
@@ -199,8 +267,9 @@ pub(crate) async fn prune(
         ..wire::VolumesPruned::default()
     };
     for volume in backend.engine.list_volumes().await? {
-        // A volume that a service has claimed is removed only by name. So is a plugin's, which other nodes may use.
-        let is_protected = volume.epoch != 0 || volume.plugin.is_some();
+        // A volume that a service has used is removed only by name. So is a plugin's, which other nodes may use.
+        let is_protected =
+            backend.engine.volumes().belongs_to_service(&volume) || volume.plugin.is_some();
         if is_protected || !(all || volume.is_anonymous()) || !filters.selects(&volume.labels) {
             continue;
         }
@@ -209,7 +278,7 @@ pub(crate) async fn prune(
         match backend.engine.remove_volume(&name, false).await {
             Ok(()) => {
                 note(&backend, "destroy", &name, LOCAL_DRIVER);
-                pruned.reclaimed += size;
+                pruned.reclaimed = pruned.reclaimed.saturating_add(size);
                 pruned.deleted.get_or_insert_default().push(name);
             }
             Err(EngineError::Conflict(_) | EngineError::Missing(_)) => {}

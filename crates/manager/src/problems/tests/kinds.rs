@@ -364,7 +364,7 @@ fn a_volume_is_listed_while_a_task_waits_for_it_or_has_left_it_behind() {
     let (id, mut description) = (node_id(2), Box::new(testing::node(2).description));
     let copy = VolumeCopy {
         epoch: 5,
-        has_options: false,
+        ..VolumeCopy::default()
     };
     description
         .extensions
@@ -390,7 +390,8 @@ fn a_volume_is_listed_while_a_task_waits_for_it_or_has_left_it_behind() {
     assert_eq!(
         world.only(),
         "volume_left_behind/data: web uses the volume on node-1, and another copy is on node-2. If web lacks data, \
-         \"shoal volume home data NODE\" switches to a copy, which may be outdated. To delete a copy for good, run on its \
+         \"shoal volume home data NODE\" switches to a copy, which may be outdated. \
+         \"shoal volume merge data\" combines uploads, but not databases. To delete a copy for good, run on its \
          node: shoal rm $(shoal ps -aq --filter volume=data); shoal volume rm data $ shoal volume ls --cluster"
     );
 
@@ -406,7 +407,7 @@ fn problem_after_claim(policy: VolumePolicy, copies: &[(u32, u64)]) -> String {
         let (id, mut description) = (node_id(node), Box::new(testing::node(node).description));
         let copy = VolumeCopy {
             epoch,
-            has_options: false,
+            ..VolumeCopy::default()
         };
         let volumes = &mut description.extensions.volumes;
         volumes.insert("data".to_owned(), copy);

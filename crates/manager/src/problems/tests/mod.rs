@@ -1,4 +1,5 @@
 mod deployments;
 mod kinds;
 mod properties;
+mod recovery;
 mod world;

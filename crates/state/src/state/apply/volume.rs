@@ -37,6 +37,18 @@ pub(super) fn change(tx: &mut Transaction<'_>, change: &VolumeChange) -> Result<
             tx.set(ObjectChange::named(Some(AnyNamed::Volume(volume)), None));
             Ok(())
         }
+        VolumeChange::Select { name, epoch, users } => {
+            let before = existing(tx, name, |v| v.epoch == *epoch && v.moving.is_none())?;
+            let mut after = (*before).clone();
+            after.body.users.extend(users.iter().cloned());
+            after.extensions.selected_at = Some(now);
+            after.meta = tx.updated(&before.meta);
+            tx.set(ObjectChange::named(
+                Some(AnyNamed::Volume(before)),
+                Some(after.into()),
+            ));
+            Ok(())
+        }
         VolumeChange::StartMove { names, moving } => start_move(tx, names, *moving),
         VolumeChange::AdvanceMove {
             names,

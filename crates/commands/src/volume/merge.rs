@@ -1,0 +1,154 @@
+//! `shoal volume merge`. The manager's module `volumes::merge` describes the procedure.
+
+use std::{io, time::Duration};
+
+use clap::Args;
+use futures_util::TryStreamExt;
+use shoal_api_types::{
+    client::{ByteStream, Client},
+    wire::{VolumeMergePlan, VolumeMerged, VolumeNode},
+};
+use tokio::time::{Instant, sleep};
+use tokio_util::io::StreamReader;
+
+use super::archive::REPORT_TIMEOUT;
+use crate::{
+    error::{CliError, Result},
+    output::{self, progress::POLL},
+};
+
+/// How long the containers that use a copy may take to stop.
+const STOP_TIMEOUT: Duration = Duration::from_mins(5);
+
+#[derive(Debug, Args)]
+pub(crate) struct MergeArgs {
+    /// Compare each copy with the home's, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    #[arg(value_name = "VOLUME")]
+    volume: String,
+}
+
+pub(super) async fn run(api: &Client, args: &MergeArgs) -> Result {
+    let mut errors = Vec::new();
+    for plan in api.gather_volume(&args.volume, args.dry_run).await? {
+        let (name, home) = (&plan.name, &plan.home.hostname);
+        if plan.sources.is_empty() {
+            output::line(format!(
+                "Volume {name} has data only on {home}; there is nothing to merge."
+            ))?;
+            continue;
+        }
+
+        let verb = if args.dry_run {
+            "Would merge"
+        } else {
+            "Merging"
+        };
+        output::line(format!("{verb} volume {name} on {home}"))?;
+        for source in &plan.sources {
+            let result = if args.dry_run {
+                preview(api, &plan, source).await
+            } else {
+                merge(api, &plan, source).await
+            };
+            errors.extend(result.err().map(|error| {
+                CliError::message(format!(
+                    "failed to merge the copy on {}: {error}\nNo file was deleted. Run the command again for volume {name}",
+                    source.hostname
+                ))
+            }));
+        }
+    }
+    CliError::all(errors)
+}
+
+async fn preview(api: &Client, plan: &VolumeMergePlan, source: &VolumeNode) -> Result {
+    let archive = api
+        .export_volume(&plan.name, false)
+        .query("node", &source.id)
+        .await?;
+    send(api, plan, source, archive, true).await.map(drop)
+}
+
+async fn merge(api: &Client, plan: &VolumeMergePlan, source: &VolumeNode) -> Result {
+    let (name, node) = (&plan.name, &source.hostname);
+    let archive = export_when_idle(api, name, source).await?;
+    let merged = send(api, plan, source, archive, false).await?;
+
+    // A concurrent move may have missed the new files.
+    let volume = api.swarm_volume(name).await?;
+    if volume.moving.is_some() || volume.home.is_none_or(|home| home.id != plan.home.id) {
+        return Err(CliError::message("the volume has moved during the merge"));
+    }
+
+    let kept = api
+        .set_volume_aside(name, &source.id, &merged.digest)
+        .await?
+        .name;
+    output::line(format!("{node}: its copy is kept as volume {kept}"))?;
+    if merged.conflict_count > 0 {
+        output::note(format!(
+            "WARNING: {name} keeps its own version of each conflict. To get the versions of {node}: shoal volume export --output FILE {kept}"
+        ));
+    }
+
+    // The next command should find the copy under its new name.
+    let deadline = Instant::now() + REPORT_TIMEOUT;
+    while api.swarm_volume(&kept).await.is_err() && Instant::now() < deadline {
+        sleep(POLL).await;
+    }
+    Ok(())
+}
+
+/// Exports a copy once its containers have stopped, so that the archive has their last writes.
+async fn export_when_idle(api: &Client, name: &str, source: &VolumeNode) -> Result<ByteStream> {
+    let deadline = Instant::now() + STOP_TIMEOUT;
+    let mut is_waiting = false;
+    loop {
+        let export = api.export_volume(name, false).query("node", &source.id);
+        match export.flag("idle", true).await {
+            Err(error) if error.status() == Some(409) && Instant::now() < deadline => {}
+            result => return Ok(result?),
+        }
+
+        if !std::mem::replace(&mut is_waiting, true) {
+            output::line(format!(
+                "{}: waiting for the containers that use its copy to stop",
+                source.hostname
+            ))?;
+        }
+        sleep(POLL).await;
+    }
+}
+
+/// Sends a copy's archive to the home, and prints the result.
+async fn send(
+    api: &Client,
+    plan: &VolumeMergePlan,
+    source: &VolumeNode,
+    archive: ByteStream,
+    dry_run: bool,
+) -> Result<VolumeMerged> {
+    let archive = StreamReader::new(archive.map_err(io::Error::other));
+    let merged = api
+        .merge_volume(&plan.name, &plan.home.id, dry_run)
+        .tar(archive)
+        .await?;
+
+    output::line(format!(
+        "{}: new files and directories: {}, conflicts: {}",
+        source.hostname, merged.added, merged.conflict_count
+    ))?;
+    for path in &merged.conflicts {
+        // A container chooses these names, so they may have control characters.
+        output::line(format!("  conflict: {}", path.escape_debug()))?;
+    }
+    let unlisted = merged
+        .conflict_count
+        .saturating_sub(merged.conflicts.len() as u64);
+    if unlisted > 0 {
+        output::line(format!("  and {unlisted} more"))?;
+    }
+    Ok(merged)
+}

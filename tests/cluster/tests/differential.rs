@@ -11,6 +11,7 @@ mod machine;
 mod mounts;
 mod normalize;
 mod probe;
+mod projects;
 mod runner;
 
 use std::{

@@ -146,6 +146,7 @@ case ${1:-} in
     # A failure in one phase does not hide the results of the next.
     status=0
     phase "images of the slow tier" tests/images.sh systems
+    phase "Django image of the slow tier" tests/images.sh django || status=1
     phase "gRPC programs of the slow tier" grpc_programs || status=1
     phase "Traefik for the slow tier" traefik_program || status=1
     phase "Docker clients of the slow tier" newest_clients || status=1

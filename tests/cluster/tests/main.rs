@@ -41,6 +41,7 @@ mod differential;
 mod directories;
 mod discover;
 mod discover_slow;
+mod django_slow;
 mod dns;
 mod dns_slow;
 mod docker_cli;

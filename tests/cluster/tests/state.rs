@@ -172,7 +172,7 @@ impl Database {
     }
 }
 
-fn import_postgres(cluster: &Cluster) {
+pub(crate) fn import_postgres(cluster: &Cluster) {
     let tar = debian_tar("postgres").unwrap();
     let command = format!("CMD {}", json!(["sh", "-c", POSTGRES]));
     let env = "ENV PGDATA=/var/lib/postgresql/data PATH=/usr/lib/postgresql/15/bin:/usr/sbin:/usr/bin:/sbin:/bin";

@@ -1,0 +1,14 @@
+from django.db import migrations, models
+
+
+class Migration(migrations.Migration):
+    operations = [
+        migrations.CreateModel(
+            "Order",
+            [
+                ("id", models.IntegerField(primary_key=True)),
+                ("upload", models.FileField()),
+                ("processed", models.BooleanField(default=False)),
+            ],
+        )
+    ]

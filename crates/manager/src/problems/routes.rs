@@ -20,6 +20,13 @@ const DELAY: Duration = Duration::from_secs(30);
 const DAY: Duration = Duration::from_hours(24);
 /// How long before its expiry a certificate from a secret is reported.
 const EXPIRY_WARNING: Duration = Duration::from_hours(14 * 24);
+/// Requests are failing if at least this share of them, and this many per second, get an error.
+const ERROR_SHARE: f32 = 0.9;
+const ERROR_RATE: f32 = 0.5;
+/// The newest measurements may include requests from this long ago.
+const SAMPLE_AGE: Duration = Duration::from_secs(20);
+/// How long failing requests are listed if no others follow.
+const ERROR_MEMORY: Duration = Duration::from_mins(5);
 
 pub(super) fn check(findings: &mut Findings<'_>) {
     let state = findings.state;
@@ -28,6 +35,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     let mut hosts: BTreeMap<&str, (&Service, Option<&str>)> = BTreeMap::new();
     for service in state.routed_services() {
         let service: &Service = service;
+        check_responses(findings, service);
         let mut tasks = state.tasks_of(service.id);
         let answers = service.extensions.asleep || tasks.any(|task| is_running(state, task));
         for route in &service.spec.extensions.routes {
@@ -54,6 +62,37 @@ pub(super) fn check(findings: &mut Findings<'_>) {
             Some(secret) => check_own(findings, service, host, secret),
             None => check_managed(findings, service, host),
         }
+    }
+}
+
+/// Reports a service whose tasks run, but answer almost every request with an error.
+fn check_responses(findings: &mut Findings<'_>, service: &Service) {
+    let (state, name, kind) = (
+        findings.state,
+        &service.spec.name,
+        ProblemKind::RequestsFailing,
+    );
+    let rates = findings.usage.requests(service.id);
+    let previous = findings.previous.get(&(kind, name.clone()));
+    let has_errors = rates.errors >= ERROR_SHARE * rates.requests;
+    let is_failing = match previous.map(|finding| finding.problem.since) {
+        None => has_errors && rates.errors >= ERROR_RATE,
+        Some(_) if rates.requests > 0.0 => has_errors,
+        Some(since) => findings.is_before(since.after(ERROR_MEMORY)),
+    };
+    if !is_failing {
+        return;
+    }
+
+    // Errors from before the start of the tasks say nothing about them.
+    let running = state
+        .tasks_of(service.id)
+        .filter(|task| is_running(state, task));
+    let oldest = running.map(|task| task.meta.updated_at).min();
+    if oldest.is_some_and(|since| !findings.is_before(since.after(SAMPLE_AGE))) {
+        let message = "answers its requests with a status of 500 or above. If a deployment caused \
+                       that, go back with shoal deploy --rollback";
+        findings.add_service(kind, service, message, format!("shoal service logs {name}"));
     }
 }
 

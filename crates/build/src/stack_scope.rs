@@ -38,7 +38,11 @@ impl StackScope {
     pub fn local_name(&self, store: &ImageStore, name: &str) -> Option<String> {
         let own = self.private_name(name).filter(|own| store.get(own).is_ok());
         let is_allowed = self.images.iter().any(|image| image == repository_of(name));
-        own.or_else(|| is_allowed.then(|| name.to_owned()))
+        // `REPOSITORY@ID` selects any image, including another stack's project files.
+        let has_files = store
+            .get(name)
+            .is_ok_and(|image| image.files_stack().is_some());
+        own.or_else(|| (is_allowed && !has_files).then(|| name.to_owned()))
     }
 
     /// Returns a path component that is unique to the stack. Not every stack name is a valid one.

@@ -6,7 +6,12 @@
 #[cfg(test)]
 mod tests;
 
-use std::{cmp::Reverse, collections::BTreeMap, iter, sync::Arc};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    iter,
+    sync::Arc,
+};
 
 use shoal_raft_store::State;
 use shoal_types::{
@@ -14,6 +19,7 @@ use shoal_types::{
     format::FeatureLevel,
     image::{CopyStatus, ImageRole, digest_of},
     object::{Node, NodeState, Service, Task},
+    project_files,
     spec::TaskSpec,
 };
 
@@ -37,6 +43,17 @@ fn specs_of(service: &Service) -> impl Iterator<Item = &TaskSpec> {
 fn spec_with<'a>(state: &'a State, id: &str) -> Option<&'a TaskSpec> {
     let mut specs = state.services().flat_map(|service| specs_of(service));
     specs.find(|spec| spec.cluster_image() == Some(id))
+}
+
+/// Returns the IDs of the files images of all specs and recorded deployments. They have no origin:
+/// every manager is asked to report them.
+fn file_images(state: &State) -> BTreeSet<&str> {
+    let specs = state.services().flat_map(|service| specs_of(service));
+    let of_records = crate::deployments::images(state).filter_map(project_files::id_of);
+    specs
+        .flat_map(TaskSpec::file_images)
+        .chain(of_records)
+        .collect()
 }
 
 fn status(node: &Node, id: &str) -> Option<CopyStatus> {
@@ -87,7 +104,8 @@ pub fn holders(state: &State, id: &str) -> Vec<NodeId> {
 
 /// Returns whether `node` is asked to keep a copy of the cluster image `id`.
 pub fn is_copy_target(state: &State, node: NodeId, id: &str) -> bool {
-    spec_with(state, id).is_some() && copy_targets(state, id).contains(&node)
+    let is_used = spec_with(state, id).is_some() || file_images(state).contains(id);
+    is_used && copy_targets(state, id).contains(&node)
 }
 
 /// Returns the nodes that should have a copy of the cluster image `id`: managers first, then nodes that have it already.
@@ -165,6 +183,15 @@ impl ImagePlan {
                 });
             }
         }
+        for id in file_images(state) {
+            all.insert(project_files::reference(id), ImageRole::Report);
+            cluster_images.push(ClusterImage {
+                reference: project_files::reference(id),
+                id: id.to_owned(),
+                origin: None,
+                targets: copy_targets(state, id),
+            });
+        }
         for reference in crate::deployments::images(state) {
             all.entry(reference.to_owned()).or_insert(ImageRole::Keep);
         }
@@ -204,8 +231,11 @@ impl ImagePlan {
     }
 }
 
-/// Adds the image of `spec` to `roles`, and returns whether that changed them.
+/// Adds the images of `spec` to `roles`, and returns whether the role of its main image changed.
 fn add(roles: &mut Roles, spec: &TaskSpec) -> bool {
+    let files = spec.file_images().map(project_files::reference);
+    roles.extend(files.map(|reference| (reference, ImageRole::Report)));
+
     let role = match spec.cluster_image() {
         Some(_) => ImageRole::Report,
         None => ImageRole::Keep,

@@ -15,6 +15,7 @@ mod id;
 pub mod image;
 pub mod metrics;
 pub mod object;
+pub mod project_files;
 mod shared;
 pub mod spec;
 mod task_state;

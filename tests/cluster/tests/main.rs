@@ -83,6 +83,7 @@ mod packages;
 mod plugins;
 mod problems;
 mod programs;
+mod project_files;
 mod python_sdk;
 mod recovery;
 mod refusals;

@@ -116,6 +116,11 @@ pub(crate) fn file_info(metadata: &Metadata) -> FileInfo {
     }
 }
 
+/// Returns the IDs of a file's user and group.
+pub(crate) fn file_owner(metadata: &Metadata) -> (u32, u32) {
+    (metadata.uid(), metadata.gid())
+}
+
 /// Returns the device and inode of a file that has more than one name.
 pub(crate) fn hard_link_id(metadata: &Metadata) -> Option<(u64, u64)> {
     (metadata.nlink() > 1).then(|| (metadata.dev(), metadata.ino()))

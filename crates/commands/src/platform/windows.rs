@@ -144,6 +144,10 @@ pub(crate) fn file_info(metadata: &Metadata) -> FileInfo {
     }
 }
 
+pub(crate) fn file_owner(_metadata: &Metadata) -> (u32, u32) {
+    (0, 0)
+}
+
 pub(crate) fn hard_link_id(_metadata: &Metadata) -> Option<(u64, u64)> {
     None
 }

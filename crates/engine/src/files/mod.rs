@@ -7,6 +7,7 @@ mod merge;
 mod open;
 mod owner;
 mod pack;
+mod project;
 mod remap;
 mod root;
 mod stat;
@@ -53,6 +54,7 @@ pub use self::{
     bundle::{Bundle, ContentId, NewFile},
     changes::{Change, ChangeKind},
     merge::MergeReport,
+    project::ProjectMount,
     stat::{FileStatus, PathStat},
     stream::Archive,
     tree::{FileContent, Tree, unpack_archive},

@@ -20,6 +20,7 @@ mod plugin_tests;
 pub(crate) mod protocol;
 mod record;
 mod remove;
+mod seed;
 mod task_data;
 #[cfg(test)]
 mod tests;

@@ -7,6 +7,7 @@ use shoal_types::{
     format::FeatureLevel,
     image::digest_of,
     object::{Node, NodeState},
+    project_files,
     wire::{ImageSource, ManagerPeer},
 };
 
@@ -32,6 +33,13 @@ pub enum ImageGrant {
 pub(super) fn grant(state: &State, node: NodeId, image: &str) -> Option<ImageGrant> {
     state.node(&node)?;
     let id = digest_of(image)?;
+    let mut active = state.tasks_on(node).filter(|task| task.desired.wants_run());
+    if project_files::id_of(image).is_some()
+        && active.any(|task| task.spec.file_images().any(|other| other == id))
+    {
+        return Some(ImageGrant::Cluster);
+    }
+
     let mut tasks = state.tasks_on(node);
     let task = tasks.find(|task| task.desired.wants_run() && task.spec.container.image == image);
     let spec = task.map(|task| &task.spec).or_else(|| {

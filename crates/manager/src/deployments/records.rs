@@ -7,6 +7,7 @@ use shoal_types::{
     Confined,
     image::KEEP_LABEL,
     object::{Deployment, DeploymentState, Kind, Sensitive, kind},
+    project_files,
     spec::{MountKind, ServiceSpec, stack_of},
 };
 
@@ -44,6 +45,9 @@ pub fn record_of(specs: &[&ServiceSpec], json: String) -> DeploymentState {
         let container = &spec.task.container;
         record.files.extend(spec.references().map(|file| file.id));
         record.images.insert(container.image.clone());
+        record
+            .images
+            .extend(spec.task.file_images().map(project_files::reference));
         for mount in &container.mounts {
             if let MountKind::Image { image, .. } = &mount.kind {
                 record.images.insert(image.clone());

@@ -1,6 +1,7 @@
 //! The [`Workload`] of a task: performs the actions that [`machine`] chooses and reports the task's status.
 
 mod prepare;
+mod project_files;
 mod ready;
 mod removal;
 mod status;

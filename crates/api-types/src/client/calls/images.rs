@@ -52,6 +52,18 @@ impl Client {
             .lines()
     }
 
+    /// Finds the image of an archive that [`Self::store_project_files`] has stored on this manager.
+    pub fn project_files(&self, stack: &str, digest: &str) -> Call<wire::Committed> {
+        let call = self.get(&["project-files"]).query("stack", stack);
+        call.query("digest", digest).decode()
+    }
+
+    /// Stores an archive of a project's files as an image. Attach it with [`Call::tar`].
+    pub fn store_project_files(&self, stack: &str, digest: &str) -> Call<wire::Committed> {
+        let call = self.post(&["project-files"]).query("stack", stack);
+        call.query("digest", digest).decode()
+    }
+
     /// Loads images from an archive. Attach the archive with [`Call::tar`].
     pub fn load_images(&self) -> Call<JsonStream<wire::Progress>> {
         self.post(&["images", "load"]).lines()

@@ -31,6 +31,7 @@ impl Environment {
     fn add(&mut self, name: &str, report: &mut Report) {
         match input_files::read(name) {
             Ok(text) => {
+                report.pwd_variables.extend(super::pwd::variables(&text));
                 let variables = self.parse(name, &text, report).into_iter();
                 self.0
                     .extend(variables.filter_map(|(name, value)| Some((name, value?))));

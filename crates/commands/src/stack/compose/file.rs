@@ -17,6 +17,7 @@ use super::{
     model::{Include, Project, Service},
     node::{Data, Node, first_document},
     project_keys::{check_builds, complete_build, keep_private_ports},
+    pwd,
     report::Report,
     resets::Resets,
     service_parts::Mount,
@@ -111,6 +112,7 @@ impl File<'_> {
             let lookup = |name: &str| {
                 around(name).or_else(|| own.clone().filter(|_| name == super::PROJECT_NAME))
             };
+            let mounts = pwd::mounts(&root);
             faults.add(interpolate(
                 &mut root,
                 &lookup,
@@ -118,6 +120,7 @@ impl File<'_> {
                 &mut warnings,
             ));
             report.unparsed(&faults);
+            pwd::record(&mounts, &root, self.environment, report);
         }
         let resets = Resets::take(&mut root);
         if self.is_project {

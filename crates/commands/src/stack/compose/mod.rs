@@ -18,6 +18,7 @@ mod model;
 mod node;
 mod project;
 mod project_keys;
+mod pwd;
 mod report;
 mod resets;
 mod service_parts;
@@ -190,6 +191,12 @@ pub(crate) fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result
     let mut environment = Environment::read(&sources.env_file, &directory, &mut report);
     if !stack.is_empty() {
         environment.set_default(PROJECT_NAME, stack);
+    }
+    // Only Unix shells set the variable.
+    if sources.is_project
+        && let Ok(here) = std::env::current_dir()
+    {
+        environment.set_default(pwd::NAME, &here.to_string_lossy());
     }
     let mut whole = Document::default();
     for (n, name) in files.iter().enumerate() {

@@ -1,6 +1,9 @@
 //! The errors and warnings about a project's files.
 
-use std::{collections::BTreeSet, fmt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 use super::{
     check::Warnings,
@@ -48,6 +51,10 @@ pub(crate) struct Report {
     pub(super) references: usize,
     /// The resolved sources of the bind mounts that have a relative path.
     pub(crate) relative_sources: BTreeSet<String>,
+    /// The sources of the bind mounts that start with `$PWD`, each with its normalized path.
+    pub(crate) pwd_sources: BTreeMap<String, String>,
+    /// The variables that env files derive from `$PWD`.
+    pub(super) pwd_variables: BTreeSet<String>,
     /// Informational lines for the plan of `shoal deploy`.
     pub(crate) plan_notes: Vec<String>,
     /// Fields that were removed because they could not be parsed.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use shoal_api_types::wire::{
     self, BindOptions, DriverConfig, ImageOptions, TmpfsOptions, VolumeOptions,
 };
+use shoal_types::project_files::PATH_LABEL;
 
 use super::{
     super::compose::{Mount, Project, Service, Volume},
@@ -86,7 +87,16 @@ impl Stack<'_> {
                     "invalid {kind} source, source cannot be empty"
                 )));
             }
-            "volume" if mount.source.is_empty() => {}
+            "volume" if mount.source.is_empty() => {
+                // Docker ignores the options of an anonymous volume, but shipped files need them.
+                if mount
+                    .volume
+                    .iter()
+                    .any(|given| given.labels.contains_key(PATH_LABEL))
+                {
+                    out.volume_options = Some(self.volume_options(mount, &Volume::default()));
+                }
+            }
             "volume" => {
                 let volume = defined("volume", &mount.source, volumes)?;
                 out.source = self.name(&volume.name, &mount.source);

@@ -39,8 +39,9 @@ pub(super) fn services(loaded: &mut Loaded) {
     }
 }
 
-/// Handles the bind mounts of the project's own files, which other machines lack. A file becomes a secret, because it may hold
-/// a key. `local_node` is this machine's ID if it is the cluster's only node.
+/// Handles the bind mounts of the project's own files while a node is older than release 0.4.0. A
+/// file becomes a secret, because it may hold a key. `local_node` is this machine's ID if it is the
+/// cluster's only node.
 pub(super) fn mounts(loaded: &mut Loaded, local_node: Option<&str>) {
     let (project, report) = (&mut loaded.project, &mut loaded.report);
     for (name, service) in &mut project.services.0 {
@@ -49,6 +50,12 @@ pub(super) fn mounts(loaded: &mut Loaded, local_node: Option<&str>) {
             .enumerate()
         {
             let is_own = mount.kind == "bind" && report.relative_sources.contains(&mount.source);
+            if report.pwd_sources.contains_key(&mount.source) && local_node.is_none() {
+                report.plan_notes.push(format!(
+                    "Mount {} from the node without copying it, because a node is older than 0.4.0",
+                    mount.source
+                ));
+            }
             if !is_own || local_node.is_some() {
                 if let Some(node) = local_node.filter(|_| is_own) {
                     mount.bind.get_or_insert_default().create_host_path = true;
@@ -76,6 +83,10 @@ pub(super) fn mounts(loaded: &mut Loaded, local_node: Option<&str>) {
                     "is copied to the cluster and mounted read-only; add :ro to confirm that",
                 );
             }
+            report.plan_notes.push(format!(
+                "Copy {} without its mode and owner, because a node is older than 0.4.0",
+                mount.source
+            ));
             let object = FileObject {
                 file: mount.source,
                 ..FileObject::default()
@@ -89,13 +100,13 @@ pub(super) fn mounts(loaded: &mut Loaded, local_node: Option<&str>) {
 #[derive(Debug, thiserror::Error)]
 enum Unmountable {
     #[error(
-        "mounts {0}, which is a directory on this machine, or does not exist. The nodes do not have it: use a named volume for data, COPY in the Dockerfile for code, or an absolute path for a directory on the nodes"
+        "mounts {0}, which is a directory on this machine, or does not exist. Upgrade all nodes to 0.4.0 to deploy it, or use a named volume for data, COPY in the Dockerfile for code, or an absolute path for a directory on the nodes"
     )]
     NoFile(String),
     #[error("{0}")]
     Unreadable(crate::error::CliError),
     #[error(
-        "mounts {0}, which is empty or has 500 KiB or more, and so cannot be copied to the cluster: use COPY in the Dockerfile"
+        "mounts {0}, which is empty or has 500 KiB or more, and so cannot be copied to the cluster: upgrade all nodes to 0.4.0, or use COPY in the Dockerfile"
     )]
     Size(String),
 }

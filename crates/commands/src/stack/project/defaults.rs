@@ -83,7 +83,14 @@ pub(super) fn keep_platforms(desired: &mut Desired, existing: &Existing) {
 
 fn service(spec: &mut ServiceSpec, must_complete: bool, cluster: Cluster) -> Vec<&'static str> {
     let mut applied = Vec::new();
-    let has_volume = writable(spec).any(|mount| mount.kind == "volume");
+    let containers = spec.task_template.container_spec.iter();
+    let has_volume = containers
+        .flat_map(|container| &container.mounts)
+        .any(|mount| {
+            mount.kind == "volume"
+                && !mount.source.is_empty()
+                && (cluster.supports_projects || !mount.read_only)
+        });
     if has_volume && !cluster.has_volume_policy && !spec.labels.contains_key(options::VOLUMES) {
         spec.labels
             .insert(options::VOLUMES.to_owned(), "follow".to_owned());
@@ -184,7 +191,9 @@ pub(super) fn volume_warnings(desired: &Desired) -> Vec<String> {
     for spec in specs.clone() {
         let containers = spec.task_template.container_spec.iter();
         let mounts = containers.flat_map(|container| &container.mounts);
-        let anonymous = mounts.filter(|mount| mount.kind == "volume" && mount.source.is_empty());
+        let anonymous = mounts.filter(|mount| {
+            mount.kind == "volume" && mount.source.is_empty() && mount.volume_options.is_none()
+        });
         warnings.extend(anonymous.map(|mount| {
             format!(
                 "WARNING: each task of {} gets a new volume at {}, so an update loses its data; use a named volume to keep it",

@@ -8,6 +8,7 @@ mod images;
 mod labels;
 mod lease;
 mod one_shot;
+mod paths;
 #[cfg(test)]
 mod plan_tests;
 mod prepare;

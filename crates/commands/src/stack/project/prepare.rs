@@ -7,7 +7,7 @@ use shoal_api_types::{
     wire::DeploymentCheck,
 };
 
-use super::{DeployArgs, adapt, defaults, images, labels, one_shot, pull_policy};
+use super::{DeployArgs, adapt, defaults, images, labels, one_shot, paths, pull_policy};
 use crate::{
     error::{CliError, Result},
     output,
@@ -43,9 +43,7 @@ pub(super) async fn run<'a>(
     labels::apply(&mut loaded, cluster);
     pull_policy::check(&mut loaded);
     adapt::services(&mut loaded);
-    if !loaded.report.relative_sources.is_empty() {
-        adapt::mounts(&mut loaded, local_node(api).await?.as_deref());
-    }
+    let uploads = paths::apply(api, &mut loaded, &stack, reached.as_ref().ok().copied()).await?;
     let options = images::Options {
         no_cache: args.no_cache,
         pull: args.pull,
@@ -61,9 +59,11 @@ pub(super) async fn run<'a>(
             "the project has no services to deploy: add one under services, or enable its profile with --profile",
         ));
     }
-    defaults::volume_warnings(&desired)
-        .iter()
-        .for_each(output::note);
+    if !cluster.supports_projects {
+        defaults::volume_warnings(&desired)
+            .iter()
+            .for_each(output::note);
+    }
     reached?;
 
     // The cluster's objections come before the builds, which may take minutes.
@@ -87,6 +87,9 @@ pub(super) async fn run<'a>(
     loaded.report.check()?;
     deployment.check(&existing).await?;
 
+    uploads
+        .send(api, &deployment.stack, &mut deployment.desired)
+        .await?;
     if !builds.is_empty() {
         images::build(session, builds, &deployment.stack, &mut deployment.desired).await?;
         existing = deployment.existing().await?;
@@ -138,13 +141,4 @@ pub(super) async fn cluster(api: &Client) -> Result<defaults::Cluster> {
         reads_traefik_labels: verdict.traefik_labels,
         has_volume_policy: labels.is_some_and(|labels| labels.contains_key(options::VOLUMES)),
     })
-}
-
-/// Returns the node's ID if this machine is the only node of the cluster.
-async fn local_node(api: &Client) -> Result<Option<String>> {
-    if !matches!(api.endpoint(), Endpoint::Unix(_)) {
-        return Ok(None);
-    }
-    let swarm = api.info().await?.swarm;
-    Ok((swarm.nodes <= 1).then_some(swarm.node_id))
 }

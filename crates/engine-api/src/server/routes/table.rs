@@ -102,6 +102,8 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         POST   "/images/{*name}/push"             Node,        Admin   => transfer::push;
         POST   "/images/{*name}/share"            Node,        Admin   => cluster::share;
         GET    "/distribution/{*name}/json"       Node,        Deploy(Filtered) => transfer::distribution;
+        GET    "/project-files"                   Node,        Deploy(Filtered) => images::project_files::find;
+        POST   "/project-files"                   Node,        Deploy(Filtered) => images::project_files::store;
 
         POST   "/build"                           Node,        Admin   => build::classic::build;
         POST   "/build/cancel"                    Node,        Admin   => build::cancel;

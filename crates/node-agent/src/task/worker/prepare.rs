@@ -104,6 +104,8 @@ impl Worker {
                 .events
                 .emit(EventKind::VolumeCreated { volume });
         }
+        self.provide_project_files(task, &blueprint, image).await?;
+
         let context = RunContext {
             addresses: crate::network::addresses(task, &set),
             gateway: self.host_address(task).await,

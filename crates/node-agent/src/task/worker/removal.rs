@@ -18,6 +18,7 @@ impl Worker {
         if was_stopped {
             self.container.events.emit(EventKind::Stopped);
         }
+        self.remove_project_files().await;
     }
 
     pub(super) async fn forget(&mut self, phase: Option<&Phase>) -> Result<(), StepError> {

@@ -226,13 +226,16 @@ pub(crate) fn set_origin(
     spec.task.extensions.image_origin = origin;
 }
 
-/// Lists the copies of a service's image.
+/// Lists the copies of a service's image, or of one of its files images if that has fewer.
 pub(crate) async fn copies(
     backend: Backend,
     Path(service): Path<String>,
 ) -> ApiResult<Json<wire::ImageCopies>> {
     let state = backend.manager()?.state().await?;
-    let image = find::service(&state, &service)?.spec.task.cluster_image();
+    let spec = &find::service(&state, &service)?.spec.task;
+    let all = spec.cluster_image().into_iter().chain(spec.file_images());
+    let image = all.min_by_key(|id| images::holders(&state, id).len());
+
     let mut copies = wire::ImageCopies::default();
     for (node, status) in image.into_iter().flat_map(|id| images::copies(&state, id)) {
         let list = match status {

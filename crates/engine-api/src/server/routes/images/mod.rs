@@ -2,6 +2,7 @@
 
 pub(super) mod cluster;
 pub(crate) mod names;
+pub(super) mod project_files;
 mod search;
 pub(super) mod transfer;
 
@@ -174,7 +175,14 @@ pub(crate) async fn inspect(
 ) -> ApiResult<Json<wire::ImageInspect>> {
     check_platform(&backend, &name, &query)?;
     let storage = backend.engine.runtime().storage_driver().name();
-    let mut image = convert::image_inspect(&*backend.engine.inspect_image(&name)?, storage);
+    let found = backend.engine.inspect_image(&name)?;
+    // The digest of a layer gives a build access to its content.
+    if found.files_stack().is_some() && !caller.is_admin() {
+        let message = "access denied: only the role admin can inspect a project's files";
+        return Err(ApiError::new(StatusCode::FORBIDDEN, message));
+    }
+
+    let mut image = convert::image_inspect(&found, storage);
     if has_virtual_size(version) {
         image.virtual_size = image.size;
     }

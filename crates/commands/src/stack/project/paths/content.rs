@@ -1,0 +1,243 @@
+//! Reads a path of the project, and uploads it as an archive.
+
+use std::{
+    collections::VecDeque,
+    fs::{self, Metadata},
+    io::{self, BufWriter, Read as _, Write},
+    path::{Path, PathBuf},
+};
+
+use shoal_api_types::client::Client;
+use shoal_image_name::digest::{Digest, HashingWriter};
+use shoal_types::project_files::SINGLE_FILE;
+use tar::{EntryType, Header};
+
+use super::guess::Local;
+use crate::{
+    error::{CliError, Result},
+    output::human,
+    platform,
+};
+
+/// Files that exist only so that version control keeps their directory.
+const PLACEHOLDERS: [&str; 7] = [
+    ".DS_Store",
+    ".empty",
+    ".gitignore",
+    ".gitkeep",
+    ".keep",
+    ".placeholder",
+    "README.md",
+];
+/// The number of entries that a guess is based on.
+const SURVEYED_ENTRIES: usize = 1000;
+const MAX_ENTRIES: usize = 200_000;
+
+/// Looks at the entries nearest to `path`. [`Content::read`] reports the errors.
+pub(super) fn survey(path: &Path) -> Local {
+    match fs::metadata(path) {
+        Err(_) => return Local::Missing,
+        Ok(found) if !found.is_dir() => {
+            return Local::File {
+                is_empty: found.len() == 0,
+            };
+        }
+        Ok(_) => {}
+    }
+
+    let (mut files, mut remaining) = (Vec::new(), SURVEYED_ENTRIES);
+    let mut pending = VecDeque::from([String::new()]);
+    while let Some(prefix) = pending.pop_front() {
+        let entries = fs::read_dir(path.join(&prefix))
+            .into_iter()
+            .flatten()
+            .flatten();
+        for entry in entries.take(remaining) {
+            remaining -= 1;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                pending.push_back(format!("{prefix}{name}/"));
+            } else if !PLACEHOLDERS.contains(&name.as_str()) {
+                files.push(format!("{prefix}{name}"));
+            }
+        }
+    }
+    Local::Directory(files)
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ReadError {
+    #[error("is larger than {}", human::size(*.0, 3))]
+    TooLarge(u64),
+    #[error("has more than {MAX_ENTRIES} files")]
+    TooMany,
+    #[error("is neither a file nor a directory")]
+    Special,
+    #[error("cannot be read ({}: {})", .0.display(), .1)]
+    Io(PathBuf, io::Error),
+}
+
+/// How a path is read.
+pub(super) struct Options<'a> {
+    pub(super) is_data: bool,
+    pub(super) max_bytes: u64,
+    /// The paths below it that are mounted separately.
+    pub(super) excluded: &'a [&'a Path],
+    /// The user and group that own the project's directory.
+    pub(super) owner: (u32, u32),
+}
+
+#[derive(Debug)]
+struct Entry {
+    source: PathBuf,
+    name: PathBuf,
+    header: Header,
+}
+
+/// The entries of an archive. A missing path has none.
+#[derive(Debug, Default)]
+pub(super) struct Content {
+    entries: Vec<Entry>,
+    files: usize,
+    bytes: u64,
+}
+
+impl Content {
+    /// Lists the files. As in a bind mount, only `path` itself is followed if it is a link.
+    pub(super) fn read(path: &Path, options: &Options<'_>) -> std::result::Result<Self, ReadError> {
+        let mut content = Self::default();
+        let top = match fs::canonicalize(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(content),
+            top => top.map_err(|error| ReadError::Io(path.to_owned(), error))?,
+        };
+        let name = if top.is_dir() { "." } else { SINGLE_FILE };
+
+        let mut pending = vec![(top, PathBuf::from(name))];
+        while let Some((source, name)) = pending.pop() {
+            let failed = |error| ReadError::Io(source.clone(), error);
+            let metadata = fs::symlink_metadata(&source).map_err(failed)?;
+            let Some(header) = header(&metadata, options) else {
+                continue;
+            };
+            if metadata.is_dir() {
+                for child in fs::read_dir(&source).map_err(failed)?.take(MAX_ENTRIES) {
+                    let child = child.map_err(failed)?.file_name();
+                    let is_excluded = options.excluded.contains(&&*path.join(&name).join(&child));
+                    if !is_excluded && (options.is_data || child != ".git") {
+                        pending.push((source.join(&child), name.join(&child)));
+                    }
+                }
+            } else if metadata.is_file() {
+                platform::open_regular_file(&source).map_err(failed)?;
+                content.files += 1;
+                content.bytes += metadata.len();
+            }
+            content.entries.push(Entry {
+                source,
+                name,
+                header,
+            });
+
+            if content.bytes > options.max_bytes {
+                return Err(ReadError::TooLarge(options.max_bytes));
+            }
+            if content.entries.len() + pending.len() > MAX_ENTRIES {
+                return Err(ReadError::TooMany);
+            }
+        }
+
+        if content.is_missing() {
+            return Err(ReadError::Special);
+        }
+        content.entries.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(content)
+    }
+
+    pub(super) fn is_missing(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Returns a text such as `2 files, 1.5kB`.
+    pub(super) fn size(&self) -> String {
+        let noun = if self.files == 1 { "file" } else { "files" };
+        format!("{} {noun}, {}", self.files, human::size(self.bytes, 3))
+    }
+
+    pub(super) fn digest(&self) -> io::Result<Digest> {
+        let mut writer = HashingWriter::new(io::sink());
+        self.write(&mut writer)?;
+        Ok(writer.finish().1)
+    }
+
+    /// Sends the archive unless the manager has it, and returns the ID of its files image.
+    pub(super) async fn upload(self, api: &Client, stack: &str) -> Result<String> {
+        let digest = self.digest().map_err(CliError::file("read"))?;
+        match api.project_files(stack, digest.as_str()).await {
+            Err(error) if error.is_not_found() => {}
+            found => return Ok(found?.id),
+        }
+
+        let (reader, writer) = io::pipe().map_err(CliError::file("pipe"))?;
+        let reader = platform::async_reader(reader).map_err(CliError::file("pipe"))?;
+        // If this fails or a file has changed, the manager reports that the digest differs.
+        std::thread::spawn(move || self.write(BufWriter::with_capacity(64 << 10, writer)));
+        let store = api.store_project_files(stack, digest.as_str());
+        Ok(store.tar(reader).await?.id)
+    }
+
+    fn write(&self, out: impl Write) -> io::Result<()> {
+        let mut archive = tar::Builder::new(out);
+        for Entry {
+            source,
+            name,
+            header,
+        } in &self.entries
+        {
+            let mut header = header.clone();
+            match header.entry_type() {
+                EntryType::Directory => archive.append_data(&mut header, name, io::empty())?,
+                EntryType::Symlink => {
+                    archive.append_link(&mut header, name, fs::read_link(source)?)?
+                }
+                _ => {
+                    let mut file = platform::open_regular_file(source)?.take(header.size()?);
+                    archive.append_data(&mut header, name, &mut file)?;
+                    if file.limit() > 0 || file.into_inner().read(&mut [0])? > 0 {
+                        let message = format!("{} has changed; deploy again", source.display());
+                        return Err(io::Error::other(message));
+                    }
+                }
+            }
+        }
+        archive.into_inner()?.flush()
+    }
+}
+
+/// Returns `None` for a socket, pipe or device.
+///
+/// Another checkout of the same shipped files should replace no task. So they have no times, and
+/// the project's owner becomes root unless access to the file depends on its owner.
+fn header(metadata: &Metadata, options: &Options<'_>) -> Option<Header> {
+    let (kind, size) = match metadata.file_type() {
+        kind if kind.is_dir() => (EntryType::Directory, 0),
+        kind if kind.is_symlink() => (EntryType::Symlink, 0),
+        kind if kind.is_file() => (EntryType::Regular, metadata.len()),
+        _ => return None,
+    };
+    let info = platform::file_info(metadata);
+    let is_private = !options.is_data && info.mode & 0o004 == 0;
+    let owner = Some(platform::file_owner(metadata));
+    let owner = owner.filter(|owner| is_private || *owner != options.owner);
+    let (user, group) = owner.unwrap_or_default();
+
+    let mut header = Header::new_gnu();
+    header.set_entry_type(kind);
+    header.set_size(size);
+    header.set_mode(info.mode & 0o7777);
+    header.set_uid(user.into());
+    header.set_gid(group.into());
+    if options.is_data {
+        header.set_mtime(info.modified.0.try_into().unwrap_or_default());
+    }
+    Some(header)
+}

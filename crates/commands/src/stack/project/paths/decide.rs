@@ -1,0 +1,214 @@
+//! Decides what each mounted path of the project becomes. This module does no IO.
+
+use std::{collections::BTreeSet, path::Path};
+
+use shoal_image_name::digest::Digest;
+use shoal_types::project_files::SINGLE_FILE;
+
+use super::{
+    earlier::{Earlier, WRITABLE_LABEL},
+    guess::{Guess, Local, guess},
+};
+use crate::stack::convert::Stack;
+
+/// A value in `x-shoal-mounts`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Setting {
+    Files,
+    Scratch,
+    Data,
+    Empty,
+    Node,
+}
+
+/// A path of the project that services mount.
+#[derive(Debug)]
+pub(super) struct Source {
+    /// The path relative to the project, such as `.`, `./conf` or `../shared`.
+    pub(super) path: String,
+    pub(super) absolute: String,
+    pub(super) local: Local,
+    pub(super) setting: Option<Setting>,
+    pub(super) uses: Vec<Use>,
+}
+
+/// One mount of a [`Source`].
+#[derive(Debug)]
+pub(super) struct Use {
+    /// The service's name in the cluster.
+    pub(super) service: String,
+    /// The service's key in the Compose file.
+    pub(super) key: String,
+    /// The position in the service's `volumes`.
+    pub(super) index: usize,
+    pub(super) target: String,
+    pub(super) read_only: bool,
+}
+
+impl Source {
+    pub(super) fn is_file(&self) -> bool {
+        matches!(self.local, Local::File { .. })
+    }
+
+    pub(super) fn is_writable(&self) -> bool {
+        self.uses.iter().any(|used| !used.read_only)
+    }
+
+    /// Returns the end of the absolute path that is the same in every checkout.
+    pub(super) fn suffix(&self) -> String {
+        let names = self
+            .path
+            .split('/')
+            .filter(|name| !matches!(*name, "." | ".."));
+        names.flat_map(|name| ["/", name]).collect()
+    }
+}
+
+/// The source of a real bind mount.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct NodePath {
+    pub(super) path: String,
+    /// The placement constraint that selects the node with the path.
+    pub(super) constraint: Option<String>,
+    /// A running service can write to the path, or to a part of it.
+    pub(super) is_written: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// Each task gets a copy of the deployment's content.
+    Shipped,
+    /// A volume, or a part of one. `root` is the path that the whole volume replaces.
+    Data {
+        volume: String,
+        root: String,
+        subpath: String,
+    },
+    Bind(NodePath),
+    Ambiguous,
+}
+
+/// Returns the kind of each source. A directory must precede the sources inside it.
+pub(super) fn decide(
+    stack: &Stack<'_>,
+    sources: &[Source],
+    host_paths: &BTreeSet<String>,
+    earlier: &Earlier,
+) -> Vec<Kind> {
+    let mut kinds = Vec::new();
+    for (source, bind) in sources.iter().zip(earlier.binds(sources, host_paths)) {
+        let is_known = |name: &str| {
+            let is_planned =
+                |kind: &Kind| matches!(kind, Kind::Data { volume, .. } if volume == name);
+            earlier.knows_volume(name) || kinds.iter().any(is_planned)
+        };
+        let volume = enclosing_volume(stack, &source.path, is_known);
+        kinds.push(kind(stack, source, volume, bind, earlier));
+    }
+    kinds
+}
+
+/// `volume` and `bind` are the places that already hold the path's data, if any.
+fn kind(
+    stack: &Stack<'_>,
+    source: &Source,
+    volume: Option<Kind>,
+    bind: Option<NodePath>,
+    earlier: &Earlier,
+) -> Kind {
+    let new_volume = || {
+        data(
+            stack,
+            &source.path,
+            if source.is_file() { SINGLE_FILE } else { "" },
+        )
+    };
+    let new_bind = || NodePath {
+        path: source.absolute.clone(),
+        constraint: earlier
+            .local_node
+            .as_ref()
+            .map(|id| format!("node.id=={id}")),
+        is_written: false,
+    };
+    match source.setting {
+        Some(Setting::Files | Setting::Scratch) => return Kind::Shipped,
+        Some(Setting::Data | Setting::Empty) => return volume.unwrap_or_else(new_volume),
+        Some(Setting::Node) => return Kind::Bind(bind.unwrap_or_else(new_bind)),
+        None => {}
+    }
+
+    let shipped = earlier.shipped(&source.path);
+    if let Some(labels) = shipped {
+        // A mount that has become writable is judged again.
+        if !source.is_writable() || labels.contains_key(WRITABLE_LABEL) {
+            return Kind::Shipped;
+        }
+    }
+    let is_local = earlier.local_node.is_some();
+    if let Some(bind) = bind {
+        let is_here = is_local && Path::new(&bind.path) == Path::new(&source.absolute);
+        if bind.is_written || is_here || !source.local.has_content() {
+            return Kind::Bind(bind);
+        }
+    }
+    if let Some(volume) = volume {
+        return volume;
+    }
+    if is_local && shipped.is_none() {
+        return Kind::Bind(new_bind());
+    }
+    if !source.is_writable() {
+        return Kind::Shipped;
+    }
+
+    let writers = source.uses.iter().filter(|used| !used.read_only);
+    let targets: Vec<&str> = writers.map(|used| used.target.as_str()).collect();
+    match guess(&source.path, &targets, &source.local) {
+        Some(Guess::Files) => Kind::Shipped,
+        Some(Guess::Data) => new_volume(),
+        None => Kind::Ambiguous,
+    }
+}
+
+/// Finds the known volume of `path`, or of the nearest directory above it.
+fn enclosing_volume(
+    stack: &Stack<'_>,
+    path: &str,
+    is_known: impl Fn(&str) -> bool,
+) -> Option<Kind> {
+    let parents = path
+        .rmatch_indices('/')
+        .map(|(at, _)| (&path[..at], &path[at + 1..]));
+    let places = [(path, ""), (path, SINGLE_FILE)].into_iter().chain(parents);
+    places
+        .filter(|(_, subpath)| !Path::new(subpath).starts_with(".."))
+        .map(|(root, subpath)| data(stack, root, subpath))
+        .find(|kind| matches!(kind, Kind::Data { volume, .. } if is_known(volume)))
+}
+
+/// The volume's name is the only record of its path, so its derivation must never change.
+fn data(stack: &Stack<'_>, root: &str, subpath: &str) -> Kind {
+    let words = root.split(|c: char| !c.is_ascii_alphanumeric());
+    let mut name: String = words
+        .filter(|word| !word.is_empty())
+        .flat_map(|word| [word, "-"])
+        .collect();
+    name.truncate(40);
+    if subpath == SINGLE_FILE {
+        name.push_str("file-");
+    }
+    name.push_str(&Digest::of(root.as_bytes()).hex()[..8]);
+    Kind::Data {
+        volume: stack.scope(&name),
+        root: root.to_owned(),
+        subpath: subpath.to_owned(),
+    }
+}
+
+/// Returns `path` relative to `directory`, if it is strictly inside.
+pub(super) fn below(path: &str, directory: &str) -> Option<String> {
+    let rest = Path::new(path).strip_prefix(directory).ok()?;
+    let names: Vec<_> = rest.iter().map(|name| name.to_string_lossy()).collect();
+    (!names.is_empty()).then(|| names.join("/"))
+}

@@ -1,0 +1,168 @@
+//! Finds out how earlier deployments mounted the project's paths, so that no data is left behind.
+
+use std::{collections::BTreeSet, path::Path};
+
+use shoal_api_types::{
+    client::{Client, Endpoint, Filters},
+    wire::{Map, Mount, ServiceSpec},
+};
+use shoal_types::project_files::{self, PATH_LABEL};
+
+use super::decide::{NodePath, Source, below};
+use crate::{error::Result, stack::convert::Stack};
+
+/// Marks shipped files that the Compose file mounts writable.
+pub(super) const WRITABLE_LABEL: &str = "shoal.path.writable";
+
+/// The state of the cluster that the handling of a path depends on.
+#[derive(Debug, Default)]
+pub(super) struct Earlier {
+    /// The stack's services.
+    pub(super) services: Vec<ServiceSpec>,
+    /// The names of the volumes that some node has. `None` if the caller may not list them.
+    pub(super) volumes: Option<BTreeSet<String>>,
+    /// This machine's ID, if it is the cluster's only node.
+    pub(super) local_node: Option<String>,
+}
+
+impl Earlier {
+    pub(super) async fn read(api: &Client, stack: &Stack<'_>) -> Result<Self> {
+        let services = api.services(&stack.filters(), false).await?;
+        let swarm = api.info().await?.swarm;
+        let is_local = matches!(api.endpoint(), Endpoint::Unix(_)) && swarm.nodes <= 1;
+        Ok(Self {
+            services: services.into_iter().map(|service| service.spec).collect(),
+            volumes: None,
+            local_node: is_local.then_some(swarm.node_id),
+        })
+    }
+
+    /// Adds the volumes, which outlive their services.
+    pub(super) async fn read_volumes(&mut self, api: &Client) -> Result {
+        let volumes = match api.swarm_volumes(&Filters::default()).await {
+            Err(error) if error.status() == Some(403) => return Ok(()),
+            volumes => volumes?.into_iter(),
+        };
+        let stored = volumes.filter(|volume| !volume.copies.is_empty());
+        self.volumes = Some(stored.map(|volume| volume.name).collect());
+        Ok(())
+    }
+
+    pub(super) fn mounts(&self) -> impl Iterator<Item = (&ServiceSpec, &Mount)> {
+        self.services.iter().flat_map(|spec| {
+            let containers = spec.task_template.container_spec.iter();
+            containers
+                .flat_map(|container| &container.mounts)
+                .map(move |mount| (spec, mount))
+        })
+    }
+
+    fn labels_of(&self, volume: &str) -> impl Iterator<Item = &Map> {
+        let mounts = self
+            .mounts()
+            .filter(move |(_, mount)| mount.source == volume);
+        mounts.filter_map(|(_, mount)| Some(&mount.volume_options.as_ref()?.labels))
+    }
+
+    /// Returns whether a service mounts the volume, or a node has it.
+    pub(super) fn knows_volume(&self, name: &str) -> bool {
+        self.labels_of(name).next().is_some() || self.volumes.iter().any(|all| all.contains(name))
+    }
+
+    /// Returns whether the volume has been created, as far as the caller can tell.
+    pub(super) fn has_volume(&self, name: &str) -> bool {
+        self.knows_volume(name) && self.volumes.iter().all(|all| all.contains(name))
+    }
+
+    /// Returns the files image that the volume was filled from.
+    pub(super) fn seed_of(&self, volume: &str) -> Option<&str> {
+        self.labels_of(volume).find_map(project_files::image_in)
+    }
+
+    /// Returns the labels of a mount that ships `path`.
+    pub(super) fn shipped(&self, path: &str) -> Option<&Map> {
+        let mut all = self.labels_of("");
+        all.find(|labels| labels.get(PATH_LABEL).is_some_and(|other| other == path))
+    }
+
+    /// Returns the node's path for each source that is, contains or is inside a running bind
+    /// mount. The project may have been in another directory then. `host_paths` are the absolute
+    /// paths that the Compose files mount.
+    pub(super) fn binds(
+        &self,
+        sources: &[Source],
+        host_paths: &BTreeSet<String>,
+    ) -> Vec<Option<NodePath>> {
+        let binds: Vec<_> = self
+            .mounts()
+            .filter(|(_, mount)| mount.kind == "bind")
+            .collect();
+        let own = || {
+            binds
+                .iter()
+                .filter(|(_, mount)| !host_paths.contains(&mount.source))
+        };
+        let same_mount = |source: &Source| {
+            let suffix = source.suffix();
+            let found = own().filter(|(spec, mount)| {
+                let mut uses = source.uses.iter();
+                mount.source.trim_end_matches('/').ends_with(&suffix)
+                    && uses.any(|used| {
+                        used.target == mount.target
+                            && (used.service == spec.name || pin(spec).is_some())
+                    })
+            });
+            let best = found.min_by_key(|(_, mount)| mount.source.len());
+            best.map(|(_, mount)| mount.source.clone())
+        };
+        // The project's former directory also locates the mounts whose target has changed.
+        let inside = || {
+            sources
+                .iter()
+                .filter(|source| !source.path.starts_with(".."))
+        };
+        let strip = |path: &str, source: &Source| {
+            Some(
+                path.trim_end_matches('/')
+                    .strip_suffix(&source.suffix())?
+                    .to_owned(),
+            )
+        };
+        let directory = inside().find_map(|source| strip(&same_mount(source)?, source));
+        let directory = directory.or_else(|| {
+            let mut pinned = own().filter(|(spec, _)| pin(spec).is_some());
+            pinned.find_map(|(_, mount)| {
+                let mut named = inside().filter(|source| source.path != ".");
+                named.find_map(|source| strip(&mount.source, source))
+            })
+        });
+
+        let locate = |source: &Source| {
+            let moved = directory.as_ref().map(|directory| {
+                let path = path_clean::clean(format!("{directory}/{}", source.path));
+                path.to_string_lossy().replace('\\', "/")
+            });
+            let path = same_mount(source).or(moved);
+            let path = path.unwrap_or_else(|| source.absolute.clone());
+            let is_related = |other: &str| {
+                Path::new(other) == Path::new(&path)
+                    || !host_paths.contains(other)
+                        && (below(&path, other).is_some() || below(other, &path).is_some())
+            };
+            let related = binds.iter().filter(|(_, mount)| is_related(&mount.source));
+            let (spec, mount) = related.min_by_key(|(_, mount)| mount.read_only)?;
+            Some(NodePath {
+                constraint: pin(spec).cloned(),
+                is_written: !mount.read_only,
+                path,
+            })
+        };
+        sources.iter().map(locate).collect()
+    }
+}
+
+/// Returns the constraint that keeps a service on the node that has the project's directory.
+fn pin(spec: &ServiceSpec) -> Option<&String> {
+    let mut constraints = spec.task_template.constraints().iter();
+    constraints.find(|constraint| constraint.starts_with("node.id=="))
+}

@@ -1,0 +1,256 @@
+//! Replaces the bind mounts of the project's own paths, which the nodes do not have.
+//!
+//! [`sources`] collects the paths, [`decide`] chooses what each becomes, and [`rewrite`] changes
+//! the mounts. After the cluster has accepted the project, [`Uploads::send`] stores the content.
+
+mod content;
+mod decide;
+mod earlier;
+mod guess;
+mod rewrite;
+mod sources;
+#[cfg(test)]
+mod tests;
+
+use std::path::Path;
+
+use shoal_api_types::client::Client;
+use shoal_types::project_files::{IMAGE_LABEL, PATH_LABEL};
+
+use self::{
+    content::{Content, ReadError},
+    decide::{Kind, NodePath, Setting, Source},
+    earlier::Earlier,
+};
+use super::{adapt, defaults::Cluster};
+use crate::{
+    error::Result,
+    platform,
+    stack::{compose::Loaded, convert::Stack, desired::Desired},
+};
+
+/// The top-level key that sets the kind of a path.
+const KEY: &str = "x-shoal-mounts";
+/// The size limits of a path without and with a setting.
+const DEFAULT_MAX_BYTES: u64 = 100_000_000;
+const MAX_BYTES: u64 = 2_000_000_000;
+
+/// The content to store in the cluster, by path.
+#[derive(Debug, Default)]
+pub(super) struct Uploads(Vec<(String, Content)>);
+
+/// Rewrites the project's mounts. Errors and plan lines go to its report. `cluster` is `None` if
+/// no manager answers.
+pub(super) async fn apply(
+    api: &Client,
+    loaded: &mut Loaded,
+    stack: &Stack<'_>,
+    cluster: Option<Cluster>,
+) -> Result<Uploads> {
+    let services = loaded.project.services.0.values();
+    let mut mounts = services.flat_map(|service| &service.volumes.0);
+    let has_binds = mounts.any(|mount| mount.kind == "bind");
+    let Some(cluster) = cluster.filter(|_| has_binds) else {
+        return Ok(Uploads::default());
+    };
+
+    let mut earlier = Earlier::read(api, stack).await?;
+    if !cluster.supports_projects {
+        adapt::mounts(loaded, earlier.local_node.as_deref());
+        return Ok(Uploads::default());
+    }
+    earlier.read_volumes(api).await?;
+    Ok(convert(loaded, stack, &earlier))
+}
+
+fn convert(loaded: &mut Loaded, stack: &Stack<'_>, earlier: &Earlier) -> Uploads {
+    let (sources, host_paths) = sources::collect(loaded, stack);
+    rewrite::create_host_paths(loaded, stack, &host_paths, earlier);
+    let kinds = decide::decide(stack, &sources, &host_paths, earlier);
+    let directory = loaded.directory.metadata();
+    let owner = directory.map_or((0, 0), |found| platform::file_owner(&found));
+
+    let mut uploads = Uploads::default();
+    for (source, kind) in sources.iter().zip(&kinds) {
+        let inner = rewrite::inner(source, &sources, &kinds);
+        for used in &source.uses {
+            rewrite::replace(&mut loaded.project, used, (source, kind), &inner, earlier);
+        }
+
+        let excluded: Vec<_> = inner
+            .iter()
+            .map(|inner| Path::new(&inner.source.absolute))
+            .collect();
+        let options = content::Options {
+            is_data: *kind != Kind::Shipped,
+            max_bytes: source.setting.map_or(DEFAULT_MAX_BYTES, |_| MAX_BYTES),
+            excluded: &excluded,
+            owner,
+        };
+        let (report, first) = (&mut loaded.report, &source.uses[0]);
+        let field = ["services", &first.key, "volumes", &first.index.to_string()];
+        match read(source, kind, earlier, &options) {
+            Ok(content) => {
+                report
+                    .plan_notes
+                    .push(plan_line(source, kind, &content, earlier));
+                if let Some(warning) = warning(source, kind, earlier) {
+                    report.warning_at(&field, &warning);
+                }
+                if !content.is_missing() {
+                    uploads.0.push((source.path.clone(), content));
+                }
+            }
+            Err(problem) => report.problem(&field, format!("{} {problem}", source.path)),
+        }
+    }
+    uploads
+}
+
+/// Lists the content to upload for `source`. The error continues a sentence about its path.
+fn read(
+    source: &Source,
+    kind: &Kind,
+    earlier: &Earlier,
+    options: &content::Options<'_>,
+) -> std::result::Result<Content, String> {
+    let set = |value: &str| format!("set the top-level key {KEY}: {{{}: {value}}}", source.path);
+    match kind {
+        Kind::Ambiguous => {
+            return Err(format!(
+                "is mounted writable, and could be shipped files or data. To send it with each deployment, add :ro or {}. To copy it into a volume once, use the value data instead",
+                set("files")
+            ));
+        }
+        Kind::Bind(_) => return Ok(Content::default()),
+        Kind::Data { volume, root, .. } if *root != source.path || earlier.has_volume(volume) => {
+            return Ok(Content::default());
+        }
+        Kind::Data { .. } if source.setting == Some(Setting::Empty) => {
+            if source.is_file() {
+                return Err(format!(
+                    "is a file, and only a directory can start empty: {}",
+                    set("data")
+                ));
+            }
+            return Ok(Content::default());
+        }
+        Kind::Data { .. } | Kind::Shipped => {}
+    }
+
+    Content::read(Path::new(&source.absolute), options).map_err(|error| {
+        let can_raise = matches!(error, ReadError::TooLarge(DEFAULT_MAX_BYTES));
+        let fix = match (can_raise, options.is_data) {
+            (true, false) => format!("To ship up to 2GB, {}", set("files")),
+            (true, true) => format!(
+                "To copy up to 2GB into its volume, {}. With the value empty, nothing is copied",
+                set("data")
+            ),
+            (false, true) if !source.is_file() => {
+                format!("To start with an empty volume, {}", set("empty"))
+            }
+            (false, _) => format!("To mount the node's own path instead, {}", set("node")),
+        };
+        format!("{error}. {fix}")
+    })
+}
+
+fn plan_line(source: &Source, kind: &Kind, content: &Content, earlier: &Earlier) -> String {
+    let (path, size) = (&source.path, content.size());
+    match kind {
+        Kind::Bind(NodePath {
+            path: on_node,
+            constraint,
+            ..
+        }) => {
+            let pin = constraint
+                .as_ref()
+                .map(|constraint| format!(" ({constraint})"));
+            let pin = pin.unwrap_or_default();
+            format!("Mount {path} from {on_node} on the node{pin}; it is not copied or rolled back")
+        }
+        Kind::Data { volume, root, .. } => {
+            let state = if root != path {
+                format!("as a part of {root}")
+            } else if earlier.has_volume(volume) {
+                "which keeps its content".to_owned()
+            } else if content.is_missing() {
+                "which starts empty (0B)".to_owned()
+            } else {
+                format!("which is filled once from this machine ({size})")
+            };
+            let is_unknown = earlier.volumes.is_none() && !earlier.knows_volume(volume);
+            let unless = if is_unknown && root == path {
+                " unless it exists"
+            } else {
+                ""
+            };
+            format!("Store the data of {path} in volume {volume}, {state}{unless}")
+        }
+        Kind::Shipped | Kind::Ambiguous => {
+            let access = match source.setting {
+                Some(Setting::Scratch) => {
+                    "each task's changes are discarded when it ends".to_owned()
+                }
+                None if source.is_writable() => {
+                    format!("read-only, unlike in Compose; if it is written to, set {KEY}")
+                }
+                _ => "read-only".to_owned(),
+            };
+            format!("Ship {path} with the deployment ({size}): {access}")
+        }
+    }
+}
+
+/// Returns the difference from Compose that the user must see even if the plan is empty.
+fn warning(source: &Source, kind: &Kind, earlier: &Earlier) -> Option<String> {
+    let path = &source.path;
+    let place = match kind {
+        Kind::Shipped if source.local == guess::Local::Missing => {
+            return Some(format!(
+                "mounts an empty directory, because {path} does not exist"
+            ));
+        }
+        Kind::Data { volume, .. } if earlier.has_volume(volume) => format!("volume {volume}"),
+        Kind::Bind(node) if earlier.local_node.is_none() || node.path != source.absolute => {
+            format!("{} on the node", node.path)
+        }
+        _ => return None,
+    };
+    (source.setting.is_none() && source.local.has_content()).then(|| {
+        format!("keeps using {place}, so changes to {path} are not sent; set {KEY} to confirm or change that")
+    })
+}
+
+impl Uploads {
+    /// Stores the content on the manager, and makes the mounts refer to it.
+    pub(super) async fn send(
+        self,
+        api: &Client,
+        stack: &Stack<'_>,
+        desired: &mut Desired,
+    ) -> Result {
+        for (path, content) in self.0 {
+            let id = content.upload(api, stack.0).await.map_err(|error| {
+                error.wrap(format!("failed to send {path}: "), "; nothing was deployed")
+            })?;
+            pin(desired, &path, &id);
+        }
+        Ok(())
+    }
+}
+
+/// Sets the files image of all mounts of `path`.
+fn pin(desired: &mut Desired, path: &str, id: &str) {
+    let services = desired.services.iter_mut();
+    let mounts = services.flat_map(|service| &mut service.spec.container_mut().mounts);
+    for options in mounts.filter_map(|mount| mount.volume_options.as_mut()) {
+        if options
+            .labels
+            .get(PATH_LABEL)
+            .is_some_and(|other| other == path)
+        {
+            options.labels.insert(IMAGE_LABEL.to_owned(), id.to_owned());
+        }
+    }
+}

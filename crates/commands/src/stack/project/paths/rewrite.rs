@@ -1,0 +1,171 @@
+//! Rewrites the services' mounts according to the kinds of their sources.
+
+use std::collections::BTreeSet;
+
+use shoal_types::project_files::{IMAGE_LABEL, PATH_LABEL, SINGLE_FILE};
+
+use super::{
+    decide::{Kind, Setting, Source, Use, below},
+    earlier::{Earlier, WRITABLE_LABEL},
+};
+use crate::stack::{
+    compose::{Loaded, Mount, Project},
+    convert::Stack,
+};
+
+/// A source inside another one whose data is stored separately.
+pub(super) struct Inner<'a> {
+    pub(super) source: &'a Source,
+    kind: &'a Kind,
+    /// The path relative to the outer source.
+    path: String,
+}
+
+/// Returns the sources that each mount of `outer` must also mount, to show what their writers see.
+pub(super) fn inner<'a>(
+    outer: &Source,
+    sources: &'a [Source],
+    kinds: &'a [Kind],
+) -> Vec<Inner<'a>> {
+    let all = sources.iter().zip(kinds);
+    all.filter_map(|(source, kind)| {
+        let path = below(&source.absolute, &outer.absolute)?;
+        let is_volume = matches!(kind, Kind::Data { root, .. } if *root == source.path);
+        is_volume.then_some(Inner { source, kind, path })
+    })
+    .collect()
+}
+
+/// Replaces the mount `used` of `source`.
+pub(super) fn replace(
+    project: &mut Project,
+    used: &Use,
+    (source, kind): (&Source, &Kind),
+    inner: &[Inner<'_>],
+    earlier: &Earlier,
+) {
+    let Some(service) = project.services.0.get_mut(&used.key) else {
+        return;
+    };
+    let mounts = &mut service.volumes.0;
+    if let Kind::Bind(node) = kind {
+        let mount = &mut mounts[used.index];
+        mount.source.clone_from(&node.path);
+        if let Some(constraint) = &node.constraint {
+            if !is_deployed_without_creation(earlier, &used.service, mount) {
+                mount.bind.get_or_insert_default().create_host_path = true;
+            }
+            let constraints = &mut service.deploy.placement.constraints;
+            if !constraints.contains(constraint) {
+                constraints.push(constraint.clone());
+            }
+        }
+    } else {
+        mounts[used.index] = volume_mount(source, kind, &used.target, used.read_only, earlier);
+    }
+
+    for Inner { source, kind, path } in inner {
+        let target = format!("{}/{path}", used.target.trim_end_matches('/'));
+        if !mounts
+            .iter()
+            .any(|mount| mount.target.trim_end_matches('/') == target)
+        {
+            mounts.push(volume_mount(source, kind, &target, used.read_only, earlier));
+        }
+    }
+    if let Kind::Data { volume, .. } = kind {
+        let defined = project.volumes.entry(volume.clone()).or_default();
+        defined.name.clone_from(volume);
+    }
+}
+
+fn volume_mount(
+    source: &Source,
+    kind: &Kind,
+    target: &str,
+    read_only: bool,
+    earlier: &Earlier,
+) -> Mount {
+    let mut mount = Mount {
+        kind: "volume".to_owned(),
+        target: target.to_owned(),
+        read_only,
+        ..Mount::default()
+    };
+    let options = mount.volume.get_or_insert_default();
+    // A bind mount hides the image's files.
+    options.no_copy = true;
+    let mut label =
+        |key: &str, value: &str| options.labels.insert(key.to_owned(), value.to_owned());
+
+    if let Kind::Data {
+        volume,
+        root,
+        subpath,
+    } = kind
+    {
+        label(PATH_LABEL, root);
+        // Dropping the label would replace the tasks.
+        if let Some(id) = earlier
+            .seed_of(volume)
+            .filter(|_| earlier.has_volume(volume))
+        {
+            label(IMAGE_LABEL, id);
+        }
+        mount.source.clone_from(volume);
+        options.subpath.clone_from(subpath);
+    } else {
+        label(PATH_LABEL, &source.path);
+        if source.is_writable() {
+            label(WRITABLE_LABEL, "true");
+        }
+        if source.is_file() {
+            SINGLE_FILE.clone_into(&mut options.subpath);
+        }
+        mount.read_only |= source.setting != Some(Setting::Scratch);
+    }
+    mount
+}
+
+/// Lets the node create each missing absolute path that a service writes to, as Compose does. A
+/// path that is only read must exist, because an empty directory would hide the mistake.
+pub(super) fn create_host_paths(
+    loaded: &mut Loaded,
+    stack: &Stack<'_>,
+    host_paths: &BTreeSet<String>,
+    earlier: &Earlier,
+) {
+    const SYSTEM: [&str; 6] = ["/dev/", "/etc/", "/proc/", "/run/", "/sys/", "/var/run/"];
+    let services = &mut loaded.project.services.0;
+    let mounts = services.values().flat_map(|service| &service.volumes.0);
+    let written: BTreeSet<String> = mounts
+        .filter(|mount| !mount.read_only && host_paths.contains(&mount.source))
+        .map(|mount| mount.source.clone())
+        .filter(|path| !SYSTEM.iter().any(|prefix| path.starts_with(prefix)))
+        .collect();
+
+    let mut created = BTreeSet::new();
+    for (key, service) in services {
+        for mount in &mut service.volumes.0 {
+            if written.contains(&mount.source)
+                && mount.bind.is_none()
+                && !is_deployed_without_creation(earlier, &stack.scope(key), mount)
+            {
+                mount.bind.get_or_insert_default().create_host_path = true;
+                created.insert(mount.source.clone());
+            }
+        }
+    }
+    created.retain(|path| !earlier.mounts().any(|(_, old)| old.source == *path));
+    let line =
+        |path| format!("Host path {path} is not copied, and starts empty if the node lacks it");
+    loaded.report.plan_notes.extend(created.iter().map(line));
+}
+
+/// Setting `create_host_path` on such a mount would replace the service's tasks for no benefit.
+fn is_deployed_without_creation(earlier: &Earlier, service: &str, mount: &Mount) -> bool {
+    earlier.mounts().any(|(spec, old)| {
+        let creates = old.bind_options.iter().any(|bind| bind.create_mountpoint);
+        spec.name == service && old.source == mount.source && !creates
+    })
+}

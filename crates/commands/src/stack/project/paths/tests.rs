@@ -1,0 +1,186 @@
+use std::fs;
+
+use shoal_api_types::wire::ServiceSpec;
+
+use super::*;
+use crate::stack::compose;
+
+const STACK: Stack<'static> = Stack("s");
+
+struct Deployed {
+    specs: Vec<ServiceSpec>,
+    plan: String,
+}
+
+impl Deployed {
+    /// Describes the mounts of all services as `SOURCE[SUBPATH]:TARGET[:ro]`.
+    fn mounts(&self) -> Vec<String> {
+        let earlier = self.as_earlier();
+        let lines = earlier.mounts().map(|(_, mount)| {
+            let options = mount.volume_options.clone().unwrap_or_default();
+            let source = mount.source.split('-').next().unwrap();
+            let access = if mount.read_only { ":ro" } else { "" };
+            format!("{source}[{}]:{}{access}", options.subpath, mount.target)
+        });
+        lines.collect()
+    }
+
+    fn as_earlier(&self) -> Earlier {
+        Earlier {
+            services: self.specs.clone(),
+            ..Earlier::default()
+        }
+    }
+}
+
+/// Converts a project in a new directory. `files` have a name and a size.
+fn deploy(text: &str, files: &[(&str, u64)], earlier: &Earlier) -> Result<Deployed> {
+    let root = tempfile::tempdir().unwrap();
+    for (name, size) in files {
+        let path = root.path().join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::File::create(path).unwrap().set_len(*size).unwrap();
+    }
+    let file = root.path().join("compose.yaml");
+    fs::write(&file, text).unwrap();
+
+    let mut loaded = compose::load_project(&compose::Sources::of(&file), Some("s"))?;
+    let uploads = convert(&mut loaded, &STACK, earlier);
+    let mut desired = Desired::of(&mut loaded, &STACK)?;
+    for (path, content) in uploads.0 {
+        pin(&mut desired, &path, content.digest().unwrap().as_str());
+    }
+    Ok(Deployed {
+        specs: desired
+            .services
+            .into_iter()
+            .map(|service| service.spec)
+            .collect(),
+        plan: loaded.report.plan_notes.join("\n"),
+    })
+}
+
+fn first(text: &str, files: &[(&str, u64)]) -> Deployed {
+    deploy(text, files, &Earlier::default()).unwrap()
+}
+
+fn mounting(mounts: &str) -> String {
+    format!("services:\n  a:\n    image: x\n    volumes: [{mounts}]\n")
+}
+
+#[test]
+fn the_plan_names_the_kind_and_size_of_each_path() {
+    let text = mounting("./conf:/etc/x, ./data:/data, ./logs:/logs");
+    let plan = first(&text, &[("conf/a", 1500), ("conf/b", 0), ("data/c", 7)]).plan;
+    for part in [
+        "Ship ./conf with the deployment (2 files, 1.5kB): read-only, unlike in Compose",
+        "volume s_data-c2bbd0a0, which is filled once from this machine (1 file, 7B)",
+        "which starts empty",
+    ] {
+        assert!(plan.contains(part), "{plan}");
+    }
+}
+
+#[test]
+fn nested_paths_and_readers_share_the_volume() {
+    let text = mounting("./data:/w, ./data:/r:ro, ./data/sub:/sub:ro, .:/all:ro");
+    let deployed = first(&text, &[]);
+    assert_eq!(
+        deployed.mounts(),
+        [
+            "s_data[]:/w",
+            "s_data[]:/r:ro",
+            "s_data[sub]:/sub:ro",
+            "[]:/all:ro",
+            "s_data[]:/all/data:ro"
+        ]
+    );
+
+    let later = deploy(&mounting("./data/sub:/sub:ro"), &[], &deployed.as_earlier());
+    assert_eq!(later.unwrap().mounts(), ["s_data[sub]:/sub:ro"]);
+}
+
+#[test]
+fn local_changes_do_not_affect_deployed_data() {
+    let text = mounting("./conf:/etc/x, ./data:/data, ./app.db:/app.db");
+    let deployed = first(&text, &[("conf/.gitkeep", 0), ("data/a", 1), ("app.db", 1)]);
+    for files in [&[][..], &[("conf/x.conf", 1), ("data/a", MAX_BYTES + 1)]] {
+        let later = deploy(&text, files, &deployed.as_earlier()).unwrap();
+        assert_eq!(later.specs, deployed.specs);
+    }
+}
+
+#[test]
+fn shipped_files_change_the_spec_only_if_their_content_changes() {
+    let text = mounting("./conf:/etc/x");
+    let deployed = first(&text, &[("conf/a", 1)]);
+    let again = |files| deploy(&text, files, &deployed.as_earlier()).unwrap();
+    assert_eq!(
+        again(&[("conf/a", 1), ("conf/.git/HEAD", 1)]).specs,
+        deployed.specs
+    );
+    assert_ne!(again(&[("conf/a", 2)]).specs, deployed.specs);
+    assert_eq!(again(&[]).mounts(), ["[]:/etc/x:ro"]);
+}
+
+#[test]
+fn ambiguous_and_oversized_paths_name_the_key_to_set() {
+    for (name, size, fix) in [
+        ("things", 1, "x-shoal-mounts: {./things: files}"),
+        (
+            "conf",
+            DEFAULT_MAX_BYTES + 1,
+            "x-shoal-mounts: {./conf: files}",
+        ),
+        (
+            "data",
+            DEFAULT_MAX_BYTES + 1,
+            "x-shoal-mounts: {./data: data}",
+        ),
+    ] {
+        let (text, file) = (mounting(&format!("./{name}:/x")), format!("{name}/a"));
+        let error = deploy(&text, &[(&file, size)], &Earlier::default())
+            .err()
+            .unwrap();
+        assert!(error.to_string().contains(fix), "{error}");
+
+        let text = format!("{text}x-shoal-mounts: {{./{name}: empty}}");
+        assert_eq!(
+            first(&text, &[(&file, size)]).mounts(),
+            [format!("s_{name}[]:/x")]
+        );
+    }
+}
+
+#[test]
+fn bind_mounts_of_a_single_node_keep_their_data_when_deployed_from_elsewhere() {
+    let local = Earlier {
+        local_node: Some("n1".to_owned()),
+        ..Earlier::default()
+    };
+    let text = mounting("./data:/data, ./conf:/conf:ro");
+    let deployed = deploy(&text, &[("conf/a", 1)], &local).unwrap();
+    let data = &deployed.mounts()[0];
+    assert!(data.starts_with('/'), "{data}");
+
+    let later = deploy(&text, &[("conf/a", 1)], &deployed.as_earlier()).unwrap();
+    assert_eq!(later.mounts(), [data, "[]:/conf:ro"]);
+
+    let renamed = mounting("./data:/other").replace(" a:", " b:");
+    let later = deploy(&renamed, &[], &deployed.as_earlier()).unwrap();
+    assert_eq!(later.mounts(), [data.replace(":/data", ":/other")]);
+    assert_eq!(later.specs[0].task_template.constraints(), ["node.id==n1"]);
+}
+
+#[test]
+fn pwd_is_a_path_of_the_project_and_other_absolute_paths_are_the_nodes() {
+    let text = mounting("'${PWD}/Cargo.toml:/a:ro', /srv/written:/b, /srv/read:/c:ro");
+    let deployed = first(&text, &[]);
+    assert_eq!(deployed.mounts()[0], "[.shoal-file]:/a:ro");
+
+    let earlier = deployed.as_earlier();
+    let created = earlier
+        .mounts()
+        .map(|(_, mount)| mount.bind_options.is_some());
+    assert_eq!(created.collect::<Vec<_>>(), [false, true, false]);
+}

@@ -1,0 +1,72 @@
+//! Receives the [files of a project](shoal_types::project_files) from `shoal deploy`.
+
+use axum::body::Body;
+use http::StatusCode;
+use shoal_engine::image::{Digest, ProjectFiles};
+use shoal_types::text::error_chain;
+
+use crate::{
+    server::{
+        auth::Caller,
+        backend::Backend,
+        body::{Json, reader},
+        error::{ApiError, ApiResult},
+        query::Query,
+    },
+    wire,
+};
+
+const MAX_STACK_NAME: usize = 63;
+
+/// Returns the ID of the image of an archive that this manager has already received.
+pub(crate) async fn find(
+    backend: Backend,
+    caller: Caller,
+    query: Query,
+) -> ApiResult<Json<wire::Committed>> {
+    let files = identity(&backend, &caller, &query)?;
+    let image = backend.engine.images().get(&files.name());
+    let image = image.map_err(|_| ApiError::not_found("archive", files.digest.as_str()))?;
+    let id = image.id.to_string();
+    Ok(Json(wire::Committed { id }))
+}
+
+/// Stores an archive as an image, and returns its ID.
+pub(crate) async fn store(
+    backend: Backend,
+    caller: Caller,
+    query: Query,
+    body: Body,
+) -> ApiResult<Json<wire::Committed>> {
+    let files = identity(&backend, &caller, &query)?;
+    let images = backend.engine.images();
+    let stored = images.store_project_files(files, reader(body)).await;
+    let id = stored.map_err(|error| ApiError::bad_request(error_chain(&error)))?;
+    Ok(Json(wire::Committed { id: id.to_string() }))
+}
+
+fn identity(backend: &Backend, caller: &Caller, query: &Query) -> ApiResult<ProjectFiles> {
+    let invalid = |field: &str, message: &str| ApiError::bad_request(message).with_field(field);
+    let stack = query.text("stack");
+    if !(1..=MAX_STACK_NAME).contains(&stack.len()) {
+        return Err(invalid("stack", "stack must be the name of a stack"));
+    }
+    if let Some(own) = caller.stack().filter(|own| *own != stack) {
+        let message =
+            format!("access denied: a token for stack {own} cannot use the files of stack {stack}");
+        return Err(ApiError::new(StatusCode::FORBIDDEN, message));
+    }
+    let digest = query.text("digest").parse();
+    let digest = digest.map_err(|_| invalid("digest", "digest must have the form sha256:HEX"))?;
+
+    let state = backend.manager()?.local_state();
+    let cluster = state.cluster().ok_or_else(|| {
+        let message = "this manager has not received the cluster's state yet";
+        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, message)
+    })?;
+    Ok(ProjectFiles {
+        stack: stack.to_owned(),
+        digest,
+        salt: Digest::of(&cluster.trust.root_key),
+    })
+}

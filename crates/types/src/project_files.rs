@@ -1,0 +1,46 @@
+//! The files of a Compose project that `shoal deploy` sends to the cluster.
+//!
+//! The content of each mounted path is a tar archive inside a [cluster image](crate::image), the
+//! *files image*. A volume mount names it in a label, and the node fills the volume from it once.
+//! Shipped files use a volume without a name, so each task gets a fresh copy.
+
+use std::collections::BTreeMap;
+
+use crate::spec::{MountKind, TaskSpec};
+
+/// The label of a volume mount that replaces a path of the project. Its value is that path.
+pub const PATH_LABEL: &str = "shoal.path";
+/// The label of such a mount that has the ID of its files image.
+pub const IMAGE_LABEL: &str = "shoal.files";
+/// The name of a single mounted file in its archive and its volume.
+pub const SINGLE_FILE: &str = ".shoal-file";
+
+/// No registry can have a name below `.invalid`.
+const PREFIX: &str = "files.invalid/project@";
+
+/// Returns the reference of the files image `id`.
+pub fn reference(id: &str) -> String {
+    format!("{PREFIX}{id}")
+}
+
+/// Returns the ID in `reference`, if it names a files image.
+pub fn id_of(reference: &str) -> Option<&str> {
+    reference.strip_prefix(PREFIX)
+}
+
+/// Returns the ID of the files image that the labels of a volume mount name.
+pub fn image_in(labels: &BTreeMap<String, String>) -> Option<&str> {
+    let id = labels.get(IMAGE_LABEL)?;
+    labels.contains_key(PATH_LABEL).then_some(id)
+}
+
+impl TaskSpec {
+    /// Returns the IDs of the files images that the spec's mounts name.
+    pub fn file_images(&self) -> impl Iterator<Item = &str> {
+        let mounts = self.container.mounts.iter();
+        mounts.filter_map(|mount| match &mount.kind {
+            MountKind::Volume { labels, .. } => image_in(labels),
+            _ => None,
+        })
+    }
+}

@@ -5,6 +5,7 @@
 //! parameters.
 
 mod assign;
+mod groups;
 mod nodes;
 mod predecessors;
 mod replaced;
@@ -38,6 +39,7 @@ use crate::{
     orchestrate::{self, Action, ServiceView},
     root_rotation,
     schedule::{NodeIndex, Placer},
+    volumes::groups::Decision,
 };
 
 /// The batch size. Larger commands would stall the log, and smaller ones would need more log entries.
@@ -55,6 +57,8 @@ pub struct Brain {
     allocator: Allocator,
     predecessors: Predecessors,
     volumes: VolumeQueue,
+    /// The decision for the group of each service that belongs to one.
+    groups: IdMap<ServiceId, Arc<Decision>>,
     /// Services to process in the next pass.
     services: BTreeSet<ServiceId>,
     /// Nodes with a change that may affect their tasks.
@@ -269,7 +273,7 @@ impl Brain {
         if let Some(change) = root_rotation::advance(&draft.state, rng) {
             self.push(&mut draft, change);
         }
-        self.plan_volumes(&mut draft);
+        self.plan_volumes(&mut draft, rng);
         if std::mem::take(&mut self.reroute) || self.retry {
             self.plan_routers(&mut draft);
         }

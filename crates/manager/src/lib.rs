@@ -64,7 +64,7 @@ pub use shoal_raft_store::{
 pub use usage::{ClusterUsage, NodeReport, ServiceHistory};
 pub use volumes::archives::{AmbiguousCopy, export_source, volume_owner};
 pub use volumes::merge::{Merge, MergeError, plan_merge};
-pub use volumes::{claimable_volumes, volume_services};
+pub use volumes::{claimable_volumes, groups::GroupForecast, volume_services};
 
 use shoal_types::text::error_chain;
 

@@ -25,6 +25,9 @@ pub(crate) const RESTART: Duration = Duration::from_mins(1);
 /// state, because managers of the previous release could not decode one.
 const RESTARTING: &str = "the daemon is restarting";
 
+/// The status message of a node that announced its shutdown, which may be a reboot.
+const SHUT_DOWN: &str = "the machine was shut down";
+
 /// The agents' heartbeat period and timeouts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LivenessConfig {
@@ -119,7 +122,7 @@ impl Contact {
 /// Returns the status message shown to users for a node in this state.
 pub(crate) fn message(state: NodeState, farewell: Option<Farewell>) -> &'static str {
     match (state, farewell) {
-        (NodeState::Down, Some(Farewell::Shutdown)) => "the machine was shut down",
+        (NodeState::Down, Some(Farewell::Shutdown)) => SHUT_DOWN,
         (NodeState::Down, Some(Farewell::Leave)) => "the node has left the swarm",
         (NodeState::Down, Some(Farewell::Restart)) => {
             "the daemon was stopped and did not come back"
@@ -137,6 +140,11 @@ fn restarts_for(status: &NodeStatus, wall: Timestamp) -> Duration {
     let is_restarting = is_noted(status, Farewell::Restart);
     let left = RESTART.saturating_sub(wall.since(status.since));
     if is_restarting { left } else { Duration::ZERO }
+}
+
+/// Returns whether the node is down after an orderly shutdown.
+pub(crate) fn was_shut_down(status: &NodeStatus) -> bool {
+    status.state == NodeState::Down && status.message == SHUT_DOWN
 }
 
 /// Returns whether `status` already reflects the node's disconnection notice.

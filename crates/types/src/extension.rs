@@ -157,6 +157,10 @@ extensions! {
         /// The service behaves as in Compose where Compose and Swarm differ. Tasks copy it when they are created, so
         /// setting it replaces no task.
         9 => compose: bool, level PROJECTS;
+        /// The node that the service's group prefers when it needs a new home.
+        10 => group_node: Option<NodeId>, level PROJECTS;
+        /// The names of services of the same stack that belong to the service's group.
+        11 => group_with: Vec<String>, level PROJECTS;
     }
 
     /// Extension fields of a [`Task`](crate::object::Task).

@@ -3,6 +3,7 @@
 pub(crate) mod alert;
 pub(crate) mod certificate;
 pub(crate) mod deployment;
+mod homes;
 mod meta;
 pub(crate) mod named;
 pub(crate) mod root_rotation;
@@ -37,6 +38,7 @@ pub use self::{
     certificate::*, deployment::*, meta::Meta, named::*, router_settings::*, volume::*,
 };
 pub use alert::{AlertFailure, AlertFormat, AlertState, Notice};
+pub use homes::{HomesState, Membership};
 pub use root_rotation::RootRotation;
 pub use runs::{Run, RunOutcome, RunStep, Runs};
 pub use token::{AccessRole, Grant, InvalidGrant, TokenState};

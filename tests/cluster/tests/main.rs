@@ -34,6 +34,7 @@ mod crashes;
 mod daemon_settings;
 mod deciding;
 mod deploy;
+mod deploy_groups;
 mod deploy_tokens;
 mod deploying;
 mod dial_stdio;

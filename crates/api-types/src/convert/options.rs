@@ -21,6 +21,13 @@ pub const COMPOSE: &str = "shoal.compose";
 /// With `auto`, the condition `on-failure` also restarts a long-running program that exits with
 /// status 0.
 pub const RESTART: &str = ServiceSpec::RESTART_LABEL;
+/// The ID of the node that a deployment chose for the service's group.
+pub const GROUP_NODE: &str = "shoal.group.node";
+/// The services of the same stack that run on the same node, separated by commas.
+pub const GROUP_WITH: &str = "shoal.group.with";
+/// The most services that [`GROUP_WITH`] may name.
+const MAX_GROUP_WITH: usize = 1000;
+
 /// The limit up to which the restart delay doubles while tasks keep failing.
 pub const RESTART_MAX_DELAY: &str = "shoal.restart.max-delay";
 
@@ -34,7 +41,7 @@ pub const SCHEDULE_ZONE: &str = "shoal.schedule.zone";
 pub const SOCKET: &str = "shoal.socket";
 
 /// The volume policy of a service. As a label of the swarm, the policy of services that set none.
-pub const VOLUMES: &str = "shoal.volumes";
+pub const VOLUMES: &str = VolumePolicy::LABEL;
 /// With `one`, a task starts only after its predecessor is known to have ended.
 pub const WRITERS: &str = ServiceSpec::WRITERS_LABEL;
 
@@ -42,6 +49,8 @@ pub const WRITERS: &str = ServiceSpec::WRITERS_LABEL;
 const KNOWN: &[&str] = &[
     AUTOSCALE,
     COMPOSE,
+    GROUP_NODE,
+    GROUP_WITH,
     SCHEDULE,
     SCHEDULE_LATE,
     SCHEDULE_OVERLAP,
@@ -73,6 +82,9 @@ pub(super) fn apply(spec: &mut ServiceSpec) -> Result<()> {
     if spec.extensions.compose {
         choice(&spec.labels, RESTART, &[("auto", ())])?;
     }
+    if spec.extensions.compose {
+        apply_group(spec)?;
+    }
     let single_writer = choice(&spec.labels, WRITERS, &[("one", true), ("many", false)])?;
     spec.extensions.single_writer = single_writer.unwrap_or(false);
     if choice(&spec.labels, SOCKET, &[("discover", ())])?.is_some() {
@@ -86,6 +98,27 @@ pub(super) fn apply(spec: &mut ServiceSpec) -> Result<()> {
             ));
         }
         spec.task.extensions.discover_socket = true;
+    }
+    Ok(())
+}
+
+fn apply_group(spec: &mut ServiceSpec) -> Result<()> {
+    let node = spec.labels.get(GROUP_NODE).map(|id| id.parse()).transpose();
+    spec.extensions.group_node =
+        node.map_err(|_| invalid(GROUP_NODE, "expected the full ID of a node"))?;
+
+    let names = spec
+        .labels
+        .get(GROUP_WITH)
+        .map_or("", String::as_str)
+        .split(',');
+    let names = names.map(str::trim).filter(|name| !name.is_empty());
+    spec.extensions.group_with = names.map(str::to_owned).collect();
+    if spec.extensions.group_with.len() > MAX_GROUP_WITH {
+        return Err(invalid(
+            GROUP_WITH,
+            format!("expected at most {MAX_GROUP_WITH} services"),
+        ));
     }
     Ok(())
 }

@@ -141,8 +141,35 @@ object! {
         can_encrypt: bool = "CanEncrypt" omitempty;
         /// Whether every node supports the label `shoal.compose` and stored deployments.
         supports_projects: bool = "SupportsProjects" omitempty;
+        groups: Vec<DeployedGroup> = "Groups" omitempty;
+        /// The names of the volumes that would start without data.
+        empty_volumes: Vec<String> = "EmptyVolumes" omitempty;
         /// Whether the router serves Traefik's labels.
         traefik_labels: bool = "TraefikLabels" omitempty;
+    }
+
+    /// Services that would run on one node.
+    DeployedGroup {
+        services: Vec<String> = "Services";
+        /// The ID of the home; empty if the group has a problem or a warning instead.
+        node_id: String = "NodeID" omitempty;
+        /// The name of the home.
+        node: String = "Node" omitempty;
+        volumes: Vec<GroupData> = "Volumes" omitempty;
+        /// The written host paths, and the volumes that cannot move.
+        paths: Vec<GroupData> = "Paths" omitempty;
+        /// The services that have tasks on other nodes than the home.
+        relocated: Vec<String> = "Relocated" omitempty;
+        /// Why the group cannot run.
+        problem: String = "Problem" omitempty;
+        /// Why the group has no home, although it may be deployed.
+        warning: String = "Warning" omitempty;
+    }
+
+    GroupData {
+        name: String = "Name";
+        /// The names of the nodes that have the data now.
+        nodes: Vec<String> = "Nodes" omitempty;
     }
 
     DeploymentProblem {

@@ -51,6 +51,25 @@ pub(super) fn requests(
     stack: &Stack<'_>,
     prunes: bool,
 ) -> Vec<DeploymentCheck> {
+    let secrets = desired.secrets.iter().map(|spec| DeploymentCheck {
+        secrets: vec![spec.clone()],
+        ..DeploymentCheck::default()
+    });
+    let configs = desired.configs.iter().map(|spec| DeploymentCheck {
+        configs: vec![spec.clone()],
+        ..DeploymentCheck::default()
+    });
+    let rest = services(desired, existing, stack, prunes);
+    secrets.chain(configs).chain([rest]).collect()
+}
+
+/// Describes the deployment's services and networks.
+pub(super) fn services(
+    desired: &Desired,
+    existing: &Existing,
+    stack: &Stack<'_>,
+    prunes: bool,
+) -> DeploymentCheck {
     let is_new = |new: &&NetworkCreate| {
         let mut old = existing.networks.iter().filter(|old| old.name == new.name);
         !old.any(|old| {
@@ -74,21 +93,12 @@ pub(super) fn requests(
         id: existing.service(&spec.name).map(|old| old.id.clone()),
         spec,
     });
-    let secrets = desired.secrets.iter().map(|spec| DeploymentCheck {
-        secrets: vec![spec.clone()],
-        ..DeploymentCheck::default()
-    });
-    let configs = desired.configs.iter().map(|spec| DeploymentCheck {
-        configs: vec![spec.clone()],
-        ..DeploymentCheck::default()
-    });
-    let rest = DeploymentCheck {
+    DeploymentCheck {
         remove: pruned.map(|old| old.id.clone()).collect(),
         networks: desired.networks.iter().filter(is_new).cloned().collect(),
         services: services.collect(),
         ..DeploymentCheck::default()
-    };
-    secrets.chain(configs).chain([rest]).collect()
+    }
 }
 
 /// Returns the key in the Compose file of the object that is called `name` in the cluster.

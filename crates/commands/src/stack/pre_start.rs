@@ -136,7 +136,8 @@ impl Step {
 /// when the service is updated, so under new constraints the job would find an empty one.
 pub(super) fn keep_with_volumes(job: &mut ServiceSpec, current: &ServiceSpec) {
     let shares_volume = !named_volumes(job).is_disjoint(&named_volumes(current));
-    if shares_volume && volume_policy(job) != Some("any") {
+    // A group moves for the first of its members that has the new constraints.
+    if shares_volume && !is_compose(job) && volume_policy(job) != Some("any") {
         let placement = current.task_template.placement.as_ref();
         let constraints = placement.map(|p| p.constraints.clone()).unwrap_or_default();
         job.task_template

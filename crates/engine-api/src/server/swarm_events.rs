@@ -127,6 +127,10 @@ fn of_object(object: &ObjectChange, at: Timestamp) -> Option<Event> {
             if matches!(object, AnyNamed::Lease(_)) {
                 return None;
             }
+            // The homes of groups are internal to the scheduler.
+            if matches!(object, AnyNamed::Homes(_)) {
+                return None;
+            }
             // An alert is updated only with the progress of its deliveries.
             if matches!((before, after), (Some(_), Some(AnyNamed::Alert(_)))) {
                 return None;

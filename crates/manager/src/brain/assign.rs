@@ -151,6 +151,8 @@ impl Brain {
         let now = draft.now;
         let placed = if let Some(reason) = unconfirmed_writer(&draft.state, task) {
             Err(reason)
+        } else if let Some(decision) = self.groups.get(&task.service).cloned() {
+            self.place_member(draft, task, &decision, rng)
         } else if task.spec.container.mounts.is_empty() {
             self.place(now, task, placers)
         } else {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use shoal_raft_store::ObjectChange;
 use shoal_types::{
-    Timestamp,
+    TaskState, Timestamp,
     object::{NamedKind, Volume, kind},
 };
 
@@ -14,6 +14,8 @@ use crate::volumes::has_named_volumes;
 pub(super) struct VolumeQueue {
     /// A change may affect any volume.
     pub(super) rescan: bool,
+    /// A change may affect the home of a service group.
+    pub(super) regroup: bool,
     /// Volumes that have changed, are moving, or should move.
     pub(super) unsettled: BTreeSet<String>,
     /// The names of the services whose tasks a change of a volume may affect.
@@ -23,6 +25,10 @@ pub(super) struct VolumeQueue {
 }
 
 impl VolumeQueue {
+    pub(super) fn wake(&mut self, at: Option<Timestamp>) {
+        self.wake_at = self.wake_at.into_iter().chain(at).min();
+    }
+
     /// Queues the volumes and services that `change` affects. Returns whether waiting tasks should be retried.
     pub(super) fn note(&mut self, change: &ObjectChange) -> bool {
         match change {
@@ -33,7 +39,9 @@ impl VolumeQueue {
             ObjectChange::Service { before, after } => {
                 let [old, new] = [before, after].map(|s| s.as_ref().map(|s| s.spec_version));
                 let mut services = before.iter().chain(after);
-                let matters = old != new && services.any(|s| has_named_volumes(&s.spec.task));
+                let matters = old != new
+                    && services
+                        .any(|s| s.spec.extensions.compose || has_named_volumes(&s.spec.task));
                 self.rescan |= matters;
                 matters
             }
@@ -50,6 +58,7 @@ impl VolumeQueue {
                 if old.map(|volume| key(volume)) == new.map(|volume| key(volume)) {
                     return false;
                 }
+                self.regroup = true;
                 for volume in old.into_iter().chain(new) {
                     self.unsettled.insert(volume.name.clone());
                     self.users.extend(volume.body.users.keys().cloned());
@@ -66,7 +75,16 @@ impl VolumeQueue {
                     self.unsettled
                         .extend(claims.map(|claim| claim.name.clone()));
                 }
-                false
+
+                // A host path belongs to the node that a constraint names once a task runs there.
+                let may_pin = after.as_ref().is_some_and(|task| {
+                    task.extensions.compose
+                        && matches!(task.status.state, TaskState::Running | TaskState::Complete)
+                        && !task.spec.container.mounts.is_empty()
+                        && !task.spec.placement.constraints.is_empty()
+                });
+                self.regroup |= may_pin;
+                may_pin
             }
             ObjectChange::Network { .. } => false,
         }

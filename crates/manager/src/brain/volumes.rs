@@ -2,7 +2,10 @@
 
 use rand::Rng;
 use shoal_raft_store::{Change, VolumeChange};
-use shoal_types::{NodeId, object::Task};
+use shoal_types::{
+    NodeId,
+    object::{Task, TaskSlot},
+};
 
 use super::{Brain, Placers};
 use crate::{
@@ -13,20 +16,23 @@ use crate::{
 
 impl Brain {
     /// Starts and advances moves. This precedes the services, whose tasks stay on a drained node only during a move.
-    pub(super) fn plan_volumes(&mut self, draft: &mut Draft) {
+    pub(super) fn plan_volumes(&mut self, draft: &mut Draft, rng: &mut impl Rng) {
         self.retry |= self.volumes.wake_at.is_some_and(|at| at <= draft.now);
         if !self.retry {
             return;
         }
         self.volumes.wake_at = None;
         if std::mem::take(&mut self.volumes.rescan) {
-            let names = draft.state.volumes().map(|volume| volume.name.clone());
-            self.volumes.unsettled.extend(names);
+            self.rescan_volumes(draft, rng);
         }
-        if self.volumes.unsettled.is_empty() {
+        if self.volumes.unsettled.is_empty() && !self.volumes.regroup {
             return;
         }
+
         self.advance_moves(draft);
+        if std::mem::take(&mut self.volumes.regroup) {
+            self.plan_groups(draft, rng);
+        }
         for name in std::mem::take(&mut self.volumes.unsettled) {
             if !self.settle_volume(draft, &name) {
                 self.volumes.unsettled.insert(name);
@@ -36,6 +42,23 @@ impl Brain {
         let users = std::mem::take(&mut self.volumes.users);
         let services = users.iter().filter_map(|n| draft.state.service_named(n));
         self.services.extend(services.map(|service| service.id));
+    }
+
+    /// Updates the records from the nodes' reports, and queues all volumes and groups.
+    fn rescan_volumes(&mut self, draft: &mut Draft, rng: &mut impl Rng) {
+        let mut changes = volumes::adoptions(&draft.state, draft.now, rng);
+        for volume in draft.state.volumes() {
+            self.volumes.unsettled.insert(volume.name.clone());
+            if volumes::outdated(&draft.state, volume).is_some() {
+                self.volumes.users.extend(volume.body.users.keys().cloned());
+                changes.extend(volumes::catch_up(&draft.state, volume, draft.now));
+            }
+        }
+
+        for change in changes {
+            self.push(draft, change);
+        }
+        self.volumes.regroup = true;
     }
 
     fn advance_moves(&mut self, draft: &mut Draft) {
@@ -49,6 +72,17 @@ impl Brain {
         let Some(volume) = draft.state.volume(name).cloned() else {
             return true;
         };
+        // The tasks that a move stops are not all recorded as users.
+        if let Some(moving) = volume.body.moving.filter(|_| volume.body.is_frozen()) {
+            let tasks = draft
+                .state
+                .tasks_on(moving.from)
+                .chain(draft.state.tasks_on(moving.to));
+            let evicted =
+                tasks.filter(|t| t.desired.wants_run() && volumes::is_evicted(&draft.state, t));
+            self.services.extend(evicted.map(|task| task.service));
+        }
+
         let retry_at = match volumes::settle(&draft.state, &self.index, &volume, draft.now) {
             Step::Nothing => return volume.body.moving.is_none(),
             Step::Propose(change) => {
@@ -58,7 +92,7 @@ impl Brain {
             Step::RetryAt(at) => Some(at),
             Step::Blocked { retry_at, .. } => retry_at,
         };
-        self.volumes.wake_at = self.volumes.wake_at.into_iter().chain(retry_at).min();
+        self.volumes.wake(retry_at);
         false
     }
 
@@ -74,6 +108,12 @@ impl Brain {
         let Some(service) = draft.state.service(&task.service).cloned() else {
             return self.place(now, task, placers);
         };
+        if let TaskSlot::Node(node) = task.slot
+            && let Some(reason) = volumes::obstructed_move(&draft.state, task, node)
+        {
+            return Err(reason);
+        }
+
         let mut placement = Placement::of(&draft.state, &self.index, &service, task, now);
         let found = placement
             .as_ref()
@@ -97,15 +137,26 @@ impl Brain {
             Site::Preferred(node) if self.place_on(task, node).is_ok() => {}
             Site::Preferred(_) | Site::Anywhere => self.place(now, task, placers)?,
         }
-        if let Some(node) = task.node.and_then(|id| draft.state.node(&id)).cloned() {
-            let claims = placement.new_claims(&draft.state, task, node.id, now, rng);
-            self.push_claims(draft, claims);
-            task.extensions.volumes = placement.claims_on(&draft.state, &node);
-        }
+        self.claim_volumes(draft, task, &placement, rng);
         Ok(())
     }
 
-    fn place_on(&mut self, task: &mut Task, node: NodeId) -> Result<(), String> {
+    /// Claims the volumes of a placed task on its node.
+    pub(super) fn claim_volumes(
+        &mut self,
+        draft: &mut Draft,
+        task: &mut Task,
+        placement: &Placement,
+        rng: &mut impl Rng,
+    ) {
+        if let Some(node) = task.node.and_then(|id| draft.state.node(&id)).cloned() {
+            let claims = placement.new_claims(&draft.state, task, node.id, draft.now, rng);
+            self.push_claims(draft, claims);
+            task.extensions.volumes = placement.claims_on(&draft.state, &node);
+        }
+    }
+
+    pub(super) fn place_on(&mut self, task: &mut Task, node: NodeId) -> Result<(), String> {
         Placer::place_on(&mut self.index, task, node).or_else(|reason| {
             let took_over = self.predecessors.node_of(task) == Some(node)
                 && self.predecessors.take_over(&mut self.index, task);

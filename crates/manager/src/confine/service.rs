@@ -40,6 +40,9 @@ impl Confinement<'_> {
             _autoscale,
             _confined,
             _compose,
+            // A constraint can select a node too, and names link only within the stack.
+            _group_node,
+            _group_with,
         ) = extensions.all();
         let stored = state.service_named(name);
         if stored.is_some_and(|stored| self.owns(&stored.spec.labels)) {

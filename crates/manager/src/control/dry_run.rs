@@ -14,6 +14,7 @@ use shoal_types::{
 use super::{
     error::ControlError, network::create_network, routes, service::create_service, validate,
 };
+use crate::volumes::groups::{self, GroupForecast};
 
 /// Each method makes the checks of the [`Control`](super::Control) method of the same name.
 pub struct DryRun {
@@ -30,6 +31,16 @@ impl DryRun {
     /// The state after the requests that have succeeded.
     pub fn state(&self) -> &State {
         &self.state
+    }
+
+    /// Returns the groups of the named services, with the homes that they would get.
+    pub fn groups(&self, services: &[String]) -> Vec<GroupForecast> {
+        groups::forecast(&self.state, services)
+    }
+
+    /// Returns the volumes of the named services that would start without data.
+    pub fn empty_volumes(&self, services: &[String]) -> Vec<String> {
+        Vec::from_iter(groups::empty_volumes(&self.state, services))
     }
 
     pub fn create_network(&mut self, spec: NetworkSpec) -> Result<(), ControlError> {

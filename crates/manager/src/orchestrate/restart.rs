@@ -82,8 +82,8 @@ fn replacement(
     // A task that is leaving its node already has a successor. If that is outdated, the updater replaces it.
     let outdated = !live.is_empty() && (is_dirty(view, newest) || is_leaving(view, newest));
     // A task that is stopped only to move its volume has not failed, so the restart policy does not apply.
-    let is_moved =
-        view.is_evicted(newest) && view.node_of(newest).is_some_and(|node| keeps_tasks(node));
+    let is_moved = (view.is_evicted(newest) || view.is_away_from_group(newest))
+        && view.node_of(newest).is_some_and(|node| keeps_tasks(node));
     if superseded || outdated || !(is_moved || should_restart(view, newest, slot)) {
         return None;
     }
@@ -135,7 +135,8 @@ fn restart_delay(view: &ServiceView<'_>, task: &Task) -> Duration {
     }
 }
 
-/// The task runs on a drained node, and the service lets a successor start before it stops.
+/// The task must leave its node, and the service lets a successor start before it stops. An
+/// evicted task cannot wait for that, because its successor waits for the volume.
 pub(super) fn is_leaving(view: &ServiceView<'_>, task: &Task) -> bool {
     let spec = &view.service.spec;
     matches!(spec.mode, ServiceMode::Replicated { .. })
@@ -143,8 +144,10 @@ pub(super) fn is_leaving(view: &ServiceView<'_>, task: &Task) -> bool {
         && task.desired == Desired::Running
         && task.status.state == TaskState::Running
         && view.node_of(task).is_some_and(|node| {
-            node.spec.availability == Availability::Drain && node.status.state != NodeState::Down
+            let is_drained = node.spec.availability == Availability::Drain;
+            (is_drained || view.is_away_from_group(task)) && node.status.state != NodeState::Down
         })
+        && !view.is_evicted(task)
 }
 
 /// Stops the slot's other tasks once an up-to-date task is running or, in a stop-first update, is ready to start.

@@ -9,7 +9,8 @@ use shoal_types::{
     spec::{Availability, UpdateOrder},
 };
 
-use crate::volumes;
+use super::dirty::is_dirty;
+use crate::volumes::{self, groups::membership};
 
 /// A service and all of its tasks, at one moment.
 pub(crate) struct ServiceView<'a> {
@@ -39,9 +40,22 @@ impl ServiceView<'_> {
         let Some(node) = self.node_of(task) else {
             return task.node.is_some();
         };
-        let is_kept = keeps_tasks(node)
-            || (node.status.state != NodeState::Down && volumes::is_moving_out(self.state, task));
-        !is_kept || self.is_evicted(task)
+        let is_moving = || {
+            volumes::is_moving_out(self.state, task)
+                || membership(self.state, self.service).is_some_and(|group| group.is_moving)
+        };
+        let is_kept = keeps_tasks(node) || (node.status.state != NodeState::Down && is_moving());
+        !is_kept || self.is_evicted(task) || self.is_away_from_group(task)
+    }
+
+    /// Returns whether the task must be replaced on the home of its group. A job may finish where
+    /// it is, and the updater replaces an outdated task at its own pace.
+    pub(super) fn is_away_from_group(&self, task: &Task) -> bool {
+        let home = membership(self.state, self.service).and_then(|group| group.home);
+        home.zip(task.node).is_some_and(|(home, node)| home != node)
+            && !task.status.state.is_terminal()
+            && !self.service.spec.mode.is_job()
+            && !is_dirty(self, task)
     }
 
     /// Returns whether the task must stop for the sake of one of its volumes.

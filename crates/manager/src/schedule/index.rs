@@ -298,6 +298,16 @@ impl NodeIndex {
             .flat_map(|nodes| nodes.keys().copied())
     }
 
+    /// Returns whether the task holds resources on its node.
+    pub(crate) fn has_task(&self, task: TaskId) -> bool {
+        self.claims.contains_key(&task)
+    }
+
+    /// Returns the number of tasks that should run on the node.
+    pub(crate) fn total_of(&self, node: NodeId) -> u64 {
+        self.nodes.get(&node).map_or(0, |info| info.total)
+    }
+
     pub(crate) fn count_of(&self, service: ServiceId, node: NodeId) -> u64 {
         let nodes = self.by_service.get(&service);
         nodes
@@ -327,7 +337,7 @@ impl NodeIndex {
         Rank {
             failures,
             service: self.count_of(service, node),
-            total: self.nodes.get(&node).map_or(0, |info| info.total),
+            total: self.total_of(node),
             node,
         }
     }

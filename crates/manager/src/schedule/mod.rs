@@ -8,6 +8,6 @@ mod index;
 mod placer;
 
 pub(crate) use filter::Request;
-pub(crate) use index::{NodeIndex, takes_new_tasks};
+pub(crate) use index::{NodeIndex, host_ports, takes_new_tasks};
 pub(crate) use placer::Placer;
 pub(crate) use shoal_types::spec::Constraint;

@@ -8,7 +8,7 @@ use shoal_types::{
     object::{NodeState, Service, Task, Volume},
 };
 
-use super::{group::node_name, mounts};
+use super::{group::node_name, mounts, restore, split};
 
 /// Returns the task's volumes whose home is the task's node.
 fn volumes_at_home<'a>(state: &'a State, task: &'a Task) -> impl Iterator<Item = &'a Arc<Volume>> {
@@ -19,30 +19,46 @@ fn volumes_at_home<'a>(state: &'a State, task: &'a Task) -> impl Iterator<Item =
 /// Returns whether the task must stop, because its volume has another home now or is about to get one.
 pub(crate) fn is_evicted(state: &State, task: &Task) -> bool {
     let Some(node) = task.node else { return false };
-    if super::split::is_gathered_away(state, task) {
-        return true;
-    }
-    if task.extensions.volumes.is_empty() {
-        // The task may have started before its volume was claimed.
-        return volumes_at_home(state, task).any(|volume| {
-            volume.body.is_frozen()
-                && volume.body.users.contains_key(&task.service_name)
-                && state
-                    .service(&task.service)
-                    .is_some_and(|service| mounts::follows_homes(state, &service.spec))
-        });
-    }
-    task.extensions.volumes.iter().any(|claim| {
+    let has_lost_claim = task.extensions.volumes.iter().any(|claim| {
         let volume = state.volume(&claim.name);
         volume.is_some_and(|volume| !volume.body.admits(node, claim))
+    });
+    has_lost_claim
+        || obstructed_move(state, task, node).is_some()
+        || followed_volumes(state, task).any(|volume| restore::outdated(state, volume).is_some())
+        || split::is_gathered_away(state, task)
+}
+
+fn follows_homes(state: &State, task: &Task) -> bool {
+    let service = state.service(&task.service);
+    service.is_some_and(|service| mounts::follows_homes(state, &service.spec))
+}
+
+/// Returns the volumes on the task's node that it has claimed, or that were claimed after it started.
+fn followed_volumes<'a>(state: &'a State, task: &'a Task) -> impl Iterator<Item = &'a Arc<Volume>> {
+    volumes_at_home(state, task)
+        .filter(move |_| !task.extensions.volumes.is_empty() || follows_homes(state, task))
+}
+
+/// Returns why the task cannot run on `node` during the final pass of a move. This includes global
+/// tasks, and tasks that use the empty copy which the target replaces.
+pub(crate) fn obstructed_move(state: &State, task: &Task, node: NodeId) -> Option<String> {
+    let mut names = mounts::names(task).chain(mounts::shared_names(task));
+    names.find_map(|name| {
+        let body = &state.volume(&name)?.body;
+        let moving = body.moving.filter(|_| body.is_frozen())?;
+        ([moving.from, moving.to].contains(&node) && follows_homes(state, task)).then(|| {
+            format!(
+                "its volume {name} is moving to {}",
+                node_name(state, moving.to)
+            )
+        })
     })
 }
 
 /// Returns whether a volume of the task is moving. Such a task may stay on a drained node until it is evicted.
 pub(crate) fn is_moving_out(state: &State, task: &Task) -> bool {
-    let claims = task.extensions.volumes.iter();
-    let mut volumes = claims.filter_map(|claim| state.volume(&claim.name));
-    volumes.any(|volume| volume.body.moving.is_some())
+    followed_volumes(state, task).any(|volume| volume.body.moving.is_some())
 }
 
 /// Returns whether only the task's node may declare that the task has ended, because a successor relies on that.

@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use shoal_raft_store::State;
 use shoal_types::{
     NodeId, Slot, TaskId, Timestamp,
-    object::{EndpointAtBirth, Move, MovePhase, Node, Service, Task, TaskSlot, Volume, VolumeCopy},
+    object::{
+        EndpointAtBirth, Move, MoveFailure, MovePhase, Node, Service, Task, TaskSlot, Volume,
+        VolumeCopy,
+    },
     spec::{Availability, VolumePolicy},
 };
 
@@ -13,6 +16,7 @@ use super::mounts;
 use crate::schedule::Request;
 
 /// A slot of a service whose current spec mounts a volume.
+#[derive(Clone)]
 pub(super) struct User<'a> {
     pub(super) service: &'a Service,
     pub(super) policy: VolumePolicy,
@@ -21,18 +25,8 @@ pub(super) struct User<'a> {
 }
 
 impl<'a> User<'a> {
-    fn new(state: &State, service: &'a Service, slot: Slot) -> Self {
-        let next_task = Task {
-            service_name: service.spec.name.clone(),
-            slot: TaskSlot::Slot(slot),
-            service_labels: service.spec.labels.clone(),
-            spec_version: service.spec_version,
-            endpoint: EndpointAtBirth {
-                mode: service.spec.endpoint.mode,
-                ports: service.spec.endpoint.ports.clone(),
-            },
-            ..Task::new(TaskId::MIN, service.id, service.spec.task.clone())
-        };
+    pub(super) fn new(state: &State, service: &'a Service, slot: Slot) -> Self {
+        let next_task = next_task(service, slot);
         Self {
             service,
             policy: state.volume_policy(&service.spec),
@@ -40,6 +34,23 @@ impl<'a> User<'a> {
             volumes: mounts::names(&next_task).collect(),
         }
     }
+}
+
+/// Returns a task like the one that the service would create in `slot`.
+pub(super) fn next_task(service: &Service, slot: Slot) -> Task {
+    let mut task = Task {
+        service_name: service.spec.name.clone(),
+        slot: TaskSlot::Slot(slot),
+        service_labels: service.spec.labels.clone(),
+        spec_version: service.spec_version,
+        endpoint: EndpointAtBirth {
+            mode: service.spec.endpoint.mode,
+            ports: service.spec.endpoint.ports.clone(),
+        },
+        ..Task::new(TaskId::MIN, service.id, service.spec.task.clone())
+    };
+    task.extensions.compose = service.spec.extensions.compose;
+    task
 }
 
 /// Returns the recorded users of `volume` that still mount it.
@@ -72,16 +83,27 @@ pub(super) struct Group<'a> {
 
 impl<'a> Group<'a> {
     pub(super) fn of(state: &'a State, volume: &'a Volume) -> Self {
-        let mut found = BTreeMap::from([(volume.name.as_str(), volume)]);
-        let mut unvisited = vec![volume];
+        Self::of_all(state, vec![volume], |_| true)
+    }
+
+    /// Extends `volumes` with the other volumes of their users that pass `may_join`.
+    pub(super) fn of_all(
+        state: &'a State,
+        volumes: Vec<&'a Volume>,
+        may_join: impl Fn(&Volume) -> bool,
+    ) -> Self {
+        let mut found: BTreeMap<_, _> = volumes.iter().map(|v| (v.name.as_str(), *v)).collect();
+        let mut unvisited = volumes;
         let mut all_users = Vec::new();
         while let Some(next) = unvisited.pop() {
             for user in users(state, next) {
                 for other in user.volumes.iter().filter_map(|name| state.volume(name)) {
                     let other: &Volume = other;
-                    if other.body.home == volume.body.home
-                        && found.insert(other.name.as_str(), other).is_none()
+                    if other.body.home == next.body.home
+                        && !found.contains_key(other.name.as_str())
+                        && may_join(other)
                     {
+                        found.insert(other.name.as_str(), other);
                         unvisited.push(other);
                     }
                 }
@@ -110,8 +132,16 @@ impl<'a> Group<'a> {
     pub(super) fn conflict_on(&self, node: &Node) -> Option<&'a Volume> {
         self.volumes.iter().copied().find(|volume| {
             let copy = copy_on(node, &volume.name);
-            copy.is_some_and(|copy| copy.has_options || !volume.body.supersedes(copy.epoch))
+            copy.is_some_and(|copy| {
+                let is_blank = copy.is_empty && copy.epoch <= volume.body.last_epoch;
+                copy.has_options || !(is_blank || volume.body.supersedes(copy.epoch))
+            })
         })
+    }
+
+    pub(super) fn last_failure(&self) -> Option<&'a MoveFailure> {
+        let failures = self.volumes.iter().filter_map(|v| v.body.failure.as_ref());
+        failures.max_by_key(|failure| failure.at)
     }
 
     pub(super) fn names(&self) -> Vec<String> {
@@ -136,7 +166,9 @@ impl<'a> Group<'a> {
 pub(super) fn claim_epoch(state: &State, name: &str, now: Timestamp) -> u64 {
     let millis = u64::try_from(now.0 / 1_000_000).unwrap_or(0);
     let used = state.volume(name).map_or(0, |v| v.body.last_epoch);
-    millis.max(used + 1)
+    // Restored managers may not know the newest epoch.
+    let reported = state.volume_copies(name).map(|(_, copy)| copy.epoch);
+    millis.max(reported.fold(used, u64::max).saturating_add(1))
 }
 
 pub(super) fn copy_on(node: &Node, name: &str) -> Option<VolumeCopy> {

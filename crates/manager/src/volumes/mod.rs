@@ -2,24 +2,30 @@
 //!
 //! Only tasks with mounts reach this code, and only claimed volumes are planned.
 
+mod adopt;
 pub(crate) mod archives;
 mod arrivals;
 mod fence;
 mod group;
+pub(crate) mod groups;
 pub(crate) mod merge;
 mod mounts;
 mod moves;
+mod outage;
 mod placement;
 mod requests;
+mod restore;
 pub(crate) mod split;
 mod transfers;
 
 pub(crate) use self::{
+    adopt::adoptions,
     arrivals::{arrivals, required_images},
-    fence::{is_evicted, is_fenced, is_moving_out, unconfirmed_writer},
+    fence::{is_evicted, is_fenced, is_moving_out, obstructed_move, unconfirmed_writer},
     mounts::{claims_volumes, has_named_volumes},
     moves::{Step, advance_moves, settle},
     placement::{Placement, Site, likely_home},
+    restore::{catch_up, outdated},
 };
 pub use self::{
     group::volume_services,

@@ -30,6 +30,11 @@ pub(crate) fn has_named_volumes(spec: &TaskSpec) -> bool {
     mounts.any(|mount| named(mount).is_some())
 }
 
+pub(super) fn has_slot_volumes(spec: &TaskSpec) -> bool {
+    let mut mounts = spec.container.mounts.iter();
+    mounts.any(|mount| matches!(named(mount), Some((_, Scope::Slot))))
+}
+
 /// Returns whether a service runs at most one task at a time.
 pub(super) fn is_single(mode: ServiceMode) -> bool {
     match mode {
@@ -75,6 +80,17 @@ pub(super) fn has_options(state: &State, name: &str) -> bool {
     state.volume_copies(name).any(|(_, copy)| copy.has_options)
 }
 
+/// Returns whether the volume needs no home, because a user has created it on shared storage.
+pub(super) fn is_remote(state: &State, name: &str) -> bool {
+    let Some(home) = state.volume(name).and_then(|volume| volume.body.home) else {
+        return has_options(state, name);
+    };
+    let copy = state
+        .node(&home)
+        .and_then(|home| home.description.extensions.volumes.get(name));
+    copy.is_some_and(|copy| copy.has_options)
+}
+
 fn expand(name: &str, task: &Task) -> Option<String> {
     let TaskSlot::Slot(_) = task.slot else {
         return None;
@@ -86,6 +102,14 @@ fn expand(name: &str, task: &Task) -> Option<String> {
 pub(super) fn names(task: &Task) -> impl Iterator<Item = String> {
     let mounts = task.spec.container.mounts.iter();
     mounts.filter_map(move |mount| expand(named(mount)?.0, task))
+}
+
+/// Returns the task's volumes that have the same name in all tasks of its service.
+pub(super) fn shared_names(task: &Task) -> impl Iterator<Item = String> {
+    let named = task.spec.container.mounts.iter().filter_map(named);
+    named
+        .filter(|(_, scope)| *scope == Scope::Service)
+        .filter_map(move |(name, _)| template::expand(name, task, &NodeDescription::default()).ok())
 }
 
 /// Like [`names`], and tells for each volume whether the task may claim it.

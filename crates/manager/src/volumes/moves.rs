@@ -21,7 +21,8 @@ use shoal_types::{
 use super::{
     fence::{is_evicted, tasks_using},
     group::{Group, User, copy_on, is_drained, is_local, node_name},
-    mounts,
+    groups::is_grouped,
+    mounts, restore,
     transfers::moves,
 };
 use crate::schedule::NodeIndex;
@@ -57,6 +58,11 @@ pub(crate) fn settle(state: &State, index: &NodeIndex, volume: &Volume, now: Tim
     if group.users.is_empty() {
         return retire(state, volume, now).map_or(Step::Nothing, Step::Propose);
     }
+    let is_held = |v: &&Volume| is_grouped(state, v) || restore::outdated(state, v).is_some();
+    if group.volumes.iter().any(is_held) {
+        return Step::Nothing;
+    }
+
     let Some(home) = volume.body.home.and_then(|home| state.node(&home)) else {
         return Step::Nothing;
     };
@@ -71,21 +77,10 @@ pub(crate) fn settle(state: &State, index: &NodeIndex, volume: &Volume, now: Tim
         return blocked("its policy is stay");
     }
     group.volumes.retain(|volume| is_local(home, volume));
-    let failures = group.volumes.iter().filter_map(|v| v.body.failure.as_ref());
-    let failure = failures.max_by_key(|failure| failure.at);
-    let failed = failure.map(|failure| failure.to);
+    let failed = group.last_failure().map(|failure| failure.to);
     let to = target(state, index, &group, home, failed);
-    if let Some(failure) = failure
-        && now < retry_at(failure)
-        && (to.is_none() || !skips_delay(state, &group, home, failure))
-    {
-        if failure.attempts < ATTEMPTS {
-            return Step::RetryAt(retry_at(failure));
-        }
-        return Step::Blocked {
-            reason: failure.message.clone(),
-            retry_at: Some(retry_at(failure)),
-        };
+    if let Some(step) = delay(state, &group, home, to.is_some(), now) {
+        return step;
     }
     match to {
         Some(to) => Step::Propose(VolumeChange::StartMove {
@@ -94,6 +89,29 @@ pub(crate) fn settle(state: &State, index: &NodeIndex, volume: &Volume, now: Tim
         }),
         None => blocked("no node both suits its tasks and has no other volume of that name"),
     }
+}
+
+/// Returns the step to take instead of a move, if the last one failed too recently.
+pub(super) fn delay(
+    state: &State,
+    group: &Group<'_>,
+    home: &Node,
+    has_target: bool,
+    now: Timestamp,
+) -> Option<Step> {
+    let failure = group.last_failure()?;
+    if now >= retry_at(failure) || (has_target && skips_delay(state, group, home, failure)) {
+        return None;
+    }
+
+    Some(if failure.attempts < ATTEMPTS {
+        Step::RetryAt(retry_at(failure))
+    } else {
+        Step::Blocked {
+            reason: failure.message.clone(),
+            retry_at: Some(retry_at(failure)),
+        }
+    })
 }
 
 /// Returns whether the home's spec has changed since the failure, as for a drain, or the failed target is unavailable.
@@ -203,7 +221,7 @@ pub(crate) fn advance_moves(state: &State) -> Vec<VolumeChange> {
                 busy.extend([moving.from, moving.to]);
                 MovePhase::Copying
             }
-            MovePhase::Stopping if have_stopped(state, moving.from, &names) => MovePhase::Syncing,
+            MovePhase::Stopping if have_stopped(state, moving, &names) => MovePhase::Syncing,
             _waiting => continue,
         };
         changes.push(VolumeChange::AdvanceMove {
@@ -236,14 +254,17 @@ fn is_obsolete(state: &State, moving: Move, volumes: &[&Volume]) -> bool {
     };
     !moving.is_requested
         && moving.phase <= MovePhase::Copying
+        && !volumes.iter().any(|volume| is_grouped(state, volume))
         && !state.node(&moving.from).is_some_and(|home| is_needed(home))
 }
 
-/// Returns whether the source has reported the end of every task that the move stops. The source itself refuses the final
-/// pass while any other container uses the volume.
-fn have_stopped(state: &State, source: NodeId, names: &[String]) -> bool {
-    let mut tasks = names
-        .iter()
-        .flat_map(|name| tasks_using(state, source, name));
-    tasks.all(|task| task.desired.wants_run() && !is_evicted(state, task))
+/// Returns whether both nodes have reported the end of every task that the move stops. The nodes
+/// themselves refuse the final pass while any other container uses the volume.
+fn have_stopped(state: &State, moving: Move, names: &[String]) -> bool {
+    let tasks = state.tasks_on(moving.from).chain(state.tasks_on(moving.to));
+    let mut using = tasks.filter(|task| {
+        let mut mounted = mounts::names(task).chain(mounts::shared_names(task));
+        !task.status.state.is_terminal() && mounted.any(|name| names.contains(&name))
+    });
+    using.all(|task| task.desired.wants_run() && !is_evicted(state, task))
 }

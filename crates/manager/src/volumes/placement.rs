@@ -12,10 +12,12 @@ use shoal_types::{
 };
 
 use super::{
-    fence::stopping_predecessor,
+    fence::{obstructed_move, stopping_predecessor},
     group::{claim_epoch, copy_on, is_drained, node_name, users},
     mounts,
     moves::{Step, settle},
+    outage::{self, location},
+    restore, split,
 };
 use crate::schedule::{NodeIndex, Request};
 
@@ -33,7 +35,7 @@ pub(crate) enum Site {
 
 /// The role of one volume in the placement of a task.
 #[derive(Debug, PartialEq, Eq)]
-enum Need {
+pub(super) enum Need {
     /// The task uses the volume of whichever node it runs on, as in Swarm.
     Untracked,
     /// Like `Untracked`, but the slot's last task used the volume of this node.
@@ -65,13 +67,13 @@ impl Placement {
         now: Timestamp,
     ) -> Option<Self> {
         let volumes = mounts::claimable_by_name(task, service.spec.mode);
+        let policy = state.volume_policy(&service.spec);
         let is_bound = volumes
             .iter()
             .any(|(name, may_claim)| *may_claim || state.volume(name).is_some());
         if !is_bound || !mounts::follows_homes(state, &service.spec) {
             return None;
         }
-        let policy = state.volume_policy(&service.spec);
         let request = Request::of(task);
         let needs = volumes.into_iter().map(|(name, may_claim)| {
             let mounted = Mounted {
@@ -92,6 +94,18 @@ impl Placement {
             policy,
             is_single: mounts::is_single(service.spec.mode),
         })
+    }
+
+    /// Returns the placement of a task whose group has chosen its node.
+    pub(super) fn of_member(needs: BTreeMap<String, Need>, policy: VolumePolicy) -> Self {
+        Self {
+            needs: needs
+                .into_iter()
+                .map(|(name, need)| (name, (need, true)))
+                .collect(),
+            policy,
+            is_single: false,
+        }
     }
 
     /// Returns the claims of volumes that were found on a node. Apply them, and then compute the placement again.
@@ -234,6 +248,18 @@ fn last_user<'a>(state: &'a State, task: &Task, name: &str) -> Option<&'a Task> 
     Some(&**last)
 }
 
+/// Returns the node of the slot's copy of a split volume, unless that is the home. A task that may
+/// not start without its data stays there until the copies are merged.
+fn own_copy(state: &State, task: &Task, name: &str, policy: VolumePolicy) -> Option<NodeId> {
+    let home = state.volume(name)?.body.home?;
+    let last = last_user(state, task, name)?.node?;
+    let is_kept = last != home
+        && policy > VolumePolicy::Prefer
+        && state.supports(FeatureLevel::PROJECTS)
+        && split::holders(state, name).contains(&last);
+    is_kept.then_some(last)
+}
+
 /// Returns the node that probably has the task's data, in a cluster that cannot record claims yet.
 pub(crate) fn likely_home(state: &State, service: &Service, task: &Task) -> Option<NodeId> {
     let volumes = mounts::claimable_by_name(task, service.spec.mode);
@@ -274,8 +300,49 @@ fn is_strict(state: &State, volume: &Volume, policy: VolumePolicy) -> bool {
     others.fold(policy, Ord::max) > VolumePolicy::Prefer
 }
 
-fn location(state: &State, name: &str, node: NodeId) -> String {
-    format!("its volume {name} is on {}", node_name(state, node))
+/// Returns the role of a volume for a task that can run on its home. `policy` is the task's, if it
+/// may claim the volume.
+pub(super) fn need_at_home(
+    state: &State,
+    task: &Task,
+    volume: &Volume,
+    home: NodeId,
+    policy: Option<VolumePolicy>,
+) -> Need {
+    if let Some(reason) =
+        restore::outdated(state, volume).or_else(|| obstructed_move(state, task, home))
+    {
+        return Need::Wait(reason);
+    }
+    if has_vanished(state, task, volume, home)
+        && policy.is_some_and(|policy| !is_strict(state, volume, policy))
+    {
+        // A new claim keeps the empty volume from superseding the copies on other nodes.
+        return Need::Found(home);
+    }
+
+    match stopping_predecessor(state, task, home, &volume.name) {
+        Some(other) => Need::Wait(format!(
+            "its volume {} is in use by task {}, which is stopping",
+            volume.name, other.id
+        )),
+        None => Need::Home(home),
+    }
+}
+
+/// Returns whether the home has lost the data. Its report may lag, so it must also have rejected a task.
+fn has_vanished(state: &State, task: &Task, volume: &Volume, home: NodeId) -> bool {
+    let is_claim =
+        |claim: &VolumeClaim| claim.name == volume.name && claim.epoch == volume.body.epoch;
+    let is_other = |epoch| volume.body.has_data && epoch != volume.body.epoch;
+    let copy = state
+        .node(&home)
+        .and_then(|home| copy_on(home, &volume.name));
+    volume.body.must_exist()
+        && copy.is_none_or(|copy| is_other(copy.epoch))
+        && state.tasks_of(task.service).any(|task| {
+            task.status.state == TaskState::Rejected && task.extensions.volumes.iter().any(is_claim)
+        })
 }
 
 /// One volume of the task that is being placed.
@@ -292,12 +359,18 @@ struct Mounted<'a> {
 
 impl Mounted<'_> {
     fn need(&self) -> Need {
+        if let Some(node) = own_copy(self.state, self.task, self.name, self.policy) {
+            return Need::Home(node);
+        }
         let Some(volume) = self.state.volume(self.name) else {
             return self.discover();
         };
         let Some(id) = volume.body.home else {
             return self.unbound();
         };
+        if let Some(reason) = restore::outdated(self.state, volume) {
+            return Need::Wait(reason);
+        }
         let Some(home) = self.state.node(&id) else {
             // A machine that left and joined again has a new id.
             let mut copies = self.state.volume_copies(self.name);
@@ -323,33 +396,8 @@ impl Mounted<'_> {
         if !is_usable {
             return self.displaced(volume, home);
         }
-        if self.may_claim
-            && self.has_vanished(volume, home)
-            && !is_strict(self.state, volume, self.policy)
-        {
-            // A new claim keeps the empty volume from superseding the copies on other nodes.
-            return Need::Found(id);
-        }
-        match stopping_predecessor(self.state, self.task, id, self.name) {
-            Some(other) => Need::Wait(format!(
-                "its volume {} is in use by task {}, which is stopping",
-                self.name, other.id
-            )),
-            None => Need::Home(id),
-        }
-    }
-
-    /// Returns whether the home has lost the data. Its report may lag, so it must also have rejected a task.
-    fn has_vanished(&self, volume: &Volume, home: &Node) -> bool {
-        let is_claim =
-            |claim: &VolumeClaim| claim.name == self.name && claim.epoch == volume.body.epoch;
-        let is_other = |epoch| volume.body.has_data && epoch != volume.body.epoch;
-        volume.body.must_exist()
-            && copy_on(home, self.name).is_none_or(|copy| is_other(copy.epoch))
-            && self.state.tasks_of(self.task.service).any(|task| {
-                task.status.state == TaskState::Rejected
-                    && task.extensions.volumes.iter().any(is_claim)
-            })
+        let policy = self.may_claim.then_some(self.policy);
+        need_at_home(self.state, self.task, volume, id, policy)
     }
 
     /// The volume does not bind the task to a node.
@@ -461,13 +509,8 @@ impl Mounted<'_> {
 
     /// The task cannot reach the data. `problem` describes the home.
     fn lost(&self, volume: &Volume, home: NodeId, problem: &str) -> Need {
-        if !is_strict(self.state, volume, self.policy) {
-            return self.unbound();
-        }
-        let name = self.name;
-        Need::Wait(format!(
-            "{}, which {problem}. To start without the data: shoal volume release {name}",
-            location(self.state, name, home)
-        ))
+        let is_strict = is_strict(self.state, volume, self.policy);
+        outage::wait(self.state, self.name, home, problem, is_strict, self.now)
+            .map_or_else(|| self.unbound(), Need::Wait)
     }
 }

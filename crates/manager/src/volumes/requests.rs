@@ -9,6 +9,8 @@ use shoal_types::{
 use super::{
     fence::tasks_using,
     group::{Group, claim_epoch, copy_on, node_name},
+    groups::{ServiceGroup, Survey},
+    restore,
 };
 use crate::schedule::takes_new_tasks;
 
@@ -39,6 +41,12 @@ pub enum VolumeError {
         "node {node} has another volume named {name}, which is never overwritten; remove it there first: shoal volume rm {name}"
     )]
     Conflict { name: String, node: String },
+    #[error(
+        "volume {name} stays with the {path}; copy those files, and give the services that write to them the constraint node.hostname==NODE"
+    )]
+    Pinned { name: String, path: String },
+    #[error("volume {name} cannot move while a service waits because {reason}")]
+    Outdated { name: String, reason: String },
     #[error("node {node} has no volume named {name}, or it has mount options")]
     NotOnNode { name: String, node: String },
     #[error(
@@ -77,7 +85,11 @@ pub fn move_volume(
         unclaimed = Volume::new(new_id, name, body);
         &unclaimed
     };
-    let group = Group::of(state, volume);
+    let services = ServiceGroup::of_volume(state, name).filter(|_| changes.is_empty());
+    let group = match (&services, volume.body.home) {
+        (Some(services), Some(home)) => services.cargo(state, home),
+        _ => Group::of(state, volume),
+    };
     let (name, node) = (name.to_owned(), node_name(state, to));
     let Some(from) = volume.body.home else {
         return Err(VolumeError::NoHome { name });
@@ -98,6 +110,19 @@ pub fn move_volume(
     if let Some(user) = group.users.iter().find(|user| !user.request.suits(target)) {
         let service = user.service.spec.name.clone();
         return Err(VolumeError::Unsuitable { node, service });
+    }
+    if let Some(path) = services
+        .as_ref()
+        .and_then(|s| Survey::of(state, s).pin_against(to))
+    {
+        return Err(VolumeError::Pinned { name, path });
+    }
+    if let Some(reason) = group
+        .volumes
+        .iter()
+        .find_map(|v| restore::outdated(state, v))
+    {
+        return Err(VolumeError::Outdated { name, reason });
     }
     if let Some(other) = group.conflict_on(target) {
         let name = other.name.clone();
@@ -153,7 +178,10 @@ pub fn set_volume_home(
         check_at_rest(state, volume)?;
         let is_current =
             copy.epoch == volume.body.epoch || volume.body.first_use() == FirstUse::Adopt;
-        if volume.body.home == Some(home) && is_current {
+        if volume.body.home == Some(home)
+            && is_current
+            && restore::outdated(state, volume).is_none()
+        {
             return Ok(Vec::new());
         }
     }

@@ -32,7 +32,9 @@ impl State {
     pub fn volume_policy(&self, spec: &ServiceSpec) -> VolumePolicy {
         let default = self.cluster().and_then(|c| c.extensions.volume_policy);
         let own = spec.extensions.volume_policy;
-        own.or(default).unwrap_or_default()
+        // Release 0.2.0 stored the label without deriving the field from it.
+        let label = || spec.labels.get(VolumePolicy::LABEL)?.parse().ok();
+        own.or_else(label).or(default).unwrap_or_default()
     }
 
     /// Checks that a task on `node` may use the volumes that it claims.

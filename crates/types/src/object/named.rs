@@ -11,6 +11,7 @@ use super::{
     alert::AlertState,
     certificate::CertificateState,
     deployment::{DeploymentState, LeaseState},
+    homes::HomesState,
     meta::Meta,
     token::TokenState,
     volume::VolumeState,
@@ -196,6 +197,8 @@ named_kinds! {
     Deployment(DeploymentState): "deployment", level PROJECTS, check check_stack_object;
     /// The right to deploy the stack of this name. It remains after an unfinished deployment.
     Lease(LeaseState): "lease", level PROJECTS, check check_stack_object;
+    /// The nodes of the service groups and host paths of the stack with this name.
+    Homes(HomesState): "homes", level PROJECTS, check check_homes;
 }
 
 pub type LeaseId = Id<kind::Lease>;
@@ -208,7 +211,7 @@ impl Kind {
     /// So does the case of stacks, which are values of a label.
     pub fn name_key(self, name: &str) -> String {
         match self {
-            Self::Volume | Self::Deployment | Self::Lease => name.to_owned(),
+            Self::Homes | Self::Volume | Self::Deployment | Self::Lease => name.to_owned(),
             _ => name.to_lowercase(),
         }
     }
@@ -266,6 +269,11 @@ fn check_volume(volume: &Volume) -> Result<(), InvalidObject> {
     ensure(!volume.name.is_empty(), "Name", || {
         "an anonymous volume cannot be claimed".to_owned()
     })
+}
+
+fn check_homes(homes: &Homes) -> Result<(), InvalidObject> {
+    let has_nodes = homes.body.paths.values().all(|nodes| !nodes.is_empty());
+    ensure(has_nodes, "Paths", || "a host path needs a node".to_owned())
 }
 
 fn check_certificate(certificate: &Certificate) -> Result<(), InvalidObject> {

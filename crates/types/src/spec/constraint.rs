@@ -97,6 +97,11 @@ impl Constraint {
         })
     }
 
+    /// Returns whether the constraint selects a node by its ID or host name.
+    pub fn names_node(&self) -> bool {
+        self.equal && matches!(self.key, Key::Id | Key::Hostname)
+    }
+
     pub fn matches(&self, node: &Node) -> bool {
         let text = match &self.key {
             Key::Unknown => return false,

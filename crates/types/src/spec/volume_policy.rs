@@ -19,6 +19,9 @@ pub enum VolumePolicy {
 }
 
 impl VolumePolicy {
+    /// The service label that sets the policy.
+    pub const LABEL: &str = "shoal.volumes";
+
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Any => "any",

@@ -3,6 +3,7 @@
 mod adapt;
 mod configs;
 mod defaults;
+mod groups;
 mod history;
 mod images;
 mod labels;
@@ -13,6 +14,7 @@ mod paths;
 mod plan_tests;
 mod prepare;
 mod probe;
+mod proxies;
 mod pull_policy;
 mod rollback;
 #[cfg(test)]

@@ -7,7 +7,7 @@ use shoal_api_types::{
     wire::DeploymentCheck,
 };
 
-use super::{DeployArgs, adapt, defaults, images, labels, one_shot, paths, pull_policy};
+use super::{DeployArgs, adapt, defaults, groups, images, labels, one_shot, paths, pull_policy};
 use crate::{
     error::{CliError, Result},
     output,
@@ -85,6 +85,7 @@ pub(super) async fn run<'a>(
     );
     let replaced = dry_run::check(api, &mut loaded, &deployment.stack, requests).await?;
     loaded.report.check()?;
+    groups::plan(&mut deployment, &existing, &mut loaded, cluster, args.prune).await?;
     deployment.check(&existing).await?;
 
     uploads

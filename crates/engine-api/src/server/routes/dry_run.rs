@@ -3,7 +3,7 @@
 //!
 //! Services refer to secrets and configs by name, and these are assumed to exist.
 
-use shoal_manager::DryRun;
+use shoal_manager::{DryRun, GroupForecast};
 use shoal_types::object::{Kind, kind};
 
 use super::{
@@ -67,13 +67,37 @@ pub(super) async fn check(
             )
         });
     }
+    let names: Vec<String> = request
+        .services
+        .iter()
+        .map(|s| s.spec.name.clone())
+        .collect();
     if found.is_empty() {
         found = problems("Services", request.services, |new| {
             (new.spec.name.clone(), service(&mut run, &caller, new))
         });
     }
+    // The caller may deploy all named services now, so it may also learn where they are.
+    if found.is_empty() && !names.is_empty() {
+        verdict.groups = run.groups(&names).into_iter().map(group).collect();
+        verdict.empty_volumes = run.empty_volumes(&names);
+    }
     verdict.problems = found;
     Ok(Json(verdict))
+}
+
+fn group(forecast: GroupForecast) -> wire::DeployedGroup {
+    let data = |(name, nodes)| wire::GroupData { name, nodes };
+    wire::DeployedGroup {
+        services: forecast.services,
+        node_id: forecast.node.map(|id| id.to_string()).unwrap_or_default(),
+        node: forecast.node_name,
+        volumes: forecast.volumes.into_iter().map(data).collect(),
+        paths: forecast.paths.into_iter().map(data).collect(),
+        relocated: forecast.relocated,
+        problem: forecast.problem.unwrap_or_default(),
+        warning: forecast.warning.unwrap_or_default(),
+    }
 }
 
 /// Collects the errors of `check`, which returns the name of an object and its result.

@@ -1,10 +1,11 @@
 //! Volumes that exist before they are claimed.
 
 use shoal_types::{
-    object::FirstUse,
+    format::FeatureLevel,
+    object::{FirstUse, NodeState},
     spec::{
         Availability, RestartCondition,
-        VolumePolicy::{Any, Follow, Prefer},
+        VolumePolicy::{Follow, Prefer},
     },
 };
 
@@ -27,29 +28,62 @@ fn an_existing_volume_is_found_and_several_need_a_choice() {
     assert_eq!(world.running("db"), [3]);
 }
 
-/// Runs a service on `node` as release 0.2.0 did, without a claim, and then lets it claim its volume and run anywhere.
+/// Runs a service on `node` as release 0.2.0 did, without a claim.
 fn run_unclaimed(world: &mut World, name: &str, node: u32) {
     let others = || (1..=3).filter(|other| *other != node);
     for other in others() {
         world.set_availability(other, Availability::Pause);
     }
-    world.create(spec(name, 1, Any, &["data"]));
+    world.create(spec(name, 1, Prefer, &["data"]));
     world.store(node, "data", Some(0));
     for other in others() {
         world.set_availability(other, Availability::Active);
     }
-    world.update(name, |spec| spec.extensions.volume_policy = Some(Prefer));
-    assert_eq!(
-        (world.running(name), world.state.volumes().count()),
-        (vec![node], 0)
-    );
+    assert_eq!(world.running(name), [node]);
+}
+
+/// Lets the services claim their volumes.
+fn upgrade(world: &mut World) {
+    for node in 1..=3 {
+        world.describe(node, |d| d.extensions.feature_level = FeatureLevel::DATA);
+    }
+    world.settle();
+}
+
+#[test]
+fn a_running_task_gets_a_home_without_a_restart() {
+    let mut world = World::new(0);
+    run_unclaimed(&mut world, "db", 2);
+    // Release 0.2.0 stores only the label.
+    world.update("db", |spec| {
+        spec.extensions.volume_policy = None;
+        spec.labels.insert("shoal.volumes".into(), "follow".into());
+    });
+    upgrade(&mut world);
+    assert_eq!((world.home("data"), world.state.task_count()), (2, 1));
+
+    world.set_state(2, NodeState::Down);
+    assert!(world.reason("db").contains("node-2, which is down"));
+}
+
+#[test]
+fn a_task_without_a_claim_runs_while_a_drain_copies_its_volume() {
+    let mut world = World::new(0);
+    run_unclaimed(&mut world, "db", 2);
+    upgrade(&mut world);
+
+    world.set_availability(2, Availability::Drain);
+    assert_eq!(world.running("db"), [2]);
+    world.finish_moves();
+    assert_eq!((world.running("db"), world.home("data")), (vec![1], 1));
 }
 
 #[test]
 fn a_new_service_claims_the_copy_that_another_service_uses() {
-    let mut world = World::new(3);
+    let mut world = World::new(0);
     world.store(1, "data", Some(0));
     run_unclaimed(&mut world, "db", 2);
+    upgrade(&mut world);
     world.create(spec("backup", 1, Prefer, &["data"]));
     world.update("db", |spec| spec.task.force_update += 1);
     assert_eq!([world.running("db"), world.running("backup")], [[2], [2]]);
@@ -57,9 +91,10 @@ fn a_new_service_claims_the_copy_that_another_service_uses() {
 
 #[test]
 fn services_that_use_different_unclaimed_copies_keep_them() {
-    let mut world = World::new(3);
+    let mut world = World::new(0);
     run_unclaimed(&mut world, "a", 2);
     run_unclaimed(&mut world, "b", 3);
+    upgrade(&mut world);
     for name in ["a", "b"] {
         world.update(name, |spec| spec.task.force_update += 1);
     }

@@ -1,6 +1,8 @@
 //! Claims, policies and moves, from a user's change to the tasks that run.
 
 mod discovery;
+mod groups;
+mod maintenance;
 mod world;
 mod writers;
 

@@ -6,7 +6,8 @@ use rand::{SeedableRng, rngs::StdRng};
 use shoal_raft_store::{Change, Command, State};
 use shoal_types::{
     Desired, NodeId, TaskState, TaskStatus, Timestamp, Version,
-    object::{FirstUse, NodeState, Task, VolumeCopy, VolumeState},
+    format::FeatureLevel,
+    object::{FirstUse, NodeDescription, NodeState, Task, VolumeCopy, VolumeState},
     spec::{Availability, Mount, MountKind, ServiceMode, ServiceSpec, VolumePolicy},
 };
 
@@ -65,6 +66,29 @@ impl World {
         world.commit(changes);
         world.change_leader();
         world
+    }
+
+    /// Returns a cluster whose nodes support Compose services.
+    pub(super) fn current() -> Self {
+        let mut world = Self::new(3);
+        for node in 1..=3 {
+            world.describe(node, |d| d.extensions.feature_level = FeatureLevel::CURRENT);
+        }
+        world
+    }
+
+    pub(super) fn describe(&mut self, node: u32, edit: impl FnOnce(&mut NodeDescription)) {
+        let id = node_id(node);
+        let mut description = Box::new(self.state.node(&id).unwrap().description.clone());
+        edit(&mut description);
+        self.commit(vec![Change::SetNodeDescription { id, description }]);
+    }
+
+    /// Changes what a node reports about a volume, and creates the copy if there is none.
+    pub(super) fn edit_copy(&mut self, node: u32, name: &str, edit: impl FnOnce(&mut VolumeCopy)) {
+        self.describe(node, |d| {
+            edit(d.extensions.volumes.entry(name.to_owned()).or_default())
+        });
     }
 
     pub(super) fn change_leader(&mut self) {

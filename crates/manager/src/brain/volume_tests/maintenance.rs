@@ -1,0 +1,112 @@
+//! Drains, reboots and restored managers.
+
+use shoal_raft_store::Change;
+use shoal_types::{
+    object::NodeState,
+    spec::{
+        Availability, ServiceMode, UpdateOrder,
+        VolumePolicy::{self, Follow, Prefer},
+    },
+    wire::Farewell,
+};
+
+use super::{
+    set_home,
+    world::{World, spec},
+};
+use crate::{liveness, testing::node_id};
+
+/// Returns clusters whose service `db` runs on node 1, without and with a group.
+fn databases(policy: VolumePolicy) -> [World; 2] {
+    [false, true].map(|compose| {
+        let (mut world, mut db) = (World::current(), spec("db", 1, policy, &["data"]));
+        db.extensions.compose = compose;
+        world.create(db);
+        assert_eq!(world.running("db"), [1]);
+        world
+    })
+}
+
+fn shut_down(world: &mut World, node: u32) {
+    let id = node_id(node);
+    let mut status = world.state.node(&id).unwrap().status.clone();
+    (status.state, status.since) = (NodeState::Down, world.now);
+    status.message = liveness::message(status.state, Some(Farewell::Shutdown)).into();
+    world.commit(vec![Change::SetNodeStatus { id, status }]);
+    world.settle();
+}
+
+#[test]
+fn a_drain_stops_start_first_replicas_for_the_move() {
+    for mut world in databases(Follow) {
+        let mut web = spec("web", 2, Follow, &["data"]);
+        web.update.order = UpdateOrder::StartFirst;
+        world.create(web);
+
+        world.set_availability(1, Availability::Drain);
+        world.finish_moves();
+        assert_eq!([world.running("db"), world.running("web")].concat(), [2; 3]);
+    }
+}
+
+#[test]
+fn a_move_replaces_the_empty_copy_of_a_global_reader() {
+    for mut world in databases(Follow) {
+        let mut backup = spec("backup", 1, Prefer, &["data"]);
+        backup.mode = ServiceMode::Global;
+        backup.task.container.mounts[0].read_only = true;
+        world.create(backup);
+        for node in [2, 3] {
+            world.edit_copy(node, "data", |copy| copy.is_empty = true);
+        }
+
+        world.set_availability(1, Availability::Drain);
+        world.transfer();
+        assert_eq!(world.running("backup"), [3]);
+        world.finish_moves();
+        assert_eq!(
+            (world.running("db"), world.running("backup")),
+            (vec![2], vec![2, 3])
+        );
+    }
+}
+
+#[test]
+fn prefer_waits_ten_minutes_for_a_home_that_was_shut_down() {
+    for mut world in databases(Prefer) {
+        shut_down(&mut world, 1);
+        world.wait(590);
+        assert!(world.reason("db").contains("was shut down"));
+        world.set_state(1, NodeState::Ready);
+        assert_eq!(world.running("db"), [1]);
+
+        shut_down(&mut world, 1);
+        world.wait(601);
+        assert_eq!(world.running("db"), [2]);
+    }
+}
+
+#[test]
+fn restored_managers_wait_for_the_target_of_an_unknown_move() {
+    for mut world in databases(Prefer) {
+        let epoch = world.volume("data").epoch;
+        world.edit_copy(1, "data", |copy| copy.was_sent = true);
+        world.settle();
+        assert!(world.reason("db").contains("has moved"));
+
+        world.store(3, "data", Some(epoch + 1));
+        world.settle();
+        assert_eq!(world.running("db"), [3]);
+        assert!(world.volume("data").supersedes(epoch));
+    }
+}
+
+#[test]
+fn a_user_can_select_the_copy_that_an_unknown_move_left() {
+    for mut world in databases(Follow) {
+        world.edit_copy(1, "data", |copy| copy.was_sent = true);
+        world.settle();
+        set_home(&mut world, 1);
+        assert_eq!(world.running("db"), [1]);
+    }
+}

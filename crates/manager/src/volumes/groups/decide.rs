@@ -1,0 +1,515 @@
+//! Chooses the home of a group, and the next step that brings its data there.
+
+use std::{cmp::Reverse, collections::BTreeSet};
+
+use shoal_raft_store::{State, VolumeChange};
+use shoal_types::{
+    NodeId, Timestamp,
+    object::{Move, MovePhase, Node, NodeState, Service},
+    spec::VolumePolicy,
+};
+
+use super::{
+    host_paths::describe,
+    members::{Member, ServiceGroup, stack},
+    records::membership,
+    room::Room,
+    survey::{Survey, only},
+};
+use crate::{
+    schedule::NodeIndex,
+    volumes::{
+        group::{Group, User, copy_on, is_drained, node_name, users},
+        moves::{Step, delay},
+        outage, restore,
+    },
+};
+
+/// How far a group is from having all of its data on a usable home.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Progress {
+    Settled(NodeId),
+    /// Volumes are moving to this node.
+    Moving(NodeId),
+    /// Some data has several copies in use, so nothing moves and every task stays on its node.
+    Split(String),
+    /// A node or a move is unavailable for now.
+    Waiting(String),
+    /// No node can become the home until the specs or the nodes change.
+    Blocked(String),
+}
+
+#[derive(Debug)]
+pub(crate) struct Decision {
+    pub(crate) progress: Progress,
+    /// Starts or aborts a move.
+    pub(crate) change: Option<VolumeChange>,
+    pub(crate) retry_at: Option<Timestamp>,
+    pub(super) survey: Survey,
+    /// The volumes whose data the policy `prefer` gives up.
+    pub(super) abandoned: BTreeSet<String>,
+}
+
+impl Decision {
+    /// Returns the node that has all of the group's data, or will get it.
+    pub(super) fn home(&self) -> Option<NodeId> {
+        match self.progress {
+            Progress::Settled(home) => Some(home),
+            _ => only(self.survey.nodes()),
+        }
+    }
+}
+
+/// Decides for the groups of one pass, so that they do not all choose the same node.
+pub(crate) struct Planner<'a> {
+    state: &'a State,
+    now: Timestamp,
+    pub(super) room: Room<'a>,
+    /// Whether the nodes that earlier deployments chose count.
+    pub(super) follows_plans: bool,
+}
+
+impl<'a> Planner<'a> {
+    pub(crate) fn new(state: &'a State, index: &'a NodeIndex, now: Timestamp) -> Self {
+        Self {
+            state,
+            now,
+            room: Room::new(state, index),
+            follows_plans: true,
+        }
+    }
+
+    pub(crate) fn decide(&mut self, group: &ServiceGroup<'a>) -> Decision {
+        let records = group.records(self.state);
+        let recorded = records.iter().flat_map(|volume| users(self.state, volume));
+        let guests = recorded.filter(|user| group.services().all(|s| s.id != user.service.id));
+        let mut case = Case {
+            planner: self,
+            state: self.state,
+            group,
+            guests: guests.collect(),
+            survey: Survey::of(self.state, group),
+            abandoned: BTreeSet::new(),
+            change: None,
+            retry_at: None,
+        };
+
+        let decision = Decision {
+            progress: case.progress(),
+            change: case.change,
+            retry_at: case.retry_at,
+            survey: case.survey,
+            abandoned: case.abandoned,
+        };
+        if let Progress::Settled(node) | Progress::Moving(node) = decision.progress {
+            self.room.book(group, node);
+        }
+        decision
+    }
+}
+
+/// The decision for one group, while it is made.
+struct Case<'a> {
+    planner: &'a Planner<'a>,
+    state: &'a State,
+    group: &'a ServiceGroup<'a>,
+    /// The services outside the group that follow its volumes.
+    guests: Vec<User<'a>>,
+    survey: Survey,
+    abandoned: BTreeSet<String>,
+    change: Option<VolumeChange>,
+    retry_at: Option<Timestamp>,
+}
+
+impl<'a> Case<'a> {
+    fn progress(&mut self) -> Progress {
+        let records = self.group.records(self.state);
+        if let Some(moving) = records.iter().find_map(|volume| volume.body.moving) {
+            return self.review(moving);
+        }
+        if let Some(reason) = self.survey.split(self.state) {
+            return Progress::Split(reason);
+        }
+        let outdated = records
+            .iter()
+            .find_map(|volume| restore::outdated(self.state, volume));
+        if let Some(reason) = outdated.or_else(|| self.unreachable_data()) {
+            return Progress::Waiting(reason);
+        }
+
+        let progress = self.advance();
+        if matches!(progress, Progress::Blocked(_)) && !self.is_strict() {
+            return self.leave_drained_data().unwrap_or(progress);
+        }
+        progress
+    }
+
+    /// Aborts a move whose cause is gone, unless it has stopped tasks already.
+    fn review(&mut self, moving: Move) -> Progress {
+        let source = self.state.node(&moving.from);
+        let is_obsolete = !moving.is_requested
+            && moving.phase <= MovePhase::Copying
+            && only(self.survey.nodes()) == Some(moving.from)
+            && source.is_some_and(|node| is_usable(node) && suits(&self.voters(), node));
+        if !is_obsolete {
+            return Progress::Moving(moving.to);
+        }
+
+        let mut volumes = self.group.cargo(self.state, moving.from).volumes;
+        volumes.retain(|volume| volume.body.moving == Some(moving));
+        self.change = Some(VolumeChange::AbortMove {
+            names: volumes.iter().map(|volume| volume.name.clone()).collect(),
+            moving,
+            error: None,
+        });
+        Progress::Settled(moving.from)
+    }
+
+    /// Returns why the group waits for a node that is down or was removed. With the policy
+    /// `prefer`, it abandons the volumes of that node instead.
+    fn unreachable_data(&mut self) -> Option<String> {
+        let (state, now) = (self.state, self.planner.now);
+        for node in self.survey.pinned() {
+            if let Some(problem) = outage::problem(state, node) {
+                return Some(self.explain_pin(node, problem));
+            }
+        }
+
+        let mut lost = Vec::new();
+        for (name, nodes) in &self.survey.volumes {
+            let Some(&node) = nodes.first() else { continue };
+            if let Some(problem) = outage::problem(state, node) {
+                if let Some(reason) =
+                    outage::wait(state, name, node, problem, self.is_strict(), now)
+                {
+                    return Some(reason);
+                }
+                lost.push(name.clone());
+            }
+        }
+        self.abandon(lost);
+        None
+    }
+
+    /// Continues without the volumes that cannot leave a drained node, if that finds a home.
+    fn leave_drained_data(&mut self) -> Option<Progress> {
+        let before = (self.survey.volumes.clone(), self.abandoned.clone());
+        let volumes = before.0.iter();
+        let stuck = volumes.filter(|(_, nodes)| nodes.iter().any(|node| self.is_drained(*node)));
+        self.abandon(stuck.map(|(name, _)| name.clone()).collect());
+
+        let progress = self.advance();
+        if matches!(progress, Progress::Blocked(_)) {
+            (self.survey.volumes, self.abandoned) = before;
+            return None;
+        }
+        Some(progress)
+    }
+
+    fn abandon(&mut self, names: Vec<String>) {
+        for name in names {
+            self.survey.volumes.insert(name.clone(), BTreeSet::new());
+            self.abandoned.insert(name);
+        }
+    }
+
+    /// Chooses the home, and starts to move the volumes of one other node there.
+    fn advance(&mut self) -> Progress {
+        let state = self.state;
+        let Some(home) = self.choose() else {
+            return Progress::Blocked(self.explain());
+        };
+        let mut sources = self.survey.nodes().into_iter().filter(|node| *node != home);
+        let Some(source) = sources.find_map(|node| state.node(&node)) else {
+            return Progress::Settled(home);
+        };
+
+        let cargo = self.group.cargo(state, source.id);
+        let location = self.location(source.id);
+        match delay(state, &cargo, source, true, self.planner.now) {
+            Some(Step::RetryAt(at)) => {
+                self.retry_at = Some(at);
+                return Progress::Waiting(format!("{location} and is about to move"));
+            }
+            Some(Step::Blocked { reason, retry_at }) => {
+                self.retry_at = retry_at;
+                return Progress::Blocked(format!("{location}, and it cannot move: {reason}"));
+            }
+            _none => {}
+        }
+        // The move would stop the job halfway, and it may be a migration.
+        if let Some(job) = self.running_job(source.id).filter(|_| !is_drained(source)) {
+            return Progress::Waiting(format!("{location}, and moves when {job} has ended"));
+        }
+
+        let moving = cargo.new_move(source.id, home, false);
+        let names = cargo.names();
+        self.change = Some(VolumeChange::StartMove { names, moving });
+        Progress::Moving(home)
+    }
+
+    fn choose(&self) -> Option<NodeId> {
+        let voters = self.voters();
+        let data = self.survey.nodes();
+        let current = only(data.iter().copied()).and_then(|node| self.state.node(&node));
+        if let Some(node) = current.filter(|node| is_usable(node) && suits(&voters, node)) {
+            return Some(node.id);
+        }
+
+        let during_deployment = || {
+            // The services whose specs name another node have not been updated yet.
+            let newest = self.newest_planned()?;
+            let mut updated = voters.clone();
+            updated.retain(|user| {
+                let spec = &user.service.spec;
+                !spec.extensions.compose
+                    || stack(user.service) != newest.stack
+                    || spec.extensions.group_node == newest.planned_node()
+            });
+            self.best(|node| Some(node.id) == newest.planned_node() && suits(&updated, node))
+        };
+        let without_jobs = || {
+            // A job that is bound to the drained node must not hold back the other services.
+            let mut services = voters.clone();
+            services.retain(|user| !user.service.spec.mode.is_job());
+            let applies = !services.is_empty() && data.iter().any(|node| self.is_drained(*node));
+            self.best(|node| applies && suits(&services, node))
+        };
+        let is_contradictory = !self.state.nodes().any(|node| suits(&voters, node));
+        self.best(|node| suits(&voters, node))
+            .or_else(|| is_contradictory.then(during_deployment).flatten())
+            .or_else(without_jobs)
+    }
+
+    /// Returns the best home among the nodes that pass `is_suitable`.
+    fn best(&self, is_suitable: impl Fn(&Node) -> bool) -> Option<NodeId> {
+        let (state, room) = (self.state, &self.planner.room);
+        let (data, cargoes) = (self.survey.nodes(), self.cargoes());
+        let homes = self
+            .group
+            .services()
+            .filter_map(|s| membership(state, s)?.home);
+        let recorded = only(homes).filter(|_| data.is_empty());
+        let planned = self.newest_planned().and_then(Member::planned_node);
+        let failures = cargoes.iter().filter_map(|(_, cargo)| cargo.last_failure());
+        let failed: Vec<NodeId> = failures.map(|failure| failure.to).collect();
+        let tasks = self
+            .group
+            .members
+            .iter()
+            .flat_map(|member| member.live_tasks(state));
+        let tasks: Vec<NodeId> = tasks.filter_map(|task| task.node).collect();
+
+        // A home that is paused or full keeps its group, because that usually passes.
+        let current = only(data).or_else(|| recorded.filter(|node| tasks.contains(node)));
+        let candidates = state.nodes().filter(|node| {
+            is_usable(node)
+                && is_suitable(node)
+                && (current == Some(node.id)
+                    || (self.obstacle(&cargoes, node).is_none()
+                        && room.accepts(self.group, node.id)))
+        });
+        let best = candidates.min_by_key(|node| {
+            let id = node.id;
+            let volumes = self
+                .survey
+                .volumes
+                .values()
+                .filter(|nodes| nodes.contains(&id));
+            (
+                failed.contains(&id),
+                self.older_copy(node).is_some(),
+                recorded != Some(id),
+                planned != Some(id),
+                Reverse(volumes.count()),
+                Reverse(tasks.iter().filter(|node| **node == id).count()),
+                room.tasks_on(id),
+                id,
+            )
+        });
+        best.map(|node| node.id)
+    }
+
+    /// Returns the group's volumes by their home.
+    fn cargoes(&self) -> Vec<(NodeId, Group<'a>)> {
+        let homes: BTreeSet<NodeId> = self.survey.volumes.values().flatten().copied().collect();
+        let homes = homes.into_iter();
+        homes
+            .map(|home| (home, self.group.cargo(self.state, home)))
+            .collect()
+    }
+
+    /// Returns why the group's data cannot come to `node`.
+    fn obstacle(&self, cargoes: &[(NodeId, Group<'_>)], node: &Node) -> Option<String> {
+        let host = node_name(self.state, node.id);
+        if let Some(path) = self.survey.pin_against(node.id) {
+            return Some(format!("the {path} is not on {host}"));
+        }
+        if let Some(name) = self.older_copy(node).filter(|_| self.is_strict()) {
+            return Some(format!(
+                "{host} has an older copy of the volume {name}. Remove that copy, or use it: \
+                 shoal volume home {name} {host}"
+            ));
+        }
+
+        for (_, cargo) in cargoes.iter().filter(|(home, _)| *home != node.id) {
+            if let Some(volume) = cargo.volumes.iter().find(|v| {
+                users(self.state, v)
+                    .iter()
+                    .any(|user| user.policy == VolumePolicy::Stay)
+            }) {
+                let name = &volume.name;
+                return Some(format!(
+                    "the policy is stay. To move it: shoal volume move {name} {host}"
+                ));
+            }
+            if let Some(volume) = cargo.conflict_on(node) {
+                return Some(format!("{host} has another volume named {}", volume.name));
+            }
+        }
+        None
+    }
+
+    /// Returns a volume that should start empty, but would find earlier data on `node`.
+    fn older_copy(&self, node: &Node) -> Option<&String> {
+        let homeless = self
+            .survey
+            .volumes
+            .iter()
+            .filter(|(_, nodes)| nodes.is_empty());
+        let mut names = homeless.map(|(name, _)| name);
+        names.find(|name| copy_on(node, name).is_some_and(|copy| !copy.is_empty))
+    }
+
+    /// Explains why no node can be the home.
+    fn explain(&self) -> String {
+        let (state, voters) = (self.state, self.voters());
+        if !state.nodes().any(|node| suits(&voters, node)) {
+            return "no node meets the constraints of all services in its group".to_owned();
+        }
+
+        let pinned = self.survey.pinned();
+        if let Some(node) = pinned.first().and_then(|node| state.node(node)) {
+            if let Some(other) = self.survey.pin_against(node.id) {
+                return self.explain_pin(node.id, &format!("does not have the {other}"));
+            } else if is_drained(node) {
+                return self.explain_pin(node.id, "is drained");
+            } else if !suits(&voters, node) {
+                return self.explain_pin(node.id, "does not meet the group's constraints");
+            }
+        }
+
+        let cargoes = self.cargoes();
+        let mut candidates = state
+            .nodes()
+            .filter(|node| {
+                is_usable(node)
+                    && suits(&voters, node)
+                    && self.survey.pin_against(node.id).is_none()
+            })
+            .peekable();
+        let reason = if candidates.peek().is_none() {
+            "no available node meets the constraints of all services in its group".to_owned()
+        } else {
+            candidates
+                .find_map(|node| self.obstacle(&cargoes, node))
+                .unwrap_or_else(|| {
+                    "no suitable node is active and has the resources and ports for its whole group"
+                        .to_owned()
+                })
+        };
+        match cargoes.iter().find(|(home, _)| !pinned.contains(home)) {
+            Some((home, _)) => format!(
+                "{}, and the group cannot move: {reason}",
+                self.location(*home)
+            ),
+            None => reason,
+        }
+    }
+
+    fn explain_pin(&self, node: NodeId, problem: &str) -> String {
+        let pin = self
+            .survey
+            .pins
+            .iter()
+            .find(|pin| pin.nodes.contains(&node));
+        format!(
+            "its {} is on {}, which {problem}. To use another node, copy the files there and add \
+             the constraint node.hostname==NODE",
+            pin.map(|pin| describe(&pin.path)).unwrap_or_default(),
+            node_name(self.state, node)
+        )
+    }
+
+    fn location(&self, node: NodeId) -> String {
+        let mut volumes = self.survey.volumes.iter();
+        let name = volumes
+            .find(|(_, nodes)| nodes.contains(&node))
+            .map_or("", |(name, _)| name);
+        outage::location(self.state, name, node)
+    }
+
+    /// Returns the services whose constraints the home must meet. A job that has ended does not
+    /// count, unless the deployment that ran it has not reached the other members yet.
+    fn voters(&self) -> Vec<&User<'a>> {
+        let newest = self
+            .group
+            .services()
+            .map(|service| service.meta.version)
+            .max();
+        let members = self.group.members.iter().map(|member| &member.user);
+        let counts = |user: &&User<'_>| {
+            Some(user.service.meta.version) == newest || !has_ended(self.state, user.service)
+        };
+        members.chain(&self.guests).filter(counts).collect()
+    }
+
+    /// Returns the last updated member that names a planned node.
+    fn newest_planned(&self) -> Option<&Member<'a>> {
+        let members = self.group.members.iter();
+        let planned = members.filter(|m| self.planner.follows_plans && m.planned_node().is_some());
+        planned.max_by_key(|member| member.user.service.meta.version)
+    }
+
+    fn running_job(&self, node: NodeId) -> Option<&str> {
+        let mut jobs = self
+            .group
+            .members
+            .iter()
+            .filter(|m| m.user.service.spec.mode.is_job());
+        let running = jobs.find(|job| job.live_tasks(self.state).any(|t| t.node == Some(node)));
+        running.map(Member::name)
+    }
+
+    /// Returns whether any user forbids starting without the data.
+    fn is_strict(&self) -> bool {
+        let members = self.group.members.iter().map(|member| &member.user);
+        members
+            .chain(&self.guests)
+            .any(|user| user.policy > VolumePolicy::Prefer)
+    }
+
+    fn is_drained(&self, node: NodeId) -> bool {
+        self.state.node(&node).is_some_and(|node| is_drained(node))
+    }
+}
+
+pub(super) fn is_usable(node: &Node) -> bool {
+    node.status.state != NodeState::Down && !is_drained(node)
+}
+
+fn suits(users: &[&User<'_>], node: &Node) -> bool {
+    users.iter().all(|user| user.request.suits(node))
+}
+
+/// Returns whether the service is a job that does not run again until it is updated.
+fn has_ended(state: &State, service: &Service) -> bool {
+    let tasks = state.tasks_of(service.id);
+    let mut current = tasks
+        .filter(|task| task.spec_version == service.spec_version)
+        .peekable();
+    service.spec.mode.is_job()
+        && service.spec.extensions.schedule.is_none()
+        && current.peek().is_some()
+        && current.all(|task| task.status.state.is_terminal())
+}

@@ -1,0 +1,30 @@
+//! Groups: Compose services that run on one node, because they share data or were linked by name.
+//!
+//! Each planning pass takes these steps:
+//!
+//! 1. `members` derives the groups from the stored specs.
+//! 2. `survey` finds the nodes that have a group's volumes and host paths.
+//! 3. `decide` chooses the home, and the next move towards it. `room` checks the node's capacity.
+//! 4. `records` stores the result, so that the orchestrator replaces tasks on other nodes.
+//! 5. `site` places each new task.
+//!
+//! A deployment creates its services one by one. `forecast` therefore runs steps 1 to 3 on all new
+//! specs first, and the client writes the chosen node into each spec as a preference.
+
+mod decide;
+mod forecast;
+mod host_paths;
+mod members;
+mod records;
+mod room;
+mod site;
+mod survey;
+
+pub use self::forecast::GroupForecast;
+pub(crate) use self::{
+    decide::{Decision, Planner, Progress},
+    forecast::{empty_volumes, forecast},
+    members::ServiceGroup,
+    records::{home_records, membership, volume_records},
+};
+pub(super) use self::{records::is_grouped, survey::Survey};

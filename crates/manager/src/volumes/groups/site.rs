@@ -1,0 +1,162 @@
+//! Chooses the node for a task of a group's member.
+
+use std::collections::BTreeMap;
+
+use shoal_raft_store::State;
+use shoal_types::{
+    NodeId,
+    object::{Service, Task},
+    spec::{RestartCondition, VolumePolicy},
+};
+
+use super::{
+    decide::{Decision, Progress},
+    host_paths::{self, overlap},
+    members::stack,
+    survey::{Nodes, has_started, locate},
+};
+use crate::volumes::{
+    group::node_name,
+    mounts, outage,
+    placement::{Need, Placement, need_at_home},
+};
+
+impl Decision {
+    /// Returns the task's node and its claims there, or why it must wait.
+    pub(crate) fn site(
+        &self,
+        state: &State,
+        service: &Service,
+        task: &Task,
+    ) -> Result<(NodeId, Placement), String> {
+        let policy = state.volume_policy(&service.spec);
+        let names = mounts::names(task);
+        let names =
+            names.filter(|name| policy != VolumePolicy::Any && !mounts::is_remote(state, name));
+        let volumes: BTreeMap<String, Nodes> = names
+            .map(|name| {
+                let nodes = locate(state, &name);
+                (name, nodes)
+            })
+            .collect();
+        let node = match self.progress {
+            Progress::Settled(home) => home,
+            _ => self
+                .interim_node(state, service, task, &volumes)
+                .ok_or_else(|| self.reason(state))?,
+        };
+
+        let mut needs = BTreeMap::new();
+        for (name, nodes) in volumes {
+            let at_home = state
+                .volume(&name)
+                .filter(|volume| volume.body.home == Some(node));
+            let need = match (at_home, nodes.first()) {
+                (Some(volume), _) => need_at_home(state, task, volume, node, Some(policy)),
+                (None, None) => Need::Claim,
+                _ if self.abandoned.contains(&name) => Need::Claim,
+                _ if nodes.contains(&node) || matches!(self.progress, Progress::Split(_)) => {
+                    Need::Untracked
+                }
+                (None, Some(other)) => Need::Wait(outage::location(state, &name, *other)),
+            };
+            match need {
+                Need::Wait(reason) => return Err(reason),
+                Need::Found(_) => needs.insert(name, Need::Claim),
+                need => needs.insert(name, need),
+            };
+        }
+        Ok((node, Placement::of_member(needs, policy)))
+    }
+
+    /// Explains why a task waits that the scheduler refused on `node`.
+    pub(crate) fn refusal(&self, state: &State, node: NodeId, refusal: &str) -> String {
+        let node = node_name(state, node);
+        match &self.progress {
+            Progress::Settled(_) => {
+                format!("its group is on {node}, which cannot run the task ({refusal})")
+            }
+            Progress::Split(reason) => {
+                format!(
+                    "it must stay on {node}, which cannot run the task ({refusal}), because {reason}"
+                )
+            }
+            _ => self.reason(state),
+        }
+    }
+
+    fn reason(&self, state: &State) -> String {
+        match &self.progress {
+            Progress::Settled(node) => format!("its group is on {}", node_name(state, *node)),
+            Progress::Moving(to) => format!("its group is moving to {}", node_name(state, *to)),
+            Progress::Split(reason) | Progress::Waiting(reason) | Progress::Blocked(reason) => {
+                reason.clone()
+            }
+        }
+    }
+
+    /// Returns a node that has all of the task's own data, so that a task can restart while its
+    /// group has no usable home.
+    fn interim_node(
+        &self,
+        state: &State,
+        service: &Service,
+        task: &Task,
+        volumes: &BTreeMap<String, Nodes>,
+    ) -> Option<NodeId> {
+        let is_split = matches!(self.progress, Progress::Split(_));
+        let pins = self.survey.pins.iter().filter(|pin| {
+            pin.stack == stack(service)
+                && host_paths::of(&task.spec).any(|p| overlap(p.path, &pin.path))
+        });
+        let (new, existing): (Vec<_>, Vec<_>) = volumes
+            .values()
+            .chain(pins.map(|pin| &pin.nodes))
+            .partition(|nodes| nodes.is_empty());
+        // New data would start on the wrong node, and the move would interrupt a one-time command.
+        let runs_once =
+            service.spec.mode.is_job() || task.spec.restart.condition == RestartCondition::None;
+        let is_moving = matches!(self.progress, Progress::Moving(_));
+        if (!new.is_empty() && !is_split) || (runs_once && is_moving) {
+            return None;
+        }
+
+        let earlier = state
+            .tasks_of(service.id)
+            .filter(|t| t.slot == task.slot && has_started(t));
+        let last = earlier
+            .max_by_key(|task| task.meta.created_at)
+            .and_then(|task| task.node);
+        let partners = service.spec.extensions.group_with.iter();
+        let partners = partners.filter_map(|name| state.service_named(name));
+        let partners = partners.filter(|partner| stack(partner) == stack(service));
+        let beside_partner = partners
+            .flat_map(|partner| state.tasks_of(partner.id))
+            .find_map(|task| task.node.filter(|_| task.desired.wants_run()));
+        if existing.is_empty() {
+            let any = self.survey.nodes().first().copied().filter(|_| is_split);
+            return beside_partner.or_else(|| self.home()).or(last).or(any);
+        }
+
+        // A slot keeps a copy that it has used, even if that node lacks its other volumes.
+        let has_all = |node: &NodeId| existing.iter().all(|nodes| nodes.contains(node));
+        let has_own_copy = |node: &NodeId| existing.iter().any(|n| n.len() > 1 && n.contains(node));
+        if let Some(node) = last.filter(|node| has_all(node) || has_own_copy(node)) {
+            return Some(node);
+        }
+        // Choosing among copies that no task uses would hide the others.
+        let homes = volumes
+            .keys()
+            .filter_map(|name| state.volume(name)?.body.home);
+        let in_use = existing[0].iter().copied().filter(|node| {
+            existing[0].len() == 1 || state.tasks_on(*node).any(|other| shares_data(task, other))
+        });
+        homes.chain(in_use).find(has_all)
+    }
+}
+
+fn shares_data(task: &Task, other: &Task) -> bool {
+    let mut paths = host_paths::of(&task.spec);
+    mounts::names(task).any(|name| mounts::names(other).any(|mounted| mounted == name))
+        || paths.any(|own| host_paths::of(&other.spec).any(|p| overlap(own.path, p.path)))
+}

@@ -1,0 +1,49 @@
+//! Decides whether a task waits for a home that it cannot use.
+
+use std::time::Duration;
+
+use shoal_raft_store::State;
+use shoal_types::{NodeId, Timestamp, object::NodeState};
+
+use super::group::node_name;
+use crate::liveness;
+
+/// How many minutes the policy `prefer` waits for a home that announced its shutdown.
+const REBOOT_MINUTES: u64 = 10;
+
+/// Describes a node that is down or was removed.
+pub(super) fn problem(state: &State, node: NodeId) -> Option<&'static str> {
+    match state.node(&node) {
+        None => Some("was removed"),
+        Some(node) => (node.status.state == NodeState::Down).then_some("is down"),
+    }
+}
+
+/// Returns why a task waits for the volume `name`, or `None` if it starts without the data.
+/// `problem` describes the home. The leader's periodic pass ends the wait for a reboot.
+pub(super) fn wait(
+    state: &State,
+    name: &str,
+    home: NodeId,
+    problem: &str,
+    is_strict: bool,
+    now: Timestamp,
+) -> Option<String> {
+    let may_return = state.node(&home).is_some_and(|node| {
+        liveness::was_shut_down(&node.status)
+            && now.since(node.status.since) < Duration::from_mins(REBOOT_MINUTES)
+    });
+    let problem = match (is_strict, may_return) {
+        (true, _) => problem.to_owned(),
+        (false, true) => format!("was shut down and has {REBOOT_MINUTES} minutes to return"),
+        (false, false) => return None,
+    };
+    Some(format!(
+        "{}, which {problem}. To start without the data: shoal volume release {name}",
+        location(state, name, home)
+    ))
+}
+
+pub(super) fn location(state: &State, name: &str, node: NodeId) -> String {
+    format!("its volume {name} is on {}", node_name(state, node))
+}

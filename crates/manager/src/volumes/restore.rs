@@ -1,0 +1,70 @@
+//! Handles volumes that moved after the backup from which the managers were restored.
+
+use shoal_raft_store::{Change, State};
+use shoal_types::{
+    Timestamp,
+    object::{Node, Volume, VolumeCopy},
+};
+
+use super::group::{copy_on, node_name};
+
+/// Returns whether the home has sent its copy in a move that the record does not know. The home
+/// reveals this even while the node that received the data is down.
+fn was_sent_away(state: &State, volume: &Volume) -> bool {
+    let body = &volume.body;
+    home_copy(state, volume).is_some_and(|copy| copy.was_sent && copy.epoch >= body.last_epoch)
+}
+
+fn home_copy(state: &State, volume: &Volume) -> Option<VolumeCopy> {
+    copy_on(state.node(&volume.body.home?)?, &volume.name)
+}
+
+/// Returns the newest copy that the record does not know. Unless the managers were restored, such
+/// a copy comes from another cluster.
+fn newer_copy<'a>(state: &'a State, volume: &Volume) -> Option<(&'a Node, VolumeCopy)> {
+    let was_restored = state.cluster().is_some_and(|cluster| cluster.epoch > 0);
+    let was_sent = was_sent_away(state, volume);
+    if volume.body.home.is_none() || !(was_restored || was_sent) {
+        return None;
+    }
+
+    let copies = state
+        .nodes()
+        .filter_map(|node| Some((&**node, copy_on(node, &volume.name)?)));
+    copies
+        .filter(|(_, copy)| !copy.has_options && copy.epoch > volume.body.last_epoch)
+        .filter(|(node, copy)| was_sent || !copy.is_empty || Some(node.id) == volume.body.home)
+        .max_by_key(|(_, copy)| copy.epoch)
+}
+
+/// Returns why no task may use the copy on the recorded home.
+pub(crate) fn outdated(state: &State, volume: &Volume) -> Option<String> {
+    let name = &volume.name;
+    let problem = match newer_copy(state, volume) {
+        Some((node, copy)) if !copy.was_sent => {
+            format!("has a newer copy on {}", node_name(state, node.id))
+        }
+        None if !was_sent_away(state, volume) => return None,
+        _sent => "has moved to a node that has not reported it yet".to_owned(),
+    };
+    Some(format!(
+        "its volume {name} {problem}. To select a copy: shoal volume home {name} NODE"
+    ))
+}
+
+/// Returns the change that records the unknown moves, if the newest copy is known to descend from
+/// the home's. Otherwise both may have writes that the other lacks, and a user must choose.
+pub(crate) fn catch_up(state: &State, volume: &Volume, now: Timestamp) -> Option<Change> {
+    let (node, copy) = newer_copy(state, volume)?;
+    let descends = volume.body.home == Some(node.id) || home_copy(state, volume)?.was_sent;
+    if copy.was_sent || !descends {
+        return None;
+    }
+
+    let mut updated = volume.clone();
+    let body = &mut updated.body;
+    (body.home, body.since, body.has_data) = (Some(node.id), now, true);
+    (body.epoch, body.last_epoch) = (copy.epoch, copy.epoch);
+    (body.moving, body.failure) = (None, None);
+    Some(Change::update_named(volume.meta.version, updated.into()))
+}

@@ -27,7 +27,7 @@ pub struct Blueprint {
     pub keeps_layer: bool,
 }
 
-/// Options that only standalone containers can set.
+/// Options that Docker's service spec lacks.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostOptions {
@@ -78,7 +78,7 @@ pub struct HostOptions {
     pub explicit: Explicit,
 }
 
-/// Limits that only standalone containers can set. Zero, empty and `None` keep the kernel's default.
+/// Limits that Docker's service spec lacks. Zero, empty and `None` keep the kernel's default.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostLimits {

@@ -24,7 +24,7 @@ use crate::{
     model::{ContainerEndpoints, Difference, NetworkState},
     netlink::{KernelError, KernelWork},
     proxy,
-    reserved::{HostPort, PortUser},
+    reserved::{HostBinding, HostPort, PortUser},
     state::{State, leftovers},
     tables::Tables,
 };
@@ -243,7 +243,11 @@ impl Datapath {
 
     /// Reserves these host ports and releases all others. Returns the ports that another program uses. The caller must not
     /// publish those, and should request them again later.
-    pub async fn reserve_ports(&self, wanted: BTreeSet<HostPort>) -> BTreeMap<HostPort, PortUser> {
+    pub async fn reserve_ports(
+        &self,
+        wanted: BTreeSet<impl Into<HostBinding>>,
+    ) -> BTreeMap<HostPort, PortUser> {
+        let wanted = wanted.into_iter().map(Into::into).collect();
         self.run(move |state| state.reserved.reserve(&wanted))
             .await
             .unwrap_or_default()

@@ -212,7 +212,8 @@ impl<'a> Attachment<'a> {
         // Send replies through the interface on which the request arrived.
         batch.add_route(to_gateway.table(table));
         batch.add_route(by_gateway(subnet).table(table));
-        if self.way.0.has_egress() {
+        let replies_by_ingress = addr.is_ipv4() && self.endpoint.options.is_ingress_fallback;
+        if self.way.0.has_egress() && !replies_by_ingress {
             batch.add_route(by_gateway(everything).table(table));
         }
         batch.add_source_rule(addr, table);

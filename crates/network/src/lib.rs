@@ -39,6 +39,7 @@ mod endpoint;
 mod error;
 mod hash;
 mod host;
+mod inbound;
 mod ipv6;
 mod lan;
 mod loopback;
@@ -71,6 +72,6 @@ pub use model::{
 };
 pub use netlink::{KernelError, KernelWork, Net};
 pub use proxy::{PROXY_PROCESS, proxy_main};
-pub use reserved::{HostPort, PortUser, hold_port, hold_port_at};
+pub use reserved::{HostBinding, HostPort, PortUser, hold_port, hold_port_at};
 pub use shoal_types::spec::{Ipv4Net, Ipv6Net};
 pub use subnet6::{Addresses6, Subnet6};

@@ -390,6 +390,12 @@ pub struct EndpointOptions {
     /// Additional addresses in 169.254.0.0/16 or `fe80::/64`.
     pub link_local: Vec<IpAddr>,
     pub sysctls: Vec<InterfaceSysctl>,
+    /// This address receives the TCP connections that find no listener on the ingress address.
+    #[serde(skip)]
+    pub is_ingress_fallback: bool,
+    /// In the ingress network, drops the packets of the network's other containers.
+    #[serde(skip)]
+    pub drops_neighbours: bool,
 }
 
 impl EndpointOptions {

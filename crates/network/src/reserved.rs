@@ -32,6 +32,20 @@ const MOST_HELD: usize = 256;
 /// A port of the host.
 pub type HostPort = (Protocol, u16);
 
+/// A port on one address of the host, or on all.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct HostBinding {
+    pub port: HostPort,
+    /// As in [`Published::host_ip`](crate::Published::host_ip).
+    pub addr: Option<IpAddr>,
+}
+
+impl From<HostPort> for HostBinding {
+    fn from(port: HostPort) -> Self {
+        Self { port, addr: None }
+    }
+}
+
 /// The program that uses a host port.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PortUser {
@@ -64,6 +78,8 @@ pub(crate) struct Reserved {
     /// The socket that reserves each port. It is `None` if binding failed, for example because a client connection uses
     /// the port.
     held: BTreeMap<HostPort, Option<OwnedFd>>,
+    /// The sockets that reserve the ports that are published on one address.
+    held_at: BTreeMap<HostBinding, OwnedFd>,
     /// The host addresses at which other programs keep a port that is published on all other addresses.
     left: BTreeSet<(Protocol, Ipv4Addr, u16)>,
     /// A cache of programs by socket inode, because a lookup scans all processes.
@@ -72,7 +88,44 @@ pub(crate) struct Reserved {
 
 impl Reserved {
     /// Reserves `wanted` and releases all other ports. Returns the ports that another program uses.
-    pub(crate) fn reserve(&mut self, wanted: &BTreeSet<HostPort>) -> BTreeMap<HostPort, PortUser> {
+    pub(crate) fn reserve(
+        &mut self,
+        wanted: &BTreeSet<HostBinding>,
+    ) -> BTreeMap<HostPort, PortUser> {
+        let is_single =
+            |binding: &&HostBinding| binding.addr.is_some_and(|addr| !addr.is_unspecified());
+        let (single, rest): (Vec<&HostBinding>, Vec<_>) = wanted.iter().partition(is_single);
+        let everywhere: BTreeSet<HostPort> = rest.iter().map(|binding| binding.port).collect();
+
+        // A port may move between the two kinds, so its old socket is closed first.
+        self.held_at
+            .retain(|binding, _| wanted.contains(binding) && !everywhere.contains(&binding.port));
+        let mut taken = self.reserve_everywhere(&everywhere);
+
+        let mut busy = BTreeSet::new();
+        for binding in single {
+            if self.held_at.contains_key(binding) || everywhere.contains(&binding.port) {
+                continue;
+            }
+            match hold_port_at(binding.addr, binding.port) {
+                Ok((socket, _)) if self.held_at.len() < MOST_HELD => {
+                    drop(self.held_at.insert(*binding, socket))
+                }
+                Err(error) if is_taken(&error) => busy.extend([binding.port]),
+                // Usually the address belongs to another node.
+                _ => {}
+            }
+        }
+
+        let mut users = self.users(&busy);
+        taken.extend(
+            busy.iter()
+                .map(|port| (*port, users.remove(port).unwrap_or_default())),
+        );
+        taken
+    }
+
+    fn reserve_everywhere(&mut self, wanted: &BTreeSet<HostPort>) -> BTreeMap<HostPort, PortUser> {
         self.held.retain(|port, _| wanted.contains(port));
         let mut count = self.held.values().flatten().count();
         for (port, held) in &mut self.held {

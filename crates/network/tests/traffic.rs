@@ -45,14 +45,19 @@ fn a_port_of_the_host_stays_with_its_first_user() {
             UdpSocket::bind((HOST, port)).unwrap_err();
             let taken = other.reserve_ports(wanted.clone()).await;
             assert_eq!(taken.len(), 2, "by the first datapath: {taken:?}");
-            datapath.reserve_ports(BTreeSet::new()).await;
+            datapath
+                .reserve_ports(BTreeSet::<shoal_network::HostPort>::new())
+                .await;
             TcpListener::bind(at).unwrap();
         }
         // The port of a client's connection is nobody's.
         let server = TcpListener::bind((HOST, 0)).unwrap();
         let client = TcpStream::connect(server.local_addr().unwrap()).unwrap();
         let port = (Protocol::Tcp, client.local_addr().unwrap().port());
-        assert_eq!(datapath.reserve_ports([port].into()).await, BTreeMap::new());
+        assert_eq!(
+            datapath.reserve_ports(BTreeSet::from([port])).await,
+            BTreeMap::new()
+        );
     });
 }
 

@@ -1,5 +1,6 @@
 //! Translates an assignment set into the desired state of the node's datapath. No IO.
 
+mod endpoints;
 mod names;
 mod nodes;
 pub(crate) mod per_node;
@@ -23,6 +24,7 @@ use shoal_types::{
 
 pub use self::nodes::Nodes;
 pub(crate) use self::{
+    endpoints::{endpoints, private_names},
     names::{search, stack},
     ports::{not_published, published, skip_taken, unpublished},
 };
@@ -66,7 +68,7 @@ pub fn desired(
             ipv6: !is_lan || assignments.extensions.subnets6.contains_key(&network.id),
             subnet6: subnet6(assignments, network),
             vips: vips(network, &serving),
-            published: ingress_ports(network)
+            published: ingress_ports(network, &assignments.extensions.port_addresses)
                 .chain(host_ports(network, &assignments.tasks, ports))
                 .collect(),
             names: names.plain.into(),
@@ -117,7 +119,7 @@ pub fn gone<'a>(
         .collect()
 }
 
-/// Returns a task's IPv4 and IPv6 addresses, in the order of its networks.
+/// Returns the IPv4 and IPv6 addresses of a task's hostname, in the order of its networks.
 pub(crate) fn addresses(task: &Task, set: &Assignments) -> Vec<IpAddr> {
     let both = |attachment: &NetworkAttachment| {
         let mut networks = set.networks.iter();
@@ -128,7 +130,12 @@ pub(crate) fn addresses(task: &Task, set: &Assignments) -> Vec<IpAddr> {
             .and_then(|(network, subnet6)| subnet6.counterpart(network.subnet, attachment.addr));
         [Some(IpAddr::V4(attachment.addr)), v6.map(IpAddr::V6)]
     };
-    task.attachments.iter().flat_map(both).flatten().collect()
+
+    // Under Compose, publishing a port adds no address.
+    let is_hidden =
+        |a: &NetworkAttachment| task.extensions.compose && endpoints::is_only_for_ports(task, a);
+    let named = task.attachments.iter().filter(|a| !is_hidden(a));
+    named.flat_map(both).flatten().collect()
 }
 
 fn subnet6(set: &Assignments, network: &NetworkAssignment) -> Option<Subnet6> {

@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use shoal_engine::datapath::{HostPort, NetworkState, PortUser};
+use shoal_engine::datapath::{HostBinding, HostPort, NetworkState, PortUser};
 use shoal_types::{
     Desired, Generation, ServiceId, TaskId, TaskState, TaskStatus,
     object::{Task, TaskSlot},
@@ -66,7 +66,7 @@ pub enum Effect {
     Save(Arc<Assignments>),
     /// Reserve these published ports and release all others. This fails if any of the ports is in use. It is always the last
     /// effect of a pass, and the next pass must run immediately.
-    ReservePorts(BTreeSet<HostPort>),
+    ReservePorts(BTreeSet<HostBinding>),
     /// Apply the networks. `problems` explain which nodes are unreachable.
     ApplyNetworks {
         networks: Vec<NetworkState>,
@@ -215,7 +215,7 @@ pub struct Progress {
     offline: Option<Arc<Assignments>>,
     saved: Option<Arc<Assignments>>,
     /// The ports that were last reserved, or `None` if the reservation must be repeated.
-    reserved: Option<BTreeSet<HostPort>>,
+    reserved: Option<BTreeSet<HostBinding>>,
     has_taken_ports: bool,
     /// The networks that were last applied to the kernel, or `None` if they must be applied again.
     networks: Option<Vec<NetworkState>>,

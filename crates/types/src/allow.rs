@@ -9,7 +9,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::spec::{CAPABILITIES, LogDriver};
+use crate::{
+    format::{self, FeatureLevel},
+    spec::{CAPABILITIES, LogDriver},
+};
 
 /// The maximum length of an exception, in bytes.
 const MAX_LENGTH: usize = 1024;
@@ -55,6 +58,8 @@ pub enum Allow {
     SecurityOpt,
     /// Lower the OOM score.
     OomScoreAdj,
+    /// Use the device with this path or CDI name.
+    Device(String),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -116,7 +121,7 @@ impl FromStr for Allow {
 
     fn from_str(text: &str) -> Result<Self, ParseAllowError> {
         const ANY: &str = "exec, discover, subnet, security-opt, oom-score-adj, or KEY=VALUE with the key bind, volume, \
-                           volume-driver, network, alias, secret, config, image, host, cap, sysctl, port or log-driver";
+                           volume-driver, network, alias, secret, config, image, host, cap, device, sysctl, port or log-driver";
         let error = |expected| ParseAllowError {
             text: text.chars().take(100).collect(),
             expected,
@@ -158,6 +163,8 @@ impl FromStr for Allow {
                 let allow = is_known.then_some(allow);
                 allow.ok_or_else(|| error("a capability such as NET_ADMIN"))
             }
+            "device" if value.contains('/') => Ok(Self::Device(name)),
+            "device" => Err(error("a path such as /dev/net/tun, or a CDI name")),
             "sysctl" => Ok(Self::Sysctl(name)),
             "port" => Self::ports(value)
                 .ok_or_else(|| error("a port, a range such as 8000-8099, or auto")),
@@ -189,6 +196,7 @@ impl fmt::Display for Allow {
             Self::Image(name) => write!(f, "image={name}"),
             Self::Host(name) => write!(f, "host={name}"),
             Self::Capability(name) => write!(f, "cap={name}"),
+            Self::Device(name) => write!(f, "device={name}"),
             Self::Sysctl(name) => write!(f, "sysctl={name}"),
             Self::LogDriver(name) => write!(f, "log-driver={name}"),
             Self::Ports { last: 0, .. } => f.write_str("port=auto"),
@@ -208,6 +216,10 @@ impl TryFrom<String> for Allow {
 
 impl From<Allow> for String {
     fn from(allow: Allow) -> Self {
+        // An older manager could not read a token that has this exception.
+        if matches!(allow, Allow::Device(_)) {
+            format::require_level(FeatureLevel::PROJECTS);
+        }
         allow.to_string()
     }
 }

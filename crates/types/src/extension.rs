@@ -186,6 +186,8 @@ extensions! {
         5 => interface_sysctls: BTreeMap<NetworkId, Vec<InterfaceSysctl>>, level NETWORKS;
         /// A bind mount of the API socket gets the node's socket with the role `discover` instead.
         6 => discover_socket: bool, level OPERATIONS;
+        /// The settings from the `shoal.container.*` labels.
+        13 => options: crate::spec::ContainerOptions, level PROJECTS;
     }
 
     /// Extension fields of a [`NetworkSpec`](crate::spec::NetworkSpec).
@@ -220,6 +222,8 @@ extensions! {
         8 => lans: BTreeMap<NetworkId, SwarmLan>, level NETWORKS;
         /// During a root rotation, the value that the node must report in [`NodeDescriptionExtensions::trusted_roots`].
         9 => trusted_roots: Vec<String>, level NETWORKS;
+        /// The host addresses of the ingress ports that are not published on all addresses.
+        13 => port_addresses: Vec<crate::spec::PortAddress>, level PROJECTS;
     }
 }
 

@@ -6,6 +6,7 @@
 mod attachment;
 mod client_diff;
 pub mod container;
+pub mod container_options;
 mod error;
 mod fields;
 mod mount;

@@ -159,6 +159,7 @@ pub(super) fn warnings(labels: &Labels) -> impl Iterator<Item = String> {
         label.starts_with(PREFIX)
             && *label != ServiceSpec::RESERVED_LABEL
             && !KNOWN.contains(&label.as_str())
+            && !shoal_types::spec::ContainerOptions::is_label(label)
             && Route::name_in(label).is_none()
     };
     labels.keys().filter(is_unknown).map(|label| {

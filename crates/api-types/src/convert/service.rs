@@ -17,6 +17,7 @@ use super::{
     attachment::{Resolve, networks},
     client_diff,
     container::container_spec,
+    container_options,
     error::{Result, SpecError},
     fields::{dns_name, duration, is_job, only_empty},
     options,
@@ -70,6 +71,7 @@ pub fn service_spec(
         extensions: Default::default(),
     };
     options::apply(&mut stored)?;
+    container_options::apply(&mut stored)?;
     if !stored.extensions.compose {
         super::validate::variable_templates(&stored.task.container)?;
     }

@@ -5,6 +5,7 @@ use shoal_types::ContainerId;
 use super::request::{NetworkChoice, NewContainer};
 use crate::{
     blueprint::{NetworkMode, Share},
+    container::{StepError, make::Joins},
     engine::{Engine, Inner},
     error::EngineError,
     network::scope::Scope,
@@ -12,6 +13,18 @@ use crate::{
 };
 
 impl Engine {
+    /// Returns the joins and the hostname for a container in the network namespace of the running
+    /// container `owner`.
+    pub async fn network_of(&self, owner: ContainerId) -> Result<(Joins, String), StepError> {
+        let process = self.inner.process_of(owner, "network").await?;
+        let joins = Joins {
+            network: Some((process, self.inner.etc_of(owner))),
+            files: self.inner.shared_files(NetworkMode::Of(owner)),
+            ..Joins::default()
+        };
+        Ok((joins, self.inner.hostname_of(owner)))
+    }
+
     /// Looks up the containers whose namespaces are joined. As in Docker, `inspect` shows their IDs afterwards.
     pub(super) async fn resolve_joins(&self, new: &mut NewContainer) -> Result<(), EngineError> {
         let (host, shown) = (&mut new.host, &mut new.request["HostConfig"]);

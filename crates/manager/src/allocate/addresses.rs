@@ -110,7 +110,7 @@ impl Allocator {
         })
     }
 
-    /// Allocates an address in each network of a new task of `service`. A task in the host network gets none.
+    /// Allocates an address in each network of a new task.
     pub(crate) fn attachments(
         &mut self,
         state: &State,
@@ -118,7 +118,7 @@ impl Allocator {
         ports: &[PortConfig],
     ) -> Result<Vec<NetworkAttachment>, AllocateError> {
         let mut attachments = Vec::new();
-        if task.host_network {
+        if !task.has_addresses() {
             return Ok(attachments);
         }
         for wanted in &task.networks {

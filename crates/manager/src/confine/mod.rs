@@ -7,6 +7,7 @@ mod mark;
 mod mounts;
 mod names;
 mod network;
+mod options;
 mod rules;
 mod service;
 #[cfg(test)]

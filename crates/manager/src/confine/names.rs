@@ -11,7 +11,7 @@ const FIELD: &str = "TaskTemplate.Networks";
 impl Confinement<'_> {
     pub(super) fn dns_names(self, state: &State, spec: &ServiceSpec) -> Checked {
         let attachments = &spec.task.networks;
-        if attachments.is_empty() && !spec.task.host_network {
+        if attachments.is_empty() && spec.task.has_addresses() {
             let default = state.network_named(BRIDGE);
             return default.map_or(Ok(()), |network| self.names_in(state, spec, network));
         }

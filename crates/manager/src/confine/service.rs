@@ -77,7 +77,8 @@ impl Confinement<'_> {
             swap: _,
             extensions,
         } = spec;
-        let (_image_origin, interface_sysctls, discover_socket) = extensions.all();
+        let (_image_origin, interface_sysctls, discover_socket, options) = extensions.all();
+        self.options(state, options)?;
         if *host_network {
             let needed = Allow::Network("host".to_owned());
             self.require(&needed, NETWORKS, "use the host's network")?;

@@ -93,6 +93,10 @@ fn publish(spec: &mut ServiceSpec, published: u16) {
     });
 }
 
+fn option(spec: &mut ServiceSpec, key: &str, text: &str) {
+    spec.task.extensions.options.set(key, text).unwrap();
+}
+
 fn log(spec: &mut ServiceSpec, name: &str, options: &[(&str, &str)]) {
     let (name, options) = (name.to_owned(), pairs(options));
     spec.task.log_driver = Some(LogDriver { name, options });
@@ -215,6 +219,14 @@ fn each_refusal_names_the_exception_that_lifts_it() {
         ("oom-score-adj", |s| s.task.container.oom_score_adj = -1),
         ("network=host", |s| s.task.host_network = true),
         ("network=front", |s| join(s, &[])),
+        ("device=/dev/fuse", |s| option(s, "devices", "/dev/fuse:/a")),
+        ("device=a.com/b=c", |s| option(s, "devices", "a.com/b=c")),
+        ("security-opt", |s| option(s, "apparmor", "other")),
+        ("cap=SYS_NICE", |s| option(s, "cpu_shares", "2048")),
+        ("port=22", |s| {
+            publish(s, 22);
+            option(s, "port_addresses", "127.0.0.1:22:80/tcp");
+        }),
         ("port=22", |s| publish(s, 22)),
         ("port=auto", |s| publish(s, 0)),
         ("log-driver=gelf", |s| log(s, "gelf", &[])),
@@ -239,6 +251,51 @@ fn each_refusal_names_the_exception_that_lifts_it() {
         let refusal = check("", *edit).expect_err(allow);
         assert!(refusal.ends_with(&format!("--allow {allow}")), "{refusal}");
         assert_eq!(check(allow, *edit), Ok(()), "{allow}");
+    }
+}
+
+#[test]
+fn no_exception_permits_a_privileged_container_or_a_host_namespace() {
+    let cases: [Edit; 7] = [
+        |s| option(s, "privileged", "true"),
+        |s| option(s, "pid", "host"),
+        |s| option(s, "ipc", "host"),
+        |s| option(s, "uts", "host"),
+        |s| option(s, "cgroup", "host"),
+        |s| option(s, "userns_mode", "host"),
+        |s| option(s, "runtime", "runc"),
+    ];
+    for edit in cases {
+        let refusal = check("cap=ALL security-opt network=host", edit).unwrap_err();
+        assert!(refusal.ends_with("as an administrator"), "{refusal}");
+    }
+    assert_eq!(check("", |s| option(s, "network_mode", "none")), Ok(()));
+}
+
+#[test]
+fn a_token_shares_only_a_network_that_it_could_have_itself() {
+    let (plain, mut shared) = (spec("shop", "shop_vpn"), spec("shop", "shop_proxy"));
+    join(&mut shared, &[]);
+    let create = |(n, spec)| Change::CreateService {
+        id: testing::service_id(n),
+        spec: Box::new(spec),
+    };
+    let (mut state, at) = (state(), Timestamp::EPOCH);
+    let changes = [(3, plain), (4, shared)].map(create).into();
+    state.apply(Version(2), &Command { at, changes }).unwrap();
+
+    for (owner, allow, is_allowed) in [
+        ("shop_vpn", "", true),
+        ("shop_proxy", "", false),
+        ("shop_proxy", "network=front", true),
+        ("shop_missing", "", false),
+        ("shop_eu_db", "", false),
+        ("blog_web", "network=front", false),
+    ] {
+        let mut spec = spec("shop", "shop_web");
+        option(&mut spec, "network_mode", &format!("service:{owner}"));
+        let checked = shop(&exceptions(allow)).service(&state, &spec);
+        assert_eq!(checked.is_ok(), is_allowed, "{owner}: {checked:?}");
     }
 }
 

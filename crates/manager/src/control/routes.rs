@@ -61,6 +61,10 @@ pub(super) fn validate(state: &State, id: Option<ServiceId>, spec: &ServiceSpec)
             Some("a job cannot have routes: use a replicated or global service")
         } else if forwards && spec.task.host_network {
             Some("the router cannot reach the host network: attach the service to another network")
+        } else if forwards && !spec.task.has_addresses() {
+            Some(
+                "the service has no network of its own: remove network_mode, or put the route on the service that it names",
+            )
         } else if route.https && route.host.parse::<Ipv4Addr>().is_ok() {
             Some("HTTPS needs a host name: use a name, or put http:// before the address")
         } else if !names.insert(&route.name) || !locations.insert((&route.host, &route.path)) {

@@ -10,8 +10,8 @@ use shoal_types::{
     ServiceId,
     object::{Kind, Node},
     spec::{
-        ContainerSpec, FileReference, NetworkSpec, PublishMode, ServiceMode, ServiceSpec,
-        check_name,
+        ContainerOptions, ContainerSpec, FileReference, NetworkSpec, PublishMode, ServiceMode,
+        ServiceSpec, check_name,
     },
 };
 
@@ -34,6 +34,7 @@ pub(crate) fn service(state: &State, id: Option<ServiceId>, spec: &ServiceSpec) 
     mode(spec.mode)?;
     constraints(state, id, spec)?;
     container(&spec.task.container)?;
+    dormant_options(state, id, spec)?;
     networks(state, spec)?;
     files(state, spec)?;
     port_conflicts(state, id, spec)?;
@@ -51,6 +52,29 @@ fn constraints(state: &State, id: Option<ServiceId>, spec: &ServiceSpec) -> Chec
         .map_err(|error| {
             ControlError::invalid("TaskTemplate.Placement.Constraints", error.to_string())
         })
+}
+
+/// An older release stored any label without a check, even from a deploy token. An update, which
+/// sends all labels back, must not turn such a label into a privilege.
+fn dormant_options(state: &State, id: Option<ServiceId>, spec: &ServiceSpec) -> Checked {
+    let has_none = |spec: &ServiceSpec| spec.task.extensions.options == ContainerOptions::default();
+    let stored = id
+        .and_then(|id| state.service(&id))
+        .map(|service| &service.spec);
+    let Some(stored) = stored.filter(|stored| has_none(stored) && !has_none(spec)) else {
+        return Ok(());
+    };
+
+    let mut kept = stored
+        .labels
+        .iter()
+        .filter(|(label, text)| spec.labels.get(*label) == Some(text));
+    let Some((label, _)) = kept.find(|(label, _)| ContainerOptions::is_label(label)) else {
+        return Ok(());
+    };
+    let message =
+        format!("the label {label} has had no effect so far: remove it first with --label-rm");
+    Err(ControlError::invalid("Labels", message))
 }
 
 fn size(spec: &ServiceSpec) -> Checked {

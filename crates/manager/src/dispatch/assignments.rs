@@ -8,7 +8,7 @@ use shoal_types::{
     extension::AssignmentsExtensions,
     format::FeatureLevel,
     object::{AttachmentRequest, Named, NamedKind, Network, Node, NodeState, Service, Task},
-    spec::{EndpointMode, FileReference, PublishMode, Role},
+    spec::{EndpointMode, FileReference, PortAddress, Role},
     template,
     wire::{
         Assignments, DataPeer, ManagerPeer, NetworkAssignment, NetworkEndpoint, NetworkService,
@@ -16,6 +16,7 @@ use shoal_types::{
     },
 };
 
+use super::ports::{ingress_ports, port_addresses};
 use crate::{images::ImagePlan, root_rotation, routing::router_assignment};
 
 /// Returns the generation of `state`.
@@ -32,6 +33,7 @@ pub struct SharedParts {
     cached: BTreeMap<NetworkId, Arc<NetworkAssignment>>,
     images: Option<ImagePlan>,
     nodes: Option<NodeList>,
+    port_addresses: Option<Vec<PortAddress>>,
     /// The last router assignment that was computed, and whether that was for the newest state.
     router: (RouterAssignment, bool),
 }
@@ -96,6 +98,7 @@ impl SharedParts {
         });
         (self.images, self.nodes) = (None, None);
         self.router.1 = false;
+        self.port_addresses = None;
         self.newest.insert(state.clone()).clone()
     }
 
@@ -186,6 +189,10 @@ pub fn assignments_with(shared: &mut SharedParts, state: &State, node: NodeId) -
     extensions.subnets6 = networks.values().filter_map(subnet6).collect();
     let lan = |network: &&Arc<Network>| Some((network.id, network.spec.extensions.lan.clone()?));
     extensions.lans = networks.values().filter_map(lan).collect();
+    let addresses = shared
+        .port_addresses
+        .get_or_insert_with(|| port_addresses(state));
+    extensions.port_addresses.clone_from(addresses);
     let are_any_encrypted = networks.values().any(|network| network.spec.is_encrypted());
     if let Some(own) = own
         && own.description.extensions.feature_level >= FeatureLevel::DATA
@@ -258,7 +265,19 @@ fn is_up(state: &State, task: &Task, node: NodeId) -> bool {
     task.status.state == TaskState::Running && !state.node(&node).is_some_and(is_down)
 }
 
+/// Returns whether a task that is not healthy yet receives the connections of other services if
+/// its service has no backend. Under Compose, they may have to initialize it first.
+fn is_fallback(state: &State, task: &Task, node: NodeId) -> bool {
+    task.extensions.compose
+        && task.desired.wants_run()
+        && task.status.state == TaskState::Starting
+        && state
+            .node(&node)
+            .is_some_and(|node| node.status.state != NodeState::Down)
+}
+
 fn network_assignment(state: &State, network: &Network) -> NetworkAssignment {
+    let mut fallbacks: BTreeMap<ServiceId, Vec<Ipv4Addr>> = BTreeMap::new();
     let mut endpoints = Vec::new();
     // Services without a task or an address are included, so that their names stay reserved.
     let mut services: BTreeMap<ServiceId, NetworkService> = state
@@ -312,11 +331,18 @@ fn network_assignment(state: &State, network: &Network) -> NetworkAssignment {
                         .or_insert_with(|| network_service(network, service));
                     if is_backend(state, task, node) {
                         entry.backends.push(addr);
+                    } else if !network.spec.ingress && is_fallback(state, task, node) {
+                        fallbacks.entry(service.id).or_default().push(addr);
                     }
                 }
             }
         }
     }
+
+    for service in services.values_mut().filter(|s| s.backends.is_empty()) {
+        service.backends = fallbacks.remove(&service.id).unwrap_or_default();
+    }
+
     NetworkAssignment {
         id: network.id,
         name: network.spec.name.clone(),
@@ -403,10 +429,9 @@ fn removed_service(network: &Network, task: &Task) -> NetworkService {
 }
 
 fn network_service(network: &Network, service: &Service) -> NetworkService {
-    let ports = service.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
-    let published = ports
-        .filter(|port| network.spec.ingress && port.mode == PublishMode::Ingress)
-        .map(|port| PublishedPort {
+    let published = ingress_ports(service)
+        .take_while(|_| network.spec.ingress)
+        .map(|(port, _)| PublishedPort {
             protocol: port.protocol,
             published: port.published,
             target: port.target,

@@ -1,6 +1,7 @@
 //! The dispatcher: sends assignments to agents, and commits their reports.
 
 pub(crate) mod assignments;
+mod ports;
 pub(crate) mod reports;
 mod session;
 mod stops;

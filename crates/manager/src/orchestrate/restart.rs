@@ -84,7 +84,13 @@ fn replacement(
     // A task that is stopped only to move its volume has not failed, so the restart policy does not apply.
     let is_moved = (view.is_evicted(newest) || view.is_away_from_group(newest))
         && view.node_of(newest).is_some_and(|node| keeps_tasks(node));
-    if superseded || outdated || !(is_moved || should_restart(view, newest, slot)) {
+    // Nor has a task that its node stopped because the owner of its network exited.
+    let has_lost_network = newest.status.state == TaskState::Shutdown
+        && newest.spec.extensions.options.network_owner().is_some();
+    if superseded
+        || outdated
+        || !(is_moved || has_lost_network || should_restart(view, newest, slot))
+    {
         return None;
     }
     let alone = over.len() == 1 && slot.stopping(view).next().is_none();

@@ -15,7 +15,7 @@ use crate::{
     check::is_host_address,
     endpoint::{Attachment, NUMBERS, Target, assign_default_routes},
     error::AttachError,
-    lan,
+    inbound, lan,
     model::{ContainerEndpoints, Endpoint},
     netlink::{Batch, Connections, KernelError, Plan, Routing, Socket, link::mac_of},
     options,
@@ -44,6 +44,7 @@ impl State {
         let attachments = self.attachments(endpoints)?;
         let failed = |error| AttachError::Namespace(KernelError::new("netlink socket", &error));
         let mut inside = Socket::route_in(namespace.as_fd()).map_err(failed)?;
+        inbound::apply(namespace.as_fd(), &attachments).map_err(AttachError::Namespace)?;
         let needs_it = |a: &Attachment<'_>| a.state().is_ingress() || a.state().lan().is_some();
         let is_needed = endpoints.len() > 1 || attachments.iter().any(needs_it);
         let container = Arc::new(Container {

@@ -69,7 +69,7 @@ pub(super) fn record(
         created: task.meta.created_at,
         image_id: image.map(|image| image.id.to_string()).unwrap_or_default(),
         networks: (0..).zip(&task.attachments).map(membership).collect(),
-        ports: unbound.map(ports::binding).collect(),
+        ports: unbound.map(|port| ports::binding(task, port)).collect(),
         links: Vec::new(),
         restart: RestartPolicy::No,
         auto_remove: false,
@@ -91,7 +91,12 @@ pub(super) fn observed(local: &LocalStatus, state: &ContainerState) -> Observed 
     };
     let mut run = Run {
         attachments: (0..).zip(&local.task.attachments).map(attach).collect(),
-        ports: local.status.ports.iter().map(ports::binding).collect(),
+        ports: local
+            .status
+            .ports
+            .iter()
+            .map(|port| ports::binding(&local.task, port))
+            .collect(),
         ..Run::default()
     };
     let (status, pid) = match &state.phase {
@@ -139,6 +144,7 @@ fn request(task: &Task, updated: &serde_json::Map<String, Value>) -> Value {
         "PortBindings": port_bindings(task),
         "SecurityOpt": security_options(&spec.container.privileges),
         "Isolation": "default",
+        "Privileged": spec.extensions.options.privileged,
     });
     for (key, value) in updated {
         host[key] = value.clone();

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use shoal_engine::datapath::{HostPort, NetworkState};
+use shoal_engine::datapath::{HostBinding, NetworkState};
 use shoal_types::{ContainerId, TaskId, text::error_chain, wire::Assignments};
 use tokio::{
     task::JoinSet,
@@ -218,7 +218,7 @@ impl Inner {
         }
     }
 
-    async fn reserve_ports(&self, ports: BTreeSet<HostPort>) -> bool {
+    async fn reserve_ports(&self, ports: BTreeSet<HostBinding>) -> bool {
         let mut taken = self.engine.datapath().reserve_ports(ports).await;
         for (port, user) in &mut taken {
             let container = self.engine.port_holder(*port);

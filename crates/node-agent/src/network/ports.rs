@@ -2,43 +2,63 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
     sync::Arc,
 };
 
 use shoal_engine::{
     container::ports::protocol,
-    datapath::{HostPort, NetworkState, PortUser, Published, PublishedTarget},
+    datapath::{HostBinding, HostPort, NetworkState, PortUser, Published, PublishedTarget},
 };
 use shoal_types::{
     TaskId,
     object::Task,
-    spec::PortConfig,
+    spec::{PortAddress, PortConfig},
     wire::{Assignments, NetworkAssignment, PublishedPort},
 };
 
-pub(super) fn ingress_ports(network: &NetworkAssignment) -> impl Iterator<Item = Published> {
-    network.services.iter().flat_map(|service| {
-        let vip = service.virtual_ip;
-        service.published.iter().filter_map(move |port| {
-            Some(Published {
-                protocol: protocol(port.protocol),
-                host_ip: None,
-                port: port.published,
-                to: PublishedTarget::Vip {
-                    addr: vip?,
-                    port: port.target,
-                },
-            })
+/// Returns the ports of the routing mesh. Those in `addresses` open only on these addresses.
+pub(super) fn ingress_ports(
+    network: &NetworkAssignment,
+    addresses: &[PortAddress],
+) -> impl Iterator<Item = Published> {
+    let ports = network.services.iter().flat_map(|service| {
+        service
+            .published
+            .iter()
+            .filter_map(|port| Some((service.virtual_ip?, port)))
+    });
+    ports.flat_map(|(addr, port)| {
+        let own = addresses
+            .iter()
+            .filter(|a| (a.protocol, a.published) == (port.protocol, port.published));
+        host_ips(own.map(|a| a.addr).collect()).map(move |host_ip| Published {
+            protocol: protocol(port.protocol),
+            host_ip,
+            port: port.published,
+            to: PublishedTarget::Vip {
+                addr,
+                port: port.target,
+            },
         })
     })
 }
 
+/// Returns the values of [`Published::host_ip`] for a list of addresses, where empty means all.
+fn host_ips(addresses: Vec<IpAddr>) -> impl Iterator<Item = Option<IpAddr>> {
+    let all = addresses.is_empty().then_some(None);
+    addresses.into_iter().map(Some).chain(all)
+}
+
 /// Returns the ports that are published for services.
-pub(crate) fn published(networks: &[NetworkState]) -> BTreeSet<HostPort> {
+pub(crate) fn published(networks: &[NetworkState]) -> BTreeSet<HostBinding> {
     let ports = networks.iter().flat_map(|network| &network.published);
     ports
         .filter(|port| is_of_service(port))
-        .map(|port| (port.protocol, port.port))
+        .map(|port| HostBinding {
+            port: (port.protocol, port.port),
+            addr: port.host_ip,
+        })
         .collect()
 }
 
@@ -94,14 +114,18 @@ pub(super) fn host_ports(
     });
     here.flat_map(|(task, addr)| {
         let ports = ports.get(&task.id).map_or(&[][..], Vec::as_slice);
-        ports.iter().map(move |port| Published {
-            protocol: protocol(port.protocol),
-            host_ip: None,
-            port: port.published,
-            to: PublishedTarget::Container {
-                addr,
-                port: port.target,
-            },
+        ports.iter().flat_map(move |port| {
+            let options = &task.spec.extensions.options;
+            let addresses = options.addresses_of_allocated(port, &task.endpoint.ports);
+            host_ips(addresses.unwrap_or_default()).map(move |host_ip| Published {
+                protocol: protocol(port.protocol),
+                host_ip,
+                port: port.published,
+                to: PublishedTarget::Container {
+                    addr,
+                    port: port.target,
+                },
+            })
         })
     })
 }

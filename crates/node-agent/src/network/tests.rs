@@ -367,7 +367,7 @@ fn a_port_that_a_program_of_the_node_has_is_left_to_it_and_the_task_says_so() {
     let nobody = (BTreeSet::new(), BTreeMap::new(), Nodes::default());
     let mut networks = desired(&set, &nobody.0, &nobody.1, &nobody.2);
     let port = (datapath::Protocol::Tcp, 8080);
-    assert_eq!(published(&networks), [port].into());
+    assert_eq!(published(&networks), [port.into()].into());
     let user = PortUser {
         addr: Some(([0, 0, 0, 0], 8080).into()),
         program: Some(("httpd".to_owned(), 12)),

@@ -3,14 +3,16 @@
 use std::collections::BTreeMap;
 
 use shoal_engine::{
-    blueprint::{Blueprint, HostLimits, HostOptions, MountSource, NetworkMode},
+    blueprint::{
+        Blueprint, DeviceMapping, HostLimits, HostOptions, MountSource, NetworkMode, Share,
+    },
     events::{Subject, VolumeMounted},
     image::Image,
     image_config, image_labels,
 };
 use shoal_types::{
     object::{NodeDescription, Task},
-    spec::{ContainerSpec, STACK_LABEL, TaskSpec},
+    spec::{ContainerOptions, ContainerSpec, Device, STACK_LABEL, TaskSpec},
     template::{self, TemplateError},
     wire::Assignments,
 };
@@ -40,24 +42,81 @@ pub(crate) fn blueprint(
             ..spec.clone()
         },
         mounts: mounts::mounts(task, &volumes_of(image), node)?,
-        host: HostOptions {
-            limits: HostLimits {
-                memory_and_swap: memory_and_swap(&task.spec),
-                swappiness: task.spec.swap.swappiness.map(u64::from),
-                ..HostLimits::default()
-            },
-            ..HostOptions::default()
-        },
+        host: host_options(&task.spec),
         limits: task.spec.limits.clone(),
         reservations: task.spec.reservations.clone(),
         log: task.spec.log_driver.clone(),
         network: if task.spec.host_network {
             NetworkMode::Host
+        } else if task.spec.extensions.options.network_mode.is_some() {
+            // For a shared network, the worker replaces this once the owner runs.
+            NetworkMode::None
         } else {
             NetworkMode::Own
         },
         keeps_layer: false,
     })
+}
+
+fn host_options(spec: &TaskSpec) -> HostOptions {
+    let ContainerOptions {
+        network_mode: _,
+        port_addresses: _,
+        links: _,
+        devices,
+        privileged,
+        host_pid,
+        host_ipc,
+        host_uts,
+        host_cgroup,
+        host_userns,
+        apparmor,
+        runtime,
+        domainname,
+        cpuset,
+        cpu_shares,
+        cpu_period,
+        cpu_quota,
+    } = spec.extensions.options.clone();
+    let share = |is_host| if is_host { Share::Host } else { Share::Own };
+
+    let mut host = HostOptions {
+        privileged,
+        pid: share(host_pid),
+        ipc: share(host_ipc),
+        uts: share(host_uts),
+        cgroup: share(host_cgroup),
+        host_userns,
+        apparmor,
+        runtime,
+        domainname,
+        limits: HostLimits {
+            memory_and_swap: memory_and_swap(spec),
+            swappiness: spec.swap.swappiness.map(u64::from),
+            cpuset_cpus: cpuset,
+            cpu_shares: cpu_shares.into(),
+            cpu_period: cpu_period.into(),
+            cpu_quota: cpu_quota.into(),
+            ..HostLimits::default()
+        },
+        ..HostOptions::default()
+    };
+
+    for device in devices {
+        match device {
+            Device::Cdi(name) => host.cdi.push(name),
+            Device::Path {
+                source,
+                target,
+                access,
+            } => host.devices.push(DeviceMapping {
+                on_host: source.into(),
+                in_container: target.into(),
+                access,
+            }),
+        }
+    }
+    host
 }
 
 /// Returns the combined limit of memory and swap: -1 for unlimited swap, and 0 without a memory limit.

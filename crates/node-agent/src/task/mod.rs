@@ -14,6 +14,7 @@ pub(crate) mod pull_progress;
 pub(crate) mod readiness;
 pub(crate) mod requests;
 pub(crate) mod resources;
+pub(crate) mod shared_network;
 pub(crate) mod worker;
 
 use sha2::{Digest, Sha256};

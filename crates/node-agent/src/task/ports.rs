@@ -12,11 +12,16 @@ pub(crate) fn wanted(task: &Task) -> impl Iterator<Item = &PortConfig> {
     ports.filter(|port| port.mode == PublishMode::Host && !task.spec.host_network)
 }
 
-pub(crate) fn binding(port: &PortConfig) -> PortBinding {
+/// Returns the binding that reserves a port. A port with several addresses is reserved on all.
+pub(crate) fn binding(task: &Task, port: &PortConfig) -> PortBinding {
+    let options = &task.spec.extensions.options;
+    let addresses = options
+        .addresses_of_allocated(port, &task.endpoint.ports)
+        .unwrap_or_default();
     PortBinding {
         protocol: port.protocol,
         target: port.target,
-        host_ip: None,
+        host_ip: addresses.first().copied().filter(|_| addresses.len() == 1),
         published: port.published,
         last: port.published,
     }

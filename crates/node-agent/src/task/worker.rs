@@ -1,5 +1,6 @@
 //! The [`Workload`] of a task: performs the actions that [`machine`] chooses and reports the task's status.
 
+mod owner;
 mod prepare;
 mod project_files;
 mod ready;
@@ -16,7 +17,7 @@ use shoal_engine::{
         ports::PortError,
         stop_signal,
     },
-    datapath::{ContainerEndpoints, Endpoint, EndpointOptions, HostPort, PortUser},
+    datapath::{ContainerEndpoints, HostPort, PortUser},
     driver::{Flow, Observation, Plan, Recovery, Step, Stop, Workload},
     image::Image,
     runtime::{ExitStatus, StartError},
@@ -30,10 +31,12 @@ use shoal_types::{
 use tokio::sync::watch;
 use tracing::warn;
 
+use self::owner::OwnerWatch;
 use super::{
     blueprint, machine, one_shot, ports,
     readiness::{Probe, Readiness},
     requests::Requests,
+    shared_network,
 };
 use crate::{network, outbox::Outbox, saved::Saved};
 
@@ -102,6 +105,8 @@ impl LocalStatus {
             (TaskState::Running, Some(HealthStatus::Unhealthy)) => TaskState::Starting,
             // After a restart of the agent, a healthy task keeps its traffic until its worker has inspected it.
             (TaskState::Starting, None) if self.was_healthy => TaskState::Running,
+            // The managers list such a task as a backend while its service has no healthy one.
+            (TaskState::Starting, _) if self.task.extensions.compose => TaskState::Running,
             (state, _) => state,
         }
     }
@@ -149,6 +154,9 @@ pub(crate) struct Worker {
     changed: watch::Sender<u64>,
     requests: Arc<Requests>,
     probe: Option<Probe>,
+    owner: Option<OwnerWatch>,
+    /// Wakes a task that has links, because the addresses of their targets can change.
+    assignments: watch::Receiver<Option<Arc<Assignments>>>,
     /// A previous agent saw the task healthy or ready.
     ran_before: bool,
 }
@@ -202,6 +210,9 @@ impl Workload for Worker {
         let state = self.state();
         let action = if self.requests.removal().is_some() && !self.local().is_removed {
             machine::remove(task.desired, state, container)
+        } else if !state.is_terminal() && self.owner.as_ref().is_some_and(|owner| owner.has_exited)
+        {
+            shared_network::after_owner_exit(state, container)
         } else {
             let health = observed.health.as_ref().map(|health| health.status);
             let health = self.readiness().combine(health);
@@ -239,7 +250,10 @@ impl Workload for Worker {
             }
             Action::Prepare => self.prepare(&self.task()).await?,
             Action::Start => self.start(&self.task()).await?,
-            Action::Delete => self.delete().await?,
+            Action::Delete => {
+                self.delete().await?;
+                self.owner = None;
+            }
             Action::Forget => return self.forget(phase).await.map(|()| Flow::Done),
         }
         Ok(Flow::Inspect)
@@ -257,6 +271,7 @@ impl Workload for Worker {
     /// Adopts a container of the previous agent, so that this one answers its DNS queries and reserves its ports.
     async fn maintain(&mut self, observed: &Observation) -> Result<(), StepError> {
         let task = self.task();
+        self.watch_owner(&task, observed.phase.as_ref()).await?;
         let attached = self.attach(&task).await;
         if observed.running().is_some()
             && let Err(error) = self.publish(&task)
@@ -307,6 +322,8 @@ impl Workload for Worker {
     }
 
     async fn changed(&mut self) {
+        let has_links =
+            self.container.is_attached() && !self.task().spec.extensions.options.links.is_empty();
         let probed = async {
             match &mut self.probe {
                 Some(probe) => probe.changed().await,
@@ -317,6 +334,8 @@ impl Workload for Worker {
         tokio::select! {
             () = self.requests.woken() => {}
             () = probed => {}
+            () = OwnerWatch::changed(self.owner.as_mut()) => {}
+            Ok(()) = self.assignments.changed(), if has_links => {}
             Ok(()) = self.taken.changed() => {}
             Ok(()) = self.updates.changed() => {}
         }
@@ -352,11 +371,13 @@ impl Worker {
             assignment: Assignment::Task(task),
             transition: None,
             taken: context.taken.clone(),
+            assignments: context.assignments.clone(),
             context,
             local,
             changed,
             requests,
             probe: None,
+            owner: None,
             ran_before,
         }
     }
@@ -377,7 +398,7 @@ impl Worker {
     }
 
     async fn attach(&mut self, task: &Task) -> Result<(), StepError> {
-        if self.container.is_attached() {
+        if self.container.is_attached() && task.spec.extensions.options.links.is_empty() {
             return Ok(());
         }
         self.container.attach(self.endpoints(task)).await
@@ -388,9 +409,10 @@ impl Worker {
         ContainerEndpoints {
             group: network::stack(task).into(),
             search: network::search(task, &set),
+            names: network::private_names(task, &set),
             ..self
                 .container
-                .endpoints(endpoints(task), &task.spec.container)
+                .endpoints(network::endpoints(task), &task.spec.container)
         }
     }
 
@@ -405,7 +427,10 @@ impl Worker {
         } else {
             known.clone()
         };
-        let bindings: Vec<_> = wanted.iter().map(ports::binding).collect();
+        let bindings: Vec<_> = wanted
+            .iter()
+            .map(|port| ports::binding(task, port))
+            .collect();
         let taken = self.container.publish(&bindings)?;
         let ports = ports::numbered(wanted, &taken);
         if ports != known {
@@ -444,7 +469,7 @@ impl Worker {
 
     /// Releases the task's addresses. Must precede the report that the task has ended.
     async fn detach(&mut self) {
-        let endpoints = endpoints(&self.local().task);
+        let endpoints = network::endpoints(&self.local().task);
         self.container.detach(&endpoints).await;
     }
 
@@ -464,31 +489,6 @@ impl Worker {
     fn state(&self) -> TaskState {
         self.local().status.state
     }
-}
-
-/// Returns the task's endpoints in swarm networks. A task on the host network has none.
-fn endpoints(task: &Task) -> Vec<Endpoint> {
-    if task.spec.host_network {
-        return Vec::new();
-    }
-    let sysctls = &task.spec.extensions.interface_sysctls;
-    let attachments = (0..).zip(&task.attachments);
-    attachments
-        .map(|(number, attachment)| Endpoint {
-            network: attachment.network.to_string(),
-            addr: attachment.addr,
-            number,
-            mac: None,
-            interface: None,
-            options: EndpointOptions {
-                link_local: Vec::new(),
-                sysctls: sysctls
-                    .get(&attachment.network)
-                    .cloned()
-                    .unwrap_or_default(),
-            },
-        })
-        .collect()
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ mod autoscale;
 mod cidr;
 mod constraint;
 mod container;
+mod container_options;
 mod interface_sysctl;
 mod ipv6_net;
 mod lan;
@@ -22,6 +23,9 @@ pub use constraint::{Constraint, ConstraintError};
 pub use container::{
     Bind, CAPABILITIES, ContainerSpec, DnsConfig, FileReference, HealthCheck, Isolation, Mount,
     MountKind, Privileges, SeccompMode, Tmpfs, Ulimit,
+};
+pub use container_options::{
+    ContainerOptionError, ContainerOptions, Device, NetworkMode, PortAddress,
 };
 pub use interface_sysctl::{InterfaceSysctl, InterfaceSysctlError};
 pub use ipv6_net::{Ipv6Net, ParseIpv6NetError};

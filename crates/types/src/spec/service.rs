@@ -133,6 +133,11 @@ pub struct Swap {
 }
 
 impl TaskSpec {
+    /// Returns whether the tasks get addresses in the cluster's networks.
+    pub fn has_addresses(&self) -> bool {
+        !self.host_network && self.extensions.options.network_mode.is_none()
+    }
+
     /// Returns a spec for `container` with Docker's defaults.
     pub fn new(container: ContainerSpec) -> Self {
         Self {

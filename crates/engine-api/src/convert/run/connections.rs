@@ -51,6 +51,7 @@ pub(crate) fn network_request(
         options: EndpointOptions {
             link_local: link_local(&ipam.link_local_ips, &field("IPAMConfig.LinkLocalIPs"))?,
             sysctls: interface_sysctls(&driver_opts, &field("DriverOpts"))?,
+            ..EndpointOptions::default()
         },
         scope: shoal_engine::network::Scope::Local,
         is_missing: false,

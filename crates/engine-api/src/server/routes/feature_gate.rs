@@ -10,7 +10,7 @@ use axum::{
 use shoal_api_types::convert::options;
 use shoal_types::{
     format::FeatureLevel,
-    spec::{is_plugin, size_quota},
+    spec::{ContainerOptions, is_plugin, size_quota},
 };
 
 use super::route_labels;
@@ -135,6 +135,13 @@ pub(super) fn check_routes(backend: &Backend, spec: &wire::ServiceSpec) -> ApiRe
 /// [`FeatureLevel::PROJECTS`] if it asks for Compose's behaviour.
 pub(super) fn check_operations(backend: &Backend, spec: &wire::ServiceSpec) -> ApiResult<()> {
     if spec.labels.contains_key(options::COMPOSE) {
+        return require(backend, FeatureLevel::PROJECTS);
+    }
+    if spec
+        .labels
+        .keys()
+        .any(|label| ContainerOptions::is_label(label))
+    {
         return require(backend, FeatureLevel::PROJECTS);
     }
     if spec.labels.contains_key(options::AUTOSCALE) || spec.labels.contains_key(options::SOCKET) {

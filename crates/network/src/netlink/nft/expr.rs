@@ -1,6 +1,6 @@
 //! Expressions: the instructions that rules are made of.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use super::{NFPROTO_IPV4, NFPROTO_IPV6};
 use crate::netlink::{Batch, Net, octets};
@@ -57,6 +57,7 @@ const RTN_LOCAL: u32 = 2;
 const EQUAL: u32 = 0;
 const UNEQUAL: u32 = 1;
 const NFT_PAYLOAD_CSUM_INET: u32 = 1;
+const NFT_SOCKET_TRANSPARENT: u32 = 0;
 const NFT_LOOKUP_F_INV: u32 = 1;
 const NFT_REJECT_TCP_RST: u32 = 1;
 /// An ICMP or ICMPv6 error, depending on the packet.
@@ -166,6 +167,10 @@ pub(crate) enum Expr {
     Dnat,
     /// Translates the destination to the IPv6 address in `R0` and the port in `R4`.
     Dnat6,
+    /// Translates the destination to this address.
+    DnatTo(Ipv4Addr),
+    /// Matches if an ordinary socket of this namespace would receive the packet.
+    HasSocket,
     Snat(IpAddr),
     Masquerade,
     /// Ends the chain. Other chains can still drop the packet.
@@ -304,6 +309,16 @@ impl Expr {
             Self::DnatAddress6 => nat(batch, 1, NFPROTO_IPV6, None),
             Self::Dnat => nat(batch, 1, NFPROTO_IPV4, Some(reg::R1)),
             Self::Dnat6 => nat(batch, 1, NFPROTO_IPV6, Some(reg::R4)),
+            Self::DnatTo(addr) => {
+                immediate(batch, &addr.octets());
+                Self::DnatAddress.encode(batch);
+            }
+            Self::HasSocket => {
+                expr(batch, "socket", |b| {
+                    b.attr_be32(1, NFT_SOCKET_TRANSPARENT).attr_be32(2, reg::R0);
+                });
+                equals(batch, &[0]);
+            }
             Self::Snat(addr) => {
                 immediate(batch, &octets(*addr));
                 let version = if addr.is_ipv4() {

@@ -4,10 +4,7 @@ use std::{net::Ipv4Addr, pin::pin, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use shoal_engine::{
-    container::{
-        StepError,
-        make::{Joins, RunContext},
-    },
+    container::{StepError, make::RunContext},
     events::EventKind,
     image::{Image, Lease, ProgressSink},
     runtime::{ContainerFile, Phase},
@@ -109,7 +106,7 @@ impl Worker {
         let context = RunContext {
             addresses: crate::network::addresses(task, &set),
             gateway: self.host_address(task).await,
-            joins: Joins::default(),
+            joins: self.join_owner(task, &mut blueprint).await,
             variables: Vec::new(),
         };
         let endpoints = self.endpoints(task);

@@ -35,6 +35,7 @@ mod daemon_settings;
 mod deciding;
 mod deploy;
 mod deploy_groups;
+mod deploy_networks;
 mod deploy_tokens;
 mod deploying;
 mod dial_stdio;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value};
 use shoal_api_types::{
     client::DataKind,
-    convert::{kept_spec, options},
+    convert::{container_options, kept_spec, options},
     wire::{Mount, NetworkInspect, PortConfig, Service, ServiceSpec, json},
 };
 use shoal_types::spec::Route;
@@ -31,10 +31,24 @@ pub(super) fn describe(
 }
 
 /// Returns where a published port of `spec` accepts connections, such as "on every node".
-pub(super) fn port_scope(_spec: &ServiceSpec, port: &PortConfig) -> String {
-    match port.protocol_and_mode() {
-        (_, "host") => "on the nodes of its tasks".to_owned(),
-        _ => "on every node".to_owned(),
+pub(super) fn port_scope(spec: &ServiceSpec, port: &PortConfig) -> String {
+    let addresses = container_options::port_addresses(spec, port);
+    let is_everywhere = addresses
+        .iter()
+        .all(|addr| addr.is_loopback() || addr.is_unspecified());
+    let nodes = match port.protocol_and_mode() {
+        (_, "host") => "on the nodes of its tasks",
+        _ if is_everywhere => "on every node",
+        _ => "on the nodes that have the address",
+    };
+
+    let texts: Vec<String> = addresses.iter().map(ToString::to_string).collect();
+    match texts.join(" and ") {
+        list if list.is_empty() => nodes.to_owned(),
+        list if addresses.iter().any(std::net::IpAddr::is_unspecified) => {
+            format!("{nodes}, at {list}")
+        }
+        list => format!("{nodes}, at {list} only"),
     }
 }
 

@@ -8,6 +8,7 @@ use shoal_api_types::{
     wire::{Map, ReplicatedJob, RestartPolicy, ServiceMode, ServiceSpec},
 };
 use shoal_image_name::digest::Digest;
+use shoal_types::spec::ContainerOptions;
 
 use super::{compose::Hook, plan::is_compose};
 use crate::{names::NAMESPACE, service::no_healthcheck};
@@ -71,7 +72,11 @@ impl Step {
             options::VOLUMES,
             options::COMPOSE,
         ];
-        labels.retain(|key, _| kept.contains(&key.as_str()) || key.starts_with("shoal.group."));
+        labels.retain(|key, _| {
+            kept.contains(&key.as_str())
+                || key.starts_with("shoal.group.")
+                || ContainerOptions::is_label(key)
+        });
         let mut job = ServiceSpec {
             name: job_name(&service.name, index),
             labels,

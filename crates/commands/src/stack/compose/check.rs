@@ -6,6 +6,7 @@ use super::{
     fault::Faults,
     keys::{KEYS, Role},
     node::{Data, Entry, Node},
+    project_keys,
 };
 use crate::opts::port;
 
@@ -20,12 +21,13 @@ impl Warnings {
     }
 }
 
-/// Removes refused keys, and keys without a value, which Compose treats as absent.
-pub(super) fn check(root: &mut Node, warnings: &mut Warnings) -> Faults {
-    walk(root, "", warnings)
+/// Removes refused keys, and keys without a value, which Compose treats as absent. `is_project`
+/// selects the rules of `shoal deploy`.
+pub(super) fn check(root: &mut Node, is_project: bool, warnings: &mut Warnings) -> Faults {
+    walk(root, "", is_project, warnings)
 }
 
-fn walk(node: &mut Node, path: &str, warnings: &mut Warnings) -> Faults {
+fn walk(node: &mut Node, path: &str, is_project: bool, warnings: &mut Warnings) -> Faults {
     let mut faults = Faults::default();
     let below = |key: &str| match path {
         "" => key.to_owned(),
@@ -34,7 +36,7 @@ fn walk(node: &mut Node, path: &str, warnings: &mut Warnings) -> Faults {
     match &mut node.data {
         Data::List(items) => {
             for (index, item) in items.iter_mut().enumerate() {
-                faults.add(walk(item, path, warnings).under(index));
+                faults.add(walk(item, path, is_project, warnings).under(index));
             }
         }
         Data::Map(entries) => {
@@ -46,9 +48,9 @@ fn walk(node: &mut Node, path: &str, warnings: &mut Warnings) -> Faults {
             entries.retain_mut(|entry| {
                 if known != ["*"] {
                     let path = below(&entry.key);
-                    return visit(entry, &path, &known, &mut faults, warnings);
+                    return visit(entry, &path, &known, is_project, &mut faults, warnings);
                 }
-                faults.add(walk(&mut entry.value, &names, warnings).under(&entry.key));
+                faults.add(walk(&mut entry.value, &names, is_project, warnings).under(&entry.key));
                 true
             });
         }
@@ -57,9 +59,12 @@ fn walk(node: &mut Node, path: &str, warnings: &mut Warnings) -> Faults {
     faults
 }
 
-/// Warns about short-syntax ports that bind to a single address.
-fn addresses(ports: &Node, warnings: &mut Warnings) {
-    for item in ports.as_list().unwrap_or_default() {
+/// Removes the host addresses of short-syntax ports, and warns about them.
+fn remove_addresses(ports: &mut Node, warnings: &mut Warnings) {
+    let Data::List(items) = &mut ports.data else {
+        return;
+    };
+    for item in items {
         if let Some(text) = item.as_text()
             && port::on_address(text).is_ok_and(|(ip, _)| !ip.is_empty())
         {
@@ -68,6 +73,8 @@ fn addresses(ports: &Node, warnings: &mut Warnings) {
                 "is published on all addresses of all nodes; the host address is ignored",
                 item.line,
             );
+            let start = text.rmatch_indices(':').nth(1).map_or(0, |(at, _)| at + 1);
+            item.data = Data::Text(text[start..].to_owned());
         }
     }
 }
@@ -106,6 +113,7 @@ fn visit(
     entry: &mut Entry,
     path: &str,
     known: &[&str],
+    is_project: bool,
     faults: &mut Faults,
     warnings: &mut Warnings,
 ) -> bool {
@@ -152,6 +160,14 @@ fn visit(
         return false;
     };
     match role {
+        _ if is_project && project_keys::is_implemented(path) => {
+            let has_value = entry.value.data != Data::Null;
+            if has_value {
+                faults
+                    .add(project_keys::check_value(&entry.key, &mut entry.value).under(&entry.key));
+            }
+            has_value
+        }
         Role::Refused(why) => {
             faults.add(entry.fault(*why).under(&entry.key));
             false
@@ -159,15 +175,15 @@ fn visit(
         _ if entry.value.data == Data::Null => false,
         Role::Ignored(why) => {
             warnings.add(&entry.key, why, entry.line);
-            true
+            !project_keys::is_omitted(path, &entry.value)
         }
         Role::Works => {
             if FILE_MODES.contains(&path) {
                 file_mode(&mut entry.value, warnings);
-            } else if path == "services.*.ports" {
-                addresses(&entry.value, warnings);
+            } else if path == "services.*.ports" && !is_project {
+                remove_addresses(&mut entry.value, warnings);
             }
-            faults.add(walk(&mut entry.value, path, warnings).under(&entry.key));
+            faults.add(walk(&mut entry.value, path, is_project, warnings).under(&entry.key));
             true
         }
     }
@@ -201,7 +217,7 @@ mod tests {
 
     fn faults(yaml: &str) -> Vec<String> {
         let mut root = Node::parse(yaml).unwrap();
-        let faults = check(&mut root, &mut Warnings::default()).sorted();
+        let faults = check(&mut root, false, &mut Warnings::default()).sorted();
         let lines = faults.iter();
         lines
             .map(|fault| format!("{}: {fault}", fault.line))
@@ -231,7 +247,7 @@ mod tests {
             let text = format!("services: {{a: {{secrets: [{{source: s, mode: {mode}}}]}}}}");
             let mut root = Node::parse(&text).unwrap();
             let mut warnings = Warnings::default();
-            assert!(check(&mut root, &mut warnings).is_empty());
+            assert!(check(&mut root, false, &mut warnings).is_empty());
             let secrets = root.get("services").unwrap().get("a").unwrap();
             let secret = secrets.get("secrets").unwrap().as_list().unwrap()[0].clone();
             (secret.get("mode").unwrap().data.clone(), warnings.0.len())
@@ -264,7 +280,7 @@ mod tests {
         let mut root =
             Node::parse("services: {a: {ports: , build: , environment: {A: }}, b: }").unwrap();
         let mut warnings = Warnings::default();
-        assert!(check(&mut root, &mut warnings).is_empty());
+        assert!(check(&mut root, false, &mut warnings).is_empty());
         assert!(warnings.0.is_empty());
         let services = root.get("services").unwrap();
         let a = services.get("a").unwrap();

@@ -16,7 +16,7 @@ use super::{
     limits::{self, MAX_FILES, MAX_NESTING},
     model::{Include, Project, Service},
     node::{Data, Node, first_document},
-    project_keys::{check_builds, complete_build, keep_private_ports},
+    project_keys::{check_builds, complete_build},
     pwd,
     report::Report,
     resets::Resets,
@@ -123,10 +123,7 @@ impl File<'_> {
             pwd::record(&mounts, &root, self.environment, report);
         }
         let resets = Resets::take(&mut root);
-        if self.is_project {
-            keep_private_ports(&mut root, &mut warnings);
-        }
-        faults.add(check(&mut root, &mut warnings));
+        faults.add(check(&mut root, self.is_project, &mut warnings));
         if self.is_project {
             let invalid = check_builds(&root, &mut warnings);
             report.unparsed(&invalid);
@@ -154,6 +151,8 @@ impl File<'_> {
             if self.is_project {
                 let is_referenced = !self.within.is_empty();
                 complete_build(&mut service.build.0, self.directory, is_referenced);
+            } else {
+                unsupported::security_options(&path, service, report);
             }
             unsupported::service(&path, service, report);
         }

@@ -120,6 +120,11 @@ fn manual() -> String {
     let (mut ignored, mut refused) = (String::new(), String::new());
     for (path, role) in KEYS {
         let (parent, key) = path.rsplit_once('.').unwrap_or(("", path));
+        let mark = if super::project_keys::is_implemented(path) {
+            " †"
+        } else {
+            ""
+        };
         match role {
             Role::Works => works
                 .entry(shown(parent))
@@ -127,9 +132,9 @@ fn manual() -> String {
                 .push(format!("`{key}`")),
             Role::Ignored(why) => {
                 let why = why.trim_start_matches("has no effect: ");
-                writeln!(ignored, "| `{}` | {why} |", shown(path)).unwrap();
+                writeln!(ignored, "| `{}`{mark} | {why} |", shown(path)).unwrap();
             }
-            Role::Refused(why) => writeln!(refused, "| `{}` | {why} |", shown(path)).unwrap(),
+            Role::Refused(why) => writeln!(refused, "| `{}`{mark} | {why} |", shown(path)).unwrap(),
         }
     }
     let mut page = "| section | supported keys |\n|---|---|\n".to_owned();

@@ -15,7 +15,8 @@ pub(crate) enum Role {
 const SINGLE: &str = "has no effect: it applies only to standalone containers";
 const FINISHED_IMAGES: &str = "has no effect: build the image with shoal build, then set image";
 const LIMITS: &str = "has no effect: use deploy.resources.limits.cpus";
-const NO_DEVICES: &str = "has no effect: tasks cannot use host devices";
+const NO_DEVICES: &str =
+    "has no effect: use shoal deploy, and list paths or CDI names under devices";
 const ANY_ADDRESS: &str = "has no effect: the cluster assigns addresses; use DNS names";
 const HOOKS: &str = "has no effect: pre_start is the only supported lifecycle hook";
 const PULLED: &str = "has no effect: a node pulls an image only if it is missing";

@@ -19,6 +19,7 @@ mod node;
 mod project;
 mod project_keys;
 mod pwd;
+mod references;
 mod report;
 mod resets;
 mod service_parts;
@@ -38,7 +39,6 @@ use environment::Environment;
 use field::Field;
 use file::{Document, File};
 use node::Node;
-use report::Report;
 
 pub(crate) use field::Ignored;
 pub(crate) use model::{
@@ -46,6 +46,7 @@ pub(crate) use model::{
     Volume,
 };
 pub(crate) use project::load as load_project;
+pub(crate) use report::Report;
 pub(crate) use service_parts::{FileUse, Mount, Port};
 pub(crate) use startup::{Condition, Hook};
 pub(crate) use unsupported::SecurityOption;
@@ -225,6 +226,9 @@ pub(crate) fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result
     version(&mut project.version);
     let active = environment.profiles(&sources.profile);
     remove_inactive(&mut project, &active, &mut report);
+    if sources.is_project {
+        references::resolve(&mut project, &mut report);
+    }
     Ok(Loaded {
         project,
         name: whole.name,

@@ -34,11 +34,16 @@ sections! {
         build: Ignored<Build> = "build" with build;
         cap_add: Vec<String> = "cap_add";
         cap_drop: Vec<String> = "cap_drop";
+        cgroup: String = "cgroup";
         cgroupns_mode: Ignored<String> = "cgroupns_mode";
         cgroup_parent: Ignored<String> = "cgroup_parent";
         command: Words = "command";
         configs: Keyed<FileUse> = "configs";
         container_name: Ignored<String> = "container_name";
+        cpu_period: String = "cpu_period" with string_or_number;
+        cpu_quota: String = "cpu_quota" with string_or_number;
+        cpu_shares: String = "cpu_shares" with string_or_number;
+        cpuset: String = "cpuset" with string_or_number;
         cpus: String = "cpus" with string_or_number;
         depends_on: Dependencies = "depends_on";
         deploy: Deploy = "deploy";
@@ -76,14 +81,17 @@ sections! {
         pids_limit: i64 = "pids_limit";
         ports: Keyed<Port> = "ports";
         pre_start: Vec<Hook> = "pre_start";
-        privileged: Ignored<bool> = "privileged";
+        privileged: Ignored<Switch> = "privileged";
         profiles: Vec<String> = "profiles";
         pull_policy: Ignored<String> = "pull_policy";
         read_only: bool = "read_only";
         restart: String = "restart";
+        runtime: String = "runtime";
         scale: Option<Count> = "scale";
         secrets: Keyed<FileUse> = "secrets";
         security_opt: Vec<String> = "security_opt";
+        /// The content of the file in `security_opt`. Compose files cannot set this key.
+        seccomp_profile: String = "seccomp_profile";
         shm_size: String = "shm_size" with string_or_number;
         stdin_open: bool = "stdin_open";
         stop_grace_period: Option<GoDuration> = "stop_grace_period";
@@ -95,7 +103,9 @@ sections! {
         user: String = "user";
         oom_score_adj: i64 = "oom_score_adj";
         userns_mode: Ignored<String> = "userns_mode";
+        uts: String = "uts";
         volumes: Keyed<Mount> = "volumes";
+        volumes_from: Vec<String> = "volumes_from";
         working_dir: String = "working_dir";
         routes: Words = "x-routes" with routes;
     }
@@ -306,6 +316,20 @@ fn order(node: &Node) -> Result<String, Faults> {
     match node.as_text() {
         Some(order @ ("start-first" | "stop-first")) => Ok(order.to_owned()),
         _ => Err(node.fault("must be one of the following: \"start-first\", \"stop-first\"")),
+    }
+}
+
+/// A boolean that a later file can also turn off.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub(crate) struct Switch(pub(crate) Option<bool>);
+
+impl Field for Switch {
+    fn read(node: &Node) -> Result<Self, Faults> {
+        Option::read(node).map(Self)
+    }
+
+    fn write(&self) -> Node {
+        self.0.write()
     }
 }
 

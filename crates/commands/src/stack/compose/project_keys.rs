@@ -1,6 +1,6 @@
 //! The keys of a file that `shoal deploy` reads differently than `stack deploy`.
 
-use std::{net::IpAddr, path::Path};
+use std::path::Path;
 
 use shoal_image_name::dockerfile::is_remote;
 
@@ -12,7 +12,31 @@ use super::{
     model::Build,
     node::{Data, Node},
 };
-use crate::opts::port;
+
+/// The service keys that only `shoal deploy` implements, and that `docker stack` parses and ignores.
+const IN_SWARM_SCHEMA: [&str; 8] = [
+    "devices",
+    "domainname",
+    "ipc",
+    "links",
+    "network_mode",
+    "pid",
+    "privileged",
+    "userns_mode",
+];
+
+/// The service keys that only `shoal deploy` implements, and that `docker stack` does not know.
+const ONLY_IN_COMPOSE: [&str; 9] = [
+    "cgroup",
+    "cpu_period",
+    "cpu_quota",
+    "cpu_shares",
+    "cpuset",
+    "ports.host_ip",
+    "runtime",
+    "uts",
+    "volumes_from",
+];
 
 /// The keys below `build` that have an effect.
 const BUILD_KEYS: [&str; 14] = [
@@ -74,38 +98,43 @@ pub(super) fn complete_build(build: &mut Build, directory: &Path, is_referenced:
     build.additional_contexts.values_mut().for_each(resolve);
 }
 
-/// Removes the ports that are bound to a loopback address. A cluster would publish them on all addresses.
-pub(super) fn keep_private_ports(root: &mut Node, warnings: &mut Warnings) {
-    let Some(Data::Map(services)) = child(root, "services") else {
-        return;
-    };
-    for service in services {
-        let Some(Data::List(ports)) = child(&mut service.value, "ports") else {
-            continue;
-        };
-        ports.retain(|port| {
-            let address = match port.as_text() {
-                Some(text) => port::on_address(text).ok().map(|(address, _)| address),
-                None => port.get("host_ip").and_then(Node::as_text),
-            };
-            let address = address.map(|text| text.trim_matches(['[', ']']).parse::<IpAddr>());
-            let is_private = matches!(address, Some(Ok(address)) if address.is_loopback());
-            if is_private {
-                warnings.add(
-                    "a port on a loopback address",
-                    "is not published, because a cluster publishes on all addresses; other services can still reach it",
-                    port.line,
-                );
-            }
-            !is_private
-        });
-    }
+/// Returns whether `shoal deploy` implements the key at `path`, although `stack deploy` does not.
+pub(super) fn is_implemented(path: &str) -> bool {
+    let key = path.strip_prefix("services.*.").unwrap_or_default();
+    IN_SWARM_SCHEMA.contains(&key) || ONLY_IN_COMPOSE.contains(&key)
 }
 
-fn child<'a>(node: &'a mut Node, key: &str) -> Option<&'a mut Data> {
-    let Data::Map(entries) = &mut node.data else {
-        return None;
+/// Returns whether `stack config` omits an ignored value, as Docker does.
+pub(super) fn is_omitted(path: &str, value: &Node) -> bool {
+    let key = path.strip_prefix("services.*.").unwrap_or_default();
+    ONLY_IN_COMPOSE.contains(&key) || (key == "privileged" && !bool::read(value).unwrap_or(false))
+}
+
+/// Checks the type of an implemented key, where the model accepts any value for `stack deploy`.
+pub(super) fn check_value(key: &str, value: &mut Node) -> Faults {
+    if let ("devices", Data::List(items)) = (key, &mut value.data) {
+        items.iter_mut().for_each(shorten_device);
+    }
+
+    let checked = match key {
+        "devices" | "links" => Vec::<String>::read(value).map(drop),
+        "privileged" => bool::read(value).map(drop),
+        _ if IN_SWARM_SCHEMA.contains(&key) => String::read(value).map(drop),
+        _ => Ok(()),
     };
-    let entry = entries.iter_mut().find(|entry| entry.key == key)?;
-    Some(&mut entry.value.data)
+    checked.err().unwrap_or_default()
+}
+
+/// Rewrites a valid device from the long syntax to the short one.
+fn shorten_device(device: &mut Node) {
+    let parts = ["source", "target", "permissions"].map(|key| device.get(key)?.as_text());
+    let given: Vec<&str> = parts.into_iter().flatten().collect();
+    match parts[0] {
+        // `docker compose config` also gives a CDI name a target.
+        Some(name) if !name.starts_with('/') => device.data = Data::Text(name.to_owned()),
+        Some(_) if given.len() == device.entries().len() => {
+            device.data = Data::Text(given.join(":"))
+        }
+        _ => {}
+    }
 }

@@ -27,6 +27,7 @@ sections! {
         target: u32 = "target";
         published: u32 = "published";
         protocol: String = "protocol";
+        host_ip: String = "host_ip";
     }
 
     /// A secret or config that a service uses.
@@ -119,11 +120,16 @@ impl<T: Element> Field for Keyed<T> {
 
 impl Element for Port {
     /// The key includes the protocol. Docker uses only the published port, and so loses one of `53/tcp` and `53/udp`.
-    type Key = (u32, u32, String);
+    type Key = (u32, u32, String, String);
 
     fn key(&self) -> Self::Key {
         let target = if self.published == 0 { self.target } else { 0 };
-        (self.published, target, self.protocol.clone())
+        (
+            self.published,
+            target,
+            self.protocol.clone(),
+            self.host_ip.clone(),
+        )
     }
 
     fn short(node: &Node) -> Result<Vec<Self>, Faults> {
@@ -133,7 +139,7 @@ impl Element for Port {
         };
         let text = number.as_deref().or_else(|| node.as_text());
         let text = text.ok_or_else(|| node.fault("must be a number, string or mapping"))?;
-        let (_, mut ports) = port::on_address(text)
+        let (host_ip, mut ports) = port::on_address(text)
             .map_err(|error| node.fault(format!("Does not match format 'ports': {error}")))?;
         ports.sort_by_key(|port| port.target_port.to_string());
         let port = |port: PortConfig| Self {
@@ -141,6 +147,7 @@ impl Element for Port {
             target: port.target_port,
             published: port.published_port,
             protocol: port.protocol,
+            host_ip: host_ip.to_owned(),
             ..Self::default()
         };
         Ok(ports.into_iter().map(port).collect())

@@ -63,12 +63,15 @@ pub(super) fn service(path: &[&str; 2], service: &Service, report: &mut Report) 
         );
         report.warning_at(&[path[0], path[1], "volumes", &index.to_string()], &message);
     }
+}
+
+pub(super) fn security_options(path: &[&str; 2], service: &Service, report: &mut Report) {
     for option in &service.security_opt {
         if SecurityOption::of(option).is_none() {
             let message = format!(
                 "has no effect with {option}; the supported options are no-new-privileges, seccomp=unconfined and apparmor=unconfined"
             );
-            report.warning_at(&at("security_opt"), &message);
+            report.warning_at(&[path[0], path[1], "security_opt"], &message);
         }
     }
 }

@@ -54,7 +54,7 @@ impl Stack<'_> {
             dir: service.working_dir.clone(),
             user: service.user.clone(),
             groups: service.group_add.clone(),
-            privileges: Some(privileges(&service.security_opt)),
+            privileges: Some(privileges(service)),
             init: service.init,
             stop_signal: service.stop_signal.clone(),
             tty: service.tty,
@@ -80,9 +80,15 @@ impl Stack<'_> {
     }
 }
 
-fn privileges(options: &[String]) -> Privileges {
+fn privileges(service: &Service) -> Privileges {
     let mut privileges = Privileges::default();
-    for option in options {
+    if !service.seccomp_profile.is_empty() {
+        privileges.seccomp = Some(Seccomp {
+            mode: "custom".into(),
+            profile: service.seccomp_profile.clone().into_bytes(),
+        });
+    }
+    for option in &service.security_opt {
         match SecurityOption::of(option) {
             Some(SecurityOption::NoNewPrivileges) => privileges.no_new_privileges = true,
             Some(SecurityOption::NoSeccomp) => {

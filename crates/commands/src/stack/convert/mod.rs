@@ -13,6 +13,7 @@ use shoal_api_types::{
         ServiceSpec, TaskSpec,
     },
 };
+use shoal_types::spec::ContainerOptions;
 
 use super::compose::{FileObject, FileUse, Network, Project, Service};
 use crate::{
@@ -306,7 +307,15 @@ fn undefined<T>(kind: &str, name: &str, defined: &BTreeMap<String, T>) -> BadVal
     format!("undefined {kind} {name:?}{hint}").into()
 }
 
-fn networks_of(service: &Service) -> Vec<&str> {
+/// Returns the keys of a service's networks.
+pub(super) fn networks_of(service: &Service) -> Vec<&str> {
+    if service
+        .deploy
+        .labels
+        .contains_key(ContainerOptions::NETWORK_MODE)
+    {
+        return Vec::new();
+    }
     if service.networks.0.is_empty() {
         return vec![DEFAULT_NETWORK];
     }

@@ -6,6 +6,7 @@ mod defaults;
 mod groups;
 mod history;
 mod images;
+mod isolation;
 mod labels;
 mod lease;
 mod one_shot;

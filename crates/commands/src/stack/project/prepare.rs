@@ -7,7 +7,9 @@ use shoal_api_types::{
     wire::DeploymentCheck,
 };
 
-use super::{DeployArgs, adapt, defaults, groups, images, labels, one_shot, paths, pull_policy};
+use super::{
+    DeployArgs, adapt, defaults, groups, images, isolation, labels, one_shot, paths, pull_policy,
+};
 use crate::{
     error::{CliError, Result},
     output,
@@ -43,6 +45,11 @@ pub(super) async fn run<'a>(
     labels::apply(&mut loaded, cluster);
     pull_policy::check(&mut loaded);
     adapt::services(&mut loaded);
+    let facts = match reached {
+        Ok(_) => isolation::Facts::read(api, &loaded, cluster.supports_projects).await?,
+        Err(_) => isolation::Facts::assumed(),
+    };
+    isolation::apply(&mut loaded, &facts);
     let uploads = paths::apply(api, &mut loaded, &stack, reached.as_ref().ok().copied()).await?;
     let options = images::Options {
         no_cache: args.no_cache,

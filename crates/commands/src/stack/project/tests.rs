@@ -80,16 +80,16 @@ secrets: {token: {environment: FROM_FILE}}
     assert!(desired.secrets.is_empty() && desired.must_complete("s_migrate"));
 
     let ports = spec(&desired, "s_web").ports().iter();
-    assert_eq!(ports.map(|p| p.published_port).collect::<Vec<_>>(), [8000]);
+    assert_eq!(
+        ports.map(|p| p.published_port).collect::<Vec<_>>(),
+        [1, 8000, 9000]
+    );
     assert_eq!(
         spec(&desired, "s_db").task_template.networks[0].aliases,
         ["pg", "db"]
     );
     let warnings = loaded.report.warnings();
-    assert!(
-        matches!(&warnings[..], [only] if only.contains("loopback")),
-        "{warnings:?}"
-    );
+    assert!(warnings.is_empty(), "{warnings:?}");
 }
 
 #[test]

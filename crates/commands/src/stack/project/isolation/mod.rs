@@ -1,0 +1,119 @@
+//! Translates the Compose keys that decide what a container can reach, and who can reach it, into
+//! networks, ports and `shoal.container.*` labels.
+
+mod container;
+mod facts;
+mod network_mode;
+mod ports;
+#[cfg(test)]
+mod tests;
+
+use std::fmt::Display;
+
+use shoal_types::spec::ContainerOptions;
+
+pub(super) use self::facts::Facts;
+use crate::stack::{
+    compose::{Loaded, Report, Service},
+    convert::Stack,
+};
+
+const OLD_NODE: &str = "until all nodes run release 0.4.0 or later";
+
+pub(super) fn apply(loaded: &mut Loaded, facts: &Facts) {
+    let (project, stack) = (&mut loaded.project, Stack(&loaded.name));
+    if facts.supports_options {
+        network_mode::keep_together(&mut project.services.0, &stack);
+    }
+
+    for (name, service) in &mut project.services.0 {
+        let mut translator = Translator {
+            name,
+            service,
+            stack: &stack,
+            facts,
+            report: &mut loaded.report,
+        };
+        translator.network_mode(&mut project.networks);
+        translator.network_options(&project.networks);
+        translator.ports(&project.networks);
+        translator.container();
+        translator.profiles(&loaded.directory);
+    }
+}
+
+/// Translates one service.
+struct Translator<'a> {
+    name: &'a str,
+    service: &'a mut Service,
+    stack: &'a Stack<'a>,
+    facts: &'a Facts,
+    report: &'a mut Report,
+}
+
+impl Translator<'_> {
+    /// Adds a line to the plan.
+    fn note(&mut self, text: impl Display) {
+        let line = format!("{}: {text}", self.stack.scope(self.name));
+        self.report.plan_notes.push(line);
+    }
+
+    fn warn(&mut self, key: &str, message: &str) {
+        self.report
+            .warning_at(&["services", self.name, key], message);
+    }
+
+    fn refuse(&mut self, key: &str, message: impl Display) {
+        self.report.problem(&["services", self.name, key], message);
+    }
+
+    /// Reports a restriction that cannot be applied. A service that an earlier release deployed
+    /// without it can still be updated.
+    fn lose_isolation(&mut self, key: &str, message: &str) {
+        if self.facts.deployed.contains(&self.stack.scope(self.name)) {
+            self.warn(key, message);
+            self.note(format_args!("is not isolated, because {key} {message}"));
+        } else {
+            self.refuse(key, message);
+        }
+    }
+
+    /// Sets the container option `option`, which comes from the Compose key `key`. Returns whether
+    /// it was set.
+    fn set(&mut self, key: &str, option: &str, text: String) -> bool {
+        if text.is_empty() {
+            return false;
+        }
+        if !self.facts.supports_options {
+            match option {
+                "port_addresses" => {
+                    self.lose_isolation(key, &format!("would open on all addresses {OLD_NODE}"))
+                }
+                "network_mode" | "apparmor" | "runtime" => {
+                    self.lose_isolation(key, &format!("cannot be applied {OLD_NODE}"))
+                }
+                _ => self.warn(key, &format!("has no effect {OLD_NODE}")),
+            }
+            return false;
+        }
+        if let Err(error) = ContainerOptions::default().set(option, &text) {
+            self.refuse(key, error);
+            return false;
+        }
+
+        let label = format!("{}{option}", ContainerOptions::PREFIX);
+        self.service.deploy.labels.insert(label, text);
+        true
+    }
+}
+
+/// Makes updates stop the old task first, unless the file chooses an order.
+fn stop_first(service: &mut Service) {
+    if service.deploy.mode.ends_with("-job") {
+        return;
+    }
+    let update = service.deploy.update_config.get_or_insert_default();
+    if update.order.is_empty() {
+        "stop-first".clone_into(&mut update.order);
+    }
+}

@@ -1,0 +1,165 @@
+//! `network_mode`, and the network options that isolate containers.
+
+use std::collections::BTreeMap;
+
+use shoal_api_types::convert::options;
+
+use super::{OLD_NODE, Translator, stop_first};
+use crate::stack::{
+    compose::{Network, Service},
+    convert::{Stack, networks_of},
+};
+
+/// The key of the stack's own network that stands in for Docker's default bridge.
+const BRIDGE: &str = "default-bridge";
+
+/// Puts the services that share a loopback interface on one node.
+pub(super) fn keep_together(services: &mut BTreeMap<String, Service>, stack: &Stack<'_>) {
+    let mut first_on_host = None;
+    let mut owners = Vec::new();
+    for (name, service) in services.iter_mut() {
+        let deploy = &service.deploy;
+        let is_placed = deploy.mode.starts_with("global")
+            || !deploy.placement.constraints.is_empty()
+            || deploy
+                .replicas
+                .or(service.scale)
+                .is_some_and(|count| count.0 != 1);
+        let partner = match service.network_mode.0.strip_prefix("service:") {
+            Some(owner) => {
+                owners.push(owner.to_owned());
+                owner
+            }
+            None if service.network_mode.0 == "host" && !is_placed => {
+                first_on_host.get_or_insert(name).as_str()
+            }
+            None => continue,
+        };
+
+        if partner != name {
+            let label = service
+                .deploy
+                .labels
+                .entry(options::GROUP_WITH.to_owned())
+                .or_default();
+            label.extend((!label.is_empty()).then_some(','));
+            label.push_str(&stack.scope(partner));
+        }
+    }
+
+    // A new owner may be healthy only when the others have joined it, after the old one has exited.
+    let owners = services
+        .iter_mut()
+        .filter(|(name, _)| owners.contains(name));
+    owners.for_each(|(_, service)| stop_first(service));
+}
+
+impl Translator<'_> {
+    pub(super) fn network_mode(&mut self, networks: &mut BTreeMap<String, Network>) {
+        const KEY: &str = "network_mode";
+        let mode = self.service.network_mode.0.clone();
+
+        if let Some(owner) = mode.strip_prefix("service:") {
+            if self.set(KEY, KEY, format!("service:{}", self.stack.scope(owner))) {
+                self.share_network(owner);
+            }
+            return;
+        }
+        match mode.as_str() {
+            "" | "default" => {}
+            "none" => {
+                if self.set(KEY, KEY, mode.clone()) {
+                    self.discard_ports(&mode);
+                }
+            }
+            _ if !self.facts.supports_options => {
+                self.warn(KEY, &format!("has no effect {OLD_NODE}"))
+            }
+            "host" => {
+                self.discard_ports(&mode);
+                self.service.networks.0 = [(external(networks, &mode), None)].into();
+                self.note("uses the network of its node, so the ports that it listens on are open on that node only");
+            }
+            _ => {
+                let own = networks
+                    .iter()
+                    .find(|(key, n)| n.name == mode || self.stack.scope(key) == mode);
+                let key = match own {
+                    _ if mode == "bridge" => BRIDGE.to_owned(),
+                    _ if mode == self.stack.scope("default") => return,
+                    Some((key, _)) => key.clone(),
+                    None => external(networks, &mode),
+                };
+                networks.entry(key.clone()).or_default();
+                // The default network has the alias from `container_name`.
+                let settings = self.service.networks.0.remove("default").flatten();
+                self.service.networks.0.insert(key, settings);
+            }
+        }
+    }
+
+    fn share_network(&mut self, owner: &str) {
+        let service = &*self.service;
+        for (key, is_set) in [
+            ("ports", !service.ports.0.is_empty()),
+            ("x-routes", !service.routes.0.is_empty()),
+            ("hostname", !service.hostname.is_empty()),
+            ("dns", !service.dns.is_empty()),
+            ("extra_hosts", !service.extra_hosts.is_empty()),
+            ("links", !service.links.0.is_empty()),
+        ] {
+            if is_set {
+                self.refuse(
+                    key,
+                    format_args!("belongs to the network of service {owner}: move it there"),
+                );
+            }
+        }
+
+        self.service.ports.0.clear();
+        // Two tasks could not listen on the same port.
+        stop_first(self.service);
+        let owner = self.stack.scope(owner);
+        self.note(format_args!(
+            "shares the network of {owner}, and restarts whenever {owner} does"
+        ));
+    }
+
+    fn discard_ports(&mut self, mode: &str) {
+        if !std::mem::take(&mut self.service.ports.0).is_empty() {
+            self.warn("ports", &format!("has no effect with network_mode: {mode}"));
+        }
+    }
+
+    /// Reports the restrictions of a bridge that an overlay network lacks.
+    pub(super) fn network_options(&mut self, networks: &BTreeMap<String, Network>) {
+        let own: Vec<_> = networks_of(self.service)
+            .into_iter()
+            .filter_map(|key| networks.get(key))
+            .collect();
+        for (option, fix) in [
+            ("enable_icc", "give each service its own network"),
+            ("enable_ip_masquerade", "use internal: true"),
+        ] {
+            let key = format!("com.docker.network.bridge.{option}");
+            let mut values = own
+                .iter()
+                .filter_map(|network| network.driver_opts.get(&key));
+            if values.any(|value| value == "0" || value.eq_ignore_ascii_case("false")) {
+                self.lose_isolation(
+                    "networks",
+                    &format!("cannot apply {option}=false across nodes: {fix}"),
+                );
+            }
+        }
+    }
+}
+
+/// Declares the external network `name`, and returns its key, which no file can use.
+fn external(networks: &mut BTreeMap<String, Network>, name: &str) -> String {
+    let key = format!("network_mode:{name}");
+    let network = networks.entry(key.clone()).or_default();
+    name.clone_into(&mut network.name);
+    network.external.external = true;
+    key
+}

@@ -2,9 +2,8 @@
 //! a stable interface.
 
 use shoal_raft_store::State;
-use shoal_types::{ServiceId, spec::ServiceSpec};
+use shoal_types::{ServiceId, Timestamp, spec::ServiceSpec};
 
-use crate::control::{ControlError, validate};
 pub use crate::{
     brain::{Brain, Plan},
     cluster::standing::{Repair, Standing},
@@ -19,8 +18,22 @@ pub use crate::{
         set_volume_home, transfers,
     },
 };
+use crate::{
+    control::{ControlError, validate},
+    problems::{Problem, Tracker},
+    usage::ClusterUsage,
+};
 
 /// Validates the new spec of service `id`, as `Control::update_service` does.
 pub fn check_update(state: &State, id: ServiceId, spec: &ServiceSpec) -> Result<(), ControlError> {
     validate::service(state, Some(id), spec)
+}
+
+/// Returns the problems that `shoal status` lists if `state` does not change for five minutes.
+pub fn lasting_problems(state: &State, now: Timestamp) -> Vec<Problem> {
+    let (mut tracker, usage) = (Tracker::new(state), ClusterUsage::default());
+    tracker.update(state, &usage, now);
+
+    let later = now.after(std::time::Duration::from_mins(5));
+    tracker.update(state, &usage, later).0.list
 }

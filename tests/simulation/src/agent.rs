@@ -289,6 +289,7 @@ impl World {
 
     fn execute(&mut self, host: usize, effect: Effect, networks_fail: bool) {
         let (now, sweeps) = (self.now, !self.is(Mutant::NoSweep));
+        let reports = !(self.is(Mutant::NoReportAfterRestore) && self.was_restored());
         let machine = &mut self.hosts[host];
         let agent = &mut machine.agent;
         let mut succeeded = true;
@@ -313,7 +314,7 @@ impl World {
                 agent.workers.insert(task.id, worker);
                 self.assign(host, task.id, Some(task.clone()));
             }
-            Effect::Report(tasks) => {
+            Effect::Report(tasks) if reports => {
                 for id in tasks {
                     agent.outbox.put(*id, agent.workers[id].status.clone());
                 }

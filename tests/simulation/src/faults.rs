@@ -107,7 +107,7 @@ impl World {
         }
     }
 
-    fn crash_for(&mut self, host: usize, machine_too: bool, from: u64, to: u64) {
+    pub(crate) fn crash_for(&mut self, host: usize, machine_too: bool, from: u64, to: u64) {
         if self.hosts[host].up {
             self.crash(host, machine_too);
             let pause = self.between(from, to);

@@ -58,6 +58,15 @@ impl Witness {
         }
     }
 
+    /// Starts a new history from a backup. The managers no longer know where earlier tasks run.
+    pub(crate) fn restore(&mut self, state: State) {
+        let old = std::mem::replace(self, Self::new(state));
+        (self.start_first, self.doubtful) = (old.start_first, old.doubtful);
+
+        let tasks = old.state.tasks().chain(self.state.tasks());
+        self.doubtful.extend(tasks.map(|task| task.id));
+    }
+
     pub(crate) fn state(&self) -> &State {
         &self.state
     }
@@ -169,7 +178,9 @@ impl Witness {
             } if status.state.is_terminal() => {
                 self.doubtful.insert(*id);
             }
-            Change::CreateService { id, spec } | Change::CreateServiceWith { id, spec, .. }
+            Change::CreateService { id, spec }
+            | Change::CreateServiceWith { id, spec, .. }
+            | Change::UpdateServiceSpec { id, spec, .. }
                 if spec.update.order == UpdateOrder::StartFirst
                     && !spec.extensions.single_writer =>
             {

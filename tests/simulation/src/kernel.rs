@@ -21,8 +21,9 @@ pub(crate) struct Program {
     pub(crate) phase: Phase,
     pub(crate) service: ServiceId,
     pub(crate) slot: TaskSlot,
-    /// The claimed volumes that it mounts.
+    /// The volumes and host paths that it mounts.
     pub(crate) volumes: Vec<String>,
+    pub(crate) writable: Vec<String>,
     /// When it was started, by the count of the kernel.
     pub(crate) start: u64,
     /// It was asked to end.

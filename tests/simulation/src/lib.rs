@@ -24,6 +24,7 @@ mod manager;
 pub mod membership;
 mod mutants;
 mod network;
+mod projects;
 pub mod rotation;
 mod routes;
 pub mod scale;
@@ -64,9 +65,15 @@ pub enum Scenario {
     Stateful,
     /// Stateless services with routes. No seed chooses it.
     Routed,
+    /// A Compose project with shared data, and manager restores. No seed chooses it.
+    Projects,
 }
 
 impl Scenario {
+    fn has_disks(self) -> bool {
+        matches!(self, Self::Stateful | Self::Projects)
+    }
+
     fn of(seed: u64, options: Options) -> Self {
         options.scenario.unwrap_or(match seed % 4 {
             0 => Self::Released,
@@ -152,8 +159,25 @@ fn run_once(seed: u64, options: Options) -> Result<Summary, Box<Failure>> {
         1..=6 => shape.random_range(6..=10),
         _ => shape.random_range(3..=5),
     };
-    let mut world = World::new(seed, managers, hosts.max(managers), options);
-    let outcome = catch_unwind(AssertUnwindSafe(|| chaos_then_rest(&mut world, &mut shape)));
+    let is_project = options.scenario == Some(Scenario::Projects);
+    let mut world = if is_project {
+        // Only a single manager is restored.
+        World::new(
+            seed,
+            if managers == 5 { 3 } else { 1 },
+            hosts.min(4),
+            options,
+        )
+    } else {
+        World::new(seed, managers, hosts.max(managers), options)
+    };
+
+    let script = if is_project {
+        projects::run
+    } else {
+        chaos_then_rest
+    };
+    let outcome = catch_unwind(AssertUnwindSafe(|| script(&mut world, &mut shape)));
     if let Err(panic) = outcome {
         let text = panic
             .downcast_ref::<String>()

@@ -38,6 +38,9 @@ struct Arguments {
     /// Give the services routes.
     #[arg(long)]
     routed: bool,
+    /// Deploy Compose projects with shared data, and restore the manager.
+    #[arg(long, conflicts_with = "routed")]
+    projects: bool,
     /// Print everything that happens.
     #[arg(long)]
     verbose: bool,
@@ -67,7 +70,11 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let options = Options {
-        scenario: arguments.routed.then_some(Scenario::Routed),
+        scenario: if arguments.projects {
+            Some(Scenario::Projects)
+        } else {
+            arguments.routed.then_some(Scenario::Routed)
+        },
         ..Options::default()
     };
     if let Some(seed) = arguments.seed {

@@ -23,7 +23,6 @@ use shoal_types::{
 };
 
 use crate::{
-    Scenario,
     log::{Effect, Message, Replica},
     mutants::Mutant,
     users::Answer,
@@ -223,7 +222,7 @@ impl World {
         if let Some(lead) = &mut manager.lead {
             lead.liveness.pulse(now);
         }
-        if self.scenario == Scenario::Stateful {
+        if self.scenario.has_disks() {
             self.commit_descriptions(host);
             self.start_transfers(host);
         }

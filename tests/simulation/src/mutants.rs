@@ -38,10 +38,16 @@ pub enum Mutant {
     PruneEverything,
     /// A task stops although a router reports open requests to it.
     IgnoreOpenRequests,
+    /// Services that share data are placed independently.
+    NoGroups,
+    /// Agents do not tell a restored manager which of its tasks have ended.
+    NoReportAfterRestore,
+    /// A restored manager ignores the nodes' newer copies of volumes.
+    NoCopiesAfterRestore,
 }
 
 impl Mutant {
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 20] = [
         Self::StalePlan,
         Self::LostUpdate,
         Self::PlanTwice,
@@ -59,5 +65,8 @@ impl Mutant {
         Self::SkipLastWrite,
         Self::PruneEverything,
         Self::IgnoreOpenRequests,
+        Self::NoGroups,
+        Self::NoReportAfterRestore,
+        Self::NoCopiesAfterRestore,
     ];
 }

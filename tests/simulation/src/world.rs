@@ -221,7 +221,7 @@ impl World {
         let scenario = Scenario::of(seed, options);
         let level = match scenario {
             Scenario::Released => FeatureLevel::BASE,
-            Scenario::Stateless | Scenario::Stateful | Scenario::Routed => FeatureLevel::CURRENT,
+            _current => FeatureLevel::CURRENT,
         };
         let mut state = State::default();
         let mut changes = cluster::founding();
@@ -437,7 +437,7 @@ impl World {
         self.note(|| format!("host {host} starts its daemon (life {life})"));
         self.manager_starts(host);
         self.agent_starts(host);
-        if self.scenario == Scenario::Stateful {
+        if self.scenario.has_disks() {
             self.later(host, Duration::ZERO, What::DiskTick);
         }
         if self.scenario == Scenario::Routed {
@@ -485,7 +485,7 @@ impl World {
             return;
         }
         program.phase = Phase::Exited(code);
-        for name in program.volumes.clone() {
+        for name in program.writable.clone() {
             self.write(host, &name);
         }
         self.note(|| format!("host {host}: container of {task} exits with {code}"));

@@ -53,6 +53,18 @@ fn hosts_have_one_owner_and_tasks_drain_before_they_stop() {
     }
 }
 
+#[test]
+fn a_project_sees_all_its_writes_and_runs_or_status_names_the_problem() {
+    give_way();
+    let options = Options {
+        scenario: Some(Scenario::Projects),
+        ..Options::default()
+    };
+    if let Some(failure) = run_all(0..200, 1, options, false).1.first() {
+        panic!("{failure} --projects");
+    }
+}
+
 /// Seeds that once found something.
 #[test]
 fn what_was_found_once_stays_found() {
@@ -120,6 +132,9 @@ mod mutants_slow {
                 scenario: Some(match mutant {
                     Mutant::SkipLastWrite | Mutant::PruneEverything => Scenario::Stateful,
                     Mutant::IgnoreOpenRequests => Scenario::Routed,
+                    Mutant::NoGroups
+                    | Mutant::NoReportAfterRestore
+                    | Mutant::NoCopiesAfterRestore => Scenario::Projects,
                     _ => Scenario::Released,
                 }),
                 ..Options::default()

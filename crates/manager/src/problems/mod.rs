@@ -17,8 +17,8 @@ mod tests;
 mod tracker;
 mod volumes;
 
-pub(crate) use self::run::run;
 pub use self::{
     problem::{Problem, ProblemKind, Problems},
     tasks::abandoned_tasks,
 };
+pub(crate) use self::{run::run, tracker::Tracker};

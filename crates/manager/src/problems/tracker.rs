@@ -19,7 +19,7 @@ const WARM_UP: Duration = Duration::from_secs(45);
 
 /// The leader's memory between passes. A new leader rebuilds it from the state.
 #[derive(Debug)]
-pub(super) struct Tracker {
+pub(crate) struct Tracker {
     /// The time of the first pass.
     started_at: Option<Timestamp>,
     failures: Failures,
@@ -27,7 +27,7 @@ pub(super) struct Tracker {
 }
 
 impl Tracker {
-    pub(super) fn new(state: &State) -> Self {
+    pub(crate) fn new(state: &State) -> Self {
         Self {
             started_at: None,
             failures: Failures::new(state),
@@ -49,7 +49,7 @@ impl Tracker {
     }
 
     /// Returns the problems at `now`, and the next time at which they may change although the inputs do not.
-    pub(super) fn update(
+    pub(crate) fn update(
         &mut self,
         state: &State,
         usage: &ClusterUsage,

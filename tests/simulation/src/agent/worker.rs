@@ -8,6 +8,7 @@ use shoal_types::{TaskId, TaskState, TaskStatus, object::Task};
 
 use super::{ATTEMPTS, Busy, EFFECT_RETRY, Work, Worker};
 use crate::{
+    data,
     kernel::{Phase, Program},
     world::{Event, What, World},
 };
@@ -140,14 +141,14 @@ impl World {
                     let err = "the volume is missing or stale".to_owned();
                     self.enter(host, id, TaskState::Rejected, "preparing", err);
                 } else {
-                    let claims = task.extensions.volumes.iter();
                     let machine = &mut self.hosts[host];
                     machine.kernel.starts += 1;
                     let program = Program {
                         phase: Phase::Created,
                         service: task.service,
                         slot: task.slot.clone(),
-                        volumes: claims.map(|claim| claim.name.clone()).collect(),
+                        volumes: data::sources(&task, |_| true),
+                        writable: data::sources(&task, |mount| !mount.read_only),
                         start: machine.kernel.starts,
                         signalled: false,
                     };

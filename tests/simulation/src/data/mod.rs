@@ -15,20 +15,21 @@ use rand::{RngExt, rngs::StdRng, seq::IndexedRandom};
 use shoal_types::{
     ServiceId,
     image::CopyStatus,
-    object::{NodeDescription, VolumeCopy},
+    object::NodeDescription,
     spec::{ServiceMode, ServiceSpec, UpdateOrder, VolumePolicy},
 };
 
 pub(crate) use self::{
     images::is_cluster_image,
     schedules::RunWitness,
-    volumes::{TransferStep, waits_at_home},
+    volumes::{TransferStep, sources, waits_at_home},
 };
 use crate::world::{What, World};
 
 /// The contents of a machine's disk, which survive crashes and reboots.
 #[derive(Debug, Default)]
 pub(crate) struct Disk {
+    /// The volumes by name, and the host directories by path.
     volumes: BTreeMap<String, volumes::Replica>,
     images: BTreeSet<String>,
     /// Images that were built here and that no assignment has named yet. Users do not prune these.
@@ -40,13 +41,11 @@ pub(crate) struct Disk {
 impl Disk {
     /// Adds the volumes and images to a node's description.
     pub(crate) fn describe(&self, description: &mut NodeDescription) {
-        let copies = self.volumes.iter().map(|(name, replica)| {
-            let copy = VolumeCopy {
-                epoch: replica.epoch,
-                ..VolumeCopy::default()
-            };
-            (name.clone(), copy)
-        });
+        let volumes = self
+            .volumes
+            .iter()
+            .filter(|(name, _)| !name.starts_with('/'));
+        let copies = volumes.map(|(name, replica)| (name.clone(), replica.describe()));
         description.extensions.volumes = copies.collect();
         let images = &mut description.extensions.images;
         images.clone_from(&self.image_statuses);

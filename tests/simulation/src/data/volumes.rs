@@ -7,11 +7,13 @@ use shoal_node_agent::for_simulation::needs_manager;
 use shoal_raft_store::State;
 use shoal_types::{
     NodeId,
-    object::{FirstUse, Service, Task},
+    object::{FirstUse, NodeDescription, Service, Task, VolumeCopy},
     spec::{Mount, MountKind, ServiceMode, ServiceSpec, VolumePolicy},
+    template,
 };
 
 use crate::{
+    Scenario,
     kernel::Phase,
     mutants::Mutant,
     world::{What, World},
@@ -22,10 +24,37 @@ const SLOT: &str = "{{.Task.Slot}}";
 /// One node's copy of a volume.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Replica {
-    pub(super) epoch: u64,
+    epoch: u64,
     writes: BTreeSet<u64>,
     /// The copy was sent or received, and no container has used it since.
     is_untouched: bool,
+    /// Like `is_untouched`, but only on the source of a move.
+    was_sent: bool,
+}
+
+impl Replica {
+    pub(super) fn describe(&self) -> VolumeCopy {
+        VolumeCopy {
+            epoch: self.epoch,
+            is_empty: self.writes.is_empty(),
+            has_task_data: true,
+            was_sent: self.was_sent,
+            ..VolumeCopy::default()
+        }
+    }
+}
+
+/// Returns the volume names and host paths of the task's mounts that `select` accepts.
+pub(crate) fn sources(task: &Task, select: impl Fn(&&Mount) -> bool) -> Vec<String> {
+    let source = |mount: &Mount| match &mount.kind {
+        MountKind::Volume { name, .. } => {
+            Some(template::expanded(name, task, &NodeDescription::default()))
+        }
+        MountKind::Bind(bind) => Some(bind.source.display().to_string()),
+        _ => None,
+    };
+    let mounts = task.spec.container.mounts.iter();
+    mounts.filter(select).filter_map(source).collect()
 }
 
 /// The next step of a transfer. A crash or a new leader can interrupt it between any two.
@@ -87,7 +116,7 @@ impl World {
             let Some(copy) = copy.filter(|copy| copy.epoch == claim.epoch) else {
                 return false;
             };
-            copy.is_untouched = false;
+            (copy.is_untouched, copy.was_sent) = (false, false);
             true
         })
     }
@@ -102,6 +131,9 @@ impl World {
 
     /// Checks that a starting task has all earlier writes and is the only writer, unless its policy may give up data.
     pub(crate) fn open_volumes(&mut self, host: usize, task: &Task) {
+        if self.scenario == Scenario::Projects {
+            return self.open_shared_volumes(host, task);
+        }
         if task.spec.container.mounts.len() != task.extensions.volumes.len() {
             self.violate(
                 "volumes are claimed",
@@ -126,6 +158,25 @@ impl World {
             }
             self.write(host, name);
         }
+    }
+
+    /// Mounts the volumes of a project's task, which may have no claims, readers and other writers.
+    fn open_shared_volumes(&mut self, host: usize, task: &Task) {
+        for name in sources(task, |_| true) {
+            self.ledger.writes.entry(name.clone()).or_default();
+            let copy = self.hosts[host].disk.volumes.entry(name).or_default();
+            (copy.is_untouched, copy.was_sent) = (false, false);
+        }
+
+        for name in sources(task, |mount| !mount.read_only) {
+            self.write(host, &name);
+        }
+        self.check_writes_are_visible();
+    }
+
+    pub(crate) fn has_all_writes(&self, host: usize, name: &str) -> bool {
+        let copy = self.hosts[host].disk.volumes.get(name);
+        copy.map(|copy| &copy.writes) == self.ledger.writes.get(name)
     }
 
     /// Records a write. Programs write when they start and when they exit.
@@ -230,6 +281,7 @@ impl World {
             }
             let copy = copies.get_mut(&volume.name)?;
             copy.is_untouched |= transfer.is_final();
+            copy.was_sent |= transfer.is_final();
             let is_current = volume.first_use != FirstUse::Refuse || copy.epoch == volume.epoch;
             let mut writes = copy.writes.clone();
             if self.is(Mutant::SkipLastWrite) {
@@ -275,6 +327,7 @@ impl World {
                         epoch,
                         writes,
                         is_untouched: true,
+                        was_sent: false,
                     },
                 );
             }

@@ -10,7 +10,7 @@ use shoal_manager::{
 use shoal_raft_store::{Change, Command};
 use shoal_types::{
     NodeId, TaskId, Timestamp,
-    wire::{AgentMessage, ManagerMessage, ManagerPeer},
+    wire::{AgentMessage, Farewell, ManagerMessage, ManagerPeer},
 };
 
 use super::{COALESCE, LEADER_TIMEOUT, Outcome, REPORTS_RETRY, Report, Session, Waiting};
@@ -102,6 +102,14 @@ impl World {
             self.send(stream, Payload::Manager(ManagerMessage::Refused { reason }));
             return;
         }
+        if self.scenario == Scenario::Projects && now < until && !self.store_volumes(host, node) {
+            let greet = What::Greet {
+                stream,
+                node,
+                until,
+            };
+            return self.later(host, Duration::from_millis(50), greet);
+        }
         let session = Session {
             stream,
             sent: None,
@@ -127,6 +135,41 @@ impl World {
         if idle {
             self.wake(host, Duration::ZERO);
         }
+    }
+
+    /// Queues the description of a connecting node. Returns whether the state has its volumes, which
+    /// a new session waits for.
+    fn store_volumes(&mut self, host: usize, node: NodeId) -> bool {
+        let Some(index) = self.hosts.iter().position(|other| other.node == node) else {
+            return true;
+        };
+        let description = self.hosts[index].description(index);
+
+        let stored = self.manager(host).state.node(&node);
+        let is_stored = stored.is_none_or(|stored| stored.description == description);
+        if let Some(lead) = self.lead(host) {
+            lead.descriptions.insert(node, description);
+        }
+        is_stored
+    }
+
+    /// Tells the leader that the machine `host` is shutting down.
+    pub(crate) fn announce_shutdown(&mut self, host: usize) {
+        let (node, now) = (self.hosts[host].node, self.now);
+        let Some(leader) = self.leader() else { return };
+        if let Some(lead) = self.lead(leader) {
+            lead.liveness.farewell(node, Farewell::Shutdown, now);
+            // The leader may now mark the node as down without a timeout.
+            lead.heard.insert(node, (Timestamp::EPOCH, None));
+        }
+
+        let session = self
+            .lead(leader)
+            .and_then(|lead| lead.sessions.remove(&node));
+        if let Some((session, lead)) = session.zip(self.lead(leader)) {
+            lead.liveness.closed(node, session.stream, now);
+        }
+        self.wake(leader, Duration::ZERO);
     }
 
     pub(crate) fn manager_closed(&mut self, host: usize, stream: u64) {
@@ -196,6 +239,9 @@ impl World {
 
     /// Proposes the descriptions that differ from the state.
     pub(super) fn commit_descriptions(&mut self, host: usize) {
+        if self.is(Mutant::NoCopiesAfterRestore) && self.was_restored() {
+            return;
+        }
         let now = self.now;
         let manager = self.manager(host);
         let Some(lead) = manager.lead.as_mut().filter(|lead| lead.describe_at <= now) else {

@@ -1,0 +1,115 @@
+//! The application's view: every task sees every acknowledged write, and every desired task really
+//! runs. Otherwise `shoal status` must name the volume or the service.
+//!
+//! The checks read the kernels and disks, never the managers' records of tasks and homes.
+
+use std::time::Duration;
+
+use shoal_manager::for_simulation::lasting_problems;
+use shoal_types::spec::Availability;
+
+use crate::{kernel::Phase, world::World};
+
+/// How long a cluster without faults may take to repair itself.
+const REPAIR: Duration = Duration::from_secs(90);
+/// For this many seconds in a row, the application must work.
+const STABLE: u32 = 4;
+
+/// Something that a user of the application would notice.
+struct Symptom {
+    invariant: &'static str,
+    /// The volume, service or node that a problem must name.
+    object: String,
+    detail: String,
+}
+
+impl World {
+    /// Waits until the application works. With `may_report`, a listed problem is accepted instead.
+    pub(super) fn expect_working_application(&mut self, may_report: bool) {
+        let (deadline, mut stable) = (self.now.after(REPAIR), 0);
+        while self.violation.is_none() && stable < STABLE && self.now < deadline {
+            self.wait(Duration::from_secs(1));
+            let works = self.leader().is_some() && self.symptoms().is_empty();
+            stable = if works { stable + 1 } else { 0 };
+        }
+
+        let problems = lasting_problems(self.witness.state(), self.now);
+        for symptom in self.symptoms() {
+            let mut names = problems.iter().flat_map(|p| [&p.object, &p.service]);
+            if !may_report || !names.any(|name| *name == symptom.object) {
+                let detail = format!("{}; status lists {problems:?}", symptom.detail);
+                self.violate(symptom.invariant, detail);
+            }
+        }
+    }
+
+    /// Runs whenever a program starts. Only a restored manager may use a wrong copy for a while,
+    /// because it has yet to learn about the others.
+    pub(crate) fn check_writes_are_visible(&mut self) {
+        if !self.was_restored()
+            && let Some(symptom) = self.missing_writes().pop()
+        {
+            self.violate(symptom.invariant, symptom.detail);
+        }
+    }
+
+    fn symptoms(&self) -> Vec<Symptom> {
+        let mut symptoms = self.missing_writes();
+        symptoms.extend(self.missing_replicas());
+        symptoms.extend(self.unfinished_drains());
+        symptoms
+    }
+
+    fn missing_writes(&self) -> Vec<Symptom> {
+        let mut symptoms = Vec::new();
+        for (host, machine) in self.hosts.iter().enumerate() {
+            let programs = machine.kernel.containers.iter();
+            for (task, program) in programs.filter(|(_, p)| p.phase == Phase::Running) {
+                let stale = program
+                    .volumes
+                    .iter()
+                    .filter(|name| !self.has_all_writes(host, name));
+                symptoms.extend(stale.map(|name| Symptom {
+                    invariant: "every task sees every write",
+                    object: name.clone(),
+                    detail: format!("{task} on host {host} misses writes to {name}"),
+                }));
+            }
+        }
+        symptoms
+    }
+
+    fn missing_replicas(&self) -> impl Iterator<Item = Symptom> {
+        self.witness.state().services().filter_map(|service| {
+            let programs = self
+                .hosts
+                .iter()
+                .flat_map(|host| host.kernel.containers.values());
+            let running = programs.filter(|p| p.service == service.id && p.phase == Phase::Running);
+            let (running, desired) = (running.count() as u64, service.replicas()?);
+            let name = &service.spec.name;
+            (running != desired).then(|| Symptom {
+                invariant: "every desired task runs",
+                object: name.clone(),
+                detail: format!("{name} runs {running} of {desired} replicas"),
+            })
+        })
+    }
+
+    fn unfinished_drains(&self) -> impl Iterator<Item = Symptom> {
+        self.hosts.iter().filter_map(|host| {
+            let node = self.witness.state().node(&host.node)?;
+            let is_busy = host
+                .kernel
+                .containers
+                .values()
+                .any(|p| p.phase == Phase::Running);
+            let name = &node.description.hostname;
+            (is_busy && node.spec.availability == Availability::Drain).then(|| Symptom {
+                invariant: "every drain ends",
+                object: name.clone(),
+                detail: format!("{name} still runs tasks"),
+            })
+        })
+    }
+}

@@ -3,7 +3,7 @@
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     Timestamp,
-    object::{Node, Volume, VolumeCopy},
+    object::{MovePhase, Node, Volume, VolumeCopy},
 };
 
 use super::group::{copy_on, node_name};
@@ -12,7 +12,14 @@ use super::group::{copy_on, node_name};
 /// reveals this even while the node that received the data is down.
 fn was_sent_away(state: &State, volume: &Volume) -> bool {
     let body = &volume.body;
-    home_copy(state, volume).is_some_and(|copy| copy.was_sent && copy.epoch >= body.last_epoch)
+    // The backup may have been taken before the last pass of the move.
+    let is_early = was_restored(state) && body.moving.is_some_and(|m| m.phase < MovePhase::Syncing);
+    home_copy(state, volume)
+        .is_some_and(|copy| copy.was_sent && (is_early || copy.epoch >= body.last_epoch))
+}
+
+fn was_restored(state: &State) -> bool {
+    state.cluster().is_some_and(|cluster| cluster.epoch > 0)
 }
 
 fn home_copy(state: &State, volume: &Volume) -> Option<VolumeCopy> {
@@ -22,17 +29,26 @@ fn home_copy(state: &State, volume: &Volume) -> Option<VolumeCopy> {
 /// Returns the newest copy that the record does not know. Unless the managers were restored, such
 /// a copy comes from another cluster.
 fn newer_copy<'a>(state: &'a State, volume: &Volume) -> Option<(&'a Node, VolumeCopy)> {
-    let was_restored = state.cluster().is_some_and(|cluster| cluster.epoch > 0);
     let was_sent = was_sent_away(state, volume);
-    if volume.body.home.is_none() || !(was_restored || was_sent) {
+    if volume.body.home.is_none() || !(was_restored(state) || was_sent) {
         return None;
     }
 
+    // A task has used the result of a move that the record regards as unfinished or failed.
+    let body = &volume.body;
+    let has_taken_over = |copy: &VolumeCopy| {
+        copy.epoch > body.epoch
+            && copy.epoch == body.last_epoch
+            && copy.has_task_data
+            && home_copy(state, volume).is_some_and(|home| home.was_sent)
+    };
     let copies = state
         .nodes()
         .filter_map(|node| Some((&**node, copy_on(node, &volume.name)?)));
     copies
-        .filter(|(_, copy)| !copy.has_options && copy.epoch > volume.body.last_epoch)
+        .filter(|(_, copy)| {
+            !copy.has_options && (copy.epoch > body.last_epoch || has_taken_over(copy))
+        })
         .filter(|(node, copy)| was_sent || !copy.is_empty || Some(node.id) == volume.body.home)
         .max_by_key(|(_, copy)| copy.epoch)
 }

@@ -110,3 +110,41 @@ fn a_user_can_select_the_copy_that_an_unknown_move_left() {
         assert_eq!(world.running("db"), [1]);
     }
 }
+
+fn mark_restored(world: &mut World) {
+    let mut cluster = Box::new((**world.state.cluster().unwrap()).clone());
+    cluster.epoch += 1;
+    let version = cluster.meta.version;
+    world.commit(vec![Change::UpdateCluster { version, cluster }]);
+}
+
+#[test]
+fn restored_managers_finish_a_move_that_ended_after_their_backup() {
+    for mut world in databases(Follow) {
+        super::request_move(&mut world, "data", 3).unwrap();
+        let epoch = world.volume("data").last_epoch;
+        mark_restored(&mut world);
+        world.edit_copy(1, "data", |copy| copy.was_sent = true);
+        world.settle();
+        assert!(world.running("db").is_empty());
+
+        world.edit_copy(3, "data", |copy| {
+            (copy.epoch, copy.has_task_data) = (epoch, true)
+        });
+        world.settle();
+        assert_eq!(world.running("db"), [3]);
+    }
+}
+
+#[test]
+fn restored_managers_do_not_choose_between_two_used_copies() {
+    for mut world in databases(Prefer) {
+        mark_restored(&mut world);
+        world.store(3, "data", Some(world.volume("data").epoch + 5000));
+        world.settle();
+        assert!(world.reason("db").contains("newer copy on node-3"));
+
+        set_home(&mut world, 1);
+        assert_eq!(world.running("db"), [1]);
+    }
+}

@@ -7,6 +7,7 @@ mod cluster;
 mod deployments;
 mod failures;
 mod findings;
+mod groups;
 pub(crate) mod problem;
 mod routes;
 mod run;

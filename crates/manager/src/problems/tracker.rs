@@ -9,6 +9,7 @@ use super::{
     cluster, deployments,
     failures::Failures,
     findings::{Finding, Findings, Key},
+    groups,
     problem::Problems,
     routes, services,
 };
@@ -65,6 +66,7 @@ impl Tracker {
             wake_at: None,
         };
         cluster::check(&mut findings);
+        groups::check(&mut findings);
         deployments::check(&mut findings);
         routes::check(&mut findings);
         for service in state.services() {

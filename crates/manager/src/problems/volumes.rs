@@ -24,7 +24,7 @@ const LIST_VOLUMES: &str = "shoal volume ls --cluster";
 /// The number of services or nodes that a message names.
 const MAX_NAMES: usize = 4;
 /// How long a drain may take before it is listed.
-const DRAIN_DELAY: Duration = Duration::from_mins(2);
+pub(super) const DRAIN_DELAY: Duration = Duration::from_mins(2);
 
 pub(super) fn check(findings: &mut Findings<'_>) {
     let state = findings.state;

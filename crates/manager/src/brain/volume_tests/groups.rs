@@ -14,7 +14,8 @@ use super::{
     world::{World, spec},
 };
 use crate::{
-    DryRun, GroupForecast, orchestrate::update_order, testing::node_id, volumes::VolumeError,
+    DryRun, GroupForecast, for_simulation::lasting_problems, orchestrate::update_order,
+    testing::node_id, volumes::VolumeError,
 };
 
 /// Returns a Compose service. Each mount is a volume or a host path, and may end in `:ro`.
@@ -115,6 +116,11 @@ fn nodes(world: &World, services: &[&str]) -> Vec<u32> {
         .iter()
         .flat_map(|name| world.running(name))
         .collect()
+}
+
+fn problems(world: &World) -> String {
+    let problems = lasting_problems(&world.state, world.now).into_iter();
+    problems.map(|problem| problem.message).collect()
 }
 
 fn remove(world: &mut World, name: &str) {
@@ -446,4 +452,27 @@ fn the_policy_applies_to_a_group_that_cannot_leave_a_drained_node() {
             );
         }
     }
+}
+
+#[test]
+fn a_split_host_path_is_a_problem_until_its_writers_name_a_node() {
+    let (mut world, web) = (World::current(), || member("web", 2, &["/srv"]));
+    create_ungrouped(&mut world, web());
+    deploy(&mut world, &[web()]);
+    assert!(problems(&world).contains("/srv has separate files on node-1, node-2"));
+
+    deploy(&mut world, &[bound(2, web())]);
+    assert_eq!(
+        (world.running("web"), problems(&world).contains("/srv")),
+        (vec![2, 2], false)
+    );
+}
+
+#[test]
+fn a_drain_that_a_host_path_blocks_is_a_problem() {
+    let mut web = member("web", 2, &["/srv"]);
+    web.update.order = UpdateOrder::StartFirst;
+    let mut world = deployed(&[web]);
+    world.set_availability(1, Availability::Drain);
+    assert!(problems(&world).contains("a task of web: its host path /srv is on node-1"));
 }

@@ -239,7 +239,8 @@ impl<'a> Case<'a> {
         }
         // The move would stop the job halfway, and it may be a migration.
         if let Some(job) = self.running_job(source.id).filter(|_| !is_drained(source)) {
-            return Progress::Waiting(format!("{location}, and moves when {job} has ended"));
+            let to = node_name(state, home);
+            return Progress::Waiting(format!("its group is moving to {to} once {job} has ended"));
         }
 
         let moving = cargo.new_move(source.id, home, false);

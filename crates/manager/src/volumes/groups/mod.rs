@@ -26,5 +26,6 @@ pub(crate) use self::{
     forecast::{empty_volumes, forecast},
     members::ServiceGroup,
     records::{home_records, membership, volume_records},
+    survey::split_paths,
 };
 pub(super) use self::{records::is_grouped, survey::Survey};

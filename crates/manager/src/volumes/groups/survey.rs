@@ -8,8 +8,8 @@ use std::{
 use shoal_raft_store::State;
 use shoal_types::{
     NodeId, TaskState,
-    object::{Task, TaskSlot, kind},
-    spec::Constraint,
+    object::{Service, Task, TaskSlot, kind},
+    spec::{Constraint, TaskSpec, VolumePolicy},
 };
 
 use super::{
@@ -97,13 +97,54 @@ impl Survey {
         }
 
         let pin = self.pins.iter().find(|pin| pin.nodes.len() > 1)?;
-        Some(format!(
-            "the {} has separate files on {}. Copy them to one node, and give each service that \
-             writes to it the constraint node.hostname==NODE",
-            describe(&pin.path),
-            node_names(state, &pin.nodes)
-        ))
+        Some(explain_split(state, &pin.path, &pin.nodes))
     }
+}
+
+fn explain_split(state: &State, path: &Path, nodes: &Nodes) -> String {
+    format!(
+        "the {} has separate files on {}. Copy them to one node, and give each service that \
+         mounts it the constraint node.hostname==NODE",
+        describe(path),
+        node_names(state, nodes)
+    )
+}
+
+/// Returns the written host paths that a stack uses on several nodes, each with one of its
+/// services and a description.
+pub(crate) fn split_paths(state: &State) -> Vec<(&Service, &Path, String)> {
+    let mut split = Vec::new();
+    for homes in state.list::<kind::Homes>() {
+        let members = homes.body.members.keys().filter_map(|id| state.service(id));
+        let members = members.filter(|s| state.volume_policy(&s.spec) != VolumePolicy::Any);
+        for (path, written) in &homes.body.paths {
+            let writes = |spec: &TaskSpec| {
+                host_paths::of(spec).any(|p| p.is_written && p.path == path.as_path())
+            };
+            let Some(writer) = members.clone().find(|service| writes(&service.spec.task)) else {
+                continue;
+            };
+
+            let tasks = members
+                .clone()
+                .flat_map(|service| state.tasks_of(service.id));
+            let users = tasks.filter(|task| {
+                task.desired.wants_run()
+                    && task.status.state == TaskState::Running
+                    && host_paths::of(&task.spec).any(|p| overlap(p.path, path))
+            });
+            let mut nodes = written.clone();
+            nodes.extend(users.filter_map(|task| task.node));
+            if nodes.len() > 1 {
+                split.push((
+                    &**writer,
+                    path.as_path(),
+                    explain_split(state, path, &nodes),
+                ));
+            }
+        }
+    }
+    split
 }
 
 /// Returns the nodes that have the current data of a volume.

@@ -1,0 +1,74 @@
+//! The placement problems that involve no claimed volume: split host paths, and tasks that cannot
+//! leave a drained node.
+
+use shoal_types::{
+    TaskState,
+    object::{Node, NodeState},
+    spec::Availability,
+};
+
+use super::{
+    cluster::BRIEFLY,
+    findings::{Findings, node_name, quoted},
+    problem::ProblemKind,
+    volumes::DRAIN_DELAY,
+};
+use crate::volumes::groups::split_paths;
+
+pub(super) fn check(findings: &mut Findings<'_>) {
+    let state = findings.state;
+    for (service, path, message) in split_paths(state) {
+        let command = format!("shoal service ps {}", quoted(&service.spec.name));
+        findings
+            .add(
+                ProblemKind::VolumeSplit,
+                &path.to_string_lossy(),
+                &message,
+                command,
+            )
+            .affects(service)
+            .delay(BRIEFLY);
+    }
+
+    for node in state.nodes() {
+        if node.spec.availability == Availability::Drain && node.status.state != NodeState::Down {
+            check_drain(findings, node);
+        }
+    }
+}
+
+/// Finds a start-first task that keeps running because its successor does not start.
+fn check_drain(findings: &mut Findings<'_>, node: &Node) {
+    let state = findings.state;
+    let mut tasks = state.tasks_on(node.id);
+    let Some(task) = tasks.find(|t| t.desired.wants_run() && t.status.state == TaskState::Running)
+    else {
+        return;
+    };
+
+    let others = state.tasks_of(task.service);
+    let successors = others.filter(|other| {
+        other.slot == task.slot
+            && other.meta.created_at > task.meta.created_at
+            && !other.status.err.is_empty()
+    });
+    let cause = successors
+        .max_by_key(|successor| successor.meta.created_at)
+        .map_or("its successor is not running yet", |successor| {
+            &successor.status.err
+        });
+
+    let message = format!(
+        "is drained, but still runs a task of {}: {cause}",
+        task.service_name
+    );
+    let command = format!("shoal service ps {}", quoted(&task.service_name));
+    findings
+        .add(
+            ProblemKind::DrainUnfinished,
+            &node_name(state, node),
+            &message,
+            command,
+        )
+        .delay(DRAIN_DELAY);
+}

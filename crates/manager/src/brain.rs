@@ -4,6 +4,7 @@
 //! placed. Between passes the brain keeps indexes, which a new leader rebuilds from the state. Time and randomness are
 //! parameters.
 
+mod anonymous;
 mod assign;
 mod groups;
 mod nodes;
@@ -462,6 +463,8 @@ impl Brain {
                 let confined = &service.spec.extensions.confined;
                 task.extensions.confined.clone_from(confined);
                 task.extensions.compose = service.spec.extensions.compose;
+                task.extensions.keeps_anonymous =
+                    crate::volumes::anonymous::are_kept(&draft.state, service);
                 new_tasks.push(task);
                 return;
             }

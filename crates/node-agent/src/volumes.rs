@@ -10,7 +10,7 @@ use shoal_engine::{
     Engine,
     blueprint::Blueprint,
     container::StepError,
-    volumes::{VolumeError, Volumes},
+    volumes::{Volume, VolumeError, Volumes},
 };
 use shoal_types::{
     object::{NodeDescription, Task, VolumeCopy},
@@ -47,7 +47,7 @@ pub(crate) fn list(volumes: &Volumes) -> Option<BTreeMap<String, VolumeCopy>> {
         let copy = VolumeCopy {
             epoch: volume.epoch,
             has_options: volume.has_options(),
-            is_empty: volume.is_empty(),
+            is_empty: is_empty(&volume),
             was_sent: volumes.was_sent(&volume.name),
             has_task_data: volumes.has_task_data(&volume.name),
         };
@@ -56,10 +56,18 @@ pub(crate) fn list(volumes: &Volumes) -> Option<BTreeMap<String, VolumeCopy>> {
     Some(copies.collect())
 }
 
+fn is_empty(volume: &Volume) -> bool {
+    match shoal_types::anonymous::generation(&volume.name) {
+        Some(_) => volume.has_only_empty_parts(),
+        None => volume.is_empty(),
+    }
+}
+
 /// Returns the named volumes of the set's tasks, except those that only one task ever uses.
 pub(crate) fn mounted_by(set: &Assignments) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     for task in &set.tasks {
+        names.extend(task.anonymous_volume());
         for mount in &task.spec.container.mounts {
             if let MountKind::Volume { name, .. } = &mount.kind
                 && !name.is_empty()
@@ -129,7 +137,7 @@ async fn first_file(volumes: &Arc<Volumes>, names: &BTreeSet<String>) {
         let are_empty = move || {
             names
                 .iter()
-                .all(|name| volumes.get(name).is_ok_and(|volume| volume.is_empty()))
+                .all(|name| volumes.get(name).is_ok_and(|volume| is_empty(&volume)))
         };
         if !spawn_blocking(are_empty).await.unwrap_or(false) {
             return;

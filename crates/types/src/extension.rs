@@ -120,6 +120,8 @@ extensions! {
         5 => router: Option<RouterStatus>, level BASE;
         /// The fingerprints of the root certificates on the node's disk. The first one signed the node's certificate.
         6 => trusted_roots: Vec<String>, level BASE;
+        /// The services of stacks that have a task here whose anonymous volumes end with that task.
+        18 => task_volumes: std::collections::BTreeSet<crate::ServiceId>, level BASE;
         /// The data addresses of the nodes that have stopped answering this node's overlay probes.
         21 => silent_peers: Vec<std::net::IpAddr>, level BASE;
         /// The node ignores the leader's assignments, because it has newer ones.
@@ -176,6 +178,8 @@ extensions! {
         7 => confined: Option<crate::Confined>, level OPERATIONS;
         /// The value of [`ServiceSpecExtensions::compose`] when the task was created.
         8 => compose: bool, level PROJECTS;
+        /// The task's [anonymous volumes](crate::anonymous) pass to the next task of its slot.
+        18 => keeps_anonymous: bool, level PROJECTS;
     }
 
     /// Extension fields of a [`TaskSpec`](crate::spec::TaskSpec). Changing one replaces the service's tasks.

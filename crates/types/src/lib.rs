@@ -9,6 +9,7 @@
 //! appended, and new fields are [extension] fields. See also [mod@format].
 
 mod allow;
+pub mod anonymous;
 pub mod extension;
 pub mod format;
 mod id;

@@ -130,3 +130,62 @@ fn a_deploy_token_ships_files_and_cannot_use_those_of_another_stack() {
         });
     }
 }
+
+#[test]
+fn an_image_volume_survives_updates_crashes_and_drains_and_its_loss_is_reported() {
+    let mut cluster = Cluster::formed(1, 2);
+    let host = cluster.host(0);
+    load_busybox(host);
+    write(host, "Dockerfile", "FROM busybox:1\nVOLUME /db\n", 0o644);
+    // A task logs its version when it starts, and a dot when it has stopped.
+    let deploy = |version: u32, is_compose: bool| {
+        let service = json!({
+            "build": ".",
+            "command": ["sh", "-c", format!("printf {version} >>/db/log; trap 'sleep 0.3; printf . >>/db/log; exit' TERM; sleep 1000 & wait")],
+            "deploy": {
+                "labels": {"shoal.compose": is_compose.to_string()},
+                "placement": {"constraints": ["node.role==worker"]},
+                "restart_policy": {"condition": "any", "delay": "0s"},
+                "update_config": {"monitor": "100ms"},
+            },
+        });
+        write(
+            host,
+            "compose.yaml",
+            &json!({"services": {"db": service}}).to_string(),
+            0o644,
+        );
+        shoal(host, &deploy_line(host))
+    };
+    let has_log = |expected: &str| {
+        let log = || try_shoal(host, "exec shop_db cat /db/log").stdout;
+        wait_for(expected, log, |log| log == expected);
+    };
+    let node = || {
+        let id = cluster.wait_running(0, "shop_db", 1).remove(0).node;
+        (1..3).find(|i| cluster.node_id(*i) == id).unwrap()
+    };
+
+    // The first task has its own volume, like a task of release 0.3.0.
+    deploy(1, false);
+    contains_all(&deploy(2, true), &["Anonymous volumes of shop_db (/db)"]);
+    has_log("1.2");
+
+    let first = node();
+    let container = shoal(cluster.host(first), "ps --quiet");
+    shoal(cluster.host(first), &format!("kill {}", container.trim()));
+    has_log("1.22");
+
+    let id = cluster.node_id(first);
+    shoal(host, &format!("node update --availability drain {id}"));
+    has_log("1.22.2");
+    shoal(host, &format!("node update --availability active {id}"));
+
+    let second = node();
+    cluster.host_mut(second).cut_power();
+    let status = || try_shoal(cluster.host(0), "status").stdout;
+    wait_for("the loss to be reported", status, |text| {
+        text.contains("shop_db.anonymous-")
+    });
+    cluster.host_mut(second).boot();
+}

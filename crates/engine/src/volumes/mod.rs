@@ -14,6 +14,7 @@ pub(crate) mod incoming;
 mod merged;
 pub(crate) mod mounted;
 mod name_locks;
+mod parts;
 mod plugin;
 #[cfg(test)]
 mod plugin_tests;

@@ -14,7 +14,7 @@ use crate::{
     IdMap,
     draft::Draft,
     schedule::{Placer, Request},
-    volumes::unconfirmed_writer,
+    volumes::{anonymous, unconfirmed_writer},
 };
 
 impl Brain {
@@ -149,14 +149,13 @@ impl Brain {
         rng: &mut impl Rng,
     ) {
         let now = draft.now;
-        let placed = if let Some(reason) = unconfirmed_writer(&draft.state, task) {
-            Err(reason)
-        } else if let Some(decision) = self.groups.get(&task.service).cloned() {
-            self.place_member(draft, task, &decision, rng)
-        } else if task.spec.container.mounts.is_empty() {
-            self.place(now, task, placers)
-        } else {
-            self.place_with_mounts(draft, task, placers, rng)
+        let is_heir = task.extensions.keeps_anonymous && matches!(task.slot, TaskSlot::Slot(_));
+        let service = draft.state.service(&task.service);
+        let service =
+            service.filter(|service| is_heir && anonymous::are_inherited(&draft.state, service));
+        let placed = match service.cloned() {
+            Some(service) => self.place_heir(draft, &service, task, placers, rng),
+            None => self.choose_node(draft, task, placers, rng),
         };
         match placed {
             Ok(()) => {
@@ -166,6 +165,25 @@ impl Brain {
                 task.status.err.clear();
             }
             Err(err) => task.status.err = err,
+        }
+    }
+
+    /// Chooses a node by the task's spec. Returns why the task must wait, if so.
+    pub(super) fn choose_node(
+        &mut self,
+        draft: &mut Draft,
+        task: &mut Task,
+        placers: &mut Placers,
+        rng: &mut impl Rng,
+    ) -> Result<(), String> {
+        if let Some(reason) = unconfirmed_writer(&draft.state, task) {
+            Err(reason)
+        } else if let Some(decision) = self.groups.get(&task.service).cloned() {
+            self.place_member(draft, task, &decision, rng)
+        } else if task.spec.container.mounts.is_empty() {
+            self.place(draft.now, task, placers)
+        } else {
+            self.place_with_mounts(draft, task, placers, rng)
         }
     }
 

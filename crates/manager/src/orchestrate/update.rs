@@ -10,7 +10,7 @@ use shoal_types::{
     Desired, TaskState, Timestamp,
     format::FeatureLevel,
     object::{Task, TaskSlot, UpdateState, UpdateStatus},
-    spec::{Availability, FailureAction, RestartCondition, UpdateConfig},
+    spec::{Availability, FailureAction, RestartCondition, UpdateConfig, UpdateOrder},
 };
 
 use super::{
@@ -19,6 +19,7 @@ use super::{
     slot::{SlotSelection, SlotTasks, should_restart},
     view::{ServiceView, ran, starts_first},
 };
+use crate::volumes::anonymous;
 
 /// Decides the next step of the service's update. `restarted` slots are being restarted, which makes
 /// them up to date too.
@@ -166,6 +167,25 @@ fn monitor(config: &UpdateConfig) -> Duration {
     }
 }
 
+/// Returns how many slots may be replaced at once. If anonymous volumes rule out the order
+/// start-first, one replica keeps serving instead.
+fn parallelism(view: &ServiceView<'_>, config: &UpdateConfig) -> u64 {
+    let limit = if config.parallelism == 0 {
+        u64::MAX
+    } else {
+        config.parallelism
+    };
+    match view.service.replicas() {
+        Some(replicas @ 2..)
+            if config.order == UpdateOrder::StartFirst
+                && anonymous::are_inherited(view.state, view.service) =>
+        {
+            limit.min(replicas - 1)
+        }
+        _ => limit,
+    }
+}
+
 /// Replaces as many `dirty` slots as the parallelism allows, starting with those that are not running.
 fn step(
     view: &ServiceView<'_>,
@@ -175,10 +195,7 @@ fn step(
     restarted: &BTreeSet<TaskSlot>,
     plan: &mut ServicePlan,
 ) {
-    let capacity = match config.parallelism {
-        0 => u64::MAX,
-        limit => limit.saturating_sub(in_flight),
-    };
+    let capacity = parallelism(view, config).saturating_sub(in_flight);
     let start_first = starts_first(view.state, view.service, config.order);
     // An older leader would start a prepared successor beside its running predecessor.
     let prepare_first = !start_first && view.state.supports(FeatureLevel::DATA);

@@ -60,7 +60,7 @@ impl ServiceView<'_> {
 
     /// Returns whether the task must stop for the sake of one of its volumes.
     pub(super) fn is_evicted(&self, task: &Task) -> bool {
-        !task.spec.container.mounts.is_empty()
+        (!task.spec.container.mounts.is_empty() || task.extensions.keeps_anonymous)
             && !task.status.state.is_terminal()
             && volumes::is_evicted(self.state, task)
     }
@@ -130,6 +130,7 @@ pub(super) fn starts_first(state: &State, service: &Service, order: UpdateOrder)
     order == UpdateOrder::StartFirst
         && !service.spec.extensions.single_writer
         && !volumes::claims_volumes(state, &service.spec)
+        && !volumes::anonymous::are_inherited(state, service)
 }
 
 /// Returns whether tasks may stay on the node. A paused, silent or reconnecting node keeps its tasks.

@@ -3,6 +3,7 @@
 //! [`Tracker::update`](tracker::Tracker::update) is a pure function of the state, the measurements and the time. The
 //! leader's loop in `run` publishes its result, which the API, the alerts and the metrics read.
 
+mod anonymous;
 mod cluster;
 mod deployments;
 mod failures;

@@ -43,7 +43,7 @@ fn followed_volumes<'a>(state: &'a State, task: &'a Task) -> impl Iterator<Item 
 /// Returns why the task cannot run on `node` during the final pass of a move. This includes global
 /// tasks, and tasks that use the empty copy which the target replaces.
 pub(crate) fn obstructed_move(state: &State, task: &Task, node: NodeId) -> Option<String> {
-    let mut names = mounts::names(task).chain(mounts::shared_names(task));
+    let mut names = mounts::used(task).chain(mounts::shared_names(task));
     names.find_map(|name| {
         let body = &state.volume(&name)?.body;
         let moving = body.moving.filter(|_| body.is_frozen())?;
@@ -84,7 +84,7 @@ pub(super) fn tasks_using<'a>(
     name: &'a str,
 ) -> impl Iterator<Item = &'a Arc<Task>> {
     state.tasks_on(node).filter(move |task| {
-        !task.status.state.is_terminal() && mounts::names(task).any(|mounted| mounted == name)
+        !task.status.state.is_terminal() && mounts::used(task).any(|mounted| mounted == name)
     })
 }
 

@@ -3,6 +3,7 @@
 //! Only tasks with mounts reach this code, and only claimed volumes are planned.
 
 mod adopt;
+pub(crate) mod anonymous;
 pub(crate) mod archives;
 mod arrivals;
 mod fence;

@@ -104,6 +104,11 @@ pub(super) fn names(task: &Task) -> impl Iterator<Item = String> {
     mounts.filter_map(move |mount| expand(named(mount)?.0, task))
 }
 
+/// Like [`names`], with the volume that has the task's anonymous volumes.
+pub(super) fn used(task: &Task) -> impl Iterator<Item = String> {
+    names(task).chain(task.anonymous_volume())
+}
+
 /// Returns the task's volumes that have the same name in all tasks of its service.
 pub(super) fn shared_names(task: &Task) -> impl Iterator<Item = String> {
     let named = task.spec.container.mounts.iter().filter_map(named);

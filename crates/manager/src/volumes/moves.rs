@@ -14,6 +14,7 @@ use std::{
 use shoal_raft_store::{State, VolumeChange};
 use shoal_types::{
     NodeId, Timestamp,
+    anonymous::generation,
     object::{FirstUse, Move, MoveFailure, MovePhase, Node, NodeState, Volume},
     spec::VolumePolicy,
 };
@@ -255,6 +256,9 @@ fn is_obsolete(state: &State, moving: Move, volumes: &[&Volume]) -> bool {
     !moving.is_requested
         && moving.phase <= MovePhase::Copying
         && !volumes.iter().any(|volume| is_grouped(state, volume))
+        && volumes
+            .iter()
+            .all(|volume| generation(&volume.name).is_none())
         && !state.node(&moving.from).is_some_and(|home| is_needed(home))
 }
 
@@ -263,7 +267,7 @@ fn is_obsolete(state: &State, moving: Move, volumes: &[&Volume]) -> bool {
 fn have_stopped(state: &State, moving: Move, names: &[String]) -> bool {
     let tasks = state.tasks_on(moving.from).chain(state.tasks_on(moving.to));
     let mut using = tasks.filter(|task| {
-        let mut mounted = mounts::names(task).chain(mounts::shared_names(task));
+        let mut mounted = mounts::used(task).chain(mounts::shared_names(task));
         !task.status.state.is_terminal() && mounted.any(|name| names.contains(&name))
     });
     using.all(|task| task.desired.wants_run() && !is_evicted(state, task))

@@ -44,5 +44,9 @@ impl Inner {
         });
         let copies: BTreeMap<String, CopyStatus> = copies.collect();
         self.describe(|node| &mut node.extensions.images, copies);
+
+        // Images declare volumes, so this also changes when an image arrives.
+        let services = crate::task::mounts::services_with_task_volumes(&self.engine, &set.tasks);
+        self.describe(|node| &mut node.extensions.task_volumes, services);
     }
 }

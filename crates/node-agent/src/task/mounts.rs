@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use sha2::{Digest, Sha256};
@@ -12,13 +13,14 @@ use shoal_engine::{
     volumes::VolumeError,
 };
 use shoal_types::{
-    ContainerId, TaskId,
+    ContainerId, ServiceId, TaskId,
     object::{NodeDescription, Task},
-    spec::{Bind, MountKind, STACK_LABEL},
+    project_files::PATH_LABEL,
+    spec::{Bind, MountKind, STACK_LABEL, stack_of},
     template,
 };
 
-use super::files;
+use super::{blueprint::volumes_of, files};
 
 /// Returns the mounts of `task`. `of_image` lists the volumes that its image declares.
 pub(crate) fn mounts(
@@ -97,8 +99,69 @@ pub(crate) fn mounts(
             });
         }
     }
+    if let Some(name) = task.anonymous_volume() {
+        for mount in &mut mounts {
+            keep_in(&name, task, mount);
+        }
+    }
     mounts.sort_by_key(|mount| mount.target.components().count());
     Ok(mounts)
+}
+
+/// Turns an anonymous volume into a directory of the slot's volume `name`.
+fn keep_in(name: &str, task: &Task, mount: &mut MountPoint) {
+    let target = normal(&mount.target);
+    if let MountSource::Volume(used) = &mut mount.source
+        && can_be_kept(used)
+    {
+        // The next task must derive the same directory, also after an upgrade.
+        let path = target.to_string_lossy();
+        let digest = ContainerId::from_random(Sha256::digest(path.as_bytes()).into());
+        let words = path.replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+        used.subpath = format!("{:.100}-{}", words.trim_matches('-'), digest.short());
+
+        name.clone_into(&mut used.name);
+        used.anonymous = false;
+        let stack = stack_of(&task.service_labels);
+        used.labels
+            .extend(stack.map(|stack| (STACK_LABEL.to_owned(), stack.to_owned())));
+    }
+}
+
+fn can_be_kept(used: &VolumeUse) -> bool {
+    used.anonymous
+        && used.driver.is_empty()
+        && used.options.is_empty()
+        && !used.labels.contains_key(PATH_LABEL)
+}
+
+/// Returns the services of stacks whose tasks have anonymous volumes that a Compose task could
+/// take over.
+pub(crate) fn services_with_task_volumes(
+    engine: &Engine,
+    tasks: &[Arc<Task>],
+) -> BTreeSet<ServiceId> {
+    let candidates = tasks.iter().filter(|task| {
+        !task.extensions.compose
+            && !task.extensions.keeps_anonymous
+            && stack_of(&task.service_labels).is_some()
+    });
+    let by_spec: BTreeMap<_, _> = candidates
+        .map(|task| ((task.service, task.spec_version), task))
+        .collect();
+
+    let owners = by_spec.into_values().filter(|task| {
+        let image = engine.images().get(&task.spec.container.image).ok();
+        let all = mounts(
+            task,
+            &volumes_of(image.as_deref()),
+            &NodeDescription::default(),
+        );
+        all.iter()
+            .flatten()
+            .any(|mount| matches!(&mount.source, MountSource::Volume(used) if can_be_kept(used)))
+    });
+    owners.map(|task| task.service).collect()
 }
 
 /// Keeps the anonymous volumes of the containers that `is_removed` selects, if a standalone container mounts them too
@@ -141,7 +204,7 @@ fn volume(task: &Task, target: &Path, name: String) -> VolumeUse {
 }
 
 /// Returns 64 hexadecimal digits, as Docker does. The name is derived from the task and target, so that it never changes.
-fn anonymous_name(task: &TaskId, target: &Path) -> String {
+pub(super) fn anonymous_name(task: &TaskId, target: &Path) -> String {
     let mut digest = Sha256::new();
     digest.update(b"shoal volume ");
     digest.update(task.as_str());

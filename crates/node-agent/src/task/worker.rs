@@ -1,5 +1,6 @@
 //! The [`Workload`] of a task: performs the actions that [`machine`] chooses and reports the task's status.
 
+mod anonymous;
 mod owner;
 mod prepare;
 mod project_files;
@@ -444,6 +445,7 @@ impl Worker {
     }
 
     async fn start(&mut self, task: &Task) -> Result<(), StepError> {
+        self.check_sole_user(task).await?;
         if let Err(error) = self.publish(task) {
             let error = self.container.explain_port_error(error).await;
             return self.enter_now(TaskState::Failed, "starting", error).await;

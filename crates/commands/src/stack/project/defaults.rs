@@ -184,23 +184,10 @@ fn can_overlap(spec: &ServiceSpec) -> bool {
     !has_own_data && !uses_host && !is_limited
 }
 
-/// Warns about the volumes that Compose would keep across updates, or share between replicas.
+/// Warns about the volumes that replicas do not share while a node is older than release 0.4.0.
 pub(super) fn volume_warnings(desired: &Desired) -> Vec<String> {
     let specs = desired.services.iter().map(|service| &service.spec);
     let mut warnings = Vec::new();
-    for spec in specs.clone() {
-        let containers = spec.task_template.container_spec.iter();
-        let mounts = containers.flat_map(|container| &container.mounts);
-        let anonymous = mounts.filter(|mount| {
-            mount.kind == "volume" && mount.source.is_empty() && mount.volume_options.is_none()
-        });
-        warnings.extend(anonymous.map(|mount| {
-            format!(
-                "WARNING: each task of {} gets a new volume at {}, so an update loses its data; use a named volume to keep it",
-                spec.name, mount.target
-            )
-        }));
-    }
     for spec in specs.filter(|spec| spec.mode.replicas() > Some(1)) {
         let is_local = |mount: &&Mount| {
             let options = mount.volume_options.as_ref();

@@ -8,7 +8,8 @@ use shoal_api_types::{
 };
 
 use super::{
-    DeployArgs, adapt, defaults, groups, images, isolation, labels, one_shot, paths, pull_policy,
+    DeployArgs, adapt, anonymous, defaults, groups, images, isolation, labels, one_shot, paths,
+    pull_policy,
 };
 use crate::{
     error::{CliError, Result},
@@ -107,6 +108,10 @@ pub(super) async fn run<'a>(
     pull_policy::apply(session, &loaded, &mut deployment, args.with_registry_auth).await?;
 
     let mut notes = std::mem::take(&mut loaded.report.plan_notes);
+    notes.extend(anonymous::notes(api, &deployment.desired, &existing, cluster).await);
+    if args.prune {
+        notes.extend(anonymous::removal_notes(api, &deployment.desired, &existing).await);
+    }
     let mut new = deployment.desired.services.iter();
     if new.any(|new| existing.service(&new.spec.name).is_none()) && !defaults.is_empty() {
         notes.push("Defaults that differ from stack deploy:".to_owned());

@@ -295,16 +295,15 @@ fn each_problem_of_a_url_has_a_next_step() {
 #[test]
 fn volumes_that_behave_differently_than_in_compose_cause_warnings() {
     let text = "services:
-  a: {image: x, volumes: [/lost, 'data:/kept']}
+  a: {image: x, volumes: ['data:/kept']}
   b: {image: x, volumes: ['data:/split'], deploy: {replicas: 2}}
 volumes: {data: }
 ";
     let (_root, mut loaded) = load(&[("compose.yaml", text)]);
     let warnings = defaults::volume_warnings(&desired(&mut loaded));
-    let [lost, split] = &warnings[..] else {
+    let [split] = &warnings[..] else {
         panic!("{warnings:?}");
     };
-    assert!(lost.contains("s_a gets a new volume at /lost"), "{lost}");
     assert!(split.contains("s_b share the volume s_data"), "{split}");
 }
 

@@ -1,5 +1,6 @@
 //! Claims, policies and moves, from a user's change to the tasks that run.
 
+mod anonymous;
 mod discovery;
 mod groups;
 mod maintenance;

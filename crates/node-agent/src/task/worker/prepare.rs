@@ -101,6 +101,7 @@ impl Worker {
                 .events
                 .emit(EventKind::VolumeCreated { volume });
         }
+        self.provide_anonymous(task, &blueprint).await?;
         self.provide_project_files(task, &blueprint, image).await?;
 
         let context = RunContext {

@@ -1,0 +1,84 @@
+//! Volumes whose top-level directories are mounted separately. No container sees the top level.
+
+use std::{fs, os::unix::fs::symlink};
+
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+
+use super::{Volume, VolumeError, Volumes, make_dir};
+use crate::{
+    blueprint::VolumeUse,
+    json_file::{self, failed, sync_parent},
+};
+
+impl Volumes {
+    /// Creates a volume and its subpath, if needed. A new subpath takes over the data of the first
+    /// volume in `earlier` that still has it. A container that runs on that data is not disturbed.
+    pub fn provide_part(
+        &self,
+        wanted: &VolumeUse,
+        earlier: &[String],
+    ) -> Result<Volume, VolumeError> {
+        let _guard = self.locks.lock(&wanted.name);
+        let volume = self.ensure(&wanted.name, &wanted.labels, &wanted.options, None)?;
+        let part = volume.mountpoint.join(&wanted.subpath);
+        if part.is_dir() {
+            return Ok(volume);
+        }
+
+        // An interrupted takeover leaves its link.
+        json_file::remove(&part)?;
+        let mut sources = earlier.iter().map(|name| self.mountpoint(name));
+        match sources
+            .find(|data| data.exists())
+            .filter(|data| !data.is_symlink())
+        {
+            Some(data) => {
+                // After the exchange, the earlier volume is a link to its data.
+                symlink(&part, &part).map_err(failed("create", &part))?;
+                let exchanged = renameat_with(CWD, &data, CWD, &part, RenameFlags::EXCHANGE);
+                exchanged.map_err(|errno| failed("move", &data)(errno.into()))?;
+            }
+            None => make_dir(&part, 0o755).map_err(failed("create", &part))?,
+        }
+        sync_parent(&part)?;
+        Ok(volume)
+    }
+}
+
+impl Volume {
+    /// Returns whether the volume has nothing except empty top-level directories.
+    pub fn has_only_empty_parts(&self) -> bool {
+        let is_empty = |part: fs::DirEntry| {
+            fs::read_dir(part.path()).is_ok_and(|mut entries| entries.next().is_none())
+        };
+        fs::read_dir(&self.mountpoint)
+            .is_ok_and(|mut parts| parts.all(|part| part.is_ok_and(is_empty)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn data_that_was_taken_over_outlives_its_earlier_volume() {
+        let directory = tempfile::tempdir().unwrap();
+        let volumes = Volumes::open(directory.path().to_owned()).unwrap();
+        let wanted = VolumeUse {
+            name: "slot".to_owned(),
+            subpath: "data".to_owned(),
+            ..VolumeUse::default()
+        };
+        let old = volumes
+            .ensure("old", &wanted.labels, &wanted.options, None)
+            .unwrap();
+
+        let new = volumes.provide_part(&wanted, &[old.name]).unwrap();
+        assert!(new.has_only_empty_parts());
+        fs::write(old.mountpoint.join("row"), "1").unwrap();
+        volumes.remove("old", Vec::new).unwrap();
+
+        assert!(new.mountpoint.join("data/row").exists());
+        assert!(!new.has_only_empty_parts());
+    }
+}

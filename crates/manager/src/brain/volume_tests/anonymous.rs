@@ -1,0 +1,122 @@
+//! Anonymous volumes follow the tasks of their slot.
+
+use shoal_types::{
+    TaskState,
+    object::NodeState,
+    spec::{Availability, UpdateOrder, VolumePolicy},
+};
+
+use super::world::{World, number, spec};
+
+/// Creates the Compose service `app`, whose image declares a volume.
+fn create(world: &mut World, replicas: u64, policy: VolumePolicy, named: &[&str]) -> Vec<String> {
+    let mut spec = spec("app", replicas, policy, named);
+    spec.extensions.compose = true;
+    spec.update.order = UpdateOrder::StartFirst;
+    world.create(spec);
+
+    let names = volumes(world);
+    for (node, name) in world.running("app").into_iter().zip(&names) {
+        world.store(node, name, Some(0));
+    }
+    world.settle();
+    names
+}
+
+/// Returns the volumes of the running tasks, by slot.
+fn volumes(world: &World) -> Vec<String> {
+    let tasks = world.state.tasks().filter(|task| task.desired.wants_run());
+    let running = tasks.filter(|task| task.status.state == TaskState::Running);
+    let mut names: Vec<_> = running.filter_map(|task| task.anonymous_volume()).collect();
+    names.sort();
+    names
+}
+
+fn update(world: &mut World) {
+    world.update("app", |spec| spec.task.force_update += 1);
+    world.finish_moves();
+}
+
+#[test]
+fn an_update_keeps_each_replica_with_its_volume() {
+    let mut world = World::current();
+    let names = create(&mut world, 2, VolumePolicy::Prefer, &[]);
+    let nodes = world.running("app");
+    assert_ne!(nodes[0], nodes[1]);
+
+    update(&mut world);
+    assert_eq!((world.running("app"), volumes(&world)), (nodes, names));
+}
+
+#[test]
+fn an_update_spreads_replicas_together_with_their_volumes() {
+    let mut world = World::current();
+    world.set_availability(3, Availability::Pause);
+    let names = create(&mut world, 3, VolumePolicy::Prefer, &[]);
+    world.set_availability(3, Availability::Active);
+
+    update(&mut world);
+    let mut nodes = world.running("app");
+    nodes.sort_unstable();
+    assert_eq!((nodes, volumes(&world)), (vec![1, 2, 3], names));
+}
+
+#[test]
+fn a_drain_moves_the_volume_with_or_without_a_named_one() {
+    for named in [&[][..], &["data"]] {
+        let mut world = World::current();
+        let names = create(&mut world, 1, VolumePolicy::Follow, named);
+        let from = world.running("app")[0];
+
+        world.set_availability(from, Availability::Drain);
+        world.finish_moves();
+        assert_ne!(world.home(&names[0]), from);
+        assert_eq!(world.running("app"), [world.home(&names[0])]);
+        assert_eq!(volumes(&world), names);
+    }
+}
+
+#[test]
+fn a_replica_leaves_a_lost_node_and_never_returns_to_the_old_data() {
+    let mut world = World::current();
+    let old = create(&mut world, 3, VolumePolicy::Follow, &[]);
+    let lost = world.running("app")[0];
+
+    world.set_state(lost, NodeState::Down);
+    let new = volumes(&world);
+    assert!(new[0] > old[0] && new[1..] == old[1..], "{new:?}");
+
+    world.store(world.running("app")[0], &new[0], Some(0));
+    world.set_state(lost, NodeState::Ready);
+    update(&mut world);
+    assert_eq!(volumes(&world), new);
+}
+
+#[test]
+fn a_single_replica_with_the_policy_follow_waits_for_its_node() {
+    let mut world = World::current();
+    let names = create(&mut world, 1, VolumePolicy::Follow, &[]);
+    let home = world.running("app")[0];
+
+    world.set_state(home, NodeState::Down);
+    assert!(world.reason("app").contains("shoal volume release"));
+    world.set_state(home, NodeState::Ready);
+    assert_eq!(volumes(&world), names);
+}
+
+#[test]
+fn the_first_compose_task_goes_to_the_volumes_of_its_predecessor() {
+    let mut world = World::current();
+    let mut old = spec("app", 1, VolumePolicy::Prefer, &[]);
+    old.update.order = UpdateOrder::StartFirst;
+    world.create(old);
+    let task = world.state.tasks().next().unwrap().clone();
+    let node = number(task.node.unwrap());
+    world.describe(node, |node| {
+        node.extensions.task_volumes = [task.service].into()
+    });
+
+    world.update("app", |spec| spec.extensions.compose = true);
+    update(&mut world);
+    assert_eq!(world.running("app"), [node]);
+}

@@ -1,0 +1,59 @@
+//! The names of the volumes that keep a Compose service's anonymous volumes between its tasks.
+//!
+//! All anonymous volumes of one slot are directories in a single volume, which is named
+//! `SERVICE.anonymous-ID.SLOT.GENERATION`. A task that inherits none starts a new generation, so
+//! data that was left behind is never overwritten or used again.
+
+use crate::{
+    ServiceId, Timestamp,
+    object::{Task, TaskSlot},
+};
+
+const MARK: &str = ".anonymous-";
+
+/// Returns the start of the names of a service's volumes. As in Compose, a service that is removed
+/// and created again gets new ones.
+pub fn service_prefix(name: &str, id: ServiceId) -> String {
+    let id = id.as_str();
+    format!("{name}{MARK}{}.", &id[id.len() - 6..])
+}
+
+/// Returns the creation time of the volume `name`, if it has the anonymous volumes of a slot.
+pub fn generation(name: &str) -> Option<Timestamp> {
+    let (prefix, digits) = name.rsplit_once('.')?;
+    let time = i64::from_str_radix(digits, 16).ok()?;
+    prefix.contains(MARK).then_some(Timestamp(time))
+}
+
+impl Task {
+    /// Returns the start of the names of all generations of the task's slot.
+    pub fn anonymous_prefix(&self) -> String {
+        let service = service_prefix(&self.service_name, self.service);
+        match self.slot {
+            TaskSlot::Slot(slot) => format!("{service}{}.", slot.0),
+            TaskSlot::Node(node) => format!("{service}{node}."),
+        }
+    }
+
+    /// Returns the name of the volume for the anonymous volumes of an assigned task, if they outlive
+    /// the task. The volume exists only if the task has any.
+    pub fn anonymous_volume(&self) -> Option<String> {
+        if !self.extensions.keeps_anonymous || self.node.is_none() {
+            return None;
+        }
+
+        let prefix = self.anonymous_prefix();
+        let mut claims = self.extensions.volumes.iter();
+        Some(
+            match (
+                claims.find(|claim| claim.name.starts_with(&prefix)),
+                &self.slot,
+            ) {
+                (Some(claim), _) => claim.name.clone(),
+                (None, TaskSlot::Slot(_)) => format!("{prefix}{:016x}", self.meta.created_at.0),
+                // A global task never changes its node.
+                (None, TaskSlot::Node(_)) => format!("{prefix}0"),
+            },
+        )
+    }
+}

@@ -8,7 +8,10 @@ use shoal_api_types::{
     convert::{container_options, kept_spec, options},
     wire::{Mount, NetworkInspect, PortConfig, Service, ServiceSpec, json},
 };
-use shoal_types::spec::Route;
+use shoal_types::{
+    project_files::{IMAGE_LABEL, PATH_LABEL},
+    spec::Route,
+};
 
 use super::{convert::IMAGE, order, plan::is_compose, pre_start};
 use crate::{object, output::printable, template::truth};
@@ -69,7 +72,7 @@ fn opened_ports(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
     lines.filter(|line| !open.contains(line)).collect()
 }
 
-/// Describes the secrets and configs that keep their name, but get other content.
+/// Describes the secrets, configs and project files that keep their name, but get other content.
 fn changed_files(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
     let mut lines = Vec::new();
     for kind in DataKind::ALL {
@@ -82,6 +85,21 @@ fn changed_files(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
                     file.source()
                 ));
             }
+        }
+    }
+
+    let label = |mount: &Mount, key: &str| mount.volume_options.as_ref()?.labels.get(key).cloned();
+    for mount in mounts(new) {
+        let before = mounts(old)
+            .iter()
+            .find(|other| other.target == mount.target);
+        if before.is_some_and(|before| label(before, IMAGE_LABEL) != label(mount, IMAGE_LABEL)) {
+            let content = if is_shipped(mount) {
+                "content"
+            } else {
+                "initial content"
+            };
+            lines.extend(label(mount, PATH_LABEL).map(|path| format!("{path}: new {content}")));
         }
     }
     lines
@@ -104,7 +122,7 @@ pub(super) fn holds_data(mount: &Mount) -> bool {
 /// Returns whether `mount` has files that travel with the deployment.
 pub(super) fn is_shipped(mount: &Mount) -> bool {
     let mut options = mount.volume_options.iter();
-    mount.source.is_empty() && options.any(|options| options.labels.contains_key("shoal.files"))
+    mount.source.is_empty() && options.any(|options| options.labels.contains_key(PATH_LABEL))
 }
 
 /// Whether `old` needs no update to reach `spec`. An update with the same spec resumes a paused rollout and runs a job again.
@@ -161,6 +179,13 @@ fn changes(old: ServiceSpec, mut new: ServiceSpec) -> Vec<String> {
         for file in container.secrets.iter_mut().chain(&mut container.configs) {
             file.secret_id.clear();
             file.config_id.clear();
+        }
+        for options in container
+            .mounts
+            .iter_mut()
+            .filter_map(|mount| mount.volume_options.as_mut())
+        {
+            options.labels.remove(IMAGE_LABEL);
         }
         without_empty(json::to_value(&spec))
     });

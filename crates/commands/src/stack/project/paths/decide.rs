@@ -140,8 +140,8 @@ fn kind(
 
     let shipped = earlier.shipped(&source.path);
     if let Some(labels) = shipped {
-        // A mount that has become writable is judged again.
-        if !source.is_writable() || labels.contains_key(WRITABLE_LABEL) {
+        // A path is judged again if it has become writable, also through a directory above it.
+        if (!source.is_writable() && volume.is_none()) || labels.contains_key(WRITABLE_LABEL) {
             return Kind::Shipped;
         }
     }

@@ -144,12 +144,12 @@ impl Earlier {
             });
             let path = same_mount(source).or(moved);
             let path = path.unwrap_or_else(|| source.absolute.clone());
-            let is_related = |other: &str| {
+            let related = binds.iter().filter(|(spec, mount)| {
+                let other = &mount.source;
+                let is_nested = below(&path, other).is_some() || below(other, &path).is_some();
                 Path::new(other) == Path::new(&path)
-                    || !host_paths.contains(other)
-                        && (below(&path, other).is_some() || below(other, &path).is_some())
-            };
-            let related = binds.iter().filter(|(_, mount)| is_related(&mount.source));
+                    || (is_nested && pin(spec).is_some() && !host_paths.contains(other))
+            });
             let (spec, mount) = related.min_by_key(|(_, mount)| mount.read_only)?;
             Some(NodePath {
                 constraint: pin(spec).cloned(),

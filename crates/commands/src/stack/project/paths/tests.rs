@@ -184,3 +184,17 @@ fn pwd_is_a_path_of_the_project_and_other_absolute_paths_are_the_nodes() {
         .map(|(_, mount)| mount.bind_options.is_some());
     assert_eq!(created.collect::<Vec<_>>(), [false, true, false]);
 }
+
+#[test]
+fn a_reader_switches_to_the_volume_when_a_writer_is_added() {
+    let deployed = first(&mounting("./data/sub:/r:ro, /:/host:ro"), &[]);
+    let later = deploy(
+        &mounting("./data/sub:/r:ro, ./data:/w"),
+        &[],
+        &deployed.as_earlier(),
+    );
+    assert_eq!(
+        later.unwrap().mounts(),
+        ["s_data[sub]:/r:ro", "s_data[]:/w"]
+    );
+}

@@ -109,7 +109,7 @@ impl Reserved {
             }
             match hold_port_at(binding.addr, binding.port) {
                 Ok((socket, _)) if self.held_at.len() < MOST_HELD => {
-                    drop(self.held_at.insert(*binding, socket))
+                    drop(self.held_at.insert(*binding, socket));
                 }
                 Err(error) if is_taken(&error) => busy.extend([binding.port]),
                 // Usually the address belongs to another node.

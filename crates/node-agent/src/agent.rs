@@ -270,7 +270,7 @@ impl Agent {
             }),
             serve: Box::new(on_request),
             set_ahead: Box::new(move |is_ahead| {
-                describing.describe(|node| &mut node.extensions.is_ahead, is_ahead)
+                describing.describe(|node| &mut node.extensions.is_ahead, is_ahead);
             }),
             image_dialer: self.inner.context.images.dialer.clone(),
             last_error: self.inner.trouble.clone(),

@@ -43,7 +43,8 @@ fn wait_open(host: &Host, address: &str) {
         address,
         || host.get(&format!("http://{address}/hostname")),
         Result::is_ok,
-    );
+    )
+    .unwrap();
 }
 
 #[test]
@@ -78,7 +79,8 @@ fn ports_open_only_on_their_addresses_and_reach_a_server_bound_to_its_hostname()
             &format!("port {port}"),
             || from_outside(node, port),
             Result::is_ok,
-        );
+        )
+        .unwrap();
     }
     for (node, port) in [(0, 8001), (1, 8001), (0, 8002), (0, 8003), (1, 8003)] {
         assert!(

@@ -88,7 +88,8 @@ pub(super) async fn exec(session: &Session, args: &ExecArgs) -> Result {
     let is_task = container
         .config
         .labels
-        .contains_key("com.docker.swarm.task.id");
+        .as_ref()
+        .is_some_and(|labels| labels.contains_key("com.docker.swarm.task.id"));
     if crate::remote::dialer::uses_fallback() && !is_task {
         return Err(CliError::message(format!(
             "{} is not a task, so it may be another container than on the context's host: select its node with --host",

@@ -62,13 +62,12 @@ pub(crate) enum Reach {
 impl Reach {
     pub(crate) fn of(matches: &ArgMatches) -> Self {
         match matches.subcommand() {
+            // On a fallback, `exec` accepts only the containers of tasks.
             Some((
-                "alert" | "audit" | "config" | "deploy" | "node" | "route" | "router" | "secret"
-                | "service" | "stack" | "status" | "token" | "web",
+                "alert" | "audit" | "config" | "deploy" | "exec" | "node" | "route" | "router"
+                | "secret" | "service" | "stack" | "status" | "token" | "web",
                 _,
             )) => Self::Cluster,
-            // On a fallback, `exec` accepts only the containers of tasks.
-            Some(("exec", _)) => Self::Cluster,
             Some(("container", container)) if container.subcommand_name() == Some("exec") => {
                 Self::Cluster
             }

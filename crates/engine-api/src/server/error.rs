@@ -15,7 +15,7 @@ use crate::{
 
 /// An error response. See [`ErrorBody`] for the fields.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ApiError {
+pub struct ApiError {
     pub(crate) status: StatusCode,
     pub(crate) message: String,
     pub(crate) code: ErrorCode,

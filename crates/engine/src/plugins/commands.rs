@@ -1,12 +1,6 @@
 //! The `plugin` commands. Each runs to completion even if its client disconnects, except for the download of an installation.
 
-use std::{
-    fs::{self, DirBuilder},
-    os::unix::fs::DirBuilderExt,
-    path::PathBuf,
-    sync::Arc,
-    time::Duration,
-};
+use std::{fs::DirBuilder, os::unix::fs::DirBuilderExt, path::PathBuf, sync::Arc, time::Duration};
 
 use shoal_image::{ProgressSink, RemotePlugin};
 use shoal_types::ContainerId;

@@ -57,7 +57,10 @@ fn uses_where(state: &State, is_selected: impl Fn(&str) -> bool) -> BTreeMap<Str
             .filter(|task| has_started(task))
             .collect();
         tasks.sort_by_key(|task| task.meta.created_at);
-        let last: BTreeMap<_, _> = tasks.into_iter().map(|task| (task.slot, task)).collect();
+        let last: BTreeMap<_, _> = tasks
+            .into_iter()
+            .map(|task| (task.slot.clone(), task))
+            .collect();
 
         for task in last
             .into_values()

@@ -119,7 +119,7 @@ impl ContainerOptions {
 
         match key {
             "network_mode" => {
-                self.network_mode = Some(one(text, "none or service:NAME", network_mode)?)
+                self.network_mode = Some(one(text, "none or service:NAME", network_mode)?);
             }
             "port_addresses" => {
                 let expected = "ADDRESS:PUBLISHED:TARGET/PROTOCOL";
@@ -127,10 +127,10 @@ impl ContainerOptions {
             }
             "links" => self.links = list(text, "SERVICE:ALIAS", link)?,
             "devices" => {
-                self.devices = list(text, "/SOURCE[:/TARGET][:rwm] or a CDI name", device)?
+                self.devices = list(text, "/SOURCE[:/TARGET][:rwm] or a CDI name", device)?;
             }
             "privileged" => {
-                self.privileged = one(text, "true", |text| (text == "true").then_some(true))?
+                self.privileged = one(text, "true", |text| (text == "true").then_some(true))?;
             }
             "pid" => self.host_pid = host()?,
             "ipc" => self.host_ipc = host()?,
@@ -316,7 +316,7 @@ mod tests {
             ("links", "db"),
             ("devices", "dev/null"),
             ("devices", "/dev/null:/dev/x:rwx"),
-            ("devices", &["/a"; MAX_ENTRIES + 1].join(",")),
+            ("devices", &vec!["/a"; MAX_ENTRIES + 1].join(",")),
             ("pid", "service:a"),
             ("domainname", "a\nb"),
             ("cpuset", "3-1"),

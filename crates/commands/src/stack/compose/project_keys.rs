@@ -133,7 +133,7 @@ fn shorten_device(device: &mut Node) {
         // `docker compose config` also gives a CDI name a target.
         Some(name) if !name.starts_with('/') => device.data = Data::Text(name.to_owned()),
         Some(_) if given.len() == device.entries().len() => {
-            device.data = Data::Text(given.join(":"))
+            device.data = Data::Text(given.join(":"));
         }
         _ => {}
     }

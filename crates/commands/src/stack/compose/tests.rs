@@ -4,13 +4,13 @@ use super::*;
 
 fn project(text: &str) -> Project {
     let mut root = Node::parse(text).unwrap();
-    let _ = check::check(&mut root, &mut check::Warnings::default());
+    let _ = check::check(&mut root, false, &mut check::Warnings::default());
     Project::read(&root).unwrap()
 }
 
 fn faults(text: &str) -> Vec<String> {
     let mut root = Node::parse(text).unwrap();
-    let mut faults = check::check(&mut root, &mut check::Warnings::default());
+    let mut faults = check::check(&mut root, false, &mut check::Warnings::default());
     faults.take(Project::read(&root));
     let faults = faults.sorted().into_iter();
     faults
@@ -335,7 +335,7 @@ proptest::proptest! {
             let mut warnings = check::Warnings::default();
             let mut expansion = Default::default();
             let _ = interpolate::interpolate(&mut node, &|_| None, &mut expansion, &mut warnings);
-            let _ = check::check(&mut node, &mut warnings);
+            let _ = check::check(&mut node, false, &mut warnings);
             let _ = Project::read(&node);
         }
     }

@@ -118,7 +118,7 @@ pub(super) async fn acquire(api: &Client, stack: &Stack<'_>, user: &str) -> Resu
         match api.create_data_object(DataKind::Config, &spec).await {
             Ok(created) => return Ok(created.id),
             Err(error) if error.status() == Some(409) => {
-                wait_for_expiry(api, &spec.name, stack).await?
+                wait_for_expiry(api, &spec.name, stack).await?;
             }
             Err(error) => return Err(failed("create", "config", &spec.name)(error)),
         }

@@ -38,10 +38,13 @@ pub(super) async fn run<'a>(
     let api = &session.api;
     // Errors in the files are reported first, even if there is no cluster.
     let reached = cluster(api).await;
-    let cluster = reached.as_ref().copied().unwrap_or(defaults::Cluster {
-        supports_projects: true,
-        ..defaults::Cluster::default()
-    });
+    let cluster = reached
+        .as_ref()
+        .copied()
+        .unwrap_or_else(|_| defaults::Cluster {
+            supports_projects: true,
+            ..defaults::Cluster::default()
+        });
 
     labels::apply(&mut loaded, cluster);
     pull_policy::check(&mut loaded);

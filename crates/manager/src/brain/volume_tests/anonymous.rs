@@ -113,7 +113,7 @@ fn the_first_compose_task_goes_to_the_volumes_of_its_predecessor() {
     let task = world.state.tasks().next().unwrap().clone();
     let node = number(task.node.unwrap());
     world.describe(node, |node| {
-        node.extensions.task_volumes = [task.service].into()
+        node.extensions.task_volumes = [task.service].into();
     });
 
     world.update("app", |spec| spec.extensions.compose = true);

@@ -129,7 +129,7 @@ fn restored_managers_finish_a_move_that_ended_after_their_backup() {
         assert!(world.running("db").is_empty());
 
         world.edit_copy(3, "data", |copy| {
-            (copy.epoch, copy.has_task_data) = (epoch, true)
+            (copy.epoch, copy.has_task_data) = (epoch, true);
         });
         world.settle();
         assert_eq!(world.running("db"), [3]);

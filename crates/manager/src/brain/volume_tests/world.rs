@@ -87,7 +87,7 @@ impl World {
     /// Changes what a node reports about a volume, and creates the copy if there is none.
     pub(super) fn edit_copy(&mut self, node: u32, name: &str, edit: impl FnOnce(&mut VolumeCopy)) {
         self.describe(node, |d| {
-            edit(d.extensions.volumes.entry(name.to_owned()).or_default())
+            edit(d.extensions.volumes.entry(name.to_owned()).or_default());
         });
     }
 
@@ -180,7 +180,14 @@ impl World {
         volumes.remove(name);
         if let Some(epoch) = epoch {
             let has_options = false;
-            volumes.insert(name.to_owned(), VolumeCopy { epoch, has_options });
+            volumes.insert(
+                name.to_owned(),
+                VolumeCopy {
+                    epoch,
+                    has_options,
+                    ..VolumeCopy::default()
+                },
+            );
         }
         self.commit(vec![Change::SetNodeDescription { id, description }]);
     }

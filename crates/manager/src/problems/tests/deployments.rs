@@ -48,7 +48,7 @@ fn a_running_service_that_answers_with_errors_is_a_problem() {
         world.report(|usage| {
             usage
                 .requests
-                .extend([(id, RequestRates { requests, errors })])
+                .extend([(id, RequestRates { requests, errors })]);
         });
         let keys = world.keys();
         assert_eq!(

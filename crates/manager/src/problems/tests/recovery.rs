@@ -55,7 +55,7 @@ fn replicas(nodes: &[u32], volumes: &[&str]) -> (World, Vec<TaskId>) {
         read_only: false,
     };
     let mut world = World::new(nodes.len() as u64, |spec| {
-        spec.task.container.mounts = volumes.iter().map(mount).collect()
+        spec.task.container.mounts = volumes.iter().map(mount).collect();
     });
     for node in 1..=3 {
         describe(&mut world, node, |node| {

@@ -84,7 +84,7 @@ impl Translator<'_> {
                 Some(("seccomp", file)) => {
                     match input_files::read(&directory.join(file).to_string_lossy()) {
                         Ok(profile) if profile.trim_start().starts_with('{') => {
-                            self.service.seccomp_profile = profile
+                            self.service.seccomp_profile = profile;
                         }
                         Ok(_) => self.refuse(
                             KEY,

@@ -87,10 +87,10 @@ impl Translator<'_> {
         if !self.facts.supports_options {
             match option {
                 "port_addresses" => {
-                    self.lose_isolation(key, &format!("would open on all addresses {OLD_NODE}"))
+                    self.lose_isolation(key, &format!("would open on all addresses {OLD_NODE}"));
                 }
                 "network_mode" | "apparmor" | "runtime" => {
-                    self.lose_isolation(key, &format!("cannot be applied {OLD_NODE}"))
+                    self.lose_isolation(key, &format!("cannot be applied {OLD_NODE}"));
                 }
                 _ => self.warn(key, &format!("has no effect {OLD_NODE}")),
             }

@@ -73,7 +73,7 @@ impl Translator<'_> {
                 }
             }
             _ if !self.facts.supports_options => {
-                self.warn(KEY, &format!("has no effect {OLD_NODE}"))
+                self.warn(KEY, &format!("has no effect {OLD_NODE}"));
             }
             "host" => {
                 self.discard_ports(&mode);

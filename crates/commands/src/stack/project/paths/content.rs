@@ -197,7 +197,7 @@ impl Content {
             match header.entry_type() {
                 EntryType::Directory => archive.append_data(&mut header, name, io::empty())?,
                 EntryType::Symlink => {
-                    archive.append_link(&mut header, name, fs::read_link(source)?)?
+                    archive.append_link(&mut header, name, fs::read_link(source)?)?;
                 }
                 _ => {
                     let mut file = platform::open_regular_file(source)?.take(header.size()?);

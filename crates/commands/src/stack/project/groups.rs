@@ -172,13 +172,13 @@ fn resolve_links(desired: &mut Desired, stack: &Stack<'_>, loaded: &mut Loaded) 
     }
 }
 
-/// Returns whether the deployment fills the volume from a local directory.
+/// Returns whether the volume replaces a path of the project. Such a volume has its own plan line.
 fn is_filled(desired: &Desired, volume: &str) -> bool {
     let named = specs(desired)
         .flat_map(mounts)
         .filter(|mount| mount.source == volume);
     let mut options = named.filter_map(|mount| mount.volume_options.as_ref());
-    options.any(|options| options.labels.contains_key(project_files::IMAGE_LABEL))
+    options.any(|options| options.labels.contains_key(project_files::PATH_LABEL))
 }
 
 /// Labels each member with its group's node, so that the first one to start already goes there.

@@ -59,7 +59,7 @@ fn replicas(nodes: &[u32], volumes: &[&str]) -> (World, Vec<TaskId>) {
     });
     for node in 1..=3 {
         describe(&mut world, node, |node| {
-            node.extensions.feature_level = FeatureLevel::PROJECTS
+            node.extensions.feature_level = FeatureLevel::PROJECTS;
         });
     }
 

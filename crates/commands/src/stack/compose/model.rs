@@ -27,7 +27,7 @@ sections! {
         secrets: BTreeMap<String, FileObject> = "secrets";
         configs: BTreeMap<String, FileObject> = "configs";
         include: Vec<Include> = "include" with includes;
-        mounts: BTreeMap<String, String> = "x-shoal-mounts";
+        mounts: Map = "x-shoal-mounts" with driver_options;
     }
 
     Service: extensions {

@@ -28,8 +28,19 @@ impl Worker {
         let Some(name) = self.kept_volume(task) else {
             return Ok(());
         };
-        let mut earlier = self.others_in_slot(task);
-        earlier.retain(|other| other.status.state >= TaskState::Starting);
+
+        let mut earlier = Vec::new();
+        for other in self.others_in_slot(task) {
+            // The status in an assignment may be outdated, and a reboot leaves no container.
+            if other.status.state >= TaskState::Starting
+                || matches!(
+                    self.phase_of(&other).await?,
+                    Some(Phase::Running(_) | Phase::Exited(_))
+                )
+            {
+                earlier.push(other);
+            }
+        }
         earlier.sort_by_key(|other| Reverse(other.meta.created_at));
 
         for mount in &blueprint.mounts {
@@ -77,14 +88,7 @@ impl Worker {
                 }),
                 name => name == task.anonymous_volume(),
             };
-            let state = engine
-                .runtime()
-                .state(container_id(&other.id).as_str())
-                .await;
-            let phase = state
-                .map_err(StepError::transient)?
-                .map(|state| state.phase);
-            if shares && matches!(phase, Some(Phase::Running(_))) {
+            if shares && matches!(self.phase_of(&other).await?, Some(Phase::Running(_))) {
                 let reason = format!("its anonymous volumes are in use by task {}", other.id);
                 return Err(StepError::Transient(reason));
             }
@@ -97,6 +101,14 @@ impl Worker {
         let mut mounted = self.container.events.subject.volumes.iter();
         task.anonymous_volume()
             .filter(|name| mounted.any(|volume| volume.name == *name))
+    }
+
+    async fn phase_of(&self, task: &Task) -> Result<Option<Phase>, StepError> {
+        let id = container_id(&task.id);
+        let state = self.context.engine.runtime().state(id.as_str()).await;
+        Ok(state
+            .map_err(StepError::transient)?
+            .map(|state| state.phase))
     }
 
     fn others_in_slot(&self, task: &Task) -> Vec<Arc<Task>> {

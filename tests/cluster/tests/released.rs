@@ -97,6 +97,9 @@ fn the_data_root_of_every_release_opens_whole_and_its_service_runs_again() {
         if !release.ends_with("0.1.0") {
             containers_and_built_images_are_intact(&host);
         }
+        if release.ends_with("0.3.0") {
+            project_rolls_back_with_its_data(&host);
+        }
     }
 }
 
@@ -112,4 +115,16 @@ fn containers_and_built_images_are_intact(host: &Host) {
     shoal(host, "create --name built local/site:2");
     let site = shoal(host, "cp built:/site -");
     assert!(site.contains("unchanged page") && site.contains("second version"));
+}
+
+/// Release 0.3.0 stored the project's two deployments as configs.
+fn project_rolls_back_with_its_data(host: &Host) {
+    host.wait_running("app_db", 1);
+    shoal(host, "deploy --project-name app --rollback --yes");
+
+    let pid = host.wait_running("app_db", 1)[0];
+    let read = |path: &str| fs::read_to_string(format!("/proc/{pid}/{path}")).unwrap();
+    assert!(read("environ").contains("V=1\0"));
+    assert_eq!(read("root/rows/rows"), "row\n");
+    assert_eq!(shoal(host, "config ls --format {{.Name}}"), "web.conf\n");
 }

@@ -35,6 +35,14 @@ pub(super) fn check(findings: &mut Findings<'_>) {
         uses.entry(volume.name.clone()).or_default();
     }
 
+    // A stack that was removed and deployed again has no task that shows which copies it used.
+    for (name, service) in split::awaited(state) {
+        let holders = split::holders(state, &name);
+        if !uses.contains_key(&name) && holders.len() > 1 {
+            report_split(findings, &name, service, &holders);
+        }
+    }
+
     for (name, uses) in &uses {
         let recorded = state
             .volume(name)
@@ -188,6 +196,20 @@ fn check_drain(findings: &mut Findings<'_>, volume: &Volume) {
 fn check_outdated(findings: &mut Findings<'_>, name: &str, service: &Service) {
     let state = findings.state;
     let Some((node, _)) = state.newer_copy(name) else {
+        if let Some(reason) = state
+            .volume(name)
+            .and_then(|volume| crate::volumes::outdated(state, volume))
+        {
+            let message = format!("{} waits, because {reason}", service.spec.name);
+            findings
+                .add(
+                    ProblemKind::VolumeOutdated,
+                    name,
+                    &message,
+                    LIST_VOLUMES.to_owned(),
+                )
+                .affects(service);
+        }
         return;
     };
 
@@ -243,8 +265,9 @@ fn report_split(
     nodes.sort();
 
     let message = format!(
-        "is split: its tasks use separate copies on {}, and do not see each other's files. \"shoal volume merge {}\" \
-         combines the files and gathers the tasks on one node. If each node should have its own copy, give the services \
+        "is split: it has separate copies on {}, and a task sees only one of them. \"shoal volume merge {}\" \
+         combines the files and gathers the tasks on one node. For a database, select a copy with \"shoal volume home\" instead. \
+         If each node should have its own copy, give the services \
          the label shoal.volumes=any",
         list(&nodes),
         quoted(name)

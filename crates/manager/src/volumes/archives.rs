@@ -22,6 +22,10 @@ pub enum AmbiguousCopy {
     Split { name: String, nodes: String },
     #[error("{node} has newer data than the home of volume {name}: select a node with --node")]
     Newer { name: String, node: String },
+    #[error(
+        "volume {name} has moved to a node that the managers do not know yet: select a node with --node"
+    )]
+    Sent { name: String },
 }
 
 /// Returns the node whose copy the services use, or `None` if that is unknown.
@@ -30,6 +34,12 @@ pub fn export_source(state: &State, name: &str) -> Result<Option<NodeId>, Ambigu
     if let Some((node, _)) = state.newer_copy(&name) {
         let node = node_name(state, node.id);
         return Err(AmbiguousCopy::Newer { name, node });
+    }
+    if state
+        .volume(&name)
+        .is_some_and(|volume| super::outdated(state, volume).is_some())
+    {
+        return Err(AmbiguousCopy::Sent { name });
     }
 
     let mut nodes = split::data_nodes(state, &name, &split::uses_of(state, &name));

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_raft_store::State;
 use shoal_types::{
     Desired, NodeId, TaskState,
-    object::{NodeState, Task, TaskSlot},
+    object::{NodeState, Service, Task, TaskSlot},
     spec::MountKind,
     template,
 };
@@ -82,6 +82,21 @@ fn uses_where(state: &State, is_selected: impl Fn(&str) -> bool) -> BTreeMap<Str
         }
     }
     uses
+}
+
+/// Returns the volumes of the tasks that wait for a node, each with one of their services.
+pub(crate) fn awaited(state: &State) -> BTreeMap<String, &Service> {
+    let mut awaited = BTreeMap::new();
+    for task in state.tasks() {
+        if task.status.state == TaskState::Pending
+            && task.desired.wants_run()
+            && let Some(service) = state.service(&task.service)
+        {
+            let names = mounts::names(task).filter(|_| !is_per_node(state, task));
+            awaited.extend(names.map(|name| (name, &**service)));
+        }
+    }
+    awaited
 }
 
 fn has_started(task: &Task) -> bool {

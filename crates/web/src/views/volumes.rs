@@ -38,7 +38,7 @@ pub(super) fn table(context: &Context, paged: bool) -> Markup {
         let condition = match volume.status.as_str() {
             "ready" => Condition::Healthy,
             "moving" => Condition::Changing,
-            "unavailable" | "missing" => Condition::Failing,
+            "unavailable" | "missing" | "split" => Condition::Failing,
             _ => Condition::Idle,
         };
         let others = volume.copies.iter();

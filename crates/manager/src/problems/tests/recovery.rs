@@ -318,3 +318,32 @@ fn a_new_home_and_a_release_replace_tasks_without_a_claim() {
         ));
     }
 }
+
+#[test]
+fn a_split_volume_is_reported_before_its_first_task_starts() {
+    let (mut world, _) = replicas(&[], &["data"]);
+    put(&mut world, 1, "data", FILLED);
+    put(&mut world, 2, "data", FILLED);
+    world.task(1, TaskState::Pending, "");
+
+    assert_eq!(world.keys(), ["volume_split/data"]);
+}
+
+#[test]
+fn a_home_that_has_sent_its_copy_in_an_unknown_move_is_not_exported() {
+    let (mut world, _) = replicas(&[1], &["data"]);
+    claim(&mut world, "data", 1);
+    put(
+        &mut world,
+        1,
+        "data",
+        VolumeCopy {
+            epoch: 5,
+            was_sent: true,
+            ..FILLED
+        },
+    );
+
+    assert_eq!(world.keys(), ["volume_outdated/data"]);
+    assert!(export_source(&world.state, "data").is_err());
+}

@@ -12,7 +12,7 @@ use futures_util::{
 };
 use shoal_engine::{LogRecord, clock::now, runtime::Stream as OutputStream};
 use shoal_manager::State;
-use shoal_types::{ServiceId, TaskId, Timestamp, object::Task, wire::LogOptions};
+use shoal_types::{ServiceId, TaskId, TaskState, Timestamp, object::Task, wire::LogOptions};
 
 use super::{
     details,
@@ -70,12 +70,19 @@ impl Merge {
     /// Returns `None` for a task that has no node or never had a container.
     pub(super) async fn open(&mut self, task: &Task) -> Option<Lines> {
         let node = task.node?;
-        if task.status.container.is_none() || !self.seen.insert(task.id) {
+        // A task that was running when its node rebooted ends without a container, but has a log.
+        let has_container = task.status.container.is_some();
+        let may_have_lost_it = matches!(task.status.state, TaskState::Failed | TaskState::Shutdown);
+        if !(has_container || may_have_lost_it) || !self.seen.insert(task.id) {
             return None;
         }
         let origin = details::of_task(task, node);
         let asked_at = now();
         let opened = self.source.open(task.id, self.request).await;
+        if opened.is_err() && !has_container {
+            return None;
+        }
+
         let began = opened.is_ok().then_some(asked_at);
         let records = opened.unwrap_or_else(|error| Box::pin(stream::iter([Err(error)])));
         if !self.request.follow {

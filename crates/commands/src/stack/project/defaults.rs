@@ -183,24 +183,3 @@ fn can_overlap(spec: &ServiceSpec) -> bool {
     let is_limited = task.placement.as_ref().is_some_and(|p| p.max_replicas > 0);
     !has_own_data && !uses_host && !is_limited
 }
-
-/// Warns about the volumes that replicas do not share while a node is older than release 0.4.0.
-pub(super) fn volume_warnings(desired: &Desired) -> Vec<String> {
-    let specs = desired.services.iter().map(|service| &service.spec);
-    let mut warnings = Vec::new();
-    for spec in specs.filter(|spec| spec.mode.replicas() > Some(1)) {
-        let is_local = |mount: &&Mount| {
-            let options = mount.volume_options.as_ref();
-            mount.kind == "volume"
-                && !mount.source.contains("{{")
-                && options.is_none_or(|options| options.driver_config.is_none())
-        };
-        warnings.extend(writable(spec).filter(is_local).map(|mount| {
-            format!(
-                "WARNING: replicas of {} share the volume {} only if they run on the same node; use one replica, or an NFS volume",
-                spec.name, mount.source
-            )
-        }));
-    }
-    warnings
-}

@@ -13,7 +13,6 @@ use super::{
 };
 use crate::{
     error::{CliError, Result},
-    output,
     session::Session,
     stack::{
         compose::Loaded, convert::Stack, deploy::Deployment, desired::Desired, dry_run,
@@ -69,11 +68,6 @@ pub(super) async fn run<'a>(
         return Err(CliError::message(
             "the project has no services to deploy: add one under services, or enable its profile with --profile",
         ));
-    }
-    if !cluster.supports_projects {
-        defaults::volume_warnings(&desired)
-            .iter()
-            .for_each(output::note);
     }
     reached?;
 

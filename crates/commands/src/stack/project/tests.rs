@@ -293,21 +293,6 @@ fn each_problem_of_a_url_has_a_next_step() {
 }
 
 #[test]
-fn volumes_that_behave_differently_than_in_compose_cause_warnings() {
-    let text = "services:
-  a: {image: x, volumes: ['data:/kept']}
-  b: {image: x, volumes: ['data:/split'], deploy: {replicas: 2}}
-volumes: {data: }
-";
-    let (_root, mut loaded) = load(&[("compose.yaml", text)]);
-    let warnings = defaults::volume_warnings(&desired(&mut loaded));
-    let [split] = &warnings[..] else {
-        panic!("{warnings:?}");
-    };
-    assert!(split.contains("s_b share the volume s_data"), "{split}");
-}
-
-#[test]
 fn a_service_that_is_never_restarted_is_a_migration_unless_it_serves() {
     let text = "services:
   migrate: {image: x, restart: 'no'}

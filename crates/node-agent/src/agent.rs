@@ -3,6 +3,7 @@
 mod commands;
 mod copies;
 mod describe;
+mod host_paths;
 mod images;
 mod reconcile;
 mod workers;
@@ -219,6 +220,11 @@ impl Agent {
             )),
             tokio::spawn(volumes::watch_plugins(inner.engine.clone(), report_plugins)),
             tokio::spawn(inner.clone().track_images()),
+            tokio::spawn(
+                inner
+                    .clone()
+                    .track_host_paths(config.dir.join("host-paths")),
+            ),
             tokio::spawn(inner.clone().fetch_copies()),
             tokio::spawn(inner.clone().reconcile()),
             tokio::spawn(inner.clone().probe_nodes()),

@@ -120,6 +120,8 @@ extensions! {
         5 => router: Option<RouterStatus>, level BASE;
         /// The fingerprints of the root certificates on the node's disk. The first one signed the node's certificate.
         6 => trusted_roots: Vec<String>, level BASE;
+        /// The host paths that Compose tasks could write to and that have files, each with its stack.
+        10 => host_paths: std::collections::BTreeSet<(String, std::path::PathBuf)>, level BASE;
         /// The services of stacks that have a task here whose anonymous volumes end with that task.
         18 => task_volumes: std::collections::BTreeSet<crate::ServiceId>, level BASE;
         /// The data addresses of the nodes that have stopped answering this node's overlay probes.

@@ -14,7 +14,7 @@ use crate::{
     IdMap,
     draft::Draft,
     schedule::{Placer, Request},
-    volumes::{anonymous, unconfirmed_writer},
+    volumes::{anonymous, groups::mounts_former_data, unconfirmed_writer},
 };
 
 impl Brain {
@@ -178,6 +178,8 @@ impl Brain {
     ) -> Result<(), String> {
         if let Some(reason) = unconfirmed_writer(&draft.state, task) {
             Err(reason)
+        } else if mounts_former_data(&draft.state, task) {
+            Err("its service has other mounts now, so the update replaces it".to_owned())
         } else if let Some(decision) = self.groups.get(&task.service).cloned() {
             self.place_member(draft, task, &decision, rng)
         } else if task.spec.container.mounts.is_empty() {

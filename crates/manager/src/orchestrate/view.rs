@@ -130,6 +130,7 @@ pub(super) fn starts_first(state: &State, service: &Service, order: UpdateOrder)
     order == UpdateOrder::StartFirst
         && !service.spec.extensions.single_writer
         && !volumes::claims_volumes(state, &service.spec)
+        && !volumes::groups::writes_path_alone(state, service)
         && !volumes::anonymous::are_inherited(state, service)
 }
 

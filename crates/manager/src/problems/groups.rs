@@ -1,4 +1,4 @@
-//! The placement problems that involve no claimed volume: split host paths, and tasks that cannot
+//! The placement problems that involve no claimed volume: stray host paths, and tasks that cannot
 //! leave a drained node.
 
 use shoal_types::{
@@ -13,20 +13,20 @@ use super::{
     problem::ProblemKind,
     volumes::DRAIN_DELAY,
 };
-use crate::volumes::groups::split_paths;
+use crate::volumes::groups::stray_files;
 
 pub(super) fn check(findings: &mut Findings<'_>) {
     let state = findings.state;
-    for (service, path, message) in split_paths(state) {
-        let command = format!("shoal service ps {}", quoted(&service.spec.name));
+    for stray in stray_files(state) {
+        let kind = if stray.is_split {
+            ProblemKind::VolumeSplit
+        } else {
+            ProblemKind::VolumeLeftBehind
+        };
+        let command = format!("shoal service ps {}", quoted(&stray.service.spec.name));
         findings
-            .add(
-                ProblemKind::VolumeSplit,
-                &path.to_string_lossy(),
-                &message,
-                command,
-            )
-            .affects(service)
+            .add(kind, &stray.path.to_string_lossy(), &stray.message, command)
+            .affects(stray.service)
             .delay(BRIEFLY);
     }
 

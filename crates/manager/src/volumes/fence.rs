@@ -96,12 +96,16 @@ pub(super) fn stopping_predecessor<'a>(
     home: NodeId,
     name: &'a str,
 ) -> Option<&'a Arc<Task>> {
-    tasks_using(state, home, name).find(|other| {
-        !other.desired.wants_run()
-            && other.slot == task.slot
-            && other.service_name == task.service_name
-            && (task.desired != Desired::Ready || other.service != task.service)
-    })
+    tasks_using(state, home, name).find(|other| is_stopping_before(other, task))
+}
+
+/// Returns whether `other` is such a predecessor of `task`, whatever it mounts.
+pub(super) fn is_stopping_before(other: &Task, task: &Task) -> bool {
+    !other.desired.wants_run()
+        && !other.status.state.is_terminal()
+        && other.slot == task.slot
+        && other.service_name == task.service_name
+        && (task.desired != Desired::Ready || other.service != task.service)
 }
 
 /// Returns why a task of a service with a single writer cannot be assigned yet. Its predecessors include all tasks of a

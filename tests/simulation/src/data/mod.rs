@@ -47,6 +47,9 @@ impl Disk {
             .filter(|(name, _)| !name.starts_with('/'));
         let copies = volumes.map(|(name, replica)| (name.clone(), replica.describe()));
         description.extensions.volumes = copies.collect();
+        let paths = self.volumes.keys().filter(|name| name.starts_with('/'));
+        let paths = paths.map(|path| (crate::projects::STACK.to_owned(), path.into()));
+        description.extensions.host_paths = paths.collect();
         let images = &mut description.extensions.images;
         images.clone_from(&self.image_statuses);
     }

@@ -37,7 +37,7 @@ impl Replica {
         VolumeCopy {
             epoch: self.epoch,
             is_empty: self.writes.is_empty(),
-            has_task_data: true,
+            has_task_data: self.was_sent || !self.is_untouched,
             was_sent: self.was_sent,
             ..VolumeCopy::default()
         }

@@ -23,6 +23,7 @@ use shoal_types::{
 use self::project::Project;
 use crate::{Mutant, log::Replica, manager::Manager, world::World};
 
+pub(crate) const STACK: &str = "app";
 const OPERATIONS: usize = 10;
 
 pub(crate) fn run(world: &mut World, rng: &mut StdRng) {

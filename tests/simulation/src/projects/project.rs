@@ -78,7 +78,8 @@ impl Service {
     fn spec(&self, name: &str, forms_groups: bool) -> ServiceSpec {
         let replicas = self.replicas;
         let mut spec = cluster::service(name, "good:1", ServiceMode::Replicated { replicas });
-        spec.labels.insert(STACK_LABEL.to_owned(), "app".to_owned());
+        spec.labels
+            .insert(STACK_LABEL.to_owned(), super::STACK.to_owned());
         spec.extensions.compose = forms_groups;
         spec.extensions.volume_policy = Some(VolumePolicy::Follow);
 

@@ -476,3 +476,41 @@ fn a_drain_that_a_host_path_blocks_is_a_problem() {
     world.set_availability(1, Availability::Drain);
     assert!(problems(&world).contains("a task of web: its host path /srv is on node-1"));
 }
+
+#[test]
+fn a_waiting_task_does_not_start_elsewhere_when_its_service_drops_the_host_path() {
+    let mut world = deployed(&[member("web", 3, &["/srv"])]);
+    world.set_availability(1, Availability::Drain);
+    deploy(&mut world, &[member("web", 3, &[])]);
+
+    let mut moved = world
+        .state
+        .tasks()
+        .filter(|t| t.node.is_some_and(|node| node != node_id(1)));
+    assert!(moved.all(|task| task.spec.container.mounts.is_empty()));
+    assert_eq!(world.running("web").len(), 3);
+}
+
+#[test]
+fn a_single_writer_of_a_host_path_updates_stop_first() {
+    let mut db = member("db", 1, &["/srv"]);
+    db.update.order = UpdateOrder::StartFirst;
+    let world = deployed(&[db]);
+    let service = world.state.service_named("db").unwrap();
+    assert_eq!(update_order(&world.state, service), UpdateOrder::StopFirst);
+}
+
+#[test]
+fn reported_files_attract_a_group_and_are_a_problem_once_it_leaves() {
+    let (mut world, db) = (World::current(), || member("db", 1, &["/srv"]));
+    world.describe(3, |node| {
+        node.extensions
+            .host_paths
+            .insert(("app".into(), "/srv".into()));
+    });
+    deploy(&mut world, &[db()]);
+    assert_eq!(world.running("db"), [3]);
+
+    deploy(&mut world, &[bound(1, db())]);
+    assert!(problems(&world).contains("earlier files are on node-3"));
+}

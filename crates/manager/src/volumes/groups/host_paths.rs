@@ -37,7 +37,7 @@ const SYSTEM_ROOTS: &[&str] = &["/", "/etc", "/usr", "/var", "/var/lib/docker", 
 const MEDIA: &str = "/run/media";
 
 /// A host path, or the name of a local volume that cannot move because it has options.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct HostPath<'a> {
     pub(super) path: &'a Path,
     pub(super) is_written: bool,

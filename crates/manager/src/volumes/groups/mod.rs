@@ -18,6 +18,7 @@ mod members;
 mod records;
 mod room;
 mod site;
+mod stray_files;
 mod survey;
 
 pub use self::forecast::GroupForecast;
@@ -26,6 +27,7 @@ pub(crate) use self::{
     forecast::{empty_volumes, forecast},
     members::ServiceGroup,
     records::{home_records, membership, volume_records},
-    survey::split_paths,
+    site::{mounts_former_data, writes_path_alone},
+    stray_files::stray_files,
 };
 pub(super) use self::{records::is_grouped, survey::Survey};

@@ -5,18 +5,19 @@ use std::collections::BTreeMap;
 use shoal_raft_store::State;
 use shoal_types::{
     NodeId,
-    object::{Service, Task},
+    object::{Service, Task, TaskSlot},
     spec::{RestartCondition, VolumePolicy},
 };
 
 use super::{
-    decide::{Decision, Progress},
+    decide::{Decision, Progress, is_usable},
     host_paths::{self, overlap},
     members::stack,
     survey::{Nodes, has_started, locate},
 };
 use crate::volumes::{
-    group::node_name,
+    fence::is_stopping_before,
+    group::{next_task, node_name},
     mounts, outage,
     placement::{Need, Placement, need_at_home},
 };
@@ -45,6 +46,22 @@ impl Decision {
                 .interim_node(state, service, task, &volumes)
                 .ok_or_else(|| self.reason(state))?,
         };
+
+        if !state.node(&node).is_some_and(|node| is_usable(node)) {
+            let problem = outage::problem(state, node).unwrap_or("is drained");
+            return Err(self.refusal(state, node, &format!("it {problem}")));
+        }
+
+        if writes_path_alone(state, service)
+            && let Some(other) = state
+                .tasks_on(node)
+                .find(|other| is_stopping_before(other, task))
+        {
+            return Err(format!(
+                "its host path is in use by task {}, which is stopping",
+                other.id
+            ));
+        }
 
         let mut needs = BTreeMap::new();
         for (name, nodes) in volumes {
@@ -153,6 +170,36 @@ impl Decision {
         });
         homes.chain(in_use).find(has_all)
     }
+}
+
+/// Returns whether a task of an earlier spec mounts data that its service no longer uses. Groups
+/// follow the current specs, so nothing would place such a task with that data.
+pub(crate) fn mounts_former_data(state: &State, task: &Task) -> bool {
+    let (true, TaskSlot::Slot(slot)) = (task.extensions.compose, &task.slot) else {
+        return false;
+    };
+    let service = state.service(&task.service);
+    let Some(service) = service.filter(|s| s.spec_version != task.spec_version) else {
+        return false;
+    };
+
+    let next = next_task(service, *slot);
+    let has_former_volume =
+        mounts::shared_names(task).any(|old| mounts::shared_names(&next).all(|new| new != old));
+    let has_former_path =
+        host_paths::of(&task.spec).any(|old| host_paths::of(&next.spec).all(|new| new != old));
+    task.spec.container.mounts != next.spec.container.mounts
+        && (has_former_volume || has_former_path)
+}
+
+/// Returns whether the service has one task, which writes to a host path. As with a volume, its
+/// successor must not run beside it.
+pub(crate) fn writes_path_alone(state: &State, service: &Service) -> bool {
+    let spec = &service.spec;
+    spec.extensions.compose
+        && mounts::is_single(spec.mode)
+        && state.volume_policy(spec) != VolumePolicy::Any
+        && host_paths::of(&spec.task).any(|path| path.is_written)
 }
 
 fn shares_data(task: &Task, other: &Task) -> bool {

@@ -8,8 +8,8 @@ use std::{
 use shoal_raft_store::State;
 use shoal_types::{
     NodeId, TaskState,
-    object::{Service, Task, TaskSlot, kind},
-    spec::{Constraint, TaskSpec, VolumePolicy},
+    object::{Task, TaskSlot, kind},
+    spec::Constraint,
 };
 
 use super::{
@@ -101,7 +101,7 @@ impl Survey {
     }
 }
 
-fn explain_split(state: &State, path: &Path, nodes: &Nodes) -> String {
+pub(super) fn explain_split(state: &State, path: &Path, nodes: &Nodes) -> String {
     format!(
         "the {} has separate files on {}. Copy them to one node, and give each service that \
          mounts it the constraint node.hostname==NODE",
@@ -110,47 +110,27 @@ fn explain_split(state: &State, path: &Path, nodes: &Nodes) -> String {
     )
 }
 
-/// Returns the written host paths that a stack uses on several nodes, each with one of its
-/// services and a description.
-pub(crate) fn split_paths(state: &State) -> Vec<(&Service, &Path, String)> {
-    let mut split = Vec::new();
-    for homes in state.list::<kind::Homes>() {
-        let members = homes.body.members.keys().filter_map(|id| state.service(id));
-        let members = members.filter(|s| state.volume_policy(&s.spec) != VolumePolicy::Any);
-        for (path, written) in &homes.body.paths {
-            let writes = |spec: &TaskSpec| {
-                host_paths::of(spec).any(|p| p.is_written && p.path == path.as_path())
-            };
-            let Some(writer) = members.clone().find(|service| writes(&service.spec.task)) else {
-                continue;
-            };
-
-            let tasks = members
-                .clone()
-                .flat_map(|service| state.tasks_of(service.id));
-            let users = tasks.filter(|task| {
-                task.desired.wants_run()
-                    && task.status.state == TaskState::Running
-                    && host_paths::of(&task.spec).any(|p| overlap(p.path, path))
-            });
-            let mut nodes = written.clone();
-            nodes.extend(users.filter_map(|task| task.node));
-            if nodes.len() > 1 {
-                split.push((
-                    &**writer,
-                    path.as_path(),
-                    explain_split(state, path, &nodes),
-                ));
-            }
-        }
-    }
-    split
+/// Returns the nodes that report files of the stack in `path`.
+pub(super) fn reporting_nodes(state: &State, stack: &str, path: &Path) -> Nodes {
+    let key = (stack.to_owned(), path.to_owned());
+    let nodes = state
+        .nodes()
+        .filter(|node| node.description.extensions.host_paths.contains(&key));
+    nodes.map(|node| node.id).collect()
 }
 
 /// Returns the nodes that have the current data of a volume.
 pub(super) fn locate(state: &State, name: &str) -> Nodes {
     let Some(volume) = state.volume(name) else {
-        return split::holders(state, name);
+        // Restored managers may lack the record. A copy that was sent elsewhere has nothing newer.
+        let holders = split::holders(state, name);
+        let sent = state.volume_copies(name).filter(|(_, copy)| copy.was_sent);
+        let sent: Nodes = sent.map(|(node, _)| node.id).collect();
+        return if holders.is_subset(&sent) {
+            holders
+        } else {
+            &holders - &sent
+        };
     };
     let Some(home) = volume.body.home else {
         return Nodes::new();
@@ -162,6 +142,10 @@ pub(super) fn locate(state: &State, name: &str) -> Nodes {
 
 fn pin(state: &State, stack: &str, path: &Path, writers: &[&Member<'_>]) -> Pin {
     let mut written = recorded_nodes(state, stack, path);
+    if written.is_empty() {
+        // Restored managers may lack the record.
+        written = reporting_nodes(state, stack, path);
+    }
     let writes = |task: &&Task| host_paths::of(&task.spec).any(|p| p.is_written && p.path == path);
     // The record does not cover the tasks from before a service joined a group.
     for writer in writers

@@ -81,9 +81,10 @@ impl Confinement<'_> {
     /// A container reaches everything that the owner of its network namespace reaches, and an
     /// administrator may have given the owner more than the token has.
     fn network_owner(self, state: &State, name: &str) -> Checked {
-        let owner = state.service_named(name).map(|owner| &owner.spec);
+        let owner = state.service_named(name);
         let owner = owner.filter(|owner| {
-            self.owns(&owner.labels) && owner.task.extensions.options.network_owner().is_none()
+            self.owns(&owner.spec.labels)
+                && owner.spec.task.extensions.options.network_owner().is_none()
         });
         let Some(owner) = owner else {
             let action = format_args!("share the network of service {name}");
@@ -93,6 +94,18 @@ impl Confinement<'_> {
                 "name a service of the stack that has its own network",
             ));
         };
-        self.task(state, &owner.task)
+
+        // The tasks of an earlier spec may still run, or return with an automatic rollback.
+        let tasks = state
+            .tasks_of(owner.id)
+            .filter(|task| !task.status.state.is_terminal());
+        let previous = owner.previous.iter().map(|previous| &previous.spec.task);
+        let specs = tasks
+            .map(|task| &task.spec)
+            .chain(previous)
+            .chain([&owner.spec.task]);
+        specs
+            .filter(|spec| spec.extensions.options.network_owner().is_none())
+            .try_for_each(|spec| self.task(state, spec))
     }
 }

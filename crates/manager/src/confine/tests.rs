@@ -284,6 +284,14 @@ fn a_token_shares_only_a_network_that_it_could_have_itself() {
     let changes = [(3, plain), (4, shared)].map(create).into();
     state.apply(Version(2), &Command { at, changes }).unwrap();
 
+    // The token has removed the network, but a rollback would restore it.
+    let changes = vec![Change::UpdateServiceSpec {
+        id: testing::service_id(4),
+        version: Version(2),
+        spec: Box::new(spec("shop", "shop_proxy")),
+    }];
+    state.apply(Version(3), &Command { at, changes }).unwrap();
+
     for (owner, allow, is_allowed) in [
         ("shop_vpn", "", true),
         ("shop_proxy", "", false),

@@ -56,7 +56,7 @@ fn ports_open_only_on_their_addresses_and_reach_a_server_bound_to_its_hostname()
         "
   db: {{<<: *bb, ports: ['127.0.0.1:8001:80', '{second}:8002:80']}}
   local: {{<<: *bb, ports: [{{host_ip: 127.0.0.1, published: 8003, target: 80, mode: host}}], deploy: {{<<: *fast, mode: global}}}}
-  web: {{<<: *bb, ports: ['8004:80'], command: sh -c 'exec httpd -f -h /etc -p $$HOSTNAME:80'}}
+  web: {{<<: *bb, ports: ['8004:80'], command: sh -c 'exec httpd -f -h /etc -p $$(hostname -i):80'}}
 "
     );
     let plan = shoal(host, &project(host, &services));
@@ -108,13 +108,15 @@ fn a_starting_task_is_reachable_by_its_own_name_and_by_a_link() {
     let services = "
   db:
     <<: *bb
-    command: sh -c 'nc -l -p 81 -e echo ok; exec httpd -f -h /etc -p db:80'
+    command: sh -c 'nc -l -p 81 -e echo ok; exec httpd -f -h /etc'
     healthcheck: {test: 'wget -qO- http://db/hostname', interval: 200ms, retries: 300}
   setup: {<<: *bb, command: sh -c 'until nc db 81; do sleep 0.1; done; sleep 1000'}
   web: {<<: *bb, links: ['db:database']}
 ";
     shoal(&host, &project(&host, services));
 
+    let own = format!("({})", exec(&host, "db", "hostname -i"));
+    contains_all(&exec(&host, "db", "ping -c 1 db"), &[&own]);
     assert_eq!(
         fetch(&host, "web", "database"),
         exec(&host, "db", "hostname")
@@ -215,9 +217,7 @@ fn a_token_needs_exceptions_for_loopback_ports_devices_and_the_host_network() {
         let services = format!("\n  a: {{image: shoal/hello, deploy: {{replicas: 0}}, {keys}}}");
         ci.shoal(&project(&host, &services))
     };
-    let loopback = "ports: ['127.0.0.1:8001:80']";
 
-    refused(&deploy(loopback), "--allow port=8001");
     refused(&deploy("network_mode: host"), "--allow network=host");
     refused(&deploy("devices: [/dev/zero]"), "--allow device=/dev/zero");
     refused(
@@ -225,13 +225,26 @@ fn a_token_needs_exceptions_for_loopback_ports_devices_and_the_host_network() {
         "cannot run a privileged container",
     );
 
-    // Release 0.3.0 deployed the service without its port, and it can still be updated.
-    deploy("").success("deploy");
-    let updated = deploy(loopback);
-    contains_all(
-        &updated.stderr,
-        &["leaves port 80 unpublished", "--allow port=8001"],
+    // Like release 0.3.0, `stack deploy` ignores these keys. The token can still update the service.
+    let file = host.path("compose.yaml");
+    ci.shoal(&format!("stack deploy -c {file} shop"))
+        .success("stack deploy");
+    for _ in 0..2 {
+        let updated = deploy("privileged: true, network_mode: host, ports: ['127.0.0.1:8001:80']");
+        contains_all(
+            &updated.stderr,
+            &[
+                "privileged has no effect",
+                "--allow network=host",
+                "--allow port=8001",
+            ],
+        );
+        updated.success("deploy");
+    }
+    let stored = shoal(&host, "service inspect shop_a");
+    assert!(
+        !stored.contains("shoal.container.") && !stored.contains("PublishedPort"),
+        "{stored}"
     );
-    updated.success("deploy");
-    assert_eq!(shoal(&host, "service ls --format {{.Ports}}").trim(), "");
+    refused(&deploy("pid: host"), "the host's PID namespace");
 }

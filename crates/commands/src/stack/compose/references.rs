@@ -82,9 +82,13 @@ fn network_mode(service: &mut Service, all: &Services) -> Result<(), String> {
         if !mode.contains(':') {
             return Ok(());
         }
-        let (name, owner) = find(&mode, all).ok_or_else(|| {
-            format!("{mode} is not a service of this deployment: use service:NAME")
-        })?;
+        let Some((name, owner)) = find(&mode, all) else {
+            // Compose allows any container, so the translation decides.
+            if mode.starts_with("container:") {
+                return Ok(());
+            }
+            return Err(format!("{mode} is not a service of this deployment"));
+        };
         if service.deploy.mode.starts_with("global") && owner.deploy.mode != "global" {
             return Err(format!(
                 "a global service needs {name} on every node: make {name} global too"

@@ -5,6 +5,7 @@ mod container;
 mod facts;
 mod network_mode;
 mod ports;
+mod privileges;
 #[cfg(test)]
 mod tests;
 
@@ -19,12 +20,11 @@ use crate::stack::{
 };
 
 const OLD_NODE: &str = "until all nodes run release 0.4.0 or later";
+/// The label that lists the keys which a service from an earlier release still runs without.
+const UNAPPLIED: &str = "shoal-stack.unapplied";
 
 pub(super) fn apply(loaded: &mut Loaded, facts: &Facts) {
     let (project, stack) = (&mut loaded.project, Stack(&loaded.name));
-    if facts.supports_options {
-        network_mode::keep_together(&mut project.services.0, &stack);
-    }
 
     for (name, service) in &mut project.services.0 {
         let mut translator = Translator {
@@ -34,11 +34,16 @@ pub(super) fn apply(loaded: &mut Loaded, facts: &Facts) {
             facts,
             report: &mut loaded.report,
         };
+        translator.omit_denied();
         translator.network_mode(&mut project.networks);
         translator.network_options(&project.networks);
         translator.ports(&project.networks);
         translator.container();
         translator.profiles(&loaded.directory);
+    }
+
+    if facts.supports_options {
+        network_mode::keep_together(&mut project.services.0, &stack);
     }
 }
 
@@ -67,10 +72,36 @@ impl Translator<'_> {
         self.report.problem(&["services", self.name, key], message);
     }
 
+    fn mark_unapplied(&mut self, key: &str) {
+        if self.facts.supports_options {
+            let keys = self
+                .service
+                .deploy
+                .labels
+                .entry(UNAPPLIED.to_owned())
+                .or_default();
+            keys.extend((!keys.is_empty()).then_some(','));
+            keys.push_str(key);
+        }
+    }
+
+    fn omit_denied(&mut self) {
+        let denied = self.facts.denied.get(&self.stack.scope(self.name));
+        for (key, why) in denied.into_iter().flatten() {
+            privileges::take(self.service, key);
+            self.mark_unapplied(key);
+            self.warn(key, &format!("has no effect: {why}"));
+            self.note(format_args!(
+                "runs without {key}, which the token may not use"
+            ));
+        }
+    }
+
     /// Reports a restriction that cannot be applied. A service that an earlier release deployed
     /// without it can still be updated.
     fn lose_isolation(&mut self, key: &str, message: &str) {
-        if self.facts.deployed.contains(&self.stack.scope(self.name)) {
+        if self.facts.runs_without(&self.stack.scope(self.name), key) {
+            self.mark_unapplied(key);
             self.warn(key, message);
             self.note(format_args!("is not isolated, because {key} {message}"));
         } else {

@@ -10,6 +10,7 @@ use crate::stack::{
     convert::{Stack, networks_of},
 };
 
+const KEY: &str = "network_mode";
 /// The key of the stack's own network that stands in for Docker's default bridge.
 const BRIDGE: &str = "default-bridge";
 
@@ -56,21 +57,33 @@ pub(super) fn keep_together(services: &mut BTreeMap<String, Service>, stack: &St
 
 impl Translator<'_> {
     pub(super) fn network_mode(&mut self, networks: &mut BTreeMap<String, Network>) {
-        const KEY: &str = "network_mode";
         let mode = self.service.network_mode.0.clone();
 
         if let Some(owner) = mode.strip_prefix("service:") {
-            if self.set(KEY, KEY, format!("service:{}", self.stack.scope(owner))) {
-                self.share_network(owner);
-            }
-            return;
+            return self.share_network(owner);
         }
         match mode.as_str() {
             "" | "default" => {}
+            "none" if self.facts.supports_options => {
+                self.discard_ports(&mode);
+                self.set(KEY, KEY, mode);
+            }
             "none" => {
-                if self.set(KEY, KEY, mode.clone()) {
-                    self.discard_ports(&mode);
-                }
+                let key = format!("{}-none", self.name);
+                networks.entry(key.clone()).or_default().internal = true;
+                self.service.networks.0 = [(key, None)].into();
+                self.discard_ports(&mode);
+                self.note(format_args!(
+                    "has an internal network of its own instead of none {OLD_NODE}"
+                ));
+            }
+            _ if mode.starts_with("container:") => {
+                self.lose_isolation(
+                    KEY,
+                    &format!(
+                        "names {mode}, which is not a service of this deployment: use service:NAME"
+                    ),
+                );
             }
             _ if !self.facts.supports_options => {
                 self.warn(KEY, &format!("has no effect {OLD_NODE}"));
@@ -100,23 +113,24 @@ impl Translator<'_> {
 
     fn share_network(&mut self, owner: &str) {
         let service = &*self.service;
-        for (key, is_set) in [
+        let own_settings = [
             ("ports", !service.ports.0.is_empty()),
             ("x-routes", !service.routes.0.is_empty()),
             ("hostname", !service.hostname.is_empty()),
             ("dns", !service.dns.is_empty()),
             ("extra_hosts", !service.extra_hosts.is_empty()),
             ("links", !service.links.0.is_empty()),
-        ] {
-            if is_set {
-                self.refuse(
-                    key,
-                    format_args!("belongs to the network of service {owner}: move it there"),
-                );
-            }
+        ];
+        if let Some((key, _)) = own_settings.into_iter().find(|(_, is_set)| *is_set) {
+            self.service.network_mode.0.clear();
+            let message =
+                format!("conflicts with {key}, which belongs on service {owner}: move it there");
+            return self.lose_isolation(KEY, &message);
+        }
+        if !self.set(KEY, KEY, format!("service:{}", self.stack.scope(owner))) {
+            return;
         }
 
-        self.service.ports.0.clear();
         // Two tasks could not listen on the same port.
         stop_first(self.service);
         let owner = self.stack.scope(owner);

@@ -88,11 +88,15 @@ impl Translator<'_> {
 
     fn can_publish(&mut self, port: &Port, addr: Option<IpAddr>, is_internal: bool) -> bool {
         let is_loopback = addr.is_some_and(|addr| addr.is_loopback());
-        let is_deployed = self
-            .facts
-            .published
-            .contains(&(self.stack.scope(self.name), port.target));
-        let why = match self.facts.refused_loopback.get(self.name) {
+        let is_private = addr.is_some_and(|addr| !addr.is_unspecified());
+        let name = self.stack.scope(self.name);
+        let is_deployed = self.facts.deployed.get(&name).is_some_and(|old| {
+            old.ports()
+                .iter()
+                .any(|old| (old.published_port, old.target_port) == (port.published, port.target))
+        });
+
+        let why = match self.facts.refused_loopback.get(&name) {
             _ if is_internal && is_deployed => {
                 self.note(format_args!(
                     "port {} stays published, which lets the service reach outside its internal networks",
@@ -102,8 +106,8 @@ impl Translator<'_> {
             }
             // The ingress network would also give the service a route to the outside.
             _ if is_internal => "as in Compose, because all its networks are internal".to_owned(),
-            _ if is_loopback && !self.facts.supports_options => {
-                format!("on the loopback address {OLD_NODE}")
+            _ if !self.facts.supports_options && (is_loopback || (is_private && !is_deployed)) => {
+                OLD_NODE.to_owned()
             }
             Some(why) if is_loopback => format!("on the loopback address: {why}"),
             _ => return true,
@@ -112,6 +116,7 @@ impl Translator<'_> {
             KEY,
             &format!("leaves port {} unpublished {why}", port.target),
         );
+        self.note(format_args!("port {} is not published", port.target));
         false
     }
 

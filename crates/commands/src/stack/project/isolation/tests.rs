@@ -151,13 +151,13 @@ fn differences_from_compose_are_printed() {
 #[test]
 fn with_an_older_node_only_a_deployed_service_may_lack_its_isolation() {
     let deployed = Facts {
-        deployed: ["s_a".to_owned()].into(),
+        deployed: [("s_a".to_owned(), ServiceSpec::default())].into(),
         ..Facts::default()
     };
     for (keys, expected, isolates) in [
-        ("network_mode: none", "s_default", true),
+        ("network_mode: none", "s_a-none", false),
         ("network_mode: 'service:vpn'", "s_default", true),
-        ("ports: ['10.9.9.9:1:2']", "s_default 1", true),
+        ("ports: ['10.9.9.9:1:2']", "s_default", false),
         ("ports: ['127.0.0.1:1:2']", "s_default", false),
         ("privileged: true, network_mode: host", "s_default", false),
     ] {
@@ -170,6 +170,26 @@ fn with_an_older_node_only_a_deployed_service_may_lack_its_isolation() {
             "{keys}"
         );
     }
+}
+
+#[test]
+fn a_service_that_is_isolated_never_falls_back_to_an_open_network() {
+    let keys = "network_mode: 'service:vpn', ports: [80]";
+    let after = |mut spec: ServiceSpec, is_current: bool| {
+        let label = ("shoal.compose".to_owned(), "true".to_owned());
+        spec.labels.extend(is_current.then_some(label));
+        let facts = Facts {
+            deployed: [("s_a".to_owned(), spec)].into(),
+            ..Facts::assumed()
+        };
+        translate(keys, &facts)
+    };
+
+    assert!(after(ServiceSpec::default(), true).is_err());
+
+    let (upgraded, printed) = after(ServiceSpec::default(), false).unwrap();
+    assert!(printed.contains("is not isolated"), "{printed}");
+    assert!(after(upgraded, true).is_ok());
 }
 
 #[test]

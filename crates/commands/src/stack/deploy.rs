@@ -161,7 +161,7 @@ impl Deployment<'_> {
             networks: self.api.networks(&Filters::default()).await?,
             secrets: self.data(DataKind::Secret).await?,
             configs: self.data(DataKind::Config).await?,
-            services: self.api.services(&own, false).await?,
+            services: self.api.services(&own, true).await?,
             ..Existing::default()
         })
     }

@@ -5,7 +5,7 @@
 
 use shoal_api_types::{
     convert::options,
-    wire::{RestartPolicy, ServiceSpec},
+    wire::{RestartPolicy, Service, ServiceSpec},
 };
 
 use super::defaults::Cluster;
@@ -46,7 +46,8 @@ pub(super) fn apply(desired: &mut Desired, existing: &Existing, cluster: Cluster
             }
         }
 
-        let may_be_stopped = !is_server && (is_job || may_be_migration(spec));
+        let is_worker = existing.service(&name).is_some_and(runs_with_health_check);
+        let may_be_stopped = !is_server && (is_job || (may_be_migration(spec) && !is_worker));
         if may_be_stopped && !is_unchecked(spec) {
             spec.container_mut().healthcheck = Some(no_healthcheck());
             unchecked.extend((!is_job && !old.is_some_and(is_unchecked)).then_some(name));
@@ -93,6 +94,12 @@ fn may_be_migration(spec: &ServiceSpec) -> bool {
         && spec.mode.replicas() <= Some(1)
 }
 
+/// Returns whether a deployed service has shown that it passes its health check, if it has one.
+fn runs_with_health_check(service: &Service) -> bool {
+    let status = service.service_status.as_ref();
+    !is_unchecked(&service.spec) && status.is_some_and(|status| status.running_tasks > 0)
+}
+
 fn is_unchecked(spec: &ServiceSpec) -> bool {
     let containers = spec.task_template.container_spec.iter();
     let mut checks = containers.flat_map(|container| &container.healthcheck);
@@ -125,13 +132,17 @@ services:
   once: {image: x, command: seed, restart: "no"}
   worker: {image: x, command: work, restart: always}
   old: {image: x, command: work}
+  running: {image: x, command: work, restart: on-failure}
 "#;
 
     fn applied(supports_projects: bool) -> (Desired, Vec<String>) {
         let (_root, mut loaded) = load(&[("compose.yaml", PROJECT)]);
         let mut desired = desired(&mut loaded);
         let existing = Existing {
-            services: typed(json!([{"Spec": {"Name": "s_old"}}])),
+            services: typed(json!([
+                {"Spec": {"Name": "s_old"}},
+                {"Spec": {"Name": "s_running"}, "ServiceStatus": {"RunningTasks": 1}},
+            ])),
             ..Existing::default()
         };
         let cluster = Cluster {
@@ -155,6 +166,7 @@ services:
             ("s_once", "none", false),
             ("s_worker", "any", true),
             ("s_old", "", true),
+            ("s_running", "on-failure", true),
         ] {
             let spec = spec(&desired, name);
             let policy = spec.task_template.restart_policy.clone();

@@ -77,7 +77,13 @@ pub(super) async fn apply(
                     ));
                 }
             }
-            Some(Policy::Never) if session.api.image(&image).await.is_err() => {
+            Some(Policy::Never)
+                if session
+                    .api
+                    .image(&image)
+                    .await
+                    .is_err_and(|error| error.is_not_found()) =>
+            {
                 output::note(format!(
                     "WARNING: {name} has pull_policy: never, but the manager does not have {image}, so nodes that lack it will pull it. Load it with shoal load"
                 ));

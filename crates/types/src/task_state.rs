@@ -138,6 +138,9 @@ pub struct TaskStatus {
 impl TaskStatus {
     /// The end of [`Self::err`] if the kernel killed the container for lack of memory. Agents of all releases report it.
     pub const OUT_OF_MEMORY: &str = ": out of memory";
+    /// The [`Self::err`] of a Compose task without `restart` that succeeded, but ran too long to
+    /// count as a one-shot command.
+    pub const LATE_EXIT: &str = "the program exited with status 0 after 5 minutes or more";
 
     pub fn is_out_of_memory(&self) -> bool {
         self.state == TaskState::Failed && self.err.ends_with(Self::OUT_OF_MEMORY)

@@ -7,9 +7,9 @@ use std::{
 
 use shoal_raft_store::State;
 use shoal_types::{
-    Desired, TaskState, Timestamp,
+    Desired, TaskState, TaskStatus, Timestamp,
     object::{RunOutcome, Service, Task, TaskSlot, UpdateState},
-    spec::{FailureAction, RestartCondition, RestartPolicy, Schedule},
+    spec::{FailureAction, RestartCondition, RestartPolicy, Schedule, ServiceSpec},
 };
 
 use super::{
@@ -49,6 +49,7 @@ pub(super) fn check(findings: &mut Findings<'_>, failures: &mut Failures, servic
         check_job(findings, service);
     } else {
         check_update(findings, service);
+        check_repeated(findings, service);
         if !is_looping && !service.extensions.asleep {
             check_replicas(findings, service);
         }
@@ -155,6 +156,21 @@ fn check_usage(findings: &mut Findings<'_>, failures: &mut Failures, service: &S
         );
         let command = format!("shoal service update --limit-cpu {} {name}", cpus * 2.0);
         findings.add_service(ProblemKind::Throttled, service, &message, command);
+    }
+}
+
+/// Finds a Compose service without `restart` that may be a slow one-shot command, and runs again.
+fn check_repeated(findings: &mut Findings<'_>, service: &Service) {
+    if !service.spec.labels.contains_key(ServiceSpec::RESTART_LABEL) {
+        return;
+    }
+
+    let is_late = |task: &Task| task.status.err == TaskStatus::LATE_EXIT;
+    if newest_failure(findings.state, service, is_late).is_some() {
+        let message = "exited with status 0 and was restarted. In its Compose file, set \
+            restart: \"no\" if it must run only once, or else restart: always";
+        let command = list_tasks(service);
+        findings.add_service(ProblemKind::TaskRepeated, service, message, command);
     }
 }
 

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use shoal_engine::runtime::ExitStatus;
-use shoal_types::{TaskState, object::Task};
+use shoal_types::{TaskState, TaskStatus, object::Task};
 
 use super::machine::Transition;
 
@@ -23,7 +23,7 @@ pub(super) fn correct(next: &mut Transition, task: &Task, exit: &ExitStatus, was
     let error = if was_signalled {
         "the container was stopped"
     } else if ran.unsigned_abs() >= LONG_RUNNING {
-        "the program exited with status 0 after 5 minutes or more; if it should run only once, set restart: \"no\""
+        TaskStatus::LATE_EXIT
     } else {
         return;
     };

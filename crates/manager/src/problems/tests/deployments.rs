@@ -58,3 +58,17 @@ fn a_running_service_that_answers_with_errors_is_a_problem() {
         );
     }
 }
+
+#[test]
+fn a_slow_command_that_runs_again_is_listed_until_its_file_sets_restart() {
+    use shoal_types::{TaskState, TaskStatus, spec::ServiceSpec};
+
+    let label = (ServiceSpec::RESTART_LABEL.to_owned(), "auto".to_owned());
+    let mut world = World::new(1, |spec| spec.labels.extend([label]));
+    world.crash(1, TaskStatus::LATE_EXIT);
+    world.task(1, TaskState::Running, "");
+    assert_eq!(world.keys(), ["task_repeated/web"]);
+
+    world.update(|spec| spec.labels.clear());
+    world.assert_healthy();
+}

@@ -1,18 +1,16 @@
-//! Volumes whose top-level directories are mounted separately. No container sees the top level.
+//! Volumes whose top-level directories are mounted separately.
 
-use std::{fs, os::unix::fs::symlink};
-
-use rustix::fs::{CWD, RenameFlags, renameat_with};
+use std::fs;
 
 use super::{Volume, VolumeError, Volumes, make_dir};
 use crate::{
     blueprint::VolumeUse,
-    json_file::{self, failed, sync_parent},
+    json_file::{failed, sync_parent},
 };
 
 impl Volumes {
     /// Creates a volume and its subpath, if needed. A new subpath takes over the data of the first
-    /// volume in `earlier` that still has it. A container that runs on that data is not disturbed.
+    /// volume in `earlier` that exists. A container that runs on that data is not disturbed.
     pub fn provide_part(
         &self,
         wanted: &VolumeUse,
@@ -21,27 +19,26 @@ impl Volumes {
         let _guard = self.locks.lock(&wanted.name);
         let volume = self.ensure(&wanted.name, &wanted.labels, &wanted.options, None)?;
         let part = volume.mountpoint.join(&wanted.subpath);
-        if part.is_dir() {
+        if part.symlink_metadata().is_ok() {
             return Ok(volume);
         }
 
-        // An interrupted takeover leaves its link.
-        json_file::remove(&part)?;
-        let mut sources = earlier.iter().map(|name| self.mountpoint(name));
-        match sources
-            .find(|data| data.exists())
-            .filter(|data| !data.is_symlink())
+        let source = earlier.iter().find_map(|name| self.get(name).ok());
+        match source
+            .map(|source| source.mountpoint)
+            .filter(|data| data.exists())
         {
-            Some(data) => {
-                // After the exchange, the earlier volume is a link to its data.
-                symlink(&part, &part).map_err(failed("create", &part))?;
-                let exchanged = renameat_with(CWD, &data, CWD, &part, RenameFlags::EXCHANGE);
-                exchanged.map_err(|errno| failed("move", &data)(errno.into()))?;
-            }
+            Some(data) => fs::rename(&data, &part).map_err(failed("move", &data))?,
             None => make_dir(&part, 0o755).map_err(failed("create", &part))?,
         }
         sync_parent(&part)?;
         Ok(volume)
+    }
+
+    /// Returns whether [`Self::provide_part`] has taken the volume's data.
+    pub fn was_taken_over(&self, name: &str) -> bool {
+        self.get(name)
+            .is_ok_and(|volume| !volume.mountpoint.exists())
     }
 }
 
@@ -73,9 +70,11 @@ mod tests {
             .ensure("old", &wanted.labels, &wanted.options, None)
             .unwrap();
 
-        let new = volumes.provide_part(&wanted, &[old.name]).unwrap();
-        assert!(new.has_only_empty_parts());
+        assert!(old.has_only_empty_parts());
         fs::write(old.mountpoint.join("row"), "1").unwrap();
+
+        let new = volumes.provide_part(&wanted, &[old.name]).unwrap();
+        assert!(volumes.was_taken_over("old") && !old.mountpoint.is_symlink());
         volumes.remove("old", Vec::new).unwrap();
 
         assert!(new.mountpoint.join("data/row").exists());

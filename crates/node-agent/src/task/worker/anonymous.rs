@@ -84,7 +84,7 @@ impl Worker {
             let shares = match other.anonymous_volume() {
                 None => self.container.events.subject.volumes.iter().any(|mounted| {
                     let own = mounts::anonymous_name(&other.id, &mounted.target);
-                    engine.volumes().mountpoint(&own).is_symlink()
+                    engine.volumes().was_taken_over(&own)
                 }),
                 name => name == task.anonymous_volume(),
             };

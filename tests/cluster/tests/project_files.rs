@@ -162,8 +162,8 @@ fn an_image_volume_survives_updates_crashes_and_drains_and_its_loss_is_reported(
         wait_for(expected, log, |log| log == expected);
     };
     let node = || {
-        let id = cluster.wait_running(0, "shop_db", 1).remove(0).node;
-        (1..3).find(|i| cluster.node_id(*i) == id).unwrap()
+        let name = cluster.wait_running(0, "shop_db", 1).remove(0).node;
+        (1..3).find(|i| Cluster::hostname(*i) == name).unwrap()
     };
 
     // The first task has its own volume, like a task of release 0.3.0.
@@ -175,6 +175,10 @@ fn an_image_volume_survives_updates_crashes_and_drains_and_its_loss_is_reported(
     let container = shoal(cluster.host(first), "ps --quiet");
     shoal(cluster.host(first), &format!("kill {}", container.trim()));
     has_log("1.22");
+    shoal(
+        cluster.host(first),
+        &format!("cp {}:/db/log {}", container.trim(), host.path("log")),
+    );
 
     let id = cluster.node_id(first);
     shoal(host, &format!("node update --availability drain {id}"));

@@ -144,8 +144,8 @@ fn open_source(
         None | Some(Err(Errno::NOENT)) => return Ok(None),
         Some(source) => source?,
     };
-    match known {
-        Some(MountSource::Volume(volume)) if !volume.subpath.is_empty() => {
+    match &mount.source {
+        MountSource::Volume(volume) if !volume.subpath.is_empty() => {
             match open_subpath(source.as_fd(), &volume.subpath) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
                 found => found.map(Some),

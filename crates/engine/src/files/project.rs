@@ -4,7 +4,7 @@
 
 use std::{
     fs::File,
-    io::{self, BufReader},
+    io::{self, BufRead, BufReader},
     os::{fd::OwnedFd, unix::ffi::OsStrExt as _},
     path::{Path, PathBuf},
     time::SystemTime,
@@ -14,6 +14,7 @@ use rustix::{
     fs::{self, AtFlags, FileType, Gid, Mode, OFlags, Stat, Uid},
     io::Errno,
 };
+use shoal_image::archive::TarReader;
 use shoal_types::ContainerId;
 
 use super::{
@@ -28,6 +29,9 @@ use crate::{
 
 /// Up to this many files are flushed one by one, which does not wait for other programs' writes.
 const MAX_SINGLE_FLUSHES: usize = 64;
+/// These limits bound the memory that an extraction needs.
+const MAX_ENTRIES: usize = 200_000;
+const MAX_PATH_BYTES: usize = 64 << 20;
 
 /// One container's mount of a project's path.
 #[derive(Debug)]
@@ -58,6 +62,8 @@ impl ProjectMount {
     }
 
     fn extract(&self, archive: &Path, into: &Path) -> io::Result<()> {
+        check_limits(BufReader::new(File::open(archive)?))?;
+
         let root = Root::new(open(into)?);
         let rules = Rules {
             is_restore: true,
@@ -136,6 +142,25 @@ impl ProjectMount {
             AtFlags::EMPTY_PATH,
         )?)
     }
+}
+
+/// Refuses an archive that is compressed or has too many entries.
+fn check_limits(mut archive: impl BufRead) -> io::Result<()> {
+    if archive.fill_buf()?.first() != Some(&b'.') {
+        return Err(io::Error::other(
+            "the archive must be a plain tar file whose first name starts with a dot",
+        ));
+    }
+
+    let (mut tar, mut entries, mut bytes) = (TarReader::new(archive), 0, 0);
+    while let Some(member) = tar.next().map_err(io::Error::other)? {
+        entries += 1;
+        bytes += member.path.len();
+        if entries > MAX_ENTRIES || bytes > MAX_PATH_BYTES {
+            return Err(io::Error::other("the archive has too many entries"));
+        }
+    }
+    Ok(())
 }
 
 /// Creates an empty file or directory, unless `path` exists.

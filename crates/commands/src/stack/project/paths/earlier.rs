@@ -64,6 +64,12 @@ impl Earlier {
         mounts.filter_map(|(_, mount)| Some(&mount.volume_options.as_ref()?.labels))
     }
 
+    /// Returns the paths that the services' volumes replace.
+    pub(super) fn data_paths(&self) -> impl Iterator<Item = &String> {
+        let named = self.mounts().filter(|(_, mount)| !mount.source.is_empty());
+        named.filter_map(|(_, mount)| mount.volume_options.as_ref()?.labels.get(PATH_LABEL))
+    }
+
     /// Returns whether a service mounts the volume, or a node has it.
     pub(super) fn knows_volume(&self, name: &str) -> bool {
         self.labels_of(name).next().is_some() || self.volumes.iter().any(|all| all.contains(name))

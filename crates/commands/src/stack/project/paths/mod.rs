@@ -64,7 +64,7 @@ pub(super) async fn apply(
 }
 
 fn convert(loaded: &mut Loaded, stack: &Stack<'_>, earlier: &Earlier) -> Uploads {
-    let (sources, host_paths) = sources::collect(loaded, stack);
+    let (sources, host_paths) = sources::collect(loaded, stack, earlier);
     rewrite::create_host_paths(loaded, stack, &host_paths, earlier);
     let kinds = decide::decide(stack, &sources, &host_paths, earlier);
     let directory = loaded.directory.metadata();
@@ -72,6 +72,16 @@ fn convert(loaded: &mut Loaded, stack: &Stack<'_>, earlier: &Earlier) -> Uploads
 
     let mut uploads = Uploads::default();
     for (source, kind) in sources.iter().zip(&kinds) {
+        if let Kind::Data { volume, .. } = kind {
+            let defined = loaded.project.volumes.entry(volume.clone()).or_default();
+            defined.name.clone_from(volume);
+        }
+        let Some(first) = source.uses.first() else {
+            let line = plan_line(source, kind, &Content::default(), earlier);
+            loaded.report.plan_notes.push(line);
+            continue;
+        };
+
         let inner = rewrite::inner(source, &sources, &kinds);
         for used in &source.uses {
             rewrite::replace(&mut loaded.project, used, (source, kind), &inner, earlier);
@@ -87,7 +97,7 @@ fn convert(loaded: &mut Loaded, stack: &Stack<'_>, earlier: &Earlier) -> Uploads
             excluded: &excluded,
             owner,
         };
-        let (report, first) = (&mut loaded.report, &source.uses[0]);
+        let report = &mut loaded.report;
         let field = ["services", &first.key, "volumes", &first.index.to_string()];
         match read(source, kind, earlier, &options) {
             Ok(content) => {

@@ -73,10 +73,6 @@ pub(super) fn replace(
             mounts.push(volume_mount(source, kind, &target, used.read_only, earlier));
         }
     }
-    if let Kind::Data { volume, .. } = kind {
-        let defined = project.volumes.entry(volume.clone()).or_default();
-        defined.name.clone_from(volume);
-    }
 }
 
 fn volume_mount(

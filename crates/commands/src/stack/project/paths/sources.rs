@@ -8,11 +8,17 @@ use std::{
 use super::{
     KEY, content,
     decide::{Setting, Source, Use},
+    earlier::Earlier,
+    guess::Local,
 };
 use crate::stack::{compose::Loaded, convert::Stack};
 
 /// Returns the project's own paths, outer ones first, and the sources of the other bind mounts.
-pub(super) fn collect(loaded: &mut Loaded, stack: &Stack<'_>) -> (Vec<Source>, BTreeSet<String>) {
+pub(super) fn collect(
+    loaded: &mut Loaded,
+    stack: &Stack<'_>,
+    earlier: &Earlier,
+) -> (Vec<Source>, BTreeSet<String>) {
     let mut sources: BTreeMap<PathBuf, Source> = BTreeMap::new();
     let mut host_paths = BTreeSet::new();
     let report = &mut loaded.report;
@@ -59,6 +65,22 @@ pub(super) fn collect(loaded: &mut Loaded, stack: &Stack<'_>) -> (Vec<Source>, B
                 &[KEY, path],
                 "has no effect: no service mounts this relative path",
             ),
+        }
+    }
+
+    // The data of `./data/db` must stay visible if the files now mount only `./data`.
+    for path in earlier.data_paths() {
+        let absolute = path_clean::clean(loaded.directory.join(path));
+        if sources.keys().any(|outer| absolute.starts_with(outer)) {
+            sources
+                .entry(absolute)
+                .or_insert_with_key(|absolute| Source {
+                    path: path.clone(),
+                    absolute: absolute.to_string_lossy().into_owned(),
+                    local: Local::Missing,
+                    setting: Some(Setting::Data),
+                    uses: Vec::new(),
+                });
         }
     }
     (sources.into_values().collect(), host_paths)

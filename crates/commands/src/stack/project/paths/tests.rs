@@ -198,3 +198,12 @@ fn a_reader_switches_to_the_volume_when_a_writer_is_added() {
         ["s_data[sub]:/r:ro", "s_data[]:/w"]
     );
 }
+
+#[test]
+fn data_stays_visible_when_its_parent_is_mounted_instead() {
+    let mut deployed = first(&mounting("./data/up:/data/up"), &[]);
+    for _ in 0..2 {
+        deployed = deploy(&mounting("./data:/data"), &[], &deployed.as_earlier()).unwrap();
+        assert_eq!(deployed.mounts(), ["s_data[]:/data", "s_data[]:/data/up"]);
+    }
+}

@@ -17,9 +17,14 @@ pub(super) async fn notes(
     existing: &Existing,
     cluster: Cluster,
 ) -> Vec<String> {
+    let may_inspect = sees_cluster(api).await;
     let (mut lines, mut unknown) = (Vec::new(), Vec::new());
     for spec in desired.services.iter().map(|service| &service.spec) {
-        let image = api.image(spec.image()).await.ok();
+        let image = if may_inspect {
+            api.image(spec.image()).await.ok()
+        } else {
+            None
+        };
         if image.is_none() && (existing.service(&spec.name).is_none() || !cluster.supports_projects)
         {
             unknown.push(spec.name.as_str());
@@ -54,6 +59,10 @@ pub(super) async fn removal_notes(
     desired: &Desired,
     existing: &Existing,
 ) -> Vec<String> {
+    if !sees_cluster(api).await {
+        return Vec::new();
+    }
+
     let removed = existing
         .services
         .iter()
@@ -70,6 +79,13 @@ pub(super) async fn removal_notes(
         })
     });
     lines.collect()
+}
+
+/// A stack's token would be refused, and each refusal would enter the audit log.
+async fn sees_cluster(api: &Client) -> bool {
+    api.whoami()
+        .await
+        .is_ok_and(|caller| caller.stack.is_empty())
 }
 
 /// Lists the paths of a service's anonymous volumes.

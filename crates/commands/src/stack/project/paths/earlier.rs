@@ -39,10 +39,11 @@ impl Earlier {
 
     /// Adds the volumes, which outlive their services.
     pub(super) async fn read_volumes(&mut self, api: &Client) -> Result {
-        let volumes = match api.swarm_volumes(&Filters::default()).await {
-            Err(error) if error.status() == Some(403) => return Ok(()),
-            volumes => volumes?.into_iter(),
-        };
+        if !api.whoami().await?.stack.is_empty() {
+            return Ok(());
+        }
+
+        let volumes = api.swarm_volumes(&Filters::default()).await?.into_iter();
         let stored = volumes.filter(|volume| !volume.copies.is_empty());
         self.volumes = Some(stored.map(|volume| volume.name).collect());
         Ok(())

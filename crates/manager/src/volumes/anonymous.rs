@@ -9,7 +9,7 @@ use rand::Rng;
 use shoal_raft_store::{Change, State, VolumeChange};
 use shoal_types::{
     NodeId, TaskState, Timestamp,
-    anonymous::service_prefix,
+    anonymous::{generation, service_prefix},
     object::{Node, NodeState, Service, Task, TaskSlot, Volume, VolumeClaim, VolumeCopy},
     spec::{VolumePolicy, stack_of},
 };
@@ -71,6 +71,8 @@ pub(crate) fn last_owner<'a>(
     service: &Service,
     slot: &TaskSlot,
 ) -> Option<&'a Task> {
+    state.nodes().find(|node| has_task_volumes(node, service))?;
+
     let owners = state.tasks_of(service.id).filter(|task| {
         task.slot == *slot
             && !task.extensions.keeps_anonymous
@@ -80,6 +82,20 @@ pub(crate) fn last_owner<'a>(
     });
     let last = owners.max_by_key(|task| task.meta.created_at)?;
     has_task_volumes(state.node(&last.node?)?, service).then_some(last)
+}
+
+/// Returns the service whose task uses `volume` for its anonymous volumes, or waits for it.
+pub(super) fn user<'a>(state: &'a State, volume: &Volume) -> Option<&'a Service> {
+    generation(&volume.name)?;
+    let service: &Service = state.service_named(volume.body.users.keys().next()?)?;
+    let mut wanted = state
+        .tasks_of(service.id)
+        .filter(|task| task.desired.wants_run());
+    let is_used = wanted.any(|task| match task.anonymous_volume() {
+        Some(name) => name == volume.name,
+        None => volume.name.starts_with(&task.anonymous_prefix()),
+    });
+    is_used.then_some(service)
 }
 
 /// What a task that is being placed can inherit.
@@ -113,7 +129,8 @@ impl<'a> Inheritance<'a> {
     pub(crate) fn discovery(&self, rng: &mut impl Rng) -> Option<Change> {
         let (name, node) = self
             .newest()
-            .filter(|(name, _)| self.state.volume(name).is_none())?;
+            .filter(|(name, _)| self.state.volume(name).is_none())
+            .filter(|(name, node)| copy_on(node, name).is_some_and(|copy| !copy.was_sent))?;
         let TaskSlot::Slot(slot) = self.task.slot else {
             return None;
         };
@@ -126,12 +143,17 @@ impl<'a> Inheritance<'a> {
     /// Returns the volume and its home, if the data is reachable, or else why the task waits.
     pub(crate) fn volume(&self) -> Result<Option<(&'a Volume, &'a Node)>, String> {
         let state = self.state;
-        let volume = self.newest().and_then(|(name, _)| state.volume(name));
-        let found = volume.and_then(|volume| Some((volume, state.node(&volume.body.home?)?)));
-        let Some((volume, home)) = found else {
+        let Some((name, _)) = self.newest() else {
             return Ok(None);
         };
-        let name = &volume.name;
+        // The managers were restored from a backup that precedes the volume's first move.
+        let volume: &Volume = state.volume(name).ok_or_else(|| {
+            format!("its volume {name} has moved to a node that has not reported it yet. To select a copy: shoal volume home {name} NODE")
+        })?;
+        let Some(home) = volume.body.home.and_then(|home| state.node(&home)) else {
+            return Ok(None);
+        };
+
         if let Some(moving) = volume.body.moving {
             return Err(format!(
                 "its volume {name} is moving to {}",
@@ -144,9 +166,8 @@ impl<'a> Inheritance<'a> {
 
         let copy = copy_on(home, name);
         if home.status.state == NodeState::Down {
-            // If the task has named volumes, they decide whether it waits.
             let may_wait = self.is_essential()
-                && !mounts::has_named_volumes(&self.task.spec)
+                && !self.has_lost_named_data(home)
                 && !copy.is_some_and(|copy| copy.is_empty);
             let is_strict = self.policy() > VolumePolicy::Prefer;
             let reason = outage::wait(state, name, home.id, "is down", is_strict, self.now);
@@ -217,6 +238,17 @@ impl<'a> Inheritance<'a> {
             _ => format!("{location} and is about to move"),
         };
         Handover::Wait { reason, step }
+    }
+
+    /// Returns whether a named volume of the task is on the lost `node`, or was released or restored
+    /// since. That volume then decides whether the task waits.
+    fn has_lost_named_data(&self, node: &Node) -> bool {
+        let mut volumes = mounts::names(self.task).filter_map(|name| self.state.volume(&name));
+        volumes.any(|volume| {
+            let body = &volume.body;
+            body.home == Some(node.id)
+                || (body.epoch == body.first_epoch && body.since >= node.status.since)
+        })
     }
 
     fn policy(&self) -> VolumePolicy {

@@ -72,7 +72,10 @@ pub(super) fn users<'a>(state: &'a State, volume: &Volume) -> Vec<User<'a>> {
 /// Returns the names of the services that have used `volume` and still mount it.
 pub fn volume_services(state: &State, volume: &Volume) -> Vec<String> {
     let users = current_users(state, volume);
-    users.map(|user| user.service.spec.name.clone()).collect()
+    let services = users
+        .map(|user| user.service)
+        .chain(super::anonymous::user(state, volume));
+    services.map(|service| service.spec.name.clone()).collect()
 }
 
 /// Volumes with the same home that move together, because tasks mount several of them.

@@ -120,3 +120,28 @@ fn the_first_compose_task_goes_to_the_volumes_of_its_predecessor() {
     update(&mut world);
     assert_eq!(world.running("app"), [node]);
 }
+
+#[test]
+fn a_task_waits_if_its_node_is_lost_after_only_the_named_volume_has_moved() {
+    let mut world = World::current();
+    let names = create(&mut world, 1, VolumePolicy::Follow, &["data"]);
+    let from = world.running("app")[0];
+    world.set_availability(from, Availability::Drain);
+    while world.home("data") == from {
+        assert!(world.transfer());
+    }
+
+    world.set_state(from, NodeState::Down);
+    assert!(world.reason("app").contains(&names[0]));
+}
+
+#[test]
+fn a_restored_manager_does_not_use_a_copy_that_was_sent_away() {
+    let mut world = World::current();
+    let names = create(&mut world, 1, VolumePolicy::Prefer, &[]);
+    let from = world.running("app")[0];
+    world.edit_copy(from, &names[0], |copy| copy.was_sent = true);
+
+    world.set_availability(from, Availability::Drain);
+    assert!(world.reason("app").contains("has not reported it yet"));
+}

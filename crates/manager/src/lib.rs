@@ -55,6 +55,7 @@ pub use liveness::LivenessConfig;
 pub use manager::{
     ContainersError, Leader, LogsError, Manager, ManagerConfig, OpenError, TakeOverError, Tuning,
 };
+pub use orchestrate::is_outdated;
 pub use problems::{Problem, ProblemKind, Problems, abandoned_tasks};
 // The types in the results of `Control`, so that its users need not depend on the store.
 pub use shoal_raft_store::{

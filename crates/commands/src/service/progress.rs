@@ -168,7 +168,25 @@ pub(super) fn view(
         matches!(state(task), FAILED | REJECTED) || (state(task) == COMPLETE && !view.is_job)
     });
     view.failures = failed.map(|task| task.id.clone()).collect();
+    if view.obstacle.is_none() && !view.is_job && is_stopped(service, tasks) {
+        view.obstacle = Some(Obstacle::Unplaced(STOPPED.to_owned()));
+    }
     Ok(view)
+}
+
+const STOPPED: &str = "a task was stopped, and the restart policy does not replace it; start it with shoal service update --force";
+
+/// Returns whether a task was shut down, as by a drain, and nothing is going to start another.
+fn is_stopped(service: &Service, tasks: &[Task]) -> bool {
+    let policy = service.spec.task_template.restart_policy.as_ref();
+    let update = service.update_status.as_ref().map(|status| &*status.state);
+    let is_starting = |task: &Task| desired_state(task) <= RUNNING && state(task) < RUNNING;
+    policy.is_some_and(|policy| policy.condition == "none")
+        && !matches!(update, Some("updating" | "rollback_started"))
+        && !tasks.iter().any(is_starting)
+        && tasks
+            .iter()
+            .any(|task| desired_state(task) > COMPLETE && state(task) != COMPLETE)
 }
 
 fn state(task: &Task) -> u64 {
@@ -248,7 +266,9 @@ fn replicated(
     active: &BTreeSet<String>,
     rollback: bool,
 ) -> Progress {
-    let on_active = |task: &&Task| task.node_id.is_empty() || active.contains(&task.node_id);
+    let on_active = |task: &&Task| {
+        task.node_id.is_empty() || active.contains(&task.node_id) || state(task) == COMPLETE
+    };
     let tasks: Vec<Task> = tasks.iter().filter(on_active).cloned().collect();
     let slots = current(&tasks, |task| task.slot);
     let of_slot = |slot: u64| tasks.iter().filter(move |task| task.slot == slot);
@@ -547,5 +567,24 @@ mod tests {
                 .len(),
             21
         );
+    }
+
+    #[test]
+    fn an_ended_task_on_a_removed_node_is_finished_or_an_obstacle() {
+        let service: Service = crate::json::typed(serde_json::json!({"Spec": {
+            "Mode": {"Replicated": {"Replicas": 1}},
+            "TaskTemplate": {"RestartPolicy": {"Condition": "none"}},
+        }}));
+        for (state, expected) in [("complete", (1, false)), ("shutdown", (0, true))] {
+            let task = serde_json::json!({"NodeID": "gone", "DesiredState": "shutdown", "Status": {"State": state}});
+            let found = super::view(
+                &service,
+                &[crate::json::typed(task)],
+                &BTreeSet::new(),
+                false,
+            )
+            .unwrap();
+            assert_eq!((found.finished, found.obstacle.is_some()), expected);
+        }
     }
 }

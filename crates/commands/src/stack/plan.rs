@@ -152,10 +152,21 @@ impl<'a> Planner<'a> {
             return;
         }
 
-        for name in obsolete.map(|old| &old.spec.name) {
+        for old in obsolete.map(|old| &old.spec) {
+            let name = &old.name;
             self.plan.notes.push(format!(
                 "Keep service {name}, which is not in the Compose files (--prune removes it)"
             ));
+
+            let specs = self.desired.services.iter().map(|service| &service.spec);
+            for new in specs.filter(|new| self.existing.service(&new.name).is_none()) {
+                if let Some(source) = (&written(old) & &written(new)).first() {
+                    self.plan.notes.push(format!(
+                        "WARNING: {name} and {} will both write to {source}. If you have renamed the service, pass --prune",
+                        new.name
+                    ));
+                }
+            }
         }
     }
 
@@ -272,7 +283,11 @@ impl<'a> Planner<'a> {
         };
 
         // Like a job, it runs with each deployment. Otherwise a failure would be permanent.
-        let is_forced = must_complete && self.awaits_conditions && old.is_some();
+        let repeats = must_complete && self.awaits_conditions && old.is_some();
+        // `docker compose up` starts stopped containers again.
+        let restarts =
+            self.mode == Mode::Project && is_compose(&service.spec) && old.is_some_and(has_stopped);
+        let is_forced = repeats || restarts;
         submission.spec.task_template.force_update += u64::from(is_forced);
         submission.spec = submission.bind(|kind, name| match self.existing.content(kind, name) {
             Content::Same(id) => Some(id),
@@ -289,10 +304,35 @@ impl<'a> Planner<'a> {
         if is_same && (is_forced || submission.spec.runs_when_updated()) {
             submission.reason = Reason::Rerun;
         } else if !is_same || self.mode == Mode::Project {
+            lines.extend(is_forced.then(|| "runs again".to_owned()));
             submission.reason = Reason::Changed(lines);
         }
         submission
     }
+}
+
+/// Returns whether the service lacks tasks that its restart policy may never start.
+fn has_stopped(service: &Service) -> bool {
+    let policy = service.spec.task_template.restart_policy.as_ref();
+    let (Some(policy), Some(status)) = (policy, &service.service_status) else {
+        return false;
+    };
+    if service.spec.mode.is_job() || service.asleep || service.replicas() == Some(0) {
+        return false;
+    }
+
+    match policy.condition.as_str() {
+        "none" => status.running_tasks < status.desired_tasks.max(1),
+        "on-failure" => status.running_tasks == 0,
+        _ => false,
+    }
+}
+
+/// Returns the volumes and host paths that a service can write to.
+fn written(spec: &ServiceSpec) -> BTreeSet<&str> {
+    let mounts = changes::mounts(spec).iter();
+    let writable = mounts.filter(|mount| changes::holds_data(mount) && !mount.read_only);
+    writable.map(|mount| mount.source.as_str()).collect()
 }
 
 /// A `pre_start` step is not restarted, so it needs its service's dependencies to be ready.

@@ -1,13 +1,22 @@
 //! Whether a task has to be replaced because its service changed (SwarmKit `IsTaskDirty`).
 
-use shoal_types::{TaskState, object::Task, spec::TaskSpec};
+use shoal_raft_store::State;
+use shoal_types::{
+    TaskState,
+    object::{Service, Task},
+    spec::TaskSpec,
+};
 
 use super::view::ServiceView;
 use crate::schedule::Constraint;
 
 /// Returns whether the task was created from another spec, and the difference affects it.
 pub(super) fn is_dirty(view: &ServiceView<'_>, task: &Task) -> bool {
-    let service = view.service;
+    is_outdated(view.state, view.service, task)
+}
+
+/// Returns whether an update of `service` replaces `task`.
+pub fn is_outdated(state: &State, service: &Service, task: &Task) -> bool {
     if task.spec_version == service.spec_version {
         return false;
     }
@@ -21,7 +30,7 @@ pub(super) fn is_dirty(view: &ServiceView<'_>, task: &Task) -> bool {
     if !equal_except_placement(&task.spec, wanted, pulled) {
         return true;
     }
-    task.spec.placement != wanted.placement && !satisfies_placement(view, task)
+    task.spec.placement != wanted.placement && !satisfies_placement(state, service, task)
 }
 
 fn equal_except_placement(old: &TaskSpec, new: &TaskSpec, ignore_auth: bool) -> bool {
@@ -38,8 +47,9 @@ fn equal_except_placement(old: &TaskSpec, new: &TaskSpec, ignore_auth: bool) -> 
 }
 
 /// Returns whether the task's node meets the service's current constraints.
-fn satisfies_placement(view: &ServiceView<'_>, task: &Task) -> bool {
-    let constraints = &view.service.spec.task.placement.constraints;
-    view.node_of(task)
+fn satisfies_placement(state: &State, service: &Service, task: &Task) -> bool {
+    let constraints = &service.spec.task.placement.constraints;
+    task.node
+        .and_then(|id| state.node(&id))
         .is_some_and(|node| Constraint::all_match(constraints, node))
 }

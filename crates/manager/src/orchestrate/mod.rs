@@ -28,6 +28,7 @@ use shoal_types::{
 
 use self::slot::{SlotTasks, sort_by_slot};
 
+pub use self::dirty::is_outdated;
 pub(crate) use self::{
     enforce::{REASON, REJECTED, enforce},
     plan::{Action, ServicePlan},

@@ -189,7 +189,7 @@ fn an_undo_and_a_rollback_keep_the_checks_on_the_service_of_a_token() {
 
     fs::write(
         &file,
-        "services: {job: {image: shoal/hello, pre_start: [{command: /missing}]}}",
+        "services: {job: {image: shoal/hello, pre_start: [{command: x, user: missing}]}}",
     )
     .unwrap();
     refused(
@@ -227,6 +227,33 @@ fn a_rollback_restores_the_content_of_an_older_config() {
         &format!("config inspect --pretty {}", id.as_str().unwrap()),
     );
     assert!(config.trim_end().ends_with("one"), "{config}");
+}
+
+#[test]
+fn a_constraint_that_replaces_no_task_is_deployed_and_a_one_shot_runs_again() {
+    let seed =
+        "seed: {image: 'busybox:1', command: sh -c 'echo run >>/out/log', volumes: ['.:/out']}";
+    let project = Project::new("");
+    for (constraint, number) in [
+        ("", 1),
+        ("node.role==manager", 2),
+        ("node.role==manager", 2),
+    ] {
+        let deploy = format!(
+            "update_config: {{monitor: 200ms}}, placement: {{constraints: [{constraint}]}}"
+        );
+        project.write(
+            "compose.yaml",
+            &format!("services: {{{seed}, web: {{{IDLE}, deploy: {{{deploy}}}}}}}"),
+        );
+        contains_all(
+            &project.deploy("--yes"),
+            &[&format!("(deployment {number})")],
+        );
+    }
+
+    project.deploy("--yes --rollback");
+    assert_eq!(project.log(), "run\nrun\nrun\n");
 }
 
 #[test]

@@ -167,3 +167,47 @@ fn an_initializer_is_deployed_before_anything_waits_for_the_health_of_its_databa
         "db Ready setup app"
     );
 }
+
+#[test]
+fn only_shoal_deploy_starts_a_stopped_service_again() {
+    for (condition, running, runs) in [
+        ("none", 0, true),
+        ("on-failure", 0, true),
+        ("none", 1, false),
+        ("any", 0, false),
+    ] {
+        let task =
+            json!({"ContainerSpec": {"Image": "x"}, "RestartPolicy": {"Condition": condition}});
+        let desired = Desired {
+            services: vec![service("seed", json!({"TaskTemplate": task}))],
+            ..Desired::default()
+        };
+        let mut existing = stored(&desired.services);
+        existing.services[0].service_status =
+            typed(json!({"RunningTasks": running, "DesiredTasks": 1}));
+
+        let lines = |mode| plan(&desired, &existing, mode, false).lines();
+        assert_eq!(
+            lines(Mode::Project),
+            runs.then_some("Run seed again").as_slice()
+        );
+        assert!(lines(DETACHED).is_empty());
+    }
+}
+
+#[test]
+fn renaming_a_database_without_prune_causes_a_warning() {
+    let mounts = json!([{"Type": "volume", "Source": "data", "Target": "/d"}]);
+    let db = |name| {
+        service(
+            name,
+            json!({"TaskTemplate": {"ContainerSpec": {"Mounts": mounts}}}),
+        )
+    };
+    let desired = Desired {
+        services: vec![db("pg")],
+        ..Desired::default()
+    };
+    let notes = plan(&desired, &stored(&[db("db")]), Mode::Project, false).notes;
+    assert!(notes[1].starts_with("WARNING: db and pg will both write to data"));
+}

@@ -169,7 +169,10 @@ fn record(
             check_names(state, &service.spec.task.container.secrets)?;
             check_names(state, &service.spec.task.container.configs)?;
             stored.push(&service.spec);
-            shown.push(services::show(state, caller, service, false).spec);
+            let mut spec = services::show(state, caller, service, false).spec;
+            // A deployment that only starts a service again equals the previous one.
+            spec.task_template.force_update = 0;
+            shown.push(spec);
         }
     }
 

@@ -95,10 +95,7 @@ fn is_up_to_date(state: &Cluster, task: &Task) -> bool {
         if service.spec.extensions.schedule.is_some() {
             return task.extensions.run == service.extensions.runs.last;
         }
-        task.spec_version == service.spec_version
-            || (task.spec == service.spec.task
-                && task.endpoint.mode == service.spec.endpoint.mode
-                && task.endpoint.ports == service.spec.endpoint.ports)
+        !shoal_manager::is_outdated(state, service, task)
     })
 }
 

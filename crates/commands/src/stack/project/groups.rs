@@ -4,8 +4,11 @@
 use std::collections::BTreeMap;
 
 use shoal_api_types::{
+    client::Client,
     convert::options,
-    wire::{DeployedGroup, DeploymentVerdict, Mount, ServiceSpec},
+    wire::{
+        DeployedGroup, DeployedService, DeploymentCheck, DeploymentVerdict, Mount, ServiceSpec,
+    },
 };
 use shoal_types::project_files;
 
@@ -14,10 +17,15 @@ use super::{
     proxies::{self, Reach},
 };
 use crate::{
-    error::Result,
+    error::{CliError, Result},
     stack::{
-        compose::Loaded, convert::Stack, deploy::Deployment, desired::Desired, dry_run,
+        compose::Loaded,
+        convert::Stack,
+        deploy::Deployment,
+        desired::Desired,
+        dry_run,
         plan::Existing,
+        step::{Plan, Step},
     },
 };
 
@@ -105,6 +113,43 @@ pub(super) async fn plan(
     );
     set_nodes(&mut deployment.desired, existing, &verdict.groups);
     Ok(())
+}
+
+/// Describes the groups that a rollback moves, and the volumes that it finds empty. Fails if a
+/// group could not run on any node.
+pub(super) async fn check_rollback(api: &Client, plan: &Plan) -> Result<Vec<String>> {
+    let mut request = DeploymentCheck::default();
+    for step in &plan.steps {
+        match step {
+            Step::Remove(service) => request.remove.push(service.id.clone()),
+            Step::Submit(submission) => request.services.push(DeployedService {
+                id: submission.old.as_ref().map(|old| old.id.clone()),
+                spec: submission.spec.clone(),
+            }),
+            _ => {}
+        }
+    }
+    let verdict = match api.check_deployment(&request).await {
+        Err(error) if error.status() == Some(413) => return Ok(Vec::new()),
+        verdict => verdict?,
+    };
+
+    if let Some(group) = verdict
+        .groups
+        .iter()
+        .find(|group| !group.problem.is_empty())
+    {
+        return Err(CliError::message(format!(
+            "cannot roll back: {}",
+            refusal(group)
+        )));
+    }
+    let empty = verdict
+        .empty_volumes
+        .iter()
+        .map(|name| format!("Volume {name} starts empty"));
+    let moved = verdict.groups.iter().filter(|group| !stays(group));
+    Ok(empty.chain(moved.flat_map(describe)).collect())
 }
 
 /// Returns `None` if the services do not fit in one request.

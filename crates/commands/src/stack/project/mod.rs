@@ -172,6 +172,7 @@ async fn roll_back(
         notes.extend(rollback::replace_removed_files(api, spec).await?);
     }
     let (mut plan, names) = rollback::plan(&record, &history, &now);
+    notes.extend(groups::check_rollback(api, &plan).await?);
     plan.notes.extend(notes);
 
     output::line(format!(

@@ -412,3 +412,29 @@ fn the_services_of_a_failed_first_deployment_stay() {
         ["Remove service db"]
     );
 }
+
+#[test]
+fn a_rollback_keeps_a_service_on_the_node_of_its_host_path() {
+    for (kind, node) in [
+        ("bind", "node.hostname==new"),
+        ("volume", "node.hostname==old"),
+    ] {
+        let [old, new] = ["old", "new"].map(|name| {
+            let mut spec = spec(
+                "db",
+                name,
+                json!([{"Type": kind, "Source": "d", "Target": "/d"}]),
+            );
+            spec.task_template.placement =
+                typed(json!({"Constraints": [format!("node.hostname=={name}")]}));
+            spec
+        });
+
+        let (specs, notes) = roll_back(vec![old], &running(&[&new]));
+        assert_eq!(specs[0].task_template.constraints(), [node]);
+        assert_eq!(
+            notes.contains("keeps its current constraints"),
+            kind == "bind"
+        );
+    }
+}

@@ -69,6 +69,7 @@ pub(super) fn plan(record: &Record, history: &History, now: &Snapshot) -> (Plan,
         }
         if let Some(old) = old {
             spec.task_template.force_update = old.spec.task_template.force_update;
+            plan.notes.extend(keep_node(&mut spec, &old.spec));
         }
 
         let wait = Step::Await(name, Until::Ready);
@@ -153,6 +154,54 @@ fn keep_volumes(
             mount.target
         )
     }));
+    warnings
+}
+
+/// Keeps the settings of `current` that select which node's copy of the data the service sees.
+/// Returns a warning for each that differs from the record.
+fn keep_node(spec: &mut ServiceSpec, current: &ServiceSpec) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let mut data = mounts(current)
+        .iter()
+        .filter(|mount| holds_data(mount))
+        .peekable();
+    if data.peek().is_none() || current.mode.global.is_some() {
+        return warnings;
+    }
+
+    let (name, policy) = (&current.name, current.labels.get(options::VOLUMES));
+    if spec
+        .labels
+        .get(options::VOLUMES)
+        .is_some_and(|recorded| Some(recorded) != policy)
+    {
+        warnings.push(format!("WARNING: {name} keeps its current volume policy"));
+    }
+    for key in [options::VOLUMES, options::GROUP_NODE] {
+        spec.labels.remove(key);
+        spec.labels.extend(
+            current
+                .labels
+                .get(key)
+                .map(|value| (key.to_owned(), value.clone())),
+        );
+    }
+
+    // A volume moves with its service, unless its policy is `any`. A host path never does.
+    let constraints = current.task_template.constraints();
+    let is_any = policy.is_some_and(|policy| policy == "any");
+    if let Some(mount) = data.find(|mount| mount.kind == "bind" || is_any)
+        && spec.task_template.constraints() != constraints
+    {
+        spec.task_template
+            .placement
+            .get_or_insert_default()
+            .constraints = constraints.to_vec();
+        warnings.push(format!(
+            "WARNING: {name} keeps its current constraints, because another node has other data in {}",
+            location(mount)
+        ));
+    }
     warnings
 }
 

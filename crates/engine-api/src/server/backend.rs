@@ -11,6 +11,7 @@ use tokio::sync::watch;
 
 use super::{
     audit_log::AuditLog,
+    auth::Caller,
     error::{ApiError, ApiResult},
     journal::Journal,
     request_counts::RequestCounts,
@@ -145,8 +146,20 @@ impl FromRequestParts<Self> for Backend {
             let id = value.to_str().ok().and_then(|id| id.parse().ok());
             id.ok_or_else(|| ApiError::bad_request("invalid X-Shoal-Lease: expected a lease's ID"))
         });
+        let lease: Option<LeaseId> = lease.transpose()?;
+
+        if let Some(id) = lease
+            && let Some(control) = backend.membership.control()
+            && let Some(caller) = parts.extensions.get::<Caller>()
+            && control
+                .local_state()
+                .get(id)
+                .is_some_and(|found| !caller.sees(&found.labels))
+        {
+            return Err(ApiError::lease_lost());
+        }
         Ok(Self {
-            lease: lease.transpose()?,
+            lease,
             ..backend.clone()
         })
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use serde_json::Value;
 use shoal_raft_store::State;
 use shoal_types::{
     image::KEEP_LABEL,
@@ -9,7 +10,7 @@ use shoal_types::{
         AnyNamed, CONFINED_LABEL, Config, DEPLOYMENT_LABEL, Deployment, DeploymentState, File,
         HOLDER_LABEL, Lease, Sensitive, kind,
     },
-    spec::{STACK_LABEL, stack_of},
+    spec::{ContainerOptions, STACK_LABEL, stack_of},
 };
 
 pub(super) fn record_name(stack: &str, number: u64) -> String {
@@ -35,7 +36,7 @@ pub(super) fn to_record(config: &Config) -> Option<Deployment> {
     let label = |key: &str| config.labels.get(key).map(String::as_str);
     let stack = stack_of(&config.labels)?;
     let images = label(KEEP_LABEL).unwrap_or_default().split_whitespace();
-    let body = DeploymentState {
+    let mut body = DeploymentState {
         number: label(DEPLOYMENT_LABEL)?.parse().ok()?,
         deployed_at: config.meta.created_at,
         services: Sensitive(String::from_utf8(config.body.data.clone()).ok()?),
@@ -47,12 +48,31 @@ pub(super) fn to_record(config: &Config) -> Option<Deployment> {
         ..DeploymentState::default()
     };
 
+    // Release 0.3.0 did not check the labels that are container options now, so a rollback could
+    // give a token's image privileges. Rewriting the text drops duplicate keys, which could hide one.
+    if body.confined.is_some() {
+        let specs: Value = serde_json::from_str(&body.services.0)
+            .ok()
+            .filter(|specs| !has_options(specs))?;
+        body.services = Sensitive(specs.to_string());
+    }
+
     let name = record_name(stack, body.number);
     let mut record = Deployment::new(config.id.erase().into(), name, body);
     record
         .labels
         .insert(STACK_LABEL.to_owned(), stack.to_owned());
     Some(record)
+}
+
+fn has_options(value: &Value) -> bool {
+    match value {
+        Value::Array(items) => items.iter().any(has_options),
+        Value::Object(fields) => fields
+            .iter()
+            .any(|(key, value)| ContainerOptions::is_label(key) || has_options(value)),
+        _ => false,
+    }
 }
 
 fn from_record(record: &Deployment) -> Config {

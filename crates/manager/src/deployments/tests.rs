@@ -238,3 +238,26 @@ fn a_lease_keeps_the_marks_of_the_services_and_of_the_restored_record() {
             .eq(["new", "old"])
     );
 }
+
+#[test]
+fn container_options_in_the_config_of_a_token_are_never_restored() {
+    let labels = [
+        ("shoal-stack.deployment", "1"),
+        ("shoal-stack.confined", "{}"),
+    ];
+    let mut config = Cluster::default().config("shop_deployment-1", &labels);
+    for (json, expected) in [
+        (
+            r#"[{"Labels":{"shoal.container.privileged":"true"}}]"#,
+            None,
+        ),
+        (
+            r#"[{"Labels":{"shoal.container.privileged":"true"},"Labels":{}}]"#,
+            Some(r#"[{"Labels":{}}]"#),
+        ),
+    ] {
+        config.body = File::new(json);
+        let restored = configs::to_record(&config).map(|record| record.body.services.0);
+        assert_eq!(restored.as_deref(), expected);
+    }
+}

@@ -8,7 +8,7 @@ use shoal_manager::{Confinement, State};
 use shoal_types::{
     Confined, Id,
     object::{CONFINED_LABEL, LeaseId, NamedKind},
-    spec::{FileReference, stack_of},
+    spec::{ContainerOptions, FileReference, ServiceSpec, stack_of},
 };
 
 use super::{route_labels, services::Resolve};
@@ -53,20 +53,30 @@ pub(super) fn admit(
     Ok(())
 }
 
-/// Returns the marks that a rollback or an undo restores with `service`. The lease has them. A
+/// Returns the marks that a rollback or an undo restores with `spec`. The lease has them. A
 /// client whose lease is a config sends them in the parameter `confined`.
 pub(super) fn restored(
     state: &State,
     lease: Option<LeaseId>,
     query: &Query,
-    service: &str,
+    spec: &ServiceSpec,
 ) -> ApiResult<Option<Confined>> {
     if let Some(id) = lease {
         let lease = state.get(id).ok_or_else(ApiError::lease_lost)?;
-        return Ok(lease.body.mark_of(service).cloned());
+        return Ok(lease.body.mark_of(&spec.name).cloned());
     }
 
     let text = Some(query.text("confined")).filter(|text| !text.is_empty());
+    // A token may have recorded these options when they were labels that nothing checked.
+    let options = &spec.task.extensions.options;
+    let stored = state.service_named(&spec.name);
+    let are_new = stored.is_none_or(|stored| stored.spec.task.extensions.options != *options);
+    if text.is_some() && are_new && *options != ContainerOptions::default() {
+        let message =
+            "this client cannot restore the container options of a deploy token: upgrade it";
+        return Err(ApiError::bad_request(message).with_field("Labels"));
+    }
+
     text.map(serde_json::from_str).transpose().map_err(|_| {
         let label = CONFINED_LABEL;
         let message = format!("invalid confined: expected the value of the label {label}");

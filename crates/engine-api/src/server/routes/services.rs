@@ -13,7 +13,7 @@ use shoal_types::{
     NetworkId, TaskState,
     format::FeatureLevel,
     object::{Kind, NodeState, Service},
-    spec::{Availability, ServiceMode, ServiceSpec, Zone},
+    spec::{Availability, ContainerOptions, ServiceMode, ServiceSpec, Zone},
 };
 
 use super::{
@@ -107,6 +107,17 @@ pub(super) fn show(
     if caller.is_admin() && named.is_some_and(|name| is_substituted(&service.spec, name)) {
         shown.spec.labels.remove(IMAGE_LABEL);
     }
+
+    // Release 0.3.0 stored a token's container options as plain labels. An undo or a rollback
+    // submits this spec again, and must not activate them.
+    let extensions = &service.spec.extensions;
+    let has_options = service.spec.task.extensions.options != ContainerOptions::default();
+    if extensions.confined.is_some() && !extensions.compose && !has_options {
+        shown
+            .spec
+            .labels
+            .retain(|label, _| !ContainerOptions::is_label(label));
+    }
     redact::service(caller, shown)
 }
 
@@ -192,7 +203,7 @@ pub(crate) async fn create(
         confinement.service(&state, &spec)?;
         confinement.mark(None, &mut spec);
     } else if let Some(recorded) =
-        deployment_record::restored(&state, backend.lease, &query, &spec.name)?
+        deployment_record::restored(&state, backend.lease, &query, &spec)?
     {
         mark_restored(&recorded, None, &mut spec);
     }
@@ -285,7 +296,7 @@ pub(crate) async fn update(
                 limit_stored_credentials(service, &mut spec);
             }
         } else if let Some(recorded) =
-            deployment_record::restored(&state, backend.lease, &query, &spec.name)?
+            deployment_record::restored(&state, backend.lease, &query, &spec)?
         {
             let adds_image = mark_restored(&recorded, Some(&service.spec), &mut spec);
             if adds_image && !has_own_auth {

@@ -37,7 +37,8 @@ impl Brain {
             }
             self.volumes.wake(decision.retry_at);
             // Any released resource or ended task may let such a group continue.
-            self.volumes.regroup |= !matches!(decision.progress, Progress::Settled(_));
+            self.volumes.regroup |=
+                !matches!(decision.progress, Progress::Settled(_) | Progress::Split(_));
 
             let decision = Arc::new(decision);
             for service in group.services() {

@@ -4,7 +4,8 @@ use shoal_raft_store::Change;
 use shoal_types::{
     object::NodeState,
     spec::{
-        Availability, Bind, Mount, MountKind, STACK_LABEL, ServiceMode, ServiceSpec, UpdateOrder,
+        Availability, Bind, Mount, MountKind, RestartCondition, STACK_LABEL, ServiceMode,
+        ServiceSpec, UpdateOrder,
         VolumePolicy::{Any, Follow, Prefer, Stay},
     },
 };
@@ -513,4 +514,18 @@ fn reported_files_attract_a_group_and_are_a_problem_once_it_leaves() {
 
     deploy(&mut world, &[bound(1, db())]);
     assert!(problems(&world).contains("earlier files are on node-3"));
+}
+
+#[test]
+fn a_drain_waits_for_a_task_that_is_never_restarted_and_then_replaces_it() {
+    let mut once = member("once", 1, &["data"]);
+    once.task.restart.condition = RestartCondition::None;
+    let mut world = deployed(&[once]);
+    world.set_availability(1, Availability::Drain);
+    world.finish_moves();
+    assert_eq!(world.running("once"), [1]);
+
+    world.wait(120);
+    world.finish_moves();
+    assert_eq!(world.running("once"), [2]);
 }

@@ -1,12 +1,12 @@
 //! Chooses the home of a group, and the next step that brings its data there.
 
-use std::{cmp::Reverse, collections::BTreeSet};
+use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 
 use shoal_raft_store::{State, VolumeChange};
 use shoal_types::{
     NodeId, Timestamp,
     object::{Move, MovePhase, Node, NodeState, Service},
-    spec::VolumePolicy,
+    spec::{RestartCondition, VolumePolicy},
 };
 
 use super::{
@@ -25,11 +25,16 @@ use crate::{
     },
 };
 
+/// A move waits for a job's task until the task has this age.
+const JOB_TIMEOUT: Duration = Duration::from_mins(10);
+/// The same for a service that is never restarted. It is shorter, because such a task may never end.
+const ONE_SHOT_TIMEOUT: Duration = Duration::from_mins(2);
+
 /// How far a group is from having all of its data on a usable home.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Progress {
     Settled(NodeId),
-    /// Volumes are moving to this node.
+    /// Volumes are moving to this node, or will when a job has ended.
     Moving(NodeId),
     /// Some data has several copies in use, so nothing moves and every task stays on its node.
     Split(String),
@@ -237,10 +242,9 @@ impl<'a> Case<'a> {
             }
             _none => {}
         }
-        // The move would stop the job halfway, and it may be a migration.
-        if let Some(job) = self.running_job(source.id).filter(|_| !is_drained(source)) {
-            let to = node_name(state, home);
-            return Progress::Waiting(format!("its group is moving to {to} once {job} has ended"));
+        if let Some(deadline) = self.command_deadline(source.id) {
+            self.retry_at = Some(deadline);
+            return Progress::Moving(home);
         }
 
         let moving = cargo.new_move(source.id, home, false);
@@ -472,14 +476,27 @@ impl<'a> Case<'a> {
         planned.max_by_key(|member| member.user.service.meta.version)
     }
 
-    fn running_job(&self, node: NodeId) -> Option<&str> {
-        let mut jobs = self
-            .group
-            .members
-            .iter()
-            .filter(|m| m.user.service.spec.mode.is_job());
-        let running = jobs.find(|job| job.live_tasks(self.state).any(|t| t.node == Some(node)));
-        running.map(Member::name)
+    /// Returns until when a move waits for the one-time commands on `node`, such as migrations.
+    fn command_deadline(&self, node: NodeId) -> Option<Timestamp> {
+        let deadlines = self.group.members.iter().filter_map(|member| {
+            let spec = &member.user.service.spec;
+            let is_server = !spec.endpoint.ports.is_empty() || !spec.extensions.routes.is_empty();
+            let timeout = if spec.mode.is_job() {
+                JOB_TIMEOUT
+            } else if spec.task.restart.condition == RestartCondition::None && !is_server {
+                ONE_SHOT_TIMEOUT
+            } else {
+                return None;
+            };
+
+            let tasks = member
+                .live_tasks(self.state)
+                .filter(|task| task.node == Some(node));
+            tasks.map(|task| task.meta.created_at.after(timeout)).max()
+        });
+        deadlines
+            .max()
+            .filter(|deadline| self.planner.now < *deadline)
     }
 
     /// Returns whether any user forbids starting without the data.

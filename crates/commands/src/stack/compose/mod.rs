@@ -5,6 +5,7 @@
 
 mod check;
 mod dotenv;
+mod dotted_names;
 mod environment;
 mod fault;
 mod field;
@@ -228,6 +229,7 @@ pub(crate) fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result
     remove_inactive(&mut project, &active, &mut report);
     if sources.is_project {
         references::resolve(&mut project, &mut report);
+        dotted_names::rename(&mut project, &mut report);
     }
     Ok(Loaded {
         project,

@@ -87,9 +87,16 @@ fn replacement(
     // Nor has a task that its node stopped because the owner of its network exited.
     let has_lost_network = newest.status.state == TaskState::Shutdown
         && newest.spec.extensions.options.network_owner().is_some();
+    // Compose has no drains, so `restart: "no"` does not ask for a service to end with one.
+    let is_drained = view.service.spec.extensions.compose
+        && view.service.replicas().is_some()
+        && !newest.status.state.is_terminal()
+        && view.node_of(newest).is_some_and(|node| {
+            node.spec.availability == Availability::Drain && node.status.state != NodeState::Down
+        });
     if superseded
         || outdated
-        || !(is_moved || has_lost_network || should_restart(view, newest, slot))
+        || !(is_moved || is_drained || has_lost_network || should_restart(view, newest, slot))
     {
         return None;
     }

@@ -17,7 +17,8 @@ use std::{
 
 use common::*;
 use shoal_network::{
-    BridgeMode, NetworkState, Protocol, Published, PublishedTarget, hold_port, hold_port_at,
+    BridgeMode, HostBinding, NetworkState, Protocol, Published, PublishedTarget, hold_port,
+    hold_port_at,
 };
 
 /// On the host of [`in_world`] beside its own.
@@ -332,5 +333,24 @@ fn a_containers_port_at_one_address_goes_before_a_service_at_all() {
             "own"
         );
         assert_eq!(world.client.tcp(HOST, number).unwrap().0, "service");
+    });
+}
+
+#[test]
+fn a_service_port_on_one_address_reserves_only_that_address() {
+    in_world(|world| async move {
+        let datapath = world.open().await;
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let addr = listener.local_addr().unwrap();
+        let wanted = BTreeSet::from([HostBinding {
+            port: (Protocol::Tcp, addr.port()),
+            addr: Some(addr.ip()),
+        }]);
+        assert_eq!(datapath.reserve_ports(wanted.clone()).await.len(), 1);
+
+        drop(listener);
+        assert!(datapath.reserve_ports(wanted).await.is_empty());
+        assert!(TcpListener::bind(addr).is_err());
+        assert!(TcpListener::bind((HOST, addr.port())).is_ok());
     });
 }

@@ -65,6 +65,11 @@ fn ports_open_only_on_their_addresses_and_reach_a_server_bound_to_its_hostname()
         &["opens port 8001/tcp on every node, at 127.0.0.1 only"],
     );
 
+    contains_all(
+        &shoal(host, "service ls"),
+        &["127.0.0.1:8001->80/tcp", "*:8004->80/tcp"],
+    );
+
     for node in cluster.hosts() {
         wait_open(node, "127.0.0.1:8001");
         wait_open(node, "127.0.0.1:8003");

@@ -1,7 +1,10 @@
 //! `service ls`.
 
+use std::collections::BTreeMap;
+
 use shoal_api_types::{
     client::Filters,
+    convert::container_options,
     wire::{PortConfig, Service, ServiceMode},
 };
 
@@ -61,7 +64,7 @@ fn row(service: &Service) -> Row {
         .with("Mode", mode(&service.spec.mode))
         .with("Replicas", replicas(service))
         .with("Image", reference::shown(service.spec.image()))
-        .with("Ports", ports(&service.endpoint.ports))
+        .with("Ports", ports_by_address(service))
 }
 
 pub(super) fn mode(mode: &ServiceMode) -> &'static str {
@@ -110,8 +113,33 @@ fn replicas(service: &Service) -> String {
     }
 }
 
+/// Formats the ingress ports of a service, grouped by their host addresses.
+fn ports_by_address(service: &Service) -> String {
+    let mut groups: BTreeMap<String, Vec<PortConfig>> = BTreeMap::new();
+    for port in &service.endpoint.ports {
+        let addresses = container_options::port_addresses(&service.spec, port);
+        let hosts = addresses.iter().map(|addr| {
+            if addr.is_ipv6() {
+                format!("[{addr}]")
+            } else {
+                addr.to_string()
+            }
+        });
+        for host in hosts.chain(addresses.is_empty().then(|| "*".to_owned())) {
+            groups.entry(host).or_default().push(port.clone());
+        }
+    }
+
+    let mut shown: Vec<String> = groups
+        .iter()
+        .map(|(host, group)| ports(host, group))
+        .collect();
+    shown.retain(|text| !text.is_empty());
+    shown.join(", ")
+}
+
 /// Formats the ingress ports, with consecutive ports joined: `*:80-81->80-81/tcp`.
-fn ports(ports: &[PortConfig]) -> String {
+fn ports(host: &str, ports: &[PortConfig]) -> String {
     /// Consecutive ports, each as the first and the last number.
     struct Run<'a> {
         published: (u32, u32),
@@ -155,7 +183,7 @@ fn ports(ports: &[PortConfig]) -> String {
         .filter(|run| run.published.0 > 0)
         .map(|run| {
             format!(
-                "*:{}->{}/{}",
+                "{host}:{}->{}/{}",
                 span(run.published),
                 span(run.target),
                 run.protocol
@@ -215,9 +243,9 @@ mod tests {
             ),
         ];
         for (given, shown) in cases {
-            assert_eq!(ports(&typed::<Vec<_>>(given.into())), shown);
+            assert_eq!(ports("*", &typed::<Vec<_>>(given.into())), shown);
         }
         let host = json!([{"Protocol": "tcp", "PublishedPort": 1, "TargetPort": 1, "PublishMode": "host"}]);
-        assert_eq!(ports(&typed::<Vec<_>>(host)), "");
+        assert_eq!(ports("*", &typed::<Vec<_>>(host)), "");
     }
 }

@@ -4,6 +4,7 @@
 //! treated. A file that `docker stack` accepts (docker/cli `cli/compose`, schema 3.13) has the same meaning here.
 
 mod check;
+mod command_line;
 mod dotenv;
 mod dotted_names;
 mod environment;

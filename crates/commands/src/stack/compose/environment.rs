@@ -11,7 +11,11 @@ use crate::input_files;
 
 /// The variables from env files. The client's environment takes precedence.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Environment(BTreeMap<String, String>);
+pub(crate) struct Environment {
+    variables: BTreeMap<String, String>,
+    /// The name from the command line. It overrides `COMPOSE_PROJECT_NAME` from any source.
+    pub(super) project_name: Option<String>,
+}
 
 impl Environment {
     /// Reads the given env files, or else the project directory's `.env` if it exists.
@@ -33,7 +37,7 @@ impl Environment {
             Ok(text) => {
                 report.pwd_variables.extend(super::pwd::variables(&text));
                 let variables = self.parse(name, &text, report).into_iter();
-                self.0
+                self.variables
                     .extend(variables.filter_map(|(name, value)| Some((name, value?))));
             }
             Err(error) => report.error(None, error),
@@ -69,18 +73,22 @@ impl Environment {
 
     /// Overrides these variables with those of `others`.
     pub(super) fn override_with(&mut self, others: &Self) {
-        self.0.extend(others.0.clone());
+        self.variables.extend(others.variables.clone());
+        self.project_name.clone_from(&others.project_name);
     }
 
     pub(super) fn set_default(&mut self, name: &str, value: &str) {
-        self.0
+        self.variables
             .entry(name.to_owned())
             .or_insert_with(|| value.to_owned());
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<String> {
+        if name == super::PROJECT_NAME && self.project_name.is_some() {
+            return self.project_name.clone();
+        }
         std::env::var(name)
             .ok()
-            .or_else(|| self.0.get(name).cloned())
+            .or_else(|| self.variables.get(name).cloned())
     }
 }

@@ -194,6 +194,7 @@ pub(crate) fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result
     let mut environment = Environment::read(&sources.env_file, &directory, &mut report);
     if !stack.is_empty() {
         environment.set_default(PROJECT_NAME, stack);
+        environment.project_name = sources.is_project.then(|| stack.to_owned());
     }
     // Only Unix shells set the variable.
     if sources.is_project

@@ -56,3 +56,21 @@ fn name_of(directory: &Path) -> String {
     name.retain(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_');
     name.trim_start_matches(['-', '_']).to_owned()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_name_on_the_command_line_overrides_the_variable() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("compose.yaml");
+        std::fs::write(&file, "services: {a: {image: $COMPOSE_PROJECT_NAME}}").unwrap();
+        std::fs::write(file.with_file_name(".env"), "COMPOSE_PROJECT_NAME=shop").unwrap();
+
+        for (given, expected) in [(None, "shop"), (Some("staging"), "staging")] {
+            let loaded = load(&Sources::of(&file), given).unwrap();
+            assert_eq!(loaded.project.services.0["a"].image, expected);
+        }
+    }
+}

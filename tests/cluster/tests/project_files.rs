@@ -17,8 +17,9 @@ services:
     image: busybox:1
     command: sleep 1000
     user: '33'
+    restart: always
     stop_grace_period: 0s
-    volumes: [./conf:/etc/web, ./key:/etc/web/tls/key:ro, ./data:/data, ./data/new:/new]
+    volumes: [./conf:/etc/web, ./key:/etc/web/tls/key:ro, ./data:/data, ./data/new:/new, /own]
     deploy:
       update_config: {monitor: 100ms}
       placement: {constraints: [node.role==worker]}
@@ -41,7 +42,7 @@ fn inside(host: &Host, task: &str, script: &str) -> String {
 
 #[test]
 fn shipped_files_roll_back_and_data_is_filled_once() {
-    let cluster = Cluster::formed(1, 1);
+    let mut cluster = Cluster::formed(1, 1);
     let host = cluster.host(0);
     let run = |script| inside(host, "shop_web", script);
     load_busybox(host);
@@ -75,6 +76,20 @@ fn shipped_files_roll_back_and_data_is_filled_once() {
     }
     shoal(host, &format!("{} --rollback 1", deploy_line(host)));
     assert_eq!(run(read), "11ab");
+
+    host.shoal(&[
+        "exec",
+        "--user",
+        "0",
+        "shop_web",
+        "sh",
+        "-c",
+        "printf c >/own/row",
+    ]);
+    cluster.host_mut(1).cut_power();
+    cluster.host_mut(1).boot();
+    let files = || try_shoal(cluster.host(0), &format!("exec shop_web {read} /own/row")).stdout;
+    wait_for("the files after a reboot", files, |text| text == "11abc");
 }
 
 #[test]

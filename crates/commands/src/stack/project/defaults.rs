@@ -112,7 +112,7 @@ fn service(spec: &mut ServiceSpec, must_complete: bool, cluster: Cluster) -> Vec
     let (order, description) = if can_overlap(spec) {
         (
             "start-first",
-            "updates start the new task before they stop the old one",
+            "updates start the new task before they stop the old one, unless it has anonymous volumes",
         )
     } else {
         (

@@ -70,6 +70,16 @@ fn a_merge_keeps_every_file_and_gathers_the_tasks() {
     let export = format!("volume export --output {} app_data", manager.path("tar"));
     refused(&try_shoal(manager, &export), "shoal volume merge app_data");
 
+    let markers = [0, 1].map(|i| data(cluster.host(i), "app_data").join("PG_VERSION"));
+    for marker in &markers {
+        fs::write(marker, "15").unwrap();
+    }
+    refused(
+        &try_shoal(manager, "volume merge app_data"),
+        "separate databases",
+    );
+    fs::remove_file(&markers[0]).unwrap();
+
     contains_all(
         &shoal(manager, "volume merge --dry-run app_data"),
         &["conflict: index"],

@@ -81,6 +81,8 @@ object! {
         conflicts: Vec<String> = "Conflicts";
         /// The digest of the archive.
         digest: String = "Digest";
+        /// A conflict that is a database.
+        database: String = "Database" omitempty;
     }
 
     VolumeMove {

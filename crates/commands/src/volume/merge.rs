@@ -25,11 +25,18 @@ pub(crate) struct MergeArgs {
     /// Compare each copy with the home's, and change nothing
     #[arg(long)]
     dry_run: bool,
+    /// Merge even if databases conflict; the volume keeps the home's
+    #[arg(short, long)]
+    force: bool,
     #[arg(value_name = "VOLUME")]
     volume: String,
 }
 
 pub(super) async fn run(api: &Client, args: &MergeArgs) -> Result {
+    if !args.dry_run && !args.force {
+        refuse_databases(api, &args.volume).await?;
+    }
+
     let mut errors = Vec::new();
     for plan in api.gather_volume(&args.volume, args.dry_run).await? {
         let (name, home) = (&plan.name, &plan.home.hostname);
@@ -48,7 +55,9 @@ pub(super) async fn run(api: &Client, args: &MergeArgs) -> Result {
         output::line(format!("{verb} volume {name} on {home}"))?;
         for source in &plan.sources {
             let result = if args.dry_run {
-                preview(api, &plan, source).await
+                compare(api, &plan, source)
+                    .await
+                    .and_then(|merged| print(source, &merged))
             } else {
                 merge(api, &plan, source).await
             };
@@ -63,18 +72,40 @@ pub(super) async fn run(api: &Client, args: &MergeArgs) -> Result {
     CliError::all(errors)
 }
 
-async fn preview(api: &Client, plan: &VolumeMergePlan, source: &VolumeNode) -> Result {
+/// Fails before any change if the merge would choose between two databases.
+async fn refuse_databases(api: &Client, volume: &str) -> Result {
+    for plan in api.gather_volume(volume, true).await? {
+        for source in &plan.sources {
+            let database = compare(api, &plan, source).await?.database;
+            if !database.is_empty() {
+                let (name, home, node) = (&plan.name, &plan.home.hostname, &source.hostname);
+                return Err(CliError::message(format!(
+                    "volume {name} has separate databases on {home} and {node}, at {database:?}; nothing was changed\n\
+                     Add --force to use the database on {home} and merge the other files, or first select the other one: shoal volume home {name} {node}"
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn compare(
+    api: &Client,
+    plan: &VolumeMergePlan,
+    source: &VolumeNode,
+) -> Result<VolumeMerged> {
     let archive = api
         .export_volume(&plan.name, false)
         .query("node", &source.id)
         .await?;
-    send(api, plan, source, archive, true).await.map(drop)
+    send(api, plan, archive, true).await
 }
 
 async fn merge(api: &Client, plan: &VolumeMergePlan, source: &VolumeNode) -> Result {
     let (name, node) = (&plan.name, &source.hostname);
     let archive = export_when_idle(api, name, source).await?;
-    let merged = send(api, plan, source, archive, false).await?;
+    let merged = send(api, plan, archive, false).await?;
+    print(source, &merged)?;
 
     // A concurrent move may have missed the new files.
     let volume = api.swarm_volume(name).await?;
@@ -122,20 +153,21 @@ async fn export_when_idle(api: &Client, name: &str, source: &VolumeNode) -> Resu
     }
 }
 
-/// Sends a copy's archive to the home, and prints the result.
+/// Sends a copy's archive to the home.
 async fn send(
     api: &Client,
     plan: &VolumeMergePlan,
-    source: &VolumeNode,
     archive: ByteStream,
     dry_run: bool,
 ) -> Result<VolumeMerged> {
     let archive = StreamReader::new(archive.map_err(io::Error::other));
-    let merged = api
+    Ok(api
         .merge_volume(&plan.name, &plan.home.id, dry_run)
         .tar(archive)
-        .await?;
+        .await?)
+}
 
+fn print(source: &VolumeNode, merged: &VolumeMerged) -> Result {
     output::line(format!(
         "{}: new files and directories: {}, conflicts: {}",
         source.hostname, merged.added, merged.conflict_count
@@ -150,5 +182,5 @@ async fn send(
     if unlisted > 0 {
         output::line(format!("  and {unlisted} more"))?;
     }
-    Ok(merged)
+    Ok(())
 }

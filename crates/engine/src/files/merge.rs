@@ -28,6 +28,19 @@ use crate::{engine::Engine, error::EngineError, spawn::blocking, volumes::Volume
 /// The maximum number of conflicts that a report lists.
 const CONFLICT_LIMIT: usize = 1000;
 
+/// Files that mark the directory of a database: PostgreSQL, MySQL, MongoDB, Redis and LevelDB.
+const DATABASE_MARKERS: [&str; 5] = [
+    "PG_VERSION",
+    "ibdata1",
+    "WiredTiger",
+    "appendonlydir",
+    "CURRENT",
+];
+/// The endings of databases that are a single file.
+const DATABASE_ENDINGS: [&str; 5] = [".db", ".sqlite", ".sqlite3", ".aof", ".rdb"];
+/// SQLite applies these files to the database whose name they extend.
+const JOURNAL_ENDINGS: [&str; 3] = ["-wal", "-shm", "-journal"];
+
 /// The result of merging one copy.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct MergeReport {
@@ -39,6 +52,26 @@ pub struct MergeReport {
     pub conflicts: Vec<String>,
     /// The digest of the archive.
     pub digest: String,
+    /// A conflict that is a database.
+    pub database: Option<String>,
+}
+
+impl MergeReport {
+    fn add_conflict(&mut self, path: &[u8], is_database: bool) {
+        let path = if path.is_empty() {
+            ".".to_owned()
+        } else {
+            String::from_utf8_lossy(path).into_owned()
+        };
+        if is_database || DATABASE_ENDINGS.iter().any(|ending| path.ends_with(ending)) {
+            self.database = Some(path.clone());
+        }
+
+        self.conflict_count += 1;
+        if self.conflicts.len() < CONFLICT_LIMIT {
+            self.conflicts.push(path);
+        }
+    }
 }
 
 impl Engine {
@@ -133,10 +166,30 @@ fn merge_trees(source: &Path, target: &Path, is_dry_run: bool) -> io::Result<Mer
     let (source, target) = (Root::new(open(source)?), Root::new(open(target)?));
     let mut report = MergeReport::default();
     let mut pending = vec![Vec::new()];
+    let is_in_both = |path: &[u8]| source.find(path).is_ok() && target.find(path).is_ok();
+
     while let Some(directory) = pending.pop() {
+        // The files of one database would damage another.
+        if DATABASE_MARKERS
+            .iter()
+            .any(|marker| is_in_both(&join(&directory, marker.as_bytes())))
+        {
+            report.add_conflict(&directory, true);
+            continue;
+        }
+
         let (from, to) = (source.find(&directory)?, target.find(&directory)?);
         for name in names(&from)? {
             let path = join(&directory, &name);
+            let journaled = JOURNAL_ENDINGS
+                .iter()
+                .find_map(|ending| name.strip_suffix(ending.as_bytes()));
+            if journaled.is_some_and(|base| !base.is_empty() && is_in_both(&join(&directory, base)))
+            {
+                report.add_conflict(&path, true);
+                continue;
+            }
+
             let existing = match target.find(&path) {
                 Err(Errno::NOENT) if is_dry_run => None,
                 Err(Errno::NOENT) => match fs::renameat_with(
@@ -158,12 +211,7 @@ fn merge_trees(source: &Path, target: &Path, is_dry_run: bool) -> io::Result<Mer
             };
 
             if !is_equal(&source.find(&path)?, &existing)? {
-                report.conflict_count += 1;
-                if report.conflicts.len() < CONFLICT_LIMIT {
-                    report
-                        .conflicts
-                        .push(String::from_utf8_lossy(&path).into_owned());
-                }
+                report.add_conflict(&path, false);
             } else if kind(&fs::fstat(&existing)?) == FileType::Directory {
                 pending.push(path);
             }
@@ -229,5 +277,22 @@ mod tests {
         assert!(at("target/both/new").exists() && at("target/new/file").exists());
         assert_eq!(fs::read(at("target/both/differs")).unwrap(), b"b");
         assert!(!at("outside/file").exists());
+    }
+
+    #[test]
+    fn no_file_is_added_to_a_database() {
+        for (shared, foreign, conflict) in [
+            ("PG_VERSION", "16384", "."),
+            ("app.db", "app.db-wal", "app.db-wal"),
+        ] {
+            let (source, target) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+            for (directory, name) in [(&source, shared), (&source, foreign), (&target, shared)] {
+                fs::write(directory.path().join(name), "").unwrap();
+            }
+
+            let report = merge_trees(source.path(), target.path(), false).unwrap();
+            assert_eq!(report.database.as_deref(), Some(conflict));
+            assert!(!target.path().join(foreign).exists());
+        }
     }
 }

@@ -225,6 +225,7 @@ pub(crate) async fn merge(
         conflict_count: report.conflict_count,
         conflicts: report.conflicts,
         digest: report.digest,
+        database: report.database.unwrap_or_default(),
     }))
 }
 

@@ -48,8 +48,18 @@ pub(super) async fn run(session: &Session, names: &[String], force: bool) -> Res
 /// Returns the volumes of services that may have files only on `node`.
 fn stranded<'a>(volumes: &'a [SwarmVolume], node: &str) -> Vec<&'a str> {
     let stranded = volumes.iter().filter(|volume| {
-        let mut copies = volume.copies.iter();
-        copies.any(|copy| copy.node.id == node && (copy.has_service_data || copy.kind == "current"))
+        let copies = || volume.copies.iter();
+        copies().any(|copy| {
+            // A machine that has joined again reports the same copy under a new ID.
+            let has_rejoined = copies().any(|other| {
+                other.node.id != node
+                    && other.node.hostname == copy.node.hostname
+                    && other.has_service_data
+            });
+            copy.node.id == node
+                && (copy.has_service_data || copy.kind == "current")
+                && !has_rejoined
+        })
     });
     stranded.map(|volume| volume.name.as_str()).collect()
 }
@@ -125,5 +135,15 @@ mod tests {
                 .collect();
             assert_eq!(position(&hosts, &node), expected, "{hosts:?}");
         }
+    }
+
+    #[test]
+    fn the_data_of_a_node_that_has_joined_again_is_not_stranded() {
+        let copy = |id, hostname| json!({"Node": {"ID": id, "Hostname": hostname}, "HasServiceData": true});
+        let volumes = [
+            typed(json!({"Name": "split", "Copies": [copy("old", "a"), copy("other", "b")]})),
+            typed(json!({"Name": "rejoined", "Copies": [copy("old", "a"), copy("new", "a")]})),
+        ];
+        assert_eq!(stranded(&volumes, "old"), ["split"]);
     }
 }

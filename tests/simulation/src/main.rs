@@ -4,7 +4,7 @@
 use std::{process::ExitCode, time::Instant};
 
 use clap::Parser;
-use simulation::{Options, Scenario, pauses_restart_nothing, run, run_all, scale};
+use simulation::{Mutant, Options, Scenario, pauses_restart_nothing, run, run_all, scale};
 
 /// The daemon's, since what managers decide is measured here.
 #[global_allocator]
@@ -41,6 +41,9 @@ struct Arguments {
     /// Deploy Compose projects with shared data, and restore the manager.
     #[arg(long, conflicts_with = "routed")]
     projects: bool,
+    /// Inject this mistake, such as NoGroups, to see whether the checks notice it.
+    #[arg(long, value_parser = mutant)]
+    mutant: Option<Mutant>,
     /// Print everything that happens.
     #[arg(long)]
     verbose: bool,
@@ -49,6 +52,12 @@ struct Arguments {
     /// A cluster of 10,000 nodes and 1,000,000 tasks instead, made nine times: each figure is the median.
     #[arg(long)]
     scale: bool,
+}
+
+fn mutant(name: &str) -> Result<Mutant, String> {
+    let mut all = Mutant::ALL.into_iter();
+    all.find(|mutant| format!("{mutant:?}") == name)
+        .ok_or_else(|| format!("expected one of {:?}", Mutant::ALL))
 }
 
 fn main() -> ExitCode {
@@ -70,6 +79,7 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let options = Options {
+        mutant: arguments.mutant,
         scenario: if arguments.projects {
             Some(Scenario::Projects)
         } else {

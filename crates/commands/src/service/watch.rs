@@ -137,6 +137,14 @@ impl<'a> Watch<'a> {
             if tasks.iter().any(has_started) {
                 pending.started_at.get_or_insert_with(Instant::now);
             }
+            // The update of a one-shot service completes while its failed task is still retried.
+            let policy = service.spec.task_template.restart_policy.as_ref();
+            if update_state(service) == "completed"
+                && policy.is_some_and(|policy| policy.condition == "on-failure")
+                && tasks.iter().any(|task| task.status.state == "failed")
+            {
+                service.update_status = None;
+            }
             let progress = view(service, &tasks, &active, false)?;
             match pending.observe(service, &progress, &tasks) {
                 Outcome::InProgress(text) => lines.push((name, text)),

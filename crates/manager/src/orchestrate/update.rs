@@ -129,6 +129,7 @@ impl<'a> Progress<'a> {
                 ended_by_itself(task)
                     && ran(view, task) <= monitor
                     && !is_one_shot(view, slot, task)
+                    && !is_retried_one_shot(view, slot, task)
             };
             progress.failed.extend(created.iter().copied().rfind(early));
             let since = newest.meta.updated_at;
@@ -349,4 +350,17 @@ fn is_one_shot(view: &ServiceView<'_>, slot: &SlotTasks<'_>, task: &Task) -> boo
         && view.service.spec.extensions.compose
         && task.spec.restart.condition != RestartCondition::Any
         && !replaces_running_task()
+}
+
+/// Returns whether `task` is a failed attempt of a Compose service whose last run had completed. No
+/// running version needs protection, and a rollback would run the old command again.
+fn is_retried_one_shot(view: &ServiceView<'_>, slot: &SlotTasks<'_>, task: &Task) -> bool {
+    let previous = slot
+        .tasks
+        .iter()
+        .rfind(|other| other.spec_version != task.spec_version);
+    task.status.state == TaskState::Failed
+        && view.service.spec.extensions.compose
+        && task.spec.restart.condition == RestartCondition::OnFailure
+        && previous.is_some_and(|previous| previous.status.state == TaskState::Complete)
 }

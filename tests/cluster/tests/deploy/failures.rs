@@ -267,3 +267,19 @@ volumes: {{data: }}"
     ));
     project.deploy("--yes");
 }
+
+#[test]
+fn a_one_shot_is_retried_in_an_update_too() {
+    let project = Project::new(
+        "services:
+  seed:
+    image: busybox:1
+    command: sh -c 'echo run >>/out/log; rmdir /out/failed || ! mkdir /out/failed'
+    volumes: ['.:/out']
+    deploy: {restart_policy: {condition: on-failure, delay: 500ms}}",
+    );
+    for runs in [2, 4] {
+        project.deploy("--yes");
+        assert_eq!(project.log().lines().count(), runs);
+    }
+}

@@ -378,9 +378,10 @@ fn a_service_that_a_rollback_creates_shares_the_current_volume() {
 
 #[test]
 fn a_completed_one_shot_is_not_restored_but_a_stopped_worker_is() {
-    let [old, new] = ["seed:1", "seed:2"].map(|image| ServiceSpec {
-        labels: typed(json!({"shoal.restart": "auto"})),
-        ..spec("seed", image, json!([]))
+    let [old, new] = ["seed:1", "seed:2"].map(|image| {
+        let mut spec = spec("seed", image, json!([]));
+        spec.task_template.restart_policy = typed(json!({"Condition": "on-failure"}));
+        spec
     });
     for (state, is_restored) in [("complete", false), ("shutdown", true)] {
         let (mut before, mut now) = (running(&[&old]), running(&[&old, &new]));

@@ -2,7 +2,7 @@
 
 use shoal_api_types::wire::{Service, ServiceSpec, Task};
 
-use super::{defaults, one_shot};
+use super::defaults;
 use crate::stack::{
     convert::IMAGE,
     step::{Plan, Step, Submission, Until},
@@ -22,12 +22,13 @@ impl Snapshot {
             .find(|service| service.spec.name == name)
     }
 
-    /// Returns whether `spec` has no `restart` in its file, and has turned out to be a one-time
+    /// Returns whether `spec` is restarted only on failure, and has turned out to be a one-time
     /// command: the last task that ran its program has completed.
     pub(super) fn has_completed(&self, spec: &ServiceSpec) -> bool {
+        let policy = spec.task_template.restart_policy.as_ref();
         let service = self
             .service(&spec.name)
-            .filter(|_| one_shot::restarts_automatically(spec));
+            .filter(|_| policy.is_some_and(|policy| policy.condition == "on-failure"));
         let (Some(service), Some(wanted)) = (service, &spec.task_template.container_spec) else {
             return false;
         };

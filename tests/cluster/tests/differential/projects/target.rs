@@ -134,10 +134,17 @@ fn isolated_hosts(count: usize) -> (Machine, Cluster) {
 
     let cluster = Cluster::with_hosts(count, |index, mut host| {
         host.set_binary(&data("projects/node.sh"));
-        if index + 1 == count {
-            let add = ["address", "add", "10.99.0.1/32", "dev", "eth0"];
-            assert!(host.in_network("ip").args(add).status()?.success());
-        }
+        let line = if index + 1 == count {
+            "address add 10.99.0.1/32 dev eth0"
+        } else {
+            "route add 10.99.0.1/32 dev eth0"
+        };
+        assert!(
+            host.in_network("ip")
+                .args(line.split(' '))
+                .status()?
+                .success()
+        );
         Ok(host.with_short_log())
     });
     (machine, cluster)

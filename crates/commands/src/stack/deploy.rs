@@ -101,7 +101,12 @@ pub(super) async fn run(session: &Session, args: &DeployArgs) -> Result {
     let submitter = Submitter {
         session,
         api: &session.api,
-        resolve_image: &args.resolve_image,
+        // As in earlier releases, `--plan` contacts no registry.
+        resolve_image: if args.plan {
+            "never"
+        } else {
+            &args.resolve_image
+        },
         with_registry_auth: args.with_registry_auth,
         confined: "",
     };

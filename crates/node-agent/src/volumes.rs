@@ -49,7 +49,9 @@ pub(crate) fn list(volumes: &Volumes) -> Option<BTreeMap<String, VolumeCopy>> {
             has_options: volume.has_options(),
             is_empty: is_empty(&volume),
             was_sent: volumes.was_sent(&volume.name),
-            has_task_data: volumes.has_task_data(&volume.name),
+            // An assignment marks a received copy even if its task never starts.
+            has_task_data: volumes.has_task_data(&volume.name)
+                && (volumes.was_sent(&volume.name) || !volumes.is_untouched(&volume.name)),
         };
         (volume.name, copy)
     });

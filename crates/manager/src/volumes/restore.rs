@@ -3,6 +3,7 @@
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     Timestamp,
+    format::FeatureLevel,
     object::{MovePhase, Node, Volume, VolumeCopy},
 };
 
@@ -57,6 +58,10 @@ fn newer_copy<'a>(state: &'a State, volume: &Volume) -> Option<(&'a Node, Volume
 pub(crate) fn outdated(state: &State, volume: &Volume) -> Option<String> {
     let name = &volume.name;
     let problem = match newer_copy(state, volume) {
+        Some((node, copy)) if !copy.was_sent && !copy.has_task_data => format!(
+            "has a newer copy on {}, which may be the result of a failed move",
+            node_name(state, node.id)
+        ),
         Some((node, copy)) if !copy.was_sent => {
             format!("has a newer copy on {}", node_name(state, node.id))
         }
@@ -68,19 +73,29 @@ pub(crate) fn outdated(state: &State, volume: &Volume) -> Option<String> {
     ))
 }
 
-/// Returns the change that records the unknown moves, if the newest copy is known to descend from
-/// the home's. Otherwise both may have writes that the other lacks, and a user must choose.
+/// Returns the change that records the unknown moves, if the reports show where they ended.
+/// Otherwise two copies may each have writes that the other lacks, and a user must choose.
 pub(crate) fn catch_up(state: &State, volume: &Volume, now: Timestamp) -> Option<Change> {
-    let (node, copy) = newer_copy(state, volume)?;
-    let descends = volume.body.home == Some(node.id) || home_copy(state, volume)?.was_sent;
-    if copy.was_sent || !descends {
+    let (_, newest) = newer_copy(state, volume)?;
+    let home = home_copy(state, volume)?;
+
+    // A copy that no task has used may be the result of a failed move, whatever its epoch.
+    let copies = state.volume_copies(&volume.name);
+    let used = copies.filter(|(_, copy)| copy.has_task_data || copy.was_sent);
+    let (node, copy) = used.max_by_key(|(_, copy)| copy.epoch)?;
+    let was_replaced = home.epoch > volume.body.epoch && !home.has_task_data;
+    let descends = volume.body.home == Some(node.id) || home.was_sent || was_replaced;
+    // The recorded home's report may still be the one from the backup, so it proves nothing.
+    let is_unknown = copy.epoch > volume.body.epoch;
+    // Older nodes do not report whether a copy was used.
+    if copy.was_sent || !is_unknown || !descends || !state.supports(FeatureLevel::PROJECTS) {
         return None;
     }
 
     let mut updated = volume.clone();
     let body = &mut updated.body;
     (body.home, body.since, body.has_data) = (Some(node.id), now, true);
-    (body.epoch, body.last_epoch) = (copy.epoch, copy.epoch);
+    (body.epoch, body.last_epoch) = (copy.epoch, newest.epoch.max(copy.epoch));
     (body.moving, body.failure) = (None, None);
     Some(Change::update_named(volume.meta.version, updated.into()))
 }

@@ -94,7 +94,13 @@ fn restored_managers_wait_for_the_target_of_an_unknown_move() {
         world.settle();
         assert!(world.reason("db").contains("has moved"));
 
+        // A later move to node 2 failed after that node had installed its copy.
+        world.store(2, "data", Some(epoch + 2));
+        world.settle();
+        assert!(world.reason("db").contains("failed move"));
+
         world.store(3, "data", Some(epoch + 1));
+        world.edit_copy(3, "data", |copy| copy.has_task_data = true);
         world.settle();
         assert_eq!(world.running("db"), [3]);
         assert!(world.volume("data").supersedes(epoch));

@@ -195,11 +195,15 @@ fn check_drain(findings: &mut Findings<'_>, volume: &Volume) {
 /// Finds a volume that has moved since the backup from which the managers were restored.
 fn check_outdated(findings: &mut Findings<'_>, name: &str, service: &Service) {
     let state = findings.state;
-    let Some((node, _)) = state.newer_copy(name) else {
-        if let Some(reason) = state
-            .volume(name)
-            .and_then(|volume| crate::volumes::outdated(state, volume))
-        {
+    let reason = state
+        .volume(name)
+        .and_then(|volume| crate::volumes::outdated(state, volume));
+    // An unused copy may be the result of a failed move, so it is not recommended.
+    let newer = state
+        .newer_copy(name)
+        .filter(|(_, copy)| copy.has_task_data || reason.is_none());
+    let Some((node, _)) = newer else {
+        if let Some(reason) = reason {
             let message = format!("{} waits, because {reason}", service.spec.name);
             findings
                 .add(

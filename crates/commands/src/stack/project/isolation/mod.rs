@@ -38,6 +38,7 @@ pub(super) fn apply(loaded: &mut Loaded, facts: &Facts) {
         translator.network_mode(&mut project.networks);
         translator.network_options(&project.networks);
         translator.ports(&project.networks);
+        translator.names(&project.networks);
         translator.container();
         translator.profiles(&loaded.directory);
     }

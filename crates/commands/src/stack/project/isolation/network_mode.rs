@@ -7,34 +7,36 @@ use shoal_api_types::convert::options;
 use super::{OLD_NODE, Translator, stop_first};
 use crate::stack::{
     compose::{Network, Service},
-    convert::{Stack, networks_of},
+    convert::{Stack, is_user_defined, networks_of},
 };
 
 const KEY: &str = "network_mode";
 /// The key of the stack's own network that stands in for Docker's default bridge.
 const BRIDGE: &str = "default-bridge";
 
-/// Puts the services that share a loopback interface on one node.
+/// Puts the services that reach each other through a loopback interface or the host on one node.
 pub(super) fn keep_together(services: &mut BTreeMap<String, Service>, stack: &Stack<'_>) {
-    let mut first_on_host = None;
+    let is_movable = |service: &Service| {
+        !service.deploy.mode.starts_with("global")
+            && service.deploy.placement.constraints.is_empty()
+    };
+    let is_on_host = |service: &Service| {
+        let replicas = service.deploy.replicas.or(service.scale);
+        service.network_mode.0 == "host"
+            && is_movable(service)
+            && replicas.is_none_or(|count| count.0 == 1)
+    };
+    let first_on_host = services.iter().find(|(_, service)| is_on_host(service));
+    let first_on_host = first_on_host.map(|(name, _)| name.clone());
+
     let mut owners = Vec::new();
     for (name, service) in services.iter_mut() {
-        let deploy = &service.deploy;
-        let is_placed = deploy.mode.starts_with("global")
-            || !deploy.placement.constraints.is_empty()
-            || deploy
-                .replicas
-                .or(service.scale)
-                .is_some_and(|count| count.0 != 1);
-        let partner = match service.network_mode.0.strip_prefix("service:") {
-            Some(owner) => {
-                owners.push(owner.to_owned());
-                owner
-            }
-            None if service.network_mode.0 == "host" && !is_placed => {
-                first_on_host.get_or_insert(name).as_str()
-            }
-            None => continue,
+        let needs_host = is_on_host(service) || (uses_host_gateway(service) && is_movable(service));
+        let owner = service.network_mode.0.strip_prefix("service:");
+        owners.extend(owner.map(str::to_owned));
+        let Some(partner) = owner.or_else(|| first_on_host.as_deref().filter(|_| needs_host))
+        else {
+            continue;
         };
 
         if partner != name {
@@ -55,7 +57,49 @@ pub(super) fn keep_together(services: &mut BTreeMap<String, Service>, stack: &St
     owners.for_each(|(_, service)| stop_first(service));
 }
 
+fn uses_host_gateway(service: &Service) -> bool {
+    let mut hosts = service.extra_hosts.iter();
+    service.network_mode.0 != "host" && hosts.any(|line| line.ends_with(":host-gateway"))
+}
+
 impl Translator<'_> {
+    /// Adds the name that Compose gives the first container as an alias, and explains `host-gateway`.
+    pub(super) fn names(&mut self, defined: &BTreeMap<String, Network>) {
+        if uses_host_gateway(self.service) {
+            self.note("host-gateway is the node that each task runs on");
+        }
+
+        // A new alias would replace the tasks of an existing service.
+        let alias = format!("{}-{}-1", self.stack.0, self.name);
+        let is_wanted = match self.facts.deployed.get(&self.stack.scope(self.name)) {
+            Some(old) => old
+                .task_template
+                .networks
+                .iter()
+                .any(|network| network.aliases.contains(&alias)),
+            None => self.facts.supports_options,
+        };
+        if !is_wanted
+            || !self.service.container_name.0.is_empty()
+            || !self.service.network_mode.0.is_empty()
+        {
+            return;
+        }
+
+        let networks = &mut self.service.networks.0;
+        if networks.is_empty() {
+            networks.insert("default".to_owned(), None);
+        }
+        for (key, settings) in networks {
+            if defined
+                .get(key)
+                .is_none_or(|network| is_user_defined(&network.name))
+            {
+                settings.get_or_insert_default().aliases.push(alias.clone());
+            }
+        }
+    }
+
     pub(super) fn network_mode(&mut self, networks: &mut BTreeMap<String, Network>) {
         let mode = self.service.network_mode.0.clone();
 

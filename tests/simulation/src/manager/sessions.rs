@@ -69,7 +69,9 @@ impl World {
         let manager = self.manager(host);
         if manager.lead.is_none() {
             // Now and then one that was deposed has a last word. It is too old to count.
-            if self.rng.random_ratio(1, 6) {
+            // That does not hold after a restore, or if a node has lost its newest set. Projects
+            // omit this fault, because a real manager sends no set before it has opened a session.
+            if self.rng.random_ratio(1, 6) && self.scenario != Scenario::Projects {
                 let manager = self.manager(host);
                 if manager.state.node(&node).is_some() {
                     let set = assignments(&manager.state, node);

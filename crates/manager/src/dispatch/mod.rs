@@ -1,10 +1,13 @@
 //! The dispatcher: sends assignments to agents, and commits their reports.
 
 pub(crate) mod assignments;
+mod networks;
 mod ports;
 pub(crate) mod reports;
 mod session;
 mod stops;
+#[cfg(test)]
+mod tests;
 
 pub(crate) use assignments::managers;
 pub use assignments::{SharedParts, assignments, assignments_with};

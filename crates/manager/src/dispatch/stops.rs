@@ -13,8 +13,9 @@ use shoal_types::{
     Desired, Generation, TaskId, TaskState, Timestamp, object::Task, wire::Assignments,
 };
 
-/// The longest time that a slow node can delay a stop. Docker always waits this long.
-const MAX_DELAY: Duration = Duration::from_secs(2);
+/// The longest time that a slow node can delay a stop. A node saves its assignments before it
+/// applies them, which can take several seconds on a busy disk.
+const MAX_DELAY: Duration = Duration::from_secs(10);
 
 /// The progress that the nodes have reported.
 #[derive(Debug, Default)]
@@ -166,7 +167,7 @@ mod tests {
                 assert_eq!(stops.end(), is_held.then_some(end));
                 is_held
             };
-            let later = start.after(2 * MAX_DELAY);
+            let later = start.after(Duration::from_secs(4));
             assert!(is_held(later, 1, false));
             assert!(is_held(later, 2, true));
             assert!(!is_held(start, 2, false));
@@ -191,6 +192,19 @@ mod tests {
         stops.hold_back(Some(&sent), &mut next, now, others(2));
         assert_eq!(next, stopped(3));
         assert_eq!(stops.end(), None);
+    }
+
+    #[test]
+    fn a_stop_waits_for_a_node_that_stalls_for_five_seconds() {
+        let (mut stops, now) = (Stops::default(), Timestamp::EPOCH);
+        let sent = set(1, |_| {});
+        stops.hold_back(Some(&sent), &mut stopped(2), now, others(1));
+
+        let mut next = stopped(2);
+        let later = now.after(Duration::from_secs(5));
+        stops.hold_back(Some(&sent), &mut next, later, others(1));
+
+        assert_eq!(next.tasks, sent.tasks);
     }
 
     #[test]

@@ -202,28 +202,17 @@ fn check_outdated(findings: &mut Findings<'_>, name: &str, service: &Service) {
     let newer = state
         .newer_copy(name)
         .filter(|(_, copy)| copy.has_task_data || reason.is_none());
-    let Some((node, _)) = newer else {
-        if let Some(reason) = reason {
-            let message = format!("{} waits, because {reason}", service.spec.name);
-            findings
-                .add(
-                    ProblemKind::VolumeOutdated,
-                    name,
-                    &message,
-                    LIST_VOLUMES.to_owned(),
-                )
-                .affects(service);
-        }
-        return;
-    };
 
-    let node = node_name(state, node);
-    let message = format!(
-        "{node} has newer data than the managers know of, as after a restore of their backup. \
-         \"shoal volume home {} {node}\" switches {} to that copy, and keeps the others",
-        quoted(name),
-        service.spec.name
-    );
+    let user = &service.spec.name;
+    let message = match (newer.map(|(node, _)| node_name(state, node)), reason) {
+        (Some(node), _) => format!(
+            "{node} has newer data than the managers know of, as after a restore of their backup. \
+             \"shoal volume home {} {node}\" switches {user} to that copy, and keeps the others",
+            quoted(name)
+        ),
+        (None, Some(reason)) => format!("{user} waits, because {reason}"),
+        (None, None) => return,
+    };
     findings
         .add(
             ProblemKind::VolumeOutdated,

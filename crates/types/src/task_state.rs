@@ -138,6 +138,9 @@ pub struct TaskStatus {
 impl TaskStatus {
     /// The end of [`Self::err`] if the kernel killed the container for lack of memory. Agents of all releases report it.
     pub const OUT_OF_MEMORY: &str = ": out of memory";
+    /// Part of the [`Self::err`] of a task that waits for a move of its data. The name of the target
+    /// node follows. Clients do not time out while they see it.
+    pub const MOVING_TO: &str = " is moving to ";
     /// The [`Self::err`] of a Compose task without `restart` that succeeded, but ran too long to
     /// count as a one-shot command.
     pub const LATE_EXIT: &str = "the program exited with status 0 after 5 minutes or more";

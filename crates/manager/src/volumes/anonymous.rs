@@ -155,10 +155,7 @@ impl<'a> Inheritance<'a> {
         };
 
         if let Some(moving) = volume.body.moving {
-            return Err(format!(
-                "its volume {name} is moving to {}",
-                node_name(state, moving.to)
-            ));
+            return Err(outage::moving(name, &node_name(state, moving.to)));
         }
         if let Some(reason) = restore::outdated(state, volume) {
             return Err(reason);

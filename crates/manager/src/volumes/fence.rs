@@ -8,7 +8,7 @@ use shoal_types::{
     object::{NodeState, Service, Task, Volume},
 };
 
-use super::{group::node_name, mounts, restore, split};
+use super::{group::node_name, mounts, outage, restore, split};
 
 /// Returns the task's volumes whose home is the task's node.
 fn volumes_at_home<'a>(state: &'a State, task: &'a Task) -> impl Iterator<Item = &'a Arc<Volume>> {
@@ -47,12 +47,8 @@ pub(crate) fn obstructed_move(state: &State, task: &Task, node: NodeId) -> Optio
     names.find_map(|name| {
         let body = &state.volume(&name)?.body;
         let moving = body.moving.filter(|_| body.is_frozen())?;
-        ([moving.from, moving.to].contains(&node) && follows_homes(state, task)).then(|| {
-            format!(
-                "its volume {name} is moving to {}",
-                node_name(state, moving.to)
-            )
-        })
+        ([moving.from, moving.to].contains(&node) && follows_homes(state, task))
+            .then(|| outage::moving(&name, &node_name(state, moving.to)))
     })
 }
 

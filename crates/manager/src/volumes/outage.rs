@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use shoal_raft_store::State;
-use shoal_types::{NodeId, Timestamp, object::NodeState};
+use shoal_types::{NodeId, TaskStatus, Timestamp, object::NodeState};
 
 use super::group::node_name;
 use crate::liveness;
@@ -46,4 +46,9 @@ pub(super) fn wait(
 
 pub(super) fn location(state: &State, name: &str, node: NodeId) -> String {
     format!("its volume {name} is on {}", node_name(state, node))
+}
+
+/// Returns why a task waits while the volume `name` moves to the node named `target`.
+pub(super) fn moving(name: &str, target: &str) -> String {
+    format!("its volume {name}{}{target}", TaskStatus::MOVING_TO)
 }

@@ -391,7 +391,7 @@ impl Mounted<'_> {
             && (volume.body.is_frozen() || !is_usable)
         {
             let (name, to) = (self.name, node_name(self.state, moving.to));
-            return Need::Wait(format!("its volume {name} is moving to {to}"));
+            return Need::Wait(outage::moving(name, &to));
         }
         if !is_usable {
             return self.displaced(volume, home);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use shoal_raft_store::State;
 use shoal_types::{
-    NodeId,
+    NodeId, TaskStatus,
     object::{Service, Task, TaskSlot},
     spec::{RestartCondition, VolumePolicy},
 };
@@ -105,7 +105,11 @@ impl Decision {
     fn reason(&self, state: &State) -> String {
         match &self.progress {
             Progress::Settled(node) => format!("its group is on {}", node_name(state, *node)),
-            Progress::Moving(to) => format!("its group is moving to {}", node_name(state, *to)),
+            Progress::Moving(to) => format!(
+                "its group{}{}",
+                TaskStatus::MOVING_TO,
+                node_name(state, *to)
+            ),
             Progress::Split(reason) | Progress::Waiting(reason) | Progress::Blocked(reason) => {
                 reason.clone()
             }

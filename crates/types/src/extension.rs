@@ -128,6 +128,9 @@ extensions! {
         21 => silent_peers: Vec<std::net::IpAddr>, level BASE;
         /// The node ignores the leader's assignments, because it has newer ones.
         22 => is_ahead: bool, level BASE;
+        /// The cluster's epoch in the node's assignments. If it is behind, this description may
+        /// come from a backup.
+        28 => cluster_epoch: u64, level BASE;
     }
 
     /// Extension fields of a [`Service`](crate::object::Service).

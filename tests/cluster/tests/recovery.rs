@@ -119,7 +119,7 @@ fn a_restored_manager_replaces_a_task_that_ended_after_its_backup() {
     let mut cluster = two_nodes();
     create_web(
         cluster.host(0),
-        "--constraint node.role==worker --env VERSION=1",
+        &format!("--constraint node.role==worker --env VERSION=1 {MOUNT}"),
         "true",
     );
     cluster.wait_running(0, "web", 1);
@@ -152,6 +152,13 @@ fn a_restored_manager_replaces_a_task_that_ended_after_its_backup() {
 
     cluster.init(0, &["--force-new-cluster"]);
     wait_version(cluster.host(0), "VERSION=1");
+    wait_status(cluster.host(0), "No problems");
+
+    // A node that has not reported to the new cluster may have a newer copy of the volume.
+    cluster.host_mut(1).stop_daemon();
+    cluster.init(0, &["--force-new-cluster"]);
+    wait_status(cluster.host(0), "may be outdated");
+    cluster.host_mut(1).start();
     wait_status(cluster.host(0), "No problems");
 }
 

@@ -63,6 +63,8 @@ impl Host {
     pub(crate) fn description(&self, index: usize) -> NodeDescription {
         let mut description = cluster::description(index, self.data_addr);
         description.extensions.feature_level = self.level;
+        let set = self.agent.assignments.as_ref();
+        description.extensions.cluster_epoch = set.map_or(0, |set| set.generation.epoch());
         self.disk.describe(&mut description);
         description
     }

@@ -39,6 +39,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     check_overlay(findings);
     super::anonymous::check(findings);
     volumes::check(findings);
+    super::restore::check(findings);
     for alert in state.list::<kind::Alert>() {
         if let Some(failure) = &alert.body.failure {
             let message = format!("failed to deliver the alert: {}", failure.message);

@@ -10,6 +10,7 @@ mod failures;
 mod findings;
 mod groups;
 pub(crate) mod problem;
+mod restore;
 mod routes;
 mod run;
 mod services;

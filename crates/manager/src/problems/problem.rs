@@ -39,6 +39,7 @@ kinds! {
     RouterFailed: "router_failed", "node", critical true;
     VolumeWaiting: "volume_waiting", "volume", critical true;
     VolumeOutdated: "volume_outdated", "volume", critical true;
+    VolumeUnconfirmed: "volume_unconfirmed", "volume", critical true;
     VolumeSplit: "volume_split", "volume", critical true;
     VolumeLeftBehind: "volume_left_behind", "volume", critical true;
     CrashLoop: "crash_loop", "service", critical true;

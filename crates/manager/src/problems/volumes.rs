@@ -77,7 +77,7 @@ fn users<'a>(state: &'a State, volume: &'a Volume) -> impl Iterator<Item = &'a A
         .filter_map(|name| state.service_named(name))
 }
 
-fn list(names: &[String]) -> String {
+pub(super) fn list(names: &[String]) -> String {
     match names.split_at_checked(MAX_NAMES) {
         Some((first, rest)) if !rest.is_empty() => {
             format!("{} and {} more", first.join(", "), rest.len())

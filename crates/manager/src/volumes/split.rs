@@ -99,6 +99,22 @@ pub(crate) fn awaited(state: &State) -> BTreeMap<String, &Service> {
     awaited
 }
 
+/// Returns the volumes of which the task expects the cluster's only copy, including the volume with
+/// its anonymous volumes.
+pub(crate) fn single_copies(state: &State, task: &Task) -> Vec<String> {
+    if is_per_node(state, task) {
+        return Vec::new();
+    }
+
+    let anonymous = task
+        .anonymous_volume()
+        .filter(|name| state.volume_copies(name).next().is_some());
+    mounts::names(task)
+        .filter(|name| !mounts::has_options(state, name))
+        .chain(anonymous)
+        .collect()
+}
+
 fn has_started(task: &Task) -> bool {
     task.node.is_some()
         && task.status.state >= TaskState::Starting

@@ -59,6 +59,10 @@ impl Inner {
             }
 
             let set = assignments.borrow_and_update().clone().unwrap_or_default();
+            self.describe(
+                |node| &mut node.extensions.cluster_epoch,
+                set.generation.epoch(),
+            );
             changed.mark_unchanged();
             silent.mark_unchanged();
             let configs = network::per_node::configs(&set);

@@ -4,7 +4,7 @@ use shoal_raft_store::{Change, VolumeChange};
 use shoal_types::{
     Id, Slot, TaskId, TaskState,
     format::FeatureLevel,
-    object::{NodeDescription, NodeState, Task, TaskSlot, VolumeCopy},
+    object::{Cluster, NodeDescription, NodeState, Task, TaskSlot, VolumeCopy},
     spec::{Mount, MountKind, STACK_LABEL, VolumePolicy},
 };
 
@@ -346,4 +346,26 @@ fn a_home_that_has_sent_its_copy_in_an_unknown_move_is_not_exported() {
 
     assert_eq!(world.keys(), ["volume_outdated/data"]);
     assert!(export_source(&world.state, "data").is_err());
+}
+
+#[test]
+fn a_volume_is_unconfirmed_after_a_restore_until_every_node_has_reported() {
+    for (policy, keys) in [
+        (VolumePolicy::Follow, &["volume_unconfirmed/data"][..]),
+        (VolumePolicy::Any, &[]),
+    ] {
+        let (mut world, _) = replicas(&[1], &["data"]);
+        world.update(|spec| spec.extensions.volume_policy = Some(policy));
+        world.wait(3600);
+        let mut cluster = Box::new(Cluster::clone(world.state.cluster().unwrap()));
+        cluster.epoch += 1;
+        let version = cluster.meta.version;
+        world.apply(Change::UpdateCluster { version, cluster });
+
+        for node in 1..=3 {
+            assert_eq!(world.keys(), keys);
+            describe(&mut world, node, |node| node.extensions.cluster_epoch = 1);
+        }
+        world.assert_healthy();
+    }
 }

@@ -131,6 +131,8 @@ extensions! {
         /// The cluster's epoch in the node's assignments. If it is behind, this description may
         /// come from a backup.
         28 => cluster_epoch: u64, level BASE;
+        /// The ingress ports that the node cannot publish, such as `80/tcp`, each with its user.
+        29 => taken_ports: BTreeMap<String, String>, level BASE;
     }
 
     /// Extension fields of a [`Service`](crate::object::Service).

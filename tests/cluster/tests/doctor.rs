@@ -142,8 +142,12 @@ fn leaves_its_port_to_a_program(host: &Host) {
         all.iter().all(says)
     });
     assert_eq!(host.get(url).unwrap(), "a program of the host");
+    let status = || host.try_shoal(&["status"]).stdout;
+    wait_for("the problem", status, |text| text.contains(&who));
+
     program.kill().unwrap();
     program.wait().unwrap();
+    wait_for("the problem to end", status, |text| !text.contains(&who));
     let answer = || host.get(url).unwrap_or_default();
     wait_for("the service's answer", answer, |text| {
         text.contains("task: two.")

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 use shoal_types::{
     Timestamp,
     object::{Node, NodeState, kind},
-    spec::Availability,
+    spec::{Availability, PublishMode},
     wire::{Farewell, RouterStatus},
 };
 
@@ -33,6 +33,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
         } else {
             check_ahead(findings, node);
             check_router(findings, node);
+            check_ports(findings, node);
             check_machine(findings, node);
         }
     }
@@ -93,6 +94,32 @@ fn check_router(findings: &mut Findings<'_>, node: &Node) {
         findings
             .add(ProblemKind::RouterFailed, &name, &message, command)
             .delay(BRIEFLY);
+    }
+}
+
+/// Finds the services whose clients reach another program on `node`.
+fn check_ports(findings: &mut Findings<'_>, node: &Node) {
+    let (state, taken) = (findings.state, &node.description.extensions.taken_ports);
+    if taken.is_empty() {
+        return;
+    }
+
+    for service in state.services() {
+        let ports = service.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
+        let found = ports
+            .filter(|port| port.mode == PublishMode::Ingress)
+            .find_map(|port| taken.get_key_value(&format!("{}/{}", port.published, port.protocol)));
+        let Some((port, user)) = found else { continue };
+
+        let message = format!(
+            "port {port} is not published on {}: it is in use by {user}. Free that port, or publish another one",
+            node_name(state, node)
+        );
+        let command = format!(
+            "shoal service inspect --pretty {}",
+            quoted(&service.spec.name)
+        );
+        findings.add_service(ProblemKind::PortTaken, service, &message, command);
     }
 }
 

@@ -37,6 +37,7 @@ kinds! {
     NodeAhead: "node_ahead", "node", critical true;
     OverlayBroken: "overlay_broken", "node", critical true;
     RouterFailed: "router_failed", "node", critical true;
+    PortTaken: "port_taken", "service", critical true;
     VolumeWaiting: "volume_waiting", "volume", critical true;
     VolumeOutdated: "volume_outdated", "volume", critical true;
     VolumeUnconfirmed: "volume_unconfirmed", "volume", critical true;

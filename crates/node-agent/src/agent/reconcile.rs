@@ -35,6 +35,8 @@ const NODE_PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a node must be silent before the managers are told. A node that has failed is usually
 /// marked as down by then.
 const SILENCE_REPORT_DELAY: Duration = Duration::from_secs(15);
+/// The maximum number of taken ports in the node's description, which the managers replicate.
+const MAX_REPORTED_PORTS: usize = 64;
 
 impl Inner {
     /// Runs a pass after every change, and at least every [`RESYNC`].
@@ -228,6 +230,12 @@ impl Inner {
             let container = self.engine.port_holder(*port);
             user.held_for = container.map(|name| format!("container {name}"));
         }
+
+        let reported = taken.iter().take(MAX_REPORTED_PORTS);
+        let reported = reported
+            .map(|((protocol, port), user)| (format!("{port}/{protocol}"), user.to_string()));
+        self.describe(|node| &mut node.extensions.taken_ports, reported.collect());
+
         let is_complete = taken.is_empty();
         self.taken.send_if_modified(|known| {
             for (port, user) in taken.iter().filter(|(port, _)| !known.contains_key(port)) {

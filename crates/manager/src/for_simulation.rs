@@ -14,8 +14,8 @@ pub use crate::{
     root_rotation::{advance as advance_rotation, required_roots},
     routing::IdleServices,
     volumes::{
-        Discard, Transfer, TransferredVolume, VolumeError, discards, move_volume, release_volume,
-        set_volume_home, transfers,
+        Discard, Transfer, TransferredVolume, VolumeError, discards, knows_sent_copies,
+        move_volume, release_volume, set_volume_home, transfers,
     },
 };
 use crate::{

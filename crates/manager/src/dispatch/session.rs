@@ -27,6 +27,7 @@ use super::{assignments::empty_assignments, stops::Stops};
 use crate::{
     cluster::address,
     hub::{Hub, Session},
+    volumes::knows_sent_copies,
 };
 
 /// The time that an agent has to send its first message.
@@ -153,14 +154,14 @@ async fn welcome<S: AsyncRead + AsyncWrite>(
     let level = description.extensions.feature_level;
     // Stored only now, because a refused agent's description may be another machine's.
     if known.is_some_and(|known| known.description != description) {
-        let volumes = description.extensions.volumes.clone();
-        hub.reports.add_description(node, description);
+        let volumes = &description.extensions.volumes;
+        hub.reports.add_description(node, description.clone());
 
         // After a restore of the managers, the node's volumes can show that a task must not start.
         let is_stored = |state: &State| {
             state
                 .node(&node)
-                .is_none_or(|known| known.description.extensions.volumes == volumes)
+                .is_none_or(|known| known.description.extensions.volumes == *volumes)
         };
         let mut states = store.watch();
         drop(
@@ -170,6 +171,11 @@ async fn welcome<S: AsyncRead + AsyncWrite>(
             )
             .await,
         );
+    }
+
+    // A leader that was deposed without noticing cannot commit the description.
+    if !knows_sent_copies(&store.state(), node, &description) {
+        return Err(SessionEnd::Elsewhere { leader: None });
     }
 
     let session = hub

@@ -5,10 +5,13 @@ use std::sync::Arc;
 use shoal_raft_store::State;
 use shoal_types::{
     Desired, NodeId,
-    object::{NodeState, Service, Task, Volume},
+    object::{NodeDescription, NodeState, Service, Task, Volume},
 };
 
-use super::{group::node_name, mounts, outage, restore, split};
+use super::{
+    group::{copy_on, node_name},
+    mounts, outage, restore, split,
+};
 
 /// Returns the task's volumes whose home is the task's node.
 fn volumes_at_home<'a>(state: &'a State, task: &'a Task) -> impl Iterator<Item = &'a Arc<Volume>> {
@@ -27,6 +30,20 @@ pub(crate) fn is_evicted(state: &State, task: &Task) -> bool {
         || obstructed_move(state, task, node).is_some()
         || followed_volumes(state, task).any(|volume| restore::outdated(state, volume).is_some())
         || split::is_gathered_away(state, task)
+}
+
+/// Returns whether `state` records every copy that a connecting node reports as sent away.
+///
+/// Otherwise the state may precede the move, and its tasks would start on the old copy. The node
+/// cannot always tell: a power failure loses its newest set, and a restore raises the generation.
+pub fn knows_sent_copies(state: &State, node: NodeId, reported: &NodeDescription) -> bool {
+    let copies = reported.extensions.volumes.iter();
+    copies
+        .filter(|(_, copy)| copy.was_sent)
+        .all(|(name, copy)| {
+            let stored = state.node(&node).and_then(|node| copy_on(node, name));
+            stored.is_some_and(|stored| stored.was_sent && stored.epoch == copy.epoch)
+        })
 }
 
 fn follows_homes(state: &State, task: &Task) -> bool {

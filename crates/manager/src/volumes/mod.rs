@@ -29,6 +29,7 @@ pub(crate) use self::{
     restore::{catch_up, outdated},
 };
 pub use self::{
+    fence::knows_sent_copies,
     group::volume_services,
     mounts::claimable_volumes,
     requests::{VolumeError, move_volume, release_volume, set_volume_home},

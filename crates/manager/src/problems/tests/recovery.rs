@@ -369,3 +369,28 @@ fn a_volume_is_unconfirmed_after_a_restore_until_every_node_has_reported() {
         world.assert_healthy();
     }
 }
+
+#[test]
+fn a_state_from_before_a_move_does_not_know_the_sent_copy() {
+    let (mut world, _) = replicas(&[1], &["data"]);
+    let copy = |epoch, was_sent| VolumeCopy {
+        epoch,
+        was_sent,
+        ..FILLED
+    };
+    for (stored, reported, is_known) in [
+        (copy(5, false), copy(5, true), false),
+        (copy(3, true), copy(5, true), false),
+        (copy(5, true), copy(5, true), true),
+        (copy(3, true), copy(5, false), true),
+    ] {
+        put(&mut world, 1, "data", stored);
+        let mut node = NodeDescription::default();
+        node.extensions.volumes.insert("data".to_owned(), reported);
+
+        assert_eq!(
+            crate::volumes::knows_sent_copies(&world.state, node_id(1), &node),
+            is_known
+        );
+    }
+}

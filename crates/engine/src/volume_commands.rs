@@ -104,7 +104,13 @@ impl Engine {
 
     /// Returns whether a container that runs or is about to run mounts the volume.
     pub fn runs_with_volume(&self, name: &str) -> bool {
-        let rows = self.inner.containers().all();
+        self.others_run_with_volume(name, None)
+    }
+
+    /// Like [`Self::runs_with_volume`], but ignores the container `except`.
+    pub fn others_run_with_volume(&self, name: &str, except: Option<ContainerId>) -> bool {
+        let mut rows = self.inner.containers().all();
+        rows.retain(|(id, _)| Some(*id) != except);
         rows.iter().any(|(_, row)| match row {
             Row::Standalone(entry) => {
                 let desired = entry.desired();

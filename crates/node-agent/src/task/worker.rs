@@ -7,6 +7,7 @@ mod project_files;
 mod ready;
 mod removal;
 mod status;
+mod tmpfs;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -225,6 +226,11 @@ impl Workload for Worker {
             maintain: task.desired.wants_run() && exists,
             step: match action {
                 machine::Action::Enter(transition) => Step::Act(Action::Enter(transition)),
+                machine::Action::Prepare
+                    if state == TaskState::Ready && tmpfs::defers_container(task) =>
+                {
+                    Step::Wait { timeout: None }
+                }
                 machine::Action::Prepare => Step::Act(Action::Prepare),
                 machine::Action::Start => Step::Act(Action::Start),
                 machine::Action::Delete => Step::Act(Action::Delete),

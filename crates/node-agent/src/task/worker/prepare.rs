@@ -16,7 +16,7 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use super::{Assignment, Worker};
+use super::{Assignment, Worker, tmpfs};
 use crate::images::FetchError;
 use crate::task::{
     blueprint, confined,
@@ -39,8 +39,10 @@ impl Worker {
         };
         match created {
             Ok(()) => {
-                self.attach(task).await?;
-                self.container.events.connected();
+                if !tmpfs::defers_container(task) {
+                    self.attach(task).await?;
+                    self.container.events.connected();
+                }
                 if self.state() < TaskState::Ready {
                     self.enter_now(TaskState::Ready, "prepared", String::new())
                         .await?;
@@ -64,7 +66,9 @@ impl Worker {
         let (engine, saved) = (&self.context.engine, &self.context.saved);
         let granted = confined::check_images(engine, saved, task).await?;
         let image = self.image(task).await?;
-        if let Some(files) = self.files(task).await? {
+        if let Some(files) = self.files(task).await?
+            && !tmpfs::defers_container(task)
+        {
             Box::pin(self.create_from(task, &image, files)).await?;
         }
         confined::record_images(&self.context.engine, &self.context.saved, task, &granted);
@@ -101,6 +105,7 @@ impl Worker {
                 .events
                 .emit(EventKind::VolumeCreated { volume });
         }
+        self.reset_tmpfs_volumes(task, &blueprint).await?;
         self.provide_anonymous(task, &blueprint).await?;
         self.provide_project_files(task, &blueprint, image).await?;
 

@@ -12,12 +12,15 @@ use shoal_engine::{
 };
 use shoal_types::{
     object::{NodeDescription, Task},
-    spec::{ContainerOptions, ContainerSpec, Device, STACK_LABEL, TaskSpec},
+    spec::{ContainerOptions, ContainerSpec, Device, STACK_LABEL, TaskSpec, stack_of},
     template::{self, TemplateError},
     wire::Assignments,
 };
 
 use super::{container_id, mounts, resources::resource_variables};
+
+const PROJECT_LABEL: &str = "com.docker.compose.project";
+const SERVICE_LABEL: &str = "com.docker.compose.service";
 
 pub(crate) fn blueprint(
     task: &Task,
@@ -169,13 +172,18 @@ pub(crate) fn subject(
     }
 }
 
-/// Returns the labels of a task's container: the image's, the service's and Swarm's own.
+/// Returns the labels of a task's container: the image's, Compose's, the service's and Swarm's.
 pub(crate) fn labels(task: &Task, image: Option<&Image>) -> BTreeMap<String, String> {
     let mut labels = image_labels(image);
+    labels.extend(compose_labels(task).into_iter().flatten());
     labels.extend(task.spec.container.labels.clone());
     if let Some(mark) = &task.extensions.confined {
         labels.insert(STACK_LABEL.to_owned(), mark.stack.clone());
+        if task.extensions.compose {
+            labels.insert(PROJECT_LABEL.to_owned(), mark.stack.clone());
+        }
     }
+
     let node = task.node.map(|node| node.to_string()).unwrap_or_default();
     let own = [
         ("com.docker.swarm.node.id", node),
@@ -187,4 +195,66 @@ pub(crate) fn labels(task: &Task, image: Option<&Image>) -> BTreeMap<String, Str
     ];
     labels.extend(own.map(|(key, value)| (key.to_owned(), value)));
     labels
+}
+
+/// Returns the labels by which proxies and log collectors recognize a Compose service.
+///
+/// `docker compose` manages only containers that also have its label `config-hash`. That label is
+/// omitted, so that `docker compose down` does not remove tasks.
+fn compose_labels(task: &Task) -> Option<[(String, String); 2]> {
+    let stack = stack_of(&task.service_labels).filter(|_| task.extensions.compose)?;
+    let name = task.service_name.strip_prefix(stack)?.strip_prefix('_')?;
+
+    // If the name in the Compose file has dots, it is an alias.
+    let mut aliases = task.attachments.iter().flat_map(|a| &a.aliases);
+    let dotted = aliases.find(|alias| alias.contains('.') && alias.replace('.', "-") == name);
+    let name = dotted.map_or(name, String::as_str);
+    Some([
+        (PROJECT_LABEL.to_owned(), stack.to_owned()),
+        (SERVICE_LABEL.to_owned(), name.to_owned()),
+    ])
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_types::Confined;
+
+    use super::*;
+
+    fn task() -> Task {
+        Task {
+            service_name: "my_shop_web".to_owned(),
+            service_labels: [(STACK_LABEL.to_owned(), "my_shop".to_owned())].into(),
+            ..crate::task::tests::task()
+        }
+    }
+
+    fn compose_values(task: &Task) -> Vec<String> {
+        let mut labels = labels(task, None);
+        labels.retain(|label, _| label.starts_with("com.docker.compose."));
+        labels.into_values().collect()
+    }
+
+    #[test]
+    fn only_compose_tasks_have_the_project_and_service_labels() {
+        let mut task = task();
+        assert!(compose_values(&task).is_empty());
+
+        task.extensions.compose = true;
+        assert_eq!(compose_values(&task), ["my_shop", "web"]);
+    }
+
+    #[test]
+    fn a_confined_task_cannot_name_another_project() {
+        let mut task = task();
+        task.extensions.compose = true;
+        task.spec.container.labels = [(PROJECT_LABEL.to_owned(), "blog".to_owned())].into();
+        assert_eq!(compose_values(&task), ["blog", "web"]);
+
+        task.extensions.confined = Some(Confined {
+            stack: "my_shop".to_owned(),
+            ..Confined::default()
+        });
+        assert_eq!(compose_values(&task), ["my_shop", "web"]);
+    }
 }

@@ -4,10 +4,12 @@ use std::{collections::BTreeMap, net::Ipv4Addr};
 
 use shoal_engine::datapath::{Endpoint, EndpointOptions};
 use shoal_types::{
-    object::{NetworkAttachment, Task},
+    object::{NetworkAttachment, Task, TaskSlot},
     spec::{EndpointMode, PublishMode},
     wire::Assignments,
 };
+
+use super::names::{replica_prefix, stack};
 
 fn publishes(task: &Task, mode: PublishMode) -> bool {
     task.endpoint.ports.iter().any(|port| port.mode == mode)
@@ -64,6 +66,15 @@ pub(crate) fn private_names(task: &Task, set: &Assignments) -> BTreeMap<String, 
         for attachment in task.attachments.iter().rev() {
             let aliases = attachment.aliases.iter();
             names.extend(aliases.map(|alias| (alias.clone(), vec![attachment.addr])));
+
+            // The first container's name is an alias of the service, but means only that replica.
+            if let TaskSlot::Slot(slot) = task.slot
+                && let Some(prefix) =
+                    replica_prefix(stack(task), &task.service_name, &attachment.aliases)
+            {
+                names.remove(&format!("{prefix}1"));
+                names.insert(format!("{prefix}{slot}"), vec![attachment.addr]);
+            }
         }
     }
 

@@ -55,6 +55,7 @@ pub(super) fn names(network: &NetworkAssignment, serving: &Serving) -> Names {
         }
     }
     let mut hosts: BTreeMap<(&str, Arc<str>), Vec<Ipv4Addr>> = BTreeMap::new();
+    let mut replicas: BTreeMap<&str, Slots> = BTreeMap::new();
     for endpoint in &network.endpoints {
         if serving.gone.contains(&endpoint.addr) {
             continue;
@@ -72,6 +73,10 @@ pub(super) fn names(network: &NetworkAssignment, serving: &Serving) -> Names {
             let host = (hostname, group.clone());
             hosts.entry(host).or_default().push(endpoint.addr);
         }
+        if let Some(Ok(slot)) = endpoint.name.rsplit('.').nth(1).map(str::parse::<u64>) {
+            let slots = replicas.entry(service).or_default();
+            slots.entry(slot).or_default().push(endpoint.addr);
+        }
     }
     // If the hostname equals the service's name, the name still resolves to the VIP.
     for ((name, group), addrs) in hosts {
@@ -80,10 +85,52 @@ pub(super) fn names(network: &NetworkAssignment, serving: &Serving) -> Names {
             names.add(name.to_owned(), &group, addrs);
         }
     }
+
+    for service in &network.services {
+        if let Some(slots) = replicas.remove(service.name.as_str()) {
+            names.add_replicas(service, &stack_of_service[service.name.as_str()], slots);
+        }
+    }
     names
 }
 
+/// The addresses of a service's tasks, by slot.
+type Slots = BTreeMap<u64, Vec<Ipv4Addr>>;
+
+/// Returns `PROJECT-SERVICE-` if the service has Compose's first container name as an alias.
+pub(super) fn replica_prefix(stack: &str, service: &str, aliases: &[String]) -> Option<String> {
+    let name = service.strip_prefix(stack)?.strip_prefix('_')?;
+    let prefix = format!("{stack}-{name}-");
+    aliases.contains(&format!("{prefix}1")).then_some(prefix)
+}
+
 impl Names {
+    /// Adds Compose's container names. A single replica keeps the virtual IP for its name, because
+    /// that address stays valid through updates.
+    fn add_replicas(&mut self, service: &NetworkService, group: &Arc<str>, slots: Slots) {
+        let prefix = replica_prefix(group, &service.name, &service.aliases);
+        let Some(prefix) = prefix.filter(|_| slots.keys().any(|slot| *slot > 1)) else {
+            return;
+        };
+
+        for (slot, mut addrs) in slots {
+            // During an update, a slot also has a task that does not serve.
+            if addrs.len() > 1 && addrs.iter().any(|addr| service.backends.contains(addr)) {
+                addrs.retain(|addr| service.backends.contains(addr));
+            }
+
+            let meanings = self.by_stack.entry(format!("{prefix}{slot}")).or_default();
+            match meanings.iter_mut().find(|meaning| meaning.group == *group) {
+                Some(alias) if slot == 1 => alias.addrs = addrs,
+                Some(_) => {}
+                None => meanings.push(GroupName {
+                    group: group.clone(),
+                    addrs,
+                }),
+            }
+        }
+    }
+
     fn add(&mut self, name: String, group: &Arc<str>, addrs: Vec<Ipv4Addr>) {
         let group = group.clone();
         let meanings = self.by_stack.entry(name).or_default();
@@ -181,6 +228,38 @@ mod tests {
         let all = names.by_stack[name].iter();
         all.map(|meaning| (meaning.group.to_string(), meaning.addrs.clone()))
             .collect()
+    }
+
+    #[test]
+    fn a_container_name_resolves_to_the_serving_task_of_its_slot() {
+        let resolve = |aliases: &[&str], tasks: &[(u8, u8)]| {
+            let mut web = service(10, "shop_web", aliases);
+            web.backends = vec![addr(22)];
+            let mut network = network(1, "shop_default", vec![web]);
+            network
+                .endpoints
+                .extend(tasks.iter().map(|&(slot, n)| NetworkEndpoint {
+                    addr: addr(n),
+                    task: TaskId::from_random([n; 17]),
+                    name: format!("shop_web.{slot}.t{n}"),
+                    node: NodeId::from_random([1; 17]),
+                    hostname: String::new(),
+                }));
+            names(&network, &serving())
+        };
+        let (aliases, tasks) = (["shop-web-1", "web"], [(1, 21), (2, 22), (2, 23)]);
+
+        let several = resolve(&aliases, &tasks);
+        assert_eq!(meanings(&several, "shop-web-1")[0].1, [addr(21)]);
+        assert_eq!(meanings(&several, "shop-web-2")[0].1, [addr(22)]);
+
+        let single = resolve(&aliases, &tasks[..1]);
+        assert_eq!(meanings(&single, "shop-web-1")[0].1, [addr(10)]);
+        assert!(
+            !resolve(&["web"], &tasks)
+                .by_stack
+                .contains_key("shop-web-2")
+        );
     }
 
     #[test]

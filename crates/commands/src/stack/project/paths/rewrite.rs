@@ -123,8 +123,8 @@ fn volume_mount(
     mount
 }
 
-/// Lets the node create each missing absolute path that a service writes to, as Compose does. A
-/// path that is only read must exist, because an empty directory would hide the mistake.
+/// Lets the node create each missing absolute path, as Compose does. System paths are excepted,
+/// because a directory in place of a socket or of `/etc/timezone` would harm the node.
 pub(super) fn create_host_paths(
     loaded: &mut Loaded,
     stack: &Stack<'_>,
@@ -132,18 +132,16 @@ pub(super) fn create_host_paths(
     earlier: &Earlier,
 ) {
     const SYSTEM: [&str; 6] = ["/dev/", "/etc/", "/proc/", "/run/", "/sys/", "/var/run/"];
-    let services = &mut loaded.project.services.0;
-    let mounts = services.values().flat_map(|service| &service.volumes.0);
-    let written: BTreeSet<String> = mounts
-        .filter(|mount| !mount.read_only && host_paths.contains(&mount.source))
-        .map(|mount| mount.source.clone())
-        .filter(|path| !SYSTEM.iter().any(|prefix| path.starts_with(prefix)))
-        .collect();
+    let is_system = |path: &str| {
+        let directory = format!("{path}/");
+        path == "/" || SYSTEM.iter().any(|prefix| directory.starts_with(prefix))
+    };
 
     let mut created = BTreeSet::new();
-    for (key, service) in services {
+    for (key, service) in &mut loaded.project.services.0 {
         for mount in &mut service.volumes.0 {
-            if written.contains(&mount.source)
+            if host_paths.contains(&mount.source)
+                && !is_system(&mount.source)
                 && mount.bind.is_none()
                 && !is_deployed_without_creation(earlier, &stack.scope(key), mount)
             {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use shoal_api_types::{
     client::Filters,
     convert::container_options,
-    wire::{PortConfig, Service, ServiceMode},
+    wire::{PortConfig, Service, ServiceMode, ServiceSpec},
 };
 
 use super::unplaced::explain_unplaced;
@@ -113,19 +113,26 @@ fn replicas(service: &Service) -> String {
     }
 }
 
+/// Formats the host addresses of a port. `*` stands for all addresses.
+pub(super) fn port_hosts(spec: &ServiceSpec, port: &PortConfig) -> Vec<String> {
+    let addresses = container_options::port_addresses(spec, port);
+    let hosts = addresses.iter().map(|addr| {
+        if addr.is_ipv6() {
+            format!("[{addr}]")
+        } else {
+            addr.to_string()
+        }
+    });
+    hosts
+        .chain(addresses.is_empty().then(|| "*".to_owned()))
+        .collect()
+}
+
 /// Formats the ingress ports of a service, grouped by their host addresses.
 fn ports_by_address(service: &Service) -> String {
     let mut groups: BTreeMap<String, Vec<PortConfig>> = BTreeMap::new();
     for port in &service.endpoint.ports {
-        let addresses = container_options::port_addresses(&service.spec, port);
-        let hosts = addresses.iter().map(|addr| {
-            if addr.is_ipv6() {
-                format!("[{addr}]")
-            } else {
-                addr.to_string()
-            }
-        });
-        for host in hosts.chain(addresses.is_empty().then(|| "*".to_owned())) {
+        for host in port_hosts(&service.spec, port) {
             groups.entry(host).or_default().push(port.clone());
         }
     }

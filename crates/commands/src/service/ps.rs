@@ -6,10 +6,12 @@ use clap::Args;
 use jiff::Timestamp;
 use shoal_api_types::{
     client::{Client, Filters},
-    wire::{Service, Task},
+    wire::{Service, ServiceSpec, Task},
 };
 
-use super::{lookup::node_id, progress::pull_progress, unplaced::explain_unplaced};
+use super::{
+    list::port_hosts, lookup::node_id, progress::pull_progress, unplaced::explain_unplaced,
+};
 use crate::{
     error::{CliError, Result},
     opts::{self, Filter, reference},
@@ -119,6 +121,8 @@ struct Names {
     jobs: BTreeSet<String>,
     /// The IDs of the nodes that are down.
     down: BTreeSet<String>,
+    /// The specs of the services that publish ports, by ID.
+    publishers: BTreeMap<String, ServiceSpec>,
 }
 
 impl Names {
@@ -133,10 +137,12 @@ impl Names {
             let lost = nodes.iter().filter(|node| node.status.state == "down");
             down.extend(lost.map(|node| node.id.clone()));
         }
+        let publishers = publishers(&services);
         let (services, nodes) = (services.into_iter(), nodes.into_iter());
         Ok(Self {
             jobs,
             down,
+            publishers,
             services: services
                 .map(|service| (service.id, service.spec.name))
                 .collect(),
@@ -145,6 +151,11 @@ impl Names {
                 .collect(),
         })
     }
+}
+
+fn publishers(services: &[Service]) -> BTreeMap<String, ServiceSpec> {
+    let found = services.iter().filter(|s| !s.spec.ports().is_empty());
+    found.map(|s| (s.id.clone(), s.spec.clone())).collect()
 }
 
 /// Falls back to the ID for an object that was removed.
@@ -159,7 +170,11 @@ pub(crate) async fn print_tasks(
     args: &TaskListArgs,
 ) -> Result {
     let names = if args.no_resolve {
-        Names::default()
+        let mut names = Names::default();
+        if tasks.iter().any(|t| !t.status.port_status.ports.is_empty()) {
+            names.publishers = publishers(&session.api.services(&Filters::default(), false).await?);
+        }
+        names
     } else {
         Names::load(&session.api).await?
     };
@@ -267,15 +282,15 @@ fn rows(
 
 fn row(task: &Task, name: String, names: &Names, truncate: bool, now: Timestamp) -> Row {
     let (status, image) = (&task.status, task.spec.image());
-    let ports = status.port_status.ports.iter();
-    let ports: Vec<String> = ports
-        .map(|port| {
-            format!(
-                "*:{}->{}/{}",
-                port.published_port, port.target_port, port.protocol
-            )
-        })
-        .collect();
+    let spec = names.publishers.get(&task.service_id);
+    let mut ports = Vec::new();
+    for port in &status.port_status.ports {
+        let (published, target) = (port.published_port, port.target_port);
+        for host in spec.map_or_else(|| vec!["*".to_owned()], |spec| port_hosts(spec, port)) {
+            ports.push(format!("{host}:{published}->{target}/{}", port.protocol));
+        }
+    }
+
     let since = human::ago(status.timestamp.to_jiff(), now).to_lowercase();
     let state = if status.state == "running" && names.down.contains(&task.node_id) {
         "Lost (node is down)".to_owned()
@@ -310,6 +325,23 @@ mod tests {
 
     use super::*;
     use crate::json::typed;
+
+    #[test]
+    fn a_host_port_is_shown_with_its_addresses() {
+        let ports =
+            [81, 82].map(|n| json!({"Protocol": "tcp", "PublishedPort": n, "TargetPort": 80}));
+        let labels = json!({"shoal.container.port_addresses": "127.0.0.1:81:80/tcp"});
+        let spec = json!({"Labels": labels, "EndpointSpec": {"Ports": ports}});
+        let names = Names {
+            publishers: publishers(&[typed(json!({"ID": "s", "Spec": spec}))]),
+            ..Names::default()
+        };
+
+        let task = json!({"ServiceID": "s", "Status": {"PortStatus": {"Ports": ports}}});
+        let rows = rows(vec![typed(task)], &names, true, true, Timestamp::UNIX_EPOCH);
+        let shown = table::render("{{.Ports}}", false, &COLUMNS, &rows);
+        assert_eq!(shown.unwrap(), "127.0.0.1:81->80/tcp,*:82->80/tcp\n");
+    }
 
     #[test]
     fn a_terminal_shows_a_jobs_slot_and_a_lost_node() {

@@ -82,7 +82,7 @@ pub(super) async fn removal_notes(
 }
 
 /// A stack's token would be refused, and each refusal would enter the audit log.
-async fn sees_cluster(api: &Client) -> bool {
+pub(super) async fn sees_cluster(api: &Client) -> bool {
     api.whoami()
         .await
         .is_ok_and(|caller| caller.stack.is_empty())

@@ -4,6 +4,7 @@ mod adapt;
 mod anonymous;
 mod configs;
 mod defaults;
+mod differences;
 mod groups;
 mod history;
 mod images;
@@ -134,6 +135,7 @@ async fn deploy(session: &Session, args: &DeployArgs, loaded: Loaded) -> Result 
             lines.extend(urls::dns(desired).await);
         }
         lines.extend(notes);
+        lines.extend(differences::notes(api, &plan).await);
     }
     if !confirm(session, args, &name, &lines)? {
         return Ok(());

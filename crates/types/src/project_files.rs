@@ -8,6 +8,10 @@ use std::collections::BTreeMap;
 
 use crate::spec::{MountKind, TaskSpec};
 
+/// A service label with a JSON array: the paths of the secrets and configs that have the mode and
+/// owner of a project's file. The container's user becomes the owner of those that it cannot read.
+pub const MODES_LABEL: &str = "shoal-stack.file-modes";
+
 /// The label of a volume mount that replaces a path of the project. Its value is that path.
 pub const PATH_LABEL: &str = "shoal.path";
 /// The label of such a mount that has the ID of its files image.

@@ -8,7 +8,7 @@ use shoal_api_types::{
     wire::{Map, ReplicatedJob, RestartPolicy, ServiceMode, ServiceSpec},
 };
 use shoal_image_name::digest::Digest;
-use shoal_types::spec::ContainerOptions;
+use shoal_types::{project_files::MODES_LABEL, spec::ContainerOptions};
 
 use super::{compose::Hook, plan::is_compose};
 use crate::{names::NAMESPACE, service::no_healthcheck};
@@ -68,6 +68,7 @@ impl Step {
         let kept = [
             NAMESPACE,
             LABEL,
+            MODES_LABEL,
             options::SOCKET,
             options::VOLUMES,
             options::COMPOSE,

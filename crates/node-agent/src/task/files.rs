@@ -5,6 +5,7 @@ use std::path::Path;
 use shoal_engine::runtime::ContainerFile;
 use shoal_types::{
     object::{NodeDescription, Task},
+    project_files::MODES_LABEL,
     spec::FileReference,
     wire::Assignments,
 };
@@ -82,6 +83,31 @@ pub(crate) fn files(
         files[at].data = data;
     }
     Ok(files)
+}
+
+/// Makes the container's user the owner of each file in [`MODES_LABEL`] that it could not read.
+pub(crate) fn make_readable(task: &Task, files: &mut [ContainerFile], (uid, gid): (u32, u32)) {
+    let spec = &task.spec.container;
+    let overrides = |names: &[String]| {
+        let mut names = names.iter().map(|name| name.to_ascii_uppercase());
+        names.any(|name| name == "ALL" || name.ends_with("DAC_OVERRIDE"))
+    };
+    // Root reads any file, and may switch to the file's owner later.
+    if uid == 0 && (overrides(&spec.cap_add) || !overrides(&spec.cap_drop)) {
+        return;
+    }
+
+    let list = task
+        .service_labels
+        .get(MODES_LABEL)
+        .map_or("", String::as_str);
+    let paths: Vec<String> = serde_json::from_str(list).unwrap_or_default();
+    for file in files {
+        let read_bit = if file.gid == gid { 0o040 } else { 0o004 };
+        if file.mode & read_bit == 0 && paths.iter().any(|path| target(path, "") == file.target) {
+            file.uid = uid;
+        }
+    }
 }
 
 /// Returns the path of a file in the container. A relative target is resolved against `base`.
@@ -179,6 +205,24 @@ mod tests {
         ];
         task.spec.container.configs = vec![reference(config, "app", "app.conf")];
         task
+    }
+
+    #[test]
+    fn a_user_becomes_the_owner_of_a_project_file_that_it_cannot_read() {
+        for (user, dropped, owner) in [
+            ((33, 33), "CAP_CHOWN", 33),
+            ((33, 0), "CAP_CHOWN", 1000),
+            ((0, 1), "CAP_CHOWN", 1000),
+            ((0, 1), "ALL", 0),
+        ] {
+            let mut task = with_files();
+            task.service_labels = [(MODES_LABEL.to_owned(), r#"["/etc/key"]"#.to_owned())].into();
+            task.spec.container.cap_drop = vec![dropped.to_owned()];
+
+            let mut files = files(&task, &set(), &node()).unwrap();
+            make_readable(&task, &mut files, user);
+            assert_eq!([files[0].uid, files[1].uid], [1000, owner], "{user:?}");
+        }
     }
 
     #[test]

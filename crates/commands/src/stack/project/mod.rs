@@ -5,6 +5,7 @@ mod anonymous;
 mod configs;
 mod defaults;
 mod differences;
+mod file_modes;
 mod groups;
 mod history;
 mod images;
@@ -115,6 +116,7 @@ async fn deploy(session: &Session, args: &DeployArgs, loaded: Loaded) -> Result 
         mut deployment,
         existing,
         notes,
+        mut service_notes,
     } = prepare::run(session, args, loaded, Stack(&name)).await?;
 
     let (stack, desired) = (&deployment.stack, &mut deployment.desired);
@@ -133,6 +135,9 @@ async fn deploy(session: &Session, args: &DeployArgs, loaded: Loaded) -> Result 
     if !lines.is_empty() {
         if !args.no_check {
             lines.extend(urls::dns(desired).await);
+        }
+        for changed in differences::changed(&plan) {
+            lines.extend(service_notes.remove(&changed.spec.name).unwrap_or_default());
         }
         lines.extend(notes);
         lines.extend(differences::notes(api, &plan).await);

@@ -1,6 +1,8 @@
 //! Turns a loaded project into the objects to deploy: adapts it to the cluster, checks it, and
 //! builds its images.
 
+use std::collections::BTreeMap;
+
 use shoal_api_types::{
     client::{Client, Endpoint},
     convert::options,
@@ -8,8 +10,8 @@ use shoal_api_types::{
 };
 
 use super::{
-    DeployArgs, adapt, anonymous, defaults, groups, images, isolation, labels, one_shot, paths,
-    pull_policy,
+    DeployArgs, adapt, anonymous, defaults, file_modes, groups, images, isolation, labels,
+    one_shot, paths, pull_policy,
 };
 use crate::{
     error::{CliError, Result},
@@ -26,6 +28,8 @@ pub(super) struct Prepared<'a> {
     pub(super) existing: Existing,
     /// Lines that follow the steps of a plan that changes something.
     pub(super) notes: Vec<String>,
+    /// Lines for a plan that creates or changes a service, by the name of that service.
+    pub(super) service_notes: BTreeMap<String, Vec<String>>,
 }
 
 pub(super) async fn run<'a>(
@@ -79,6 +83,12 @@ pub(super) async fn run<'a>(
     };
     let mut existing = deployment.existing().await?;
     route_order::apply(&mut deployment.desired.services, &existing.services);
+    let service_notes = file_modes::apply(
+        &loaded,
+        &deployment.stack,
+        &mut deployment.desired,
+        &existing,
+    );
     let restarts = one_shot::apply(&mut deployment.desired, &existing, cluster);
     loaded.report.plan_notes.extend(restarts);
     let defaults = defaults::apply(&mut deployment.desired, &existing, cluster);
@@ -118,6 +128,7 @@ pub(super) async fn run<'a>(
         deployment,
         existing,
         notes,
+        service_notes,
     })
 }
 

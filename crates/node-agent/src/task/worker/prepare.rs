@@ -9,7 +9,7 @@ use shoal_engine::{
     image::{Image, Lease, ProgressSink},
     runtime::{ContainerFile, Phase},
 };
-use shoal_types::{TaskState, object::Task, text::error_chain};
+use shoal_types::{TaskState, object::Task, project_files::MODES_LABEL, text::error_chain};
 use tokio::{
     sync::watch,
     time::{self, Instant},
@@ -81,7 +81,7 @@ impl Worker {
         &mut self,
         task: &Task,
         image: &Image,
-        files: Vec<ContainerFile>,
+        mut files: Vec<ContainerFile>,
     ) -> Result<(), StepError> {
         let node = self.context.description.borrow().clone();
         let (set, from_manager) = self.context.newest();
@@ -108,6 +108,9 @@ impl Worker {
         self.reset_tmpfs_volumes(task, &blueprint).await?;
         self.provide_anonymous(task, &blueprint).await?;
         self.provide_project_files(task, &blueprint, image).await?;
+        if task.service_labels.contains_key(MODES_LABEL) {
+            files::make_readable(task, &mut files, self.user(task, image)?);
+        }
 
         let context = RunContext {
             addresses: crate::network::addresses(task, &set),

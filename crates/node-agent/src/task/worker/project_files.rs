@@ -153,7 +153,7 @@ impl Worker {
     }
 
     /// Returns the IDs of the container's user and group. The runtime reports an invalid user.
-    fn user(&self, task: &Task, image: &Image) -> Result<(u32, u32), StepError> {
+    pub(super) fn user(&self, task: &Task, image: &Image) -> Result<(u32, u32), StepError> {
         let of_image = image_config(Some(image)).user().as_deref();
         let mut names = [task.spec.container.user.as_str()]
             .into_iter()

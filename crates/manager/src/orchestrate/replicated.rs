@@ -26,7 +26,10 @@ pub(super) fn choose<'a>(
     let wanted = usize::try_from(replicas).unwrap_or(usize::MAX);
     let removed = if filled.len() > wanted {
         // Slots are sorted. A service with claimed volumes loses its highest, as replicated databases expect.
-        if !volumes::claims_volumes(view.state, &view.service.spec) {
+        // So does a Compose service, whose replicas are known by their numbers.
+        let extensions = &view.service.spec.extensions;
+        let is_numbered = extensions.compose && extensions.autoscale.is_none();
+        if !is_numbered && !volumes::claims_volumes(view.state, &view.service.spec) {
             sort_for_removal(view, &mut filled);
         }
         filled.split_off(wanted)

@@ -251,6 +251,17 @@ fn scaling_down_takes_the_second_copy_on_a_node_first_and_what_does_not_run_befo
 }
 
 #[test]
+fn scaling_down_a_compose_service_removes_its_highest_slot() {
+    let mut scene = Scene::replicas(2);
+    scene.edit(|spec| spec.extensions.compose = true);
+    scene.task(1, 1, 1, TaskState::Running);
+    scene.task(2, 2, 1, TaskState::Running);
+    scene.task(3, 3, 2, TaskState::Running);
+
+    assert_eq!(scene.decide().actions, [set(3, Desired::Remove)]);
+}
+
+#[test]
 fn only_what_matters_to_tasks_replaces_them() {
     let dirty = |edit: fn(&mut shoal_types::spec::ServiceSpec)| {
         let mut scene = Scene::replicas(1);

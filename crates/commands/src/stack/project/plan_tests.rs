@@ -439,3 +439,20 @@ fn a_rollback_keeps_a_service_on_the_node_of_its_host_path() {
         );
     }
 }
+
+#[test]
+fn a_rollback_announces_the_empty_anonymous_volumes_of_a_service_that_it_creates_or_removes() {
+    let [web, cache] = ["web", "cache"].map(|name| spec(name, "app:1", json!([])));
+    let now = running(&[&web]);
+    let (_, notes) = roll_back(vec![web, cache], &now);
+    assert!(
+        notes.contains("anonymous volumes of cache start empty"),
+        "{notes}"
+    );
+
+    let removal = Step::Remove(Box::new(now.services[0].clone()));
+    assert_eq!(
+        super::anonymous::rollback_notes(&[removal]),
+        ["If a failure or a rollback restores web, any anonymous volumes start empty"]
+    );
+}

@@ -11,6 +11,7 @@ use shoal_api_types::{
 };
 
 use super::{
+    anonymous,
     history::{History, Record},
     undo::Snapshot,
 };
@@ -83,6 +84,7 @@ pub(super) fn plan(record: &Record, history: &History, now: &Snapshot) -> (Plan,
     }
 
     plan.steps.extend(waits.into_iter().chain(unchanged));
+    plan.notes.extend(anonymous::rollback_notes(&plan.steps));
     (plan, names)
 }
 

@@ -234,3 +234,24 @@ fn an_undeletable_file_does_not_keep_the_daemon_from_starting() {
     shoal(&host, "volume rm data");
     run("chattr", &["-a", &link]);
 }
+
+#[test]
+fn an_export_names_a_path_that_is_too_long() {
+    let host = Host::local();
+    shoal(&host, "volume create deep");
+    let data = shoal(&host, "volume inspect --format {{.Mountpoint}} deep");
+    let nest = |levels| {
+        let path = format!("{}/", "d".repeat(255)).repeat(levels);
+        run("env", &["-C", data.trim(), "mkdir", "-p", &path]);
+    };
+    let export = format!("volume export --output {} deep", host.path("deep.tar"));
+
+    nest(16);
+    shoal(&host, &export);
+
+    nest(17);
+    let output = try_shoal(&host, &export);
+    assert!(!output.status.success());
+    contains_all(&output.stderr, &["\"ddd", "longer than 4095 bytes"]);
+    shoal(&host, "volume rm deep");
+}

@@ -8,7 +8,7 @@ use std::{
 
 use clap::Args;
 use shoal_api_types::{
-    client::{Client, Filters},
+    client::{Client, ClientError, Filters},
     wire::SwarmVolume,
 };
 use tokio::time::{sleep, timeout};
@@ -60,7 +60,14 @@ pub(super) async fn export(session: &Session, args: &ExportArgs) -> Result {
     let archive = call
         .query("node", args.node.as_deref().unwrap_or_default())
         .await?;
-    image::write_archive_with_mode(archive, args.output.as_deref(), 0o600).await
+
+    let result = image::write_archive_with_mode(archive, args.output.as_deref(), 0o600).await;
+    if matches!(result, Err(CliError::Client(ClientError::Lost(_)))) {
+        output::note(
+            "The export is incomplete. If the volume's node aborted it, the log of that daemon has the reason.",
+        );
+    }
+    result
 }
 
 pub(super) async fn import(session: &Session, args: &ImportArgs) -> Result {

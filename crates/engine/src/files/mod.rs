@@ -3,6 +3,7 @@
 pub(crate) mod access;
 mod bundle;
 mod changes;
+mod long_paths;
 mod merge;
 mod open;
 mod owner;

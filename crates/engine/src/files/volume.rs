@@ -7,12 +7,13 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use shoal_types::{ContainerId, text::error_chain};
 use tokio::{io::AsyncRead, sync::mpsc, time::timeout};
 
 use super::{
     access::Watchdog,
+    long_paths::{self, MAX_PATH_BYTES},
     pack::{Form, pack},
     root::{Root, open},
     stream::{Archive, Blocking, packed},
@@ -40,8 +41,21 @@ impl Engine {
                 "cannot export volume {name}: it has driver options; back up the storage that it mounts"
             )));
         }
+
+        let directory = volume.mountpoint.clone();
+        if let Some(path) = blocking(move || long_paths::find(&directory)).await {
+            let start: String = String::from_utf8_lossy(&path).chars().take(60).collect();
+            return Err(EngineError::Invalid(format!(
+                "cannot export volume {name}: the path that starts with {start:?} is longer than \
+                 {MAX_PATH_BYTES} bytes; move or remove its deepest directories"
+            )));
+        }
+
         if !pause {
-            return Ok(archive_of(&volume));
+            let archive = archive_of(&volume).inspect_err(move |error| {
+                tracing::warn!(volume.name = %volume.name, ?error, "failed to export a volume");
+            });
+            return Ok(archive.boxed());
         }
         let writers = self.writers(name).await?;
         let held = self.inner.records.held();

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use shoal_api_types::{
     client::{Client, Editable},
     convert::options,
-    wire::{InitRequest, JoinRequest, NO_JOIN_TOKEN, Swarm, SwarmSpec},
+    wire::{ADDRESS_LOST, InitRequest, JoinRequest, NO_JOIN_TOKEN, Swarm, SwarmSpec},
 };
 use shoal_types::spec::VolumePolicy;
 
@@ -354,6 +354,13 @@ async fn join_token(session: &Session, args: &JoinTokenArgs) -> Result {
         let swarm = session.api.swarm().await?;
         return output::line(token(&swarm, role)?);
     }
+
+    let warnings = session.api.info().await?.swarm.warnings;
+    if let Some(lost) = warnings.iter().find(|text| text.starts_with(ADDRESS_LOST)) {
+        // Not an error, because the address may be a floating one that returns.
+        output::note(lost);
+    }
+
     let node = node_id(&session.api, "self").await?;
     print_join_command(session, &node, role).await
 }

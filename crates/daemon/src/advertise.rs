@@ -61,6 +61,11 @@ pub(crate) fn is_local(ip: IpAddr) -> bool {
     UdpSocket::bind((ip, 0)).is_ok()
 }
 
+/// Whether `ip` is neither local nor a public address, which may be behind NAT.
+pub(crate) fn is_lost(ip: IpAddr) -> bool {
+    !is_public(ip) && !is_local(ip)
+}
+
 fn not_local(flag: &'static str, ip: IpAddr) -> AddressError {
     let list = address::list(&address::interfaces());
     AddressError::NotLocal { flag, ip, list }

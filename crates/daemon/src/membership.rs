@@ -63,6 +63,7 @@ impl Membership for SwarmMembership {
                 tokens: Tokens::default(),
                 reachability: BTreeMap::new(),
                 trouble: self.node.agent().trouble(),
+                lost_addr: None,
             }));
         };
         let state = manager.control().local_state();
@@ -103,6 +104,7 @@ impl Membership for SwarmMembership {
             tokens,
             reachability: manager.reachability(),
             trouble,
+            lost_addr: member.record().lost_addr(),
         }))
     }
 

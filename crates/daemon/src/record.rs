@@ -79,6 +79,18 @@ impl MemberRecord {
         Ok(address::resolve("--data-path-addr", &self.data_path, CLUSTER_PORT, [])?.ip())
     }
 
+    /// Returns the fixed advertised address, if the machine no longer has it and it cannot be behind
+    /// NAT. An interface or a default address is resolved again instead.
+    pub(crate) fn lost_addr(&self) -> Option<IpAddr> {
+        self.listen?;
+        let with_port = self.advertise.parse::<SocketAddr>().map(|addr| addr.ip());
+        let ip = with_port
+            .or_else(|_| self.advertise.parse::<IpAddr>())
+            .ok()?;
+        (advertise::is_lost(ip) && (self.data_path.is_empty() || self.data_addr() == Ok(ip)))
+            .then_some(ip)
+    }
+
     pub(crate) fn raft(&self) -> Option<RaftId> {
         self.raft.map(RaftId)
     }

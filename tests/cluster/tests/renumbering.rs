@@ -130,3 +130,39 @@ fn renumber(cluster: &Cluster, these: &[usize], nodes: &mut [Ipv4Addr]) {
         );
     }
 }
+
+#[test]
+fn join_token_warns_about_an_address_that_the_manager_has_lost() {
+    let cluster = Cluster::with_hosts(1, |_, host| Ok(host));
+    let (host, old) = (cluster.host(0), cluster.addr(0).to_string());
+    host.shoal(&["swarm", "init", "--advertise-addr", &old]);
+    let join_token = || host.try_shoal(&["swarm", "join-token", "worker"]);
+
+    let new = cluster.renumber(0, 100);
+    let warned = join_token();
+    assert!(warned.status.success());
+    assert!(
+        warned.stderr.contains("--force-new-cluster"),
+        "{}",
+        warned.stderr
+    );
+
+    host.shoal(&[
+        "swarm",
+        "init",
+        "--force-new-cluster",
+        "--advertise-addr",
+        "eth0",
+    ]);
+    assert!(join_token().stdout.contains(&format!("{new}:2377")));
+
+    let new = format!("{}:2377", cluster.renumber(0, 101));
+    wait_for(&new, join_token, |output| output.stdout.contains(&new));
+
+    // With a data path address, the advertised one may be behind NAT.
+    let init =
+        format!("swarm init --force-new-cluster --advertise-addr {old} --data-path-addr eth0");
+    cluster_tests::line::shoal(host, &init);
+    let output = join_token();
+    assert!(output.stdout.contains(&old) && output.stderr.is_empty());
+}

@@ -7,6 +7,9 @@ use super::{
     time::Time,
 };
 
+/// The start of the entry in [`SwarmInfo::warnings`] of a manager whose address has changed.
+pub const ADDRESS_LOST: &str = "WARNING: this manager no longer has its advertised address";
+
 /// The text that replaces the join tokens in local mode. Docker's client prints tokens unchanged, so this is the only way to
 /// show its users an explanation.
 pub const NO_JOIN_TOKEN: &str =

@@ -37,6 +37,8 @@ pub struct ActiveSwarm {
     pub leader: Option<NodeId>,
     /// The current problem, if any. For example, a worker cannot reach any manager, or a manager has no quorum.
     pub trouble: Option<String>,
+    /// The address that this manager advertises, if its machine no longer has it.
+    pub lost_addr: Option<std::net::IpAddr>,
     /// Managers, with their addresses (`host:port`).
     pub managers: Vec<(NodeId, String)>,
     /// Whether each manager is reachable. Only the leader fills this map. A manager that is not listed counts as reachable

@@ -67,6 +67,7 @@ pub fn worker(node: NodeId, managers: Vec<String>) -> SwarmState {
         managers: managers.collect(),
         reachability: BTreeMap::new(),
         trouble: None,
+        lost_addr: None,
         trust_root: TRUST_ROOT.to_owned(),
         rotating_roots: BTreeMap::new(),
         tokens: Tokens::default(),
@@ -223,6 +224,7 @@ impl Membership for MemoryNode {
         };
         SwarmState::Active(Box::new(ActiveSwarm {
             trouble: None,
+            lost_addr: None,
             node: cluster.node,
             node_addr: state.node(&cluster.node).unwrap().status.addr.clone(),
             leader: cluster.leader(),

@@ -312,6 +312,17 @@ fn active(swarm: ActiveSwarm) -> wire::SwarmInfo {
     if swarm.leader.is_none() && info.error.is_empty() {
         info.error = ControlError::NoLeader { leader: None }.to_string();
     }
+    if let Some(addr) = swarm.lost_addr {
+        let fix = if info.managers == 1 {
+            "run \"shoal swarm init --force-new-cluster --advertise-addr INTERFACE\", which keeps the services"
+        } else {
+            "demote this node, and let it leave and join again"
+        };
+        info.warnings.push(format!(
+            "{} {addr}. Restore that address, or {fix}",
+            wire::ADDRESS_LOST
+        ));
+    }
     if info.managers == 2 {
         info.warnings.push(TWO_MANAGERS.to_owned());
     }

@@ -11,6 +11,7 @@ mod environment;
 mod fault;
 mod field;
 mod file;
+mod file_variable;
 mod interpolate;
 #[cfg(test)]
 mod key_tests;

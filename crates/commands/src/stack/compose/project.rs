@@ -12,6 +12,14 @@ use crate::{
 pub(crate) fn load(sources: &Sources, name: Option<&str>) -> Result<Loaded> {
     let mut sources = sources.clone();
     sources.is_project = true;
+    if sources.compose_file.is_empty()
+        && super::file_variable::apply(&mut sources, Path::new(""), default_file())?
+    {
+        output::note(format!(
+            "COMPOSE_FILE selects {}",
+            sources.compose_file.join(", ")
+        ));
+    }
     if sources.compose_file.is_empty() {
         let file = default_file().ok_or_else(|| {
             CliError::message(

@@ -97,8 +97,11 @@ impl Allocator {
                 continue;
             }
             let kept = old.virtual_ips.iter().find(|vip| vip.network == id);
-            let addr = match kept {
-                Some(vip) => vip.addr,
+            let addr = match kept
+                .map(|vip| vip.addr)
+                .or_else(|| fixed_address(state, network, service))
+            {
+                Some(addr) => addr,
                 None => self.address(state, network)?,
             };
             virtual_ips.push(VirtualIp { network: id, addr });
@@ -250,6 +253,15 @@ impl Allocator {
         self.cursors.insert(network.id, (at, addr));
         Ok(addr)
     }
+}
+
+/// Returns the auxiliary address `service:NAME`, which `shoal deploy` derives from `ipv4_address`.
+fn fixed_address(state: &State, network: &Network, service: &Service) -> Option<Ipv4Addr> {
+    let key = format!("service:{}", service.spec.name);
+    let IpAddr::V4(addr) = *network.spec.set_aside.get(&key)? else {
+        return None;
+    };
+    (addr != network.gateway && state.address_owner(network.id, addr).is_none()).then_some(addr)
 }
 
 /// Returns the nodes' own addresses if the network is a LAN, whose subnet they may share.

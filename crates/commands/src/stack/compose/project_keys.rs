@@ -14,12 +14,13 @@ use super::{
 };
 
 /// The service keys that only `shoal deploy` implements, and that `docker stack` parses and ignores.
-const IN_SWARM_SCHEMA: [&str; 8] = [
+const IN_SWARM_SCHEMA: [&str; 9] = [
     "devices",
     "domainname",
     "ipc",
     "links",
     "network_mode",
+    "networks.*.ipv4_address",
     "pid",
     "privileged",
     "userns_mode",

@@ -1,6 +1,7 @@
 //! `shoal deploy`: builds the Compose project in the working directory, shows the plan, rolls it out, and checks its URLs.
 
 mod adapt;
+mod addresses;
 mod anonymous;
 mod configs;
 mod defaults;

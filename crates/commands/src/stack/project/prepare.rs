@@ -10,8 +10,8 @@ use shoal_api_types::{
 };
 
 use super::{
-    DeployArgs, adapt, anonymous, defaults, file_modes, groups, images, isolation, labels,
-    one_shot, paths, pull_policy,
+    DeployArgs, adapt, addresses, anonymous, defaults, file_modes, groups, images, isolation,
+    labels, one_shot, paths, pull_policy,
 };
 use crate::{
     error::{CliError, Result},
@@ -92,6 +92,14 @@ pub(super) async fn run<'a>(
     let restarts = one_shot::apply(&mut deployment.desired, &existing, cluster);
     loaded.report.plan_notes.extend(restarts);
     let defaults = defaults::apply(&mut deployment.desired, &existing, cluster);
+    let warnings = addresses::apply(
+        &mut loaded,
+        &deployment.stack,
+        &mut deployment.desired,
+        &existing,
+        cluster,
+    );
+    warnings.iter().for_each(crate::output::note);
     let requests = dry_run::requests(
         &deployment.desired,
         &existing,

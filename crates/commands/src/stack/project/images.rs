@@ -36,12 +36,29 @@ pub(super) struct Request {
 
 /// Returns the builds of the project, and adds their errors to its report.
 pub(super) fn requests(loaded: &mut Loaded, options: Options) -> Vec<Request> {
-    let mut requests = Vec::new();
+    let mut requests: Vec<Request> = Vec::new();
     for (name, service) in loaded.project.services.0.clone() {
         let build = service.build.0;
         if build == Build::default() {
             continue;
         }
+
+        // Services that share an anchor need only one build, unless another build has their tag.
+        let all = loaded.project.services.0.values();
+        let is_repeated = requests
+            .iter()
+            .any(|earlier| earlier.image == service.image)
+            && all
+                .filter(|other| other.build.0 != Build::default())
+                .filter(|other| {
+                    other.image.trim_end_matches(":latest")
+                        == service.image.trim_end_matches(":latest")
+                })
+                .all(|other| other.build.0 == build);
+        if is_repeated {
+            continue;
+        }
+
         match request(loaded, &build, options) {
             Ok((mut args, inline)) => {
                 args.tag.push(service.image.clone());
@@ -203,4 +220,30 @@ pub(super) async fn build(
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::tests::load, *};
+
+    #[test]
+    fn identical_builds_of_one_tag_run_once() {
+        let text = "services:
+  a: {image: x, build: .}
+  b: {image: x, build: .}
+  c: {image: z, build: .}
+  d: {image: z, build: .}
+  e: {image: z, build: {target: other}}
+";
+        let (_root, mut loaded) = load(&[("compose.yaml", text), ("Dockerfile", "FROM scratch")]);
+        let options = Options {
+            no_cache: true,
+            pull: false,
+            quiet: false,
+        };
+
+        let builds = requests(&mut loaded, options);
+        let services: Vec<_> = builds.iter().map(|build| &*build.service).collect();
+        assert_eq!(services, ["a", "c", "d", "e"]);
+    }
 }

@@ -7,7 +7,7 @@ use shoal_api_types::{
     wire::ServiceSpec,
 };
 
-use super::defaults::Cluster;
+use super::{defaults::Cluster, service_list};
 use crate::stack::{desired::Desired, plan::Existing, step::Step};
 
 /// Returns the lines. The volumes of an image are known only if the manager has that image.
@@ -27,7 +27,7 @@ pub(super) async fn notes(
         };
         if image.is_none() && (existing.service(&spec.name).is_none() || !cluster.supports_projects)
         {
-            unknown.push(spec.name.as_str());
+            unknown.push(spec.name.clone());
         }
         let declared = image
             .and_then(|image| image.config.volumes)
@@ -45,8 +45,8 @@ pub(super) async fn notes(
     if !unknown.is_empty() {
         let fate = fate(&ServiceSpec::default(), cluster);
         lines.push(format!(
-            "If the images of {} declare other volumes, these {fate}",
-            unknown.join(", ")
+            "If an image declares other volumes, these {fate}: {}",
+            service_list::of(&unknown, desired)
         ));
     }
     lines
@@ -149,6 +149,6 @@ fn fate(spec: &ServiceSpec, cluster: Cluster) -> &'static str {
     } else if spec.mode.is_job() {
         "start empty in every run"
     } else {
-        "are kept unless their node is lost, so each task stops before its successor starts"
+        "are kept unless their node is lost, and updates stop the old task first"
     }
 }

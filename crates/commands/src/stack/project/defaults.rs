@@ -8,7 +8,7 @@ use shoal_api_types::{
 };
 use shoal_types::spec::NetworkSpec;
 
-use super::one_shot;
+use super::{one_shot, service_list};
 use crate::stack::{convert::IMAGE, desired::Desired, plan::Existing};
 
 /// How long a new task must run for its update to succeed, in nanoseconds.
@@ -64,7 +64,7 @@ pub(super) fn apply(desired: &mut Desired, existing: &Existing, cluster: Cluster
     }
     let lines = applied.into_iter();
     lines
-        .map(|(description, names)| format!("{description}: {}", names.join(", ")))
+        .map(|(description, names)| format!("{description}: {}", service_list::of(&names, desired)))
         .collect()
 }
 

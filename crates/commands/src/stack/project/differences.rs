@@ -8,9 +8,10 @@ use shoal_api_types::{
 };
 use shoal_types::template;
 
-use super::anonymous::sees_cluster;
+use super::{anonymous::sees_cluster, service_list};
 use crate::stack::{
     changes,
+    desired::Desired,
     step::{Plan, Reason, Step, Submission},
 };
 
@@ -25,23 +26,23 @@ const STANDARD_PATHS: [&str; 6] = [
 ];
 
 /// Describes the services that `plan` creates or changes, with one line for each difference.
-pub(super) async fn notes(api: &Client, plan: &Plan) -> Vec<String> {
+pub(super) async fn notes(api: &Client, plan: &Plan, desired: &Desired) -> Vec<String> {
     let may_inspect = sees_cluster(api).await;
-    let mut services: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    let mut services: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for Submission { old, spec, .. } in changed(plan) {
         let mut image_has_check = None;
         if may_inspect && let Ok(image) = api.image(spec.image()).await {
             image_has_check = Some(is_enabled(image.config.healthcheck.as_ref()) == Some(true));
         }
         for text in of_service(old.as_ref().map(|old| &old.spec), spec, image_has_check) {
-            services.entry(text).or_default().push(&spec.name);
+            services.entry(text).or_default().push(spec.name.clone());
         }
     }
 
     let title = (!services.is_empty()).then(|| "Differences from Compose:".to_owned());
     let lines = services
         .iter()
-        .map(|(text, names)| format!("  {text}: {}", names.join(", ")));
+        .map(|(text, names)| format!("  {text}: {}", service_list::of(names, desired)));
     title.into_iter().chain(lines).collect()
 }
 

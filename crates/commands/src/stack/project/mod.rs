@@ -22,6 +22,7 @@ mod probe;
 mod proxies;
 mod pull_policy;
 mod rollback;
+mod service_list;
 #[cfg(test)]
 mod tests;
 mod transaction;
@@ -141,7 +142,7 @@ async fn deploy(session: &Session, args: &DeployArgs, loaded: Loaded) -> Result 
             lines.extend(service_notes.remove(&changed.spec.name).unwrap_or_default());
         }
         lines.extend(notes);
-        lines.extend(differences::notes(api, &plan).await);
+        lines.extend(differences::notes(api, &plan, desired).await);
     }
     if !confirm(session, args, &name, &lines)? {
         return Ok(());

@@ -28,6 +28,8 @@ pub(super) struct Existing {
     pub(super) configs: Vec<Secret>,
     pub(super) services: Vec<Service>,
     pub(super) replaced: Replaced,
+    /// The names of the one-shot services that have succeeded, and run again only if they change.
+    pub(super) completed: BTreeSet<String>,
 }
 
 /// The names of the existing secrets and configs whose content differs from the Compose files.
@@ -69,6 +71,14 @@ impl Existing {
         }
         self.data(kind, name)
             .map_or(Content::New, |object| Content::Same(object.id.clone()))
+    }
+
+    /// Returns the service's spec with the IDs of the secrets and configs that keep their content.
+    pub(super) fn bind(&self, submission: &Submission) -> ServiceSpec {
+        submission.bind(|kind, name| match self.content(kind, name) {
+            Content::Same(id) => Some(id),
+            Content::New | Content::Replaced => None,
+        })
     }
 
     fn has_network(&self, network: &NetworkCreate) -> bool {
@@ -285,14 +295,13 @@ impl<'a> Planner<'a> {
         // Like a job, it runs with each deployment. Otherwise a failure would be permanent.
         let repeats = must_complete && self.awaits_conditions && old.is_some();
         // `docker compose up` starts stopped containers again.
-        let restarts =
-            self.mode == Mode::Project && is_compose(&service.spec) && old.is_some_and(has_stopped);
+        let restarts = self.mode == Mode::Project
+            && is_compose(&service.spec)
+            && old.is_some_and(has_stopped)
+            && !self.existing.completed.contains(&service.spec.name);
         let is_forced = repeats || restarts;
         submission.spec.task_template.force_update += u64::from(is_forced);
-        submission.spec = submission.bind(|kind, name| match self.existing.content(kind, name) {
-            Content::Same(id) => Some(id),
-            Content::New | Content::Replaced => None,
-        });
+        submission.spec = self.existing.bind(&submission);
 
         let old = old.map(|old| &old.spec);
         let mut lines = changes::describe(old, &submission.spec, &self.existing.networks);
@@ -312,7 +321,7 @@ impl<'a> Planner<'a> {
 }
 
 /// Returns whether the service lacks tasks that its restart policy may never start.
-fn has_stopped(service: &Service) -> bool {
+pub(super) fn has_stopped(service: &Service) -> bool {
     let policy = service.spec.task_template.restart_policy.as_ref();
     let (Some(policy), Some(status)) = (policy, &service.service_status) else {
         return false;

@@ -276,9 +276,11 @@ fn a_one_shot_is_retried_in_an_update_too() {
     image: busybox:1
     command: sh -c 'echo run >>/out/log; rmdir /out/failed || ! mkdir /out/failed'
     volumes: ['.:/out']
+    env_file: version
     deploy: {restart_policy: {condition: on-failure, delay: 500ms}}",
     );
-    for runs in [2, 4] {
+    for (version, runs) in [("V=1", 2), ("V=1", 2), ("V=2", 4)] {
+        project.write("version", version);
         project.deploy("--yes");
         assert_eq!(project.log().lines().count(), runs);
     }

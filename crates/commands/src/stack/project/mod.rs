@@ -3,6 +3,7 @@
 mod adapt;
 mod addresses;
 mod anonymous;
+mod completed;
 mod configs;
 mod defaults;
 mod differences;
@@ -116,7 +117,7 @@ async fn deploy(session: &Session, args: &DeployArgs, loaded: Loaded) -> Result 
     check_new_name(&name)?;
     let Prepared {
         mut deployment,
-        existing,
+        mut existing,
         notes,
         mut service_notes,
     } = prepare::run(session, args, loaded, Stack(&name)).await?;
@@ -129,12 +130,18 @@ async fn deploy(session: &Session, args: &DeployArgs, loaded: Loaded) -> Result 
             output::note(note);
         }
     }
+    existing.completed = completed::find(api, &existing).await?;
+    let completions = completed::keep(desired, &existing);
+
     plan::initializers_first(&mut desired.services);
     route_order::apply(&mut desired.services, &existing.services);
     let plan = plan::plan(desired, &existing, Mode::Project, args.prune);
 
     let mut lines = plan.lines();
-    if !lines.is_empty() {
+    if lines.is_empty() {
+        completions.iter().for_each(output::note);
+    } else {
+        lines.extend(completions);
         if !args.no_check {
             lines.extend(urls::dns(desired).await);
         }

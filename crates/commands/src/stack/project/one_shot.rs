@@ -75,11 +75,14 @@ fn restart_unless_one_shot(spec: &mut ServiceSpec) {
 }
 
 fn looks_like_server(spec: &ServiceSpec) -> bool {
+    serves(spec) || spec.mode.global.is_some()
+}
+
+/// Returns whether the service has a port, a route or its own health check.
+pub(super) fn serves(spec: &ServiceSpec) -> bool {
     let mut containers = spec.task_template.container_spec.iter();
     let has_check = containers.any(|container| container.healthcheck.is_some());
-    (has_check && !is_unchecked(spec))
-        || spec.mode.global.is_some()
-        || super::defaults::accepts_connections(spec)
+    (has_check && !is_unchecked(spec)) || super::defaults::accepts_connections(spec)
 }
 
 /// Returns whether the service may end for good, and runs another program than the one that its
@@ -100,7 +103,7 @@ fn runs_with_health_check(service: &Service) -> bool {
     !is_unchecked(&service.spec) && status.is_some_and(|status| status.running_tasks > 0)
 }
 
-fn is_unchecked(spec: &ServiceSpec) -> bool {
+pub(super) fn is_unchecked(spec: &ServiceSpec) -> bool {
     let containers = spec.task_template.container_spec.iter();
     let mut checks = containers.flat_map(|container| &container.healthcheck);
     checks.any(|check| check.test == no_healthcheck().test)

@@ -143,7 +143,9 @@ impl TaskStatus {
     pub const MOVING_TO: &str = " is moving to ";
     /// The [`Self::err`] of a Compose task without `restart` that succeeded, but ran too long to
     /// count as a one-shot command.
-    pub const LATE_EXIT: &str = "the program exited with status 0 after 5 minutes or more";
+    pub const LATE_EXIT: &str = "the program exited with status 0 after a minute or more";
+    /// The [`Self::message`] of such a task that has completed, but may have been a worker.
+    pub const SLOW_EXIT: &str = "finished after 15 seconds or more";
 
     pub fn is_out_of_memory(&self) -> bool {
         self.state == TaskState::Failed && self.err.ends_with(Self::OUT_OF_MEMORY)

@@ -55,6 +55,7 @@ kinds! {
     VolumeCopyUnused: "volume_copy_unused", "volume", critical false;
     OutOfMemory: "out_of_memory", "service", critical false;
     Throttled: "throttled", "service", critical false;
+    TaskEnded: "task_ended", "service", critical false;
     TaskRepeated: "task_repeated", "service", critical false;
     RequestsFailing: "requests_failing", "service", critical false;
     DeploymentUnfinished: "deployment_unfinished", "stack", critical false;

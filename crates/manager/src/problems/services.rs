@@ -34,6 +34,9 @@ const RECOVERY: Duration = Duration::from_mins(1);
 const THROTTLED: (f32, f32) = (0.5, 0.25);
 /// How long an automatic rollback is reported, unless the service is updated again.
 const ROLLBACK_SHOWN: Duration = Duration::from_hours(1);
+/// A task that has existed this long without completing suggests a long-running program. The time
+/// includes the image pull.
+const LONG_RUNNING: Duration = Duration::from_mins(10);
 
 pub(super) fn check(findings: &mut Findings<'_>, failures: &mut Failures, service: &Service) {
     check_usage(findings, failures, service);
@@ -49,7 +52,7 @@ pub(super) fn check(findings: &mut Findings<'_>, failures: &mut Failures, servic
         check_job(findings, service);
     } else {
         check_update(findings, service);
-        check_repeated(findings, service);
+        check_one_shot(findings, service);
         if !is_looping && !service.extensions.asleep {
             check_replicas(findings, service);
         }
@@ -159,19 +162,50 @@ fn check_usage(findings: &mut Findings<'_>, failures: &mut Failures, service: &S
     }
 }
 
-/// Finds a Compose service without `restart` that may be a slow one-shot command, and runs again.
-fn check_repeated(findings: &mut Findings<'_>, service: &Service) {
+/// Finds a Compose service without `restart` that may have been misjudged: a worker that stays
+/// down, or a slow one-shot command that runs again.
+fn check_one_shot(findings: &mut Findings<'_>, service: &Service) {
     if !service.spec.labels.contains_key(ServiceSpec::RESTART_LABEL) {
         return;
     }
 
     let is_late = |task: &Task| task.status.err == TaskStatus::LATE_EXIT;
-    if newest_failure(findings.state, service, is_late).is_some() {
+    if may_be_ended_worker(findings.state, service) {
+        let message = "exited with status 0 and was not restarted. In its Compose file, set \
+            restart: always if it must keep running, or else restart: \"no\"";
+        findings.add_service(
+            ProblemKind::TaskEnded,
+            service,
+            message,
+            list_tasks(service),
+        );
+    } else if newest_failure(findings.state, service, is_late).is_some() {
         let message = "exited with status 0 and was restarted. In its Compose file, set \
             restart: \"no\" if it must run only once, or else restart: always";
         let command = list_tasks(service);
         findings.add_service(ProblemKind::TaskRepeated, service, message, command);
     }
+}
+
+/// Returns whether the newest task has completed, although it or an earlier task of the same spec
+/// ran for longer than most one-shot commands.
+fn may_be_ended_worker(state: &State, service: &Service) -> bool {
+    let tasks = || {
+        let all = state.tasks_of(service.id);
+        all.filter(|task| task.spec == service.spec.task && task.desired != Desired::Remove)
+    };
+    let newest = tasks().max_by_key(|task| task.meta.created_at);
+    let Some(newest) = newest.filter(|task| task.status.state == TaskState::Complete) else {
+        return false;
+    };
+
+    newest.status.message == TaskStatus::SLOW_EXIT
+        || tasks().any(|task| {
+            let began = task.meta.created_at.max(task.not_before);
+            !matches!(task.status.state, TaskState::Complete | TaskState::Rejected)
+                && (task.status.err == TaskStatus::LATE_EXIT
+                    || task.meta.updated_at.since(began) >= LONG_RUNNING)
+        })
 }
 
 fn check_replicas(findings: &mut Findings<'_>, service: &Service) {

@@ -11,7 +11,9 @@ use shoal_types::{TaskState, TaskStatus, object::Task};
 use super::machine::Transition;
 
 /// A program that has run this long is not a one-shot command.
-const LONG_RUNNING: Duration = Duration::from_mins(5);
+const LONG_RUNNING: Duration = Duration::from_mins(1);
+/// A program that has run this long may be of either kind, so the managers report its completion.
+const AMBIGUOUS: Duration = Duration::from_secs(15);
 
 /// Turns the completion of a long-running or signalled program into a failure.
 pub(super) fn correct(next: &mut Transition, task: &Task, exit: &ExitStatus, was_signalled: bool) {
@@ -25,6 +27,9 @@ pub(super) fn correct(next: &mut Transition, task: &Task, exit: &ExitStatus, was
     } else if ran.unsigned_abs() >= LONG_RUNNING {
         TaskStatus::LATE_EXIT
     } else {
+        if ran.unsigned_abs() >= AMBIGUOUS {
+            next.message = TaskStatus::SLOW_EXIT;
+        }
         return;
     };
     *next = Transition::new(TaskState::Failed, "started", error.to_owned());
@@ -40,8 +45,9 @@ mod tests {
     #[test]
     fn only_a_short_program_that_exits_by_itself_completes() {
         for (has_label, end, was_signalled, expected) in [
-            (true, "04:59", false, TaskState::Complete),
-            (true, "05:00", false, TaskState::Failed),
+            (true, "00:14", false, TaskState::Complete),
+            (true, "00:59", false, TaskState::Complete),
+            (true, "01:00", false, TaskState::Failed),
             (true, "00:01", true, TaskState::Failed),
             (false, "05:00", true, TaskState::Complete),
         ] {
@@ -60,6 +66,7 @@ mod tests {
             let mut next = Transition::new(TaskState::Complete, "finished", String::new());
             correct(&mut next, &task, &exit, was_signalled);
             assert_eq!(next.state, expected, "{has_label} {end} {was_signalled}");
+            assert_eq!(next.message == TaskStatus::SLOW_EXIT, end == "00:59");
         }
     }
 }

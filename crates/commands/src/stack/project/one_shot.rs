@@ -15,7 +15,7 @@ use crate::{
 };
 
 const ALWAYS: &str = "Restarted when they exit, unlike in Compose (restart: \"no\" prevents that)";
-const AUTO: &str = "Restarted if they fail, or exit after 5 minutes or more, unlike in Compose (set restart to choose)";
+const AUTO: &str = "Restarted if they fail, or exit after a minute or more, unlike in Compose (set restart to choose)";
 const UNCHECKED: &str =
     "Run without the image's health check, if any, which could stop a one-time command";
 
@@ -75,7 +75,7 @@ fn restart_unless_one_shot(spec: &mut ServiceSpec) {
 }
 
 fn looks_like_server(spec: &ServiceSpec) -> bool {
-    serves(spec) || spec.mode.global.is_some()
+    serves(spec) || spec.mode.global.is_some() || spec.mode.replicas() > Some(1)
 }
 
 /// Returns whether the service has a port, a route or its own health check.
@@ -134,6 +134,7 @@ services:
   seed: {image: x, command: seed}
   once: {image: x, command: seed, restart: "no"}
   worker: {image: x, command: work, restart: always}
+  pool: {image: x, command: work, scale: 2}
   old: {image: x, command: work}
   running: {image: x, command: work, restart: on-failure}
 "#;
@@ -168,6 +169,7 @@ services:
             ("s_seed", "on-failure", false),
             ("s_once", "none", false),
             ("s_worker", "any", true),
+            ("s_pool", "", true),
             ("s_old", "", true),
             ("s_running", "on-failure", true),
         ] {
@@ -179,7 +181,7 @@ services:
         assert_eq!(
             notes,
             [
-                format!("{ALWAYS}: s_db, s_web"),
+                format!("{ALWAYS}: s_db, s_pool, s_web"),
                 format!("{AUTO}: s_cache, s_seed"),
                 format!("{UNCHECKED}: s_once, s_seed"),
             ]
@@ -189,6 +191,9 @@ services:
     #[test]
     fn beside_an_older_node_the_plan_says_that_a_seed_repeats() {
         let (_, notes) = applied(false);
-        assert_eq!(notes[0], format!("{ALWAYS}: s_cache, s_db, s_seed, s_web"));
+        assert_eq!(
+            notes[0],
+            format!("{ALWAYS}: s_cache, s_db, s_pool, s_seed, s_web")
+        );
     }
 }

@@ -72,3 +72,37 @@ fn a_slow_command_that_runs_again_is_listed_until_its_file_sets_restart() {
     world.update(|spec| spec.labels.clear());
     world.assert_healthy();
 }
+
+#[test]
+fn a_completed_service_without_restart_is_listed_if_it_may_be_a_worker() {
+    use shoal_raft_store::Change;
+    use shoal_types::{TaskStatus, spec::ServiceSpec};
+
+    for (earlier_seconds, message, is_listed) in [
+        (120, "finished", false),
+        (1, TaskStatus::SLOW_EXIT, true),
+        (3600, "finished", true),
+    ] {
+        let label = (ServiceSpec::RESTART_LABEL.to_owned(), "auto".to_owned());
+        let mut world = World::new(1, |spec| spec.labels.extend([label]));
+        let earlier = world.task(1, TaskState::Running, "");
+        world.wait(earlier_seconds);
+        world.end(earlier, TaskState::Failed, "the node restarted");
+
+        let id = world.task(1, TaskState::Running, "");
+        let status = TaskStatus {
+            state: TaskState::Complete,
+            message: message.into(),
+            ..TaskStatus::default()
+        };
+        world.apply(Change::SetTaskStatus {
+            id,
+            reporter: None,
+            status,
+        });
+        assert_eq!(
+            world.keys(),
+            is_listed.then_some("task_ended/web").as_slice()
+        );
+    }
+}

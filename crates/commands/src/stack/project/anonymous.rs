@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use shoal_api_types::{
     client::{Client, Filters},
+    convert::options,
     wire::ServiceSpec,
 };
 
@@ -146,6 +147,12 @@ fn targets<'a>(spec: &'a ServiceSpec, of_image: impl Iterator<Item = &'a String>
 fn fate(spec: &ServiceSpec, cluster: Cluster) -> &'static str {
     if !cluster.supports_projects {
         "start empty in every task, because a node is older than 0.4.0"
+    } else if spec
+        .labels
+        .get(options::COMPOSE)
+        .is_some_and(|value| value == "false")
+    {
+        "may start empty in each new task, because the service has Swarm's rules"
     } else if spec.mode.is_job() {
         "start empty in every run"
     } else {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use shoal_api_types::{
     client::Client,
-    convert::options,
+    convert::{container_options, options},
     wire::{
         DeployedGroup, DeployedService, DeploymentCheck, DeploymentVerdict, Mount, ServiceSpec,
     },
@@ -18,13 +18,14 @@ use super::{
 };
 use crate::{
     error::{CliError, Result},
+    output,
     stack::{
         compose::Loaded,
         convert::Stack,
         deploy::Deployment,
         desired::Desired,
         dry_run,
-        plan::Existing,
+        plan::{Existing, is_compose},
         step::{Plan, Step},
     },
 };
@@ -88,6 +89,16 @@ pub(super) async fn plan(
         }
     }
 
+    let warnings = keep_ungrouped(&mut deployment.desired, existing, &verdict.groups);
+    if !warnings.is_empty()
+        && let Some(answer) = forecast(deployment, existing, prunes).await?
+        && answer.problems.is_empty()
+    {
+        verdict = answer;
+        warnings.iter().for_each(output::note);
+        loaded.report.plan_notes.extend(warnings);
+    }
+
     for group in verdict
         .groups
         .iter()
@@ -113,6 +124,56 @@ pub(super) async fn plan(
     );
     set_nodes(&mut deployment.desired, existing, &verdict.groups);
     Ok(())
+}
+
+/// Keeps Swarm's rules for the services that already run under them and cannot form their group,
+/// so that a project from release 0.3.0 can still be updated. Returns a warning for each group.
+fn keep_ungrouped(
+    desired: &mut Desired,
+    existing: &Existing,
+    groups: &[DeployedGroup],
+) -> Vec<String> {
+    let can_stay = |spec: &ServiceSpec| {
+        let parsed = container_options::parse(&spec.labels).unwrap_or_default();
+        let old = existing.service(&spec.name);
+        old.is_some_and(|old| !is_compose(&old.spec)) && parsed.network_owner().is_none()
+    };
+    // Without a task, Swarm's rules could pick one copy of a split volume.
+    let runs = |name: &String| {
+        let status = existing
+            .service(name)
+            .and_then(|old| old.service_status.as_ref());
+        status.is_some_and(|status| status.running_tasks > 0)
+    };
+
+    let mut warnings = Vec::new();
+    for group in groups.iter().filter(|group| !group.problem.is_empty()) {
+        let all = desired.services.iter_mut().map(|service| &mut service.spec);
+        let members: Vec<_> = all
+            .filter(|spec| group.services.contains(&spec.name))
+            .collect();
+        if !group.services.iter().any(runs) || !members.iter().all(|spec| can_stay(spec)) {
+            continue;
+        }
+
+        for spec in members {
+            // The default policy would make a reader wait for a node that it cannot use.
+            let old = existing.service(&spec.name);
+            if old.is_some_and(|old| !old.spec.labels.contains_key(options::VOLUMES))
+                && defaults::writable(spec).all(|mount| mount.kind != "volume")
+            {
+                spec.labels
+                    .retain(|label, value| label != options::VOLUMES || value != "follow");
+            }
+            spec.labels
+                .insert(options::COMPOSE.to_owned(), "false".to_owned());
+        }
+        warnings.push(format!(
+            "WARNING: {}. They keep their placement, so tasks on different nodes do not share files, and new tasks get empty anonymous volumes",
+            refusal(group)
+        ));
+    }
+    warnings
 }
 
 /// Describes the groups that a rollback moves, and the volumes that it finds empty. Fails if a
@@ -433,5 +494,37 @@ mod tests {
             matches!(&notes[..], [note] if note.contains("s_data")),
             "{notes:?}"
         );
+    }
+
+    #[test]
+    fn only_running_services_of_an_earlier_release_may_stay_apart() {
+        let refused = [DeployedGroup {
+            problem: "no node fits".to_owned(),
+            ..group("one")
+        }];
+        for (name, labels, running, stays_apart) in [
+            ("s_db", json!({}), 1, true),
+            ("s_db", json!({options::COMPOSE: "false"}), 1, true),
+            ("s_db", json!({options::COMPOSE: "true"}), 1, false),
+            ("s_db", json!({}), 0, false),
+            ("s_other", json!({}), 1, false),
+        ] {
+            let old = json!({"Spec": {"Name": name, "Labels": labels}, "ServiceStatus": {"RunningTasks": running}});
+            let existing = Existing {
+                services: vec![typed(old)],
+                ..Existing::default()
+            };
+
+            let mut desired = project();
+            let warnings = keep_ungrouped(&mut desired, &existing, &refused);
+            assert_eq!(warnings.len(), usize::from(stays_apart));
+            assert_eq!(
+                desired.services[0]
+                    .spec
+                    .labels
+                    .contains_key(options::COMPOSE),
+                stays_apart
+            );
+        }
     }
 }

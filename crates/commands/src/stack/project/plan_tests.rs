@@ -456,3 +456,14 @@ fn a_rollback_announces_the_empty_anonymous_volumes_of_a_service_that_it_creates
         ["If a failure or a rollback restores web, any anonymous volumes start empty"]
     );
 }
+
+#[test]
+fn a_rollback_does_not_take_a_service_out_of_its_group() {
+    let [old, new] = [("db:1", "false"), ("db:2", "true")].map(|(image, value)| ServiceSpec {
+        labels: typed(json!({"shoal.compose": value})),
+        ..spec("db", image, volume("data", "/d"))
+    });
+
+    let (specs, _) = roll_back(vec![old], &running(&[&new]));
+    assert!(is_compose(&specs[0]));
+}

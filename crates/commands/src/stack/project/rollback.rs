@@ -63,10 +63,9 @@ pub(super) fn plan(record: &Record, history: &History, now: &Snapshot) -> (Plan,
             &successors,
         ));
         // Under Swarm's rules, which older records have, a shared volume could be split again.
-        if is_project {
+        if is_project && old.is_none_or(|old| is_compose(&old.spec)) {
             spec.labels
-                .entry(options::COMPOSE.to_owned())
-                .or_insert_with(|| "true".to_owned());
+                .insert(options::COMPOSE.to_owned(), "true".to_owned());
         }
         if let Some(old) = old {
             spec.task_template.force_update = old.spec.task_template.force_update;

@@ -1,24 +1,36 @@
 //! Applies Compose's rules to a `command` or `entrypoint` that is a string.
 //!
 //! Compose runs no shell, and silently drops everything from the first shell operator on. Published
-//! files rely on that: the program would reject `&&` as an argument.
+//! files rely on that: the program would reject `&&` as an argument. An operator inside a word is
+//! kept, as in release 0.3.0, because it may be part of a password or URL.
 
 use super::{
     check::Warnings,
     node::{Data, Entry, Node},
+    report::Report,
 };
+use crate::opts::ShellWords;
 
-pub(super) fn apply(root: &mut Node, warnings: &mut Warnings) {
+pub(super) fn apply(root: &mut Node, warnings: &mut Warnings, report: &mut Report) {
     let sections = entries(root).filter(|section| section.key == "services");
     let services = sections.flat_map(|section| entries(&mut section.value));
+    let settings = services
+        .flat_map(|service| std::iter::repeat(&service.key).zip(entries(&mut service.value)));
 
-    for entry in services.flat_map(|service| entries(&mut service.value)) {
+    for (service, entry) in settings {
         let ("command" | "entrypoint", Data::Text(text)) = (&*entry.key, &mut entry.value.data)
         else {
             continue;
         };
 
         let (rewritten, warning) = rewrite(text);
+        if let (Ok(ShellWords(new)), Ok(ShellWords(whole))) = (rewritten.parse(), text.parse())
+            && new != whole
+        {
+            report
+                .rewritten_commands
+                .push((service.clone(), new, whole));
+        }
         *text = rewritten;
         if let Some(warning) = warning {
             warnings.add(&entry.key, warning, entry.line);
@@ -33,8 +45,8 @@ fn entries(node: &mut Node) -> impl Iterator<Item = &mut Entry> {
     }
 }
 
-const CUT: &str =
-    "ends at its first unquoted ; & | < or >, as in Compose. To run a shell, use sh -c '...'";
+const CUT: &str = "ends at its first unquoted ; & | < or >, as in Compose, unless the service already runs with the rest. To run a shell, use sh -c '...'";
+const KEPT: &str = "has ; & | < or > inside a word, where Compose would end it. Quote the word";
 /// Release 0.3.0 skipped comments, so passing them on would break files that work.
 const COMMENT: &str =
     "has a # comment, which Compose would pass as arguments. Quote the # to keep it";
@@ -65,10 +77,14 @@ fn rewrite(text: &str) -> (String, Option<&'static str>) {
             (None, ' ' | '\t' | '\r' | '\n') => word_start = out.len() + 1,
             (None, ';' | '&' | '|' | '<' | '>') => {
                 // The number in `2>file` belongs to the operator.
-                if c == '>' && out[word_start..].starts_with(|c: char| c.is_ascii_digit()) {
+                if c == '>' && matches!(&out[word_start..], "1" | "2") {
                     out.truncate(word_start);
                 }
-                return (out, Some(CUT));
+                let ends_command = c == ';' && chars.clone().next().is_none_or(char::is_whitespace);
+                if word_start == out.len() || ends_command {
+                    return (out, Some(CUT));
+                }
+                warning = Some(KEPT);
             }
             _ => {}
         }
@@ -80,12 +96,17 @@ fn rewrite(text: &str) -> (String, Option<&'static str>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::opts::ShellWords;
 
     #[test]
     fn a_command_ends_at_its_first_unquoted_operator() {
         for (text, expected, warning) in [
-            ("a b&&c", &["a", "b"][..], Some(CUT)),
+            ("a b &&c", &["a", "b"][..], Some(CUT)),
+            ("a b; c", &["a", "b"], Some(CUT)),
+            (
+                "a /?b&c 12>d;e f",
+                &["a", "/?b&c", "12>d;e", "f"],
+                Some(KEPT),
+            ),
             ("a 2>/dev/null b", &["a"], Some(CUT)),
             (
                 r#"a p\;q "r;s" 't\' u#"#,
@@ -93,7 +114,7 @@ mod tests {
                 None,
             ),
             (
-                "a $(b; c) `d | e` f<g",
+                "a $(b; c) `d | e` f <g",
                 &["a", "$(b; c)", "`d | e`", "f"],
                 Some(CUT),
             ),

@@ -125,7 +125,7 @@ impl File<'_> {
         let resets = Resets::take(&mut root);
         faults.add(check(&mut root, self.is_project, &mut warnings));
         if self.is_project {
-            super::command_line::apply(&mut root, &mut warnings);
+            super::command_line::apply(&mut root, &mut warnings, report);
             let invalid = check_builds(&root, &mut warnings);
             report.unparsed(&invalid);
             faults.add(invalid);

@@ -55,6 +55,8 @@ pub(crate) struct Report {
     pub(crate) pwd_sources: BTreeMap<String, String>,
     /// The variables that env files derive from `$PWD`.
     pub(super) pwd_variables: BTreeSet<String>,
+    /// The commands that Compose's rules have changed: the service, the new and the original words.
+    pub(crate) rewritten_commands: Vec<(String, Vec<String>, Vec<String>)>,
     /// Informational lines for the plan of `shoal deploy`.
     pub(crate) plan_notes: Vec<String>,
     /// Fields that were removed because they could not be parsed.

@@ -28,6 +28,7 @@ mod service_list;
 mod tests;
 mod transaction;
 mod undo;
+mod upgraded;
 mod urls;
 
 use std::io::{self, IsTerminal as _};

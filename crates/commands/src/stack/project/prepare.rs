@@ -11,7 +11,7 @@ use shoal_api_types::{
 
 use super::{
     DeployArgs, adapt, addresses, anonymous, defaults, file_modes, groups, images, isolation,
-    labels, one_shot, paths, pull_policy,
+    labels, one_shot, paths, pull_policy, upgraded,
 };
 use crate::{
     error::{CliError, Result},
@@ -88,6 +88,12 @@ pub(super) async fn run<'a>(
         &deployment.stack,
         &mut deployment.desired,
         &existing,
+    );
+    upgraded::keep_commands(
+        &mut deployment.desired,
+        &existing,
+        &deployment.stack,
+        &loaded.report,
     );
     let restarts = one_shot::apply(&mut deployment.desired, &existing, cluster);
     loaded.report.plan_notes.extend(restarts);

@@ -85,6 +85,9 @@ pub(crate) struct Sources {
     /// Selects the rules of `shoal deploy`.
     #[arg(skip)]
     is_project: bool,
+    /// The stack's name is only the default of `COMPOSE_PROJECT_NAME`, as in `stack deploy`.
+    #[arg(skip)]
+    pub(crate) keeps_name_variable: bool,
 }
 
 #[cfg(test)]
@@ -95,6 +98,7 @@ impl Sources {
             env_file: Vec::new(),
             profile: Vec::new(),
             is_project: false,
+            keeps_name_variable: false,
         }
     }
 }
@@ -134,6 +138,16 @@ impl Loaded {
     /// Returns a variable from the environment or the env files.
     pub(crate) fn variable(&self, name: &str) -> Option<String> {
         self.environment.get(name)
+    }
+
+    /// Returns `COMPOSE_PROJECT_NAME` from the environment or the env files, if it differs from the
+    /// project's name.
+    pub(crate) fn other_name(&self) -> Option<String> {
+        let mut environment = self.environment.clone();
+        environment.project_name = None;
+        environment
+            .get(PROJECT_NAME)
+            .filter(|name| *name != self.name)
     }
 
     /// The project as one file.
@@ -195,7 +209,8 @@ pub(crate) fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result
     let mut environment = Environment::read(&sources.env_file, &directory, &mut report);
     if !stack.is_empty() {
         environment.set_default(PROJECT_NAME, stack);
-        environment.project_name = sources.is_project.then(|| stack.to_owned());
+        let overrides = sources.is_project && !sources.keeps_name_variable;
+        environment.project_name = overrides.then(|| stack.to_owned());
     }
     // Only Unix shells set the variable.
     if sources.is_project

@@ -99,7 +99,7 @@ pub(crate) struct DeployArgs {
 pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
     let given = args.project_name.as_deref();
     let Some(number) = args.rollback else {
-        let loaded = compose::load_project(&args.sources, given)?;
+        let loaded = upgraded::load_project(&session.api, &args.sources, given).await?;
         return deploy(session, args, loaded).boxed_local().await;
     };
     // A rollback needs only the name, so errors in the files do not prevent it.

@@ -14,6 +14,7 @@ use super::{
     anonymous,
     history::{History, Record},
     undo::Snapshot,
+    upgraded::NAME_SOURCE,
 };
 use crate::{
     error::{CliError, Result},
@@ -69,6 +70,9 @@ pub(super) fn plan(record: &Record, history: &History, now: &Snapshot) -> (Plan,
         }
         if let Some(old) = old {
             spec.task_template.force_update = old.spec.task_template.force_update;
+            if let Some(source) = old.spec.labels.get(NAME_SOURCE) {
+                spec.labels.insert(NAME_SOURCE.to_owned(), source.clone());
+            }
             plan.notes.extend(keep_node(&mut spec, &old.spec));
         }
 

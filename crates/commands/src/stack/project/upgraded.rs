@@ -1,6 +1,70 @@
 //! Keeps the meaning that release 0.3.0 gave to the files of a stack that it deployed.
 
-use crate::stack::{compose::Report, convert::Stack, desired::Desired, plan::Existing};
+use shoal_api_types::{client::Client, convert::options, wire::Service};
+
+use crate::{
+    error::Result,
+    stack::{
+        compose::{self, Loaded, Report, Sources},
+        convert::Stack,
+        desired::Desired,
+        plan::Existing,
+    },
+};
+
+/// The label that says where the files get `COMPOSE_PROJECT_NAME` from, if the flag and the
+/// variable differ.
+pub(super) const NAME_SOURCE: &str = "shoal-stack.name-source";
+const VARIABLE: &str = "variable";
+
+/// Loads the project. In release 0.3.0, `--project-name` did not override `COMPOSE_PROJECT_NAME`
+/// inside the files. Its stacks keep that value, because their volumes may be named after it.
+pub(super) async fn load_project(
+    api: &Client,
+    sources: &Sources,
+    name: Option<&str>,
+) -> Result<Loaded> {
+    let Some(stack) = name.map(Stack) else {
+        return compose::load_project(sources, None);
+    };
+
+    let deployed = api.services(&stack.filters(), false).await;
+    let mut sources = sources.clone();
+    sources.keeps_name_variable = deployed.as_deref().is_ok_and(uses_variable);
+    let mut loaded = compose::load_project(&sources, name)?;
+    let Some(other) = loaded.other_name() else {
+        return Ok(loaded);
+    };
+    deployed?;
+
+    let source = if sources.keeps_name_variable {
+        loaded.report.plan_notes.push(format!(
+            "COMPOSE_PROJECT_NAME stays {other:?} in the files, as in this stack's earlier deployments, unlike in Compose"
+        ));
+        VARIABLE
+    } else {
+        "flag"
+    };
+    for service in loaded.project.services.0.values_mut() {
+        service
+            .deploy
+            .labels
+            .insert(NAME_SOURCE.to_owned(), source.to_owned());
+    }
+    Ok(loaded)
+}
+
+fn uses_variable(deployed: &[Service]) -> bool {
+    let label = |key: &str| {
+        deployed
+            .iter()
+            .find_map(|service| service.spec.labels.get(key))
+    };
+    match label(NAME_SOURCE) {
+        Some(source) => source == VARIABLE,
+        None => !deployed.is_empty() && label(options::COMPOSE).is_none(),
+    }
+}
 
 /// Restores the words after a shell operator if the service already has that operator. Its
 /// entrypoint may pass them to a shell.
@@ -63,5 +127,24 @@ mod tests {
         let commands =
             [0, 1].map(|index| desired.services[index].spec.container_mut().args.join(" "));
         assert_eq!(commands, ["wait && serve 2", "wait"]);
+    }
+
+    #[test]
+    fn only_a_stack_of_an_earlier_release_keeps_the_name_variable() {
+        assert!(!uses_variable(&[]));
+        for (labels, expected) in [
+            (json!({}), true),
+            (
+                json!({options::COMPOSE: "true", NAME_SOURCE: VARIABLE}),
+                true,
+            ),
+            (json!({options::COMPOSE: "true"}), false),
+            (json!({NAME_SOURCE: "flag"}), false),
+        ] {
+            assert_eq!(
+                uses_variable(&[typed(json!({"Spec": {"Labels": labels}}))]),
+                expected
+            );
+        }
     }
 }

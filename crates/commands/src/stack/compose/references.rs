@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use shoal_api_types::convert::options;
 use shoal_image_name::digest::Digest;
 
 use super::{
@@ -18,6 +19,7 @@ type Services = BTreeMap<String, Service>;
 /// is `SERVICE:ALIAS`, and the mounts of `volumes_from` are in `volumes`.
 pub(super) fn resolve(project: &mut Project, report: &mut Report) {
     name_shared_volumes(project);
+    ignore_conflicting_modes(project, report);
 
     let all = project.services.0.clone();
     for (name, service) in &mut project.services.0 {
@@ -58,6 +60,30 @@ pub(super) fn resolve(project: &mut Project, report: &mut Report) {
         report.plan_notes.push(format!(
             "{name}: volumes_from shares the mounts in the Compose files, but not an image's VOLUME"
         ));
+    }
+}
+
+/// Ignores a `network_mode` that conflicts with another key, as release 0.3.0 did, unless the mode
+/// isolates the service.
+fn ignore_conflicting_modes(project: &mut Project, report: &mut Report) {
+    for (name, service) in &mut project.services.0 {
+        let has_route = !service.routes.0.is_empty()
+            || options::route_labels(&service.deploy.labels)
+                .next()
+                .is_some();
+        let other = match service.network_mode.0.as_str() {
+            mode if matches!(mode, "" | "none") || mode.contains(':') => continue,
+            _ if !service.networks.0.is_empty() => "networks",
+            "host" if has_route => "a route",
+            _ => continue,
+        };
+
+        service.network_mode.0.clear();
+        let message = format!("has no effect together with {other}");
+        report.warning_at(&["services", name, "network_mode"], &message);
+        report
+            .plan_notes
+            .push(format!("{name}: network_mode {message}"));
     }
 }
 

@@ -140,6 +140,14 @@ fn differences_from_compose_are_printed() {
     for (keys, expected) in [
         ("ports: ['10.9.9.9:1:2']", "no node by the address 10.9.9.9"),
         ("pid: 'service:vpn'", "pid has no effect"),
+        (
+            "network_mode: bridge, networks: [local]",
+            "no effect together with networks",
+        ),
+        (
+            "network_mode: host, x-routes: ['a.test:80']",
+            "no effect together with a route",
+        ),
         ("links: [missing]", "links has no effect"),
         ("storage_opt: {size: 1g}", "storage_opt has no effect"),
     ] {

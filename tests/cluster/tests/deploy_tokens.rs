@@ -49,7 +49,13 @@ impl<'a> Holder<'a> {
 
     /// Returns the response's body, followed by a space and its status.
     pub(crate) fn post(&self, path: &str, body: &Value) -> String {
+        self.post_with(&[], path, body)
+    }
+
+    /// Like [`Self::post`], with more arguments for curl.
+    fn post_with(&self, args: &[&str], path: &str, body: &Value) -> String {
         let mut curl = self.host.in_network("curl");
+        curl.args(args);
         curl.args(["-sSk", "-w", " %{http_code}", "--json", &body.to_string()])
             .args(["-H", &format!("Authorization: Bearer {}", self.token)]);
         let output = curl.arg(format!("https://{ADDRESS}{path}")).output();
@@ -555,4 +561,25 @@ fn a_cached_image_needs_the_registry_once_and_stored_credentials_stay_with_their
     drop(registry);
     run("service scale -d shop_web=2");
     host.wait_running("shop_web", 2);
+}
+
+#[test]
+fn a_token_cannot_write_under_the_lease_of_another_stack() {
+    let host = manager();
+    let ci = Holder::new(&host, "ci", &[]);
+
+    for (stack, expected) in [("blog", "lease_lost"), ("shop", " 201")] {
+        let lease = host.api(
+            "POST",
+            "/swarm/leases/create",
+            Some(&json!({"Name": stack})),
+        );
+        let header = format!("X-Shoal-Lease: {}", lease["ID"].as_str().unwrap());
+        let response = ci.post_with(
+            &["-H", &header],
+            "/services/create",
+            &spec("shop_web", &json!({})),
+        );
+        contains_all(&response, &[expected]);
+    }
 }

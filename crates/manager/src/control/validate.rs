@@ -401,4 +401,34 @@ mod tests {
             s.task.networks = vec![NetworkAttachmentSpec { network, aliases }];
         });
     }
+
+    #[test]
+    fn an_update_does_not_activate_a_label_that_an_older_release_stored() {
+        let mut dormant = spec();
+        dormant
+            .labels
+            .insert("shoal.container.privileged".to_owned(), "true".to_owned());
+        let mut active = dormant.clone();
+        active
+            .task
+            .extensions
+            .options
+            .set("privileged", "true")
+            .unwrap();
+
+        for (stored, new, is_accepted) in [
+            (dormant.clone(), &active, false),
+            (dormant, &spec(), true),
+            (spec(), &active, true),
+            (active.clone(), &active, true),
+        ] {
+            let (mut state, id, at) = (state(), testing::service_id(2), Timestamp::EPOCH);
+            let changes = vec![Change::CreateService {
+                id,
+                spec: Box::new(stored),
+            }];
+            state.apply(Version(2), &Command { at, changes }).unwrap();
+            assert_eq!(service(&state, Some(id), new).is_ok(), is_accepted);
+        }
+    }
 }

@@ -2,6 +2,7 @@
 
 mod deployments;
 mod project_data;
+mod projects_slow;
 
 use std::{
     collections::BTreeSet,

@@ -206,3 +206,32 @@ fn walk(
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns an archive of the root directory and `count` entries named `name`.
+    fn archive(name: &str, count: usize) -> Vec<u8> {
+        let entry = |name: &str| {
+            let mut header = tar::Header::new_gnu();
+            header.set_entry_type(tar::EntryType::Directory);
+            header.set_size(0);
+            let mut builder = tar::Builder::new(Vec::new());
+            builder.append_data(&mut header, name, io::empty()).unwrap();
+            builder.get_ref().clone()
+        };
+        [entry("."), entry(name).repeat(count), vec![0; 1024]].concat()
+    }
+
+    #[test]
+    fn a_compressed_or_oversized_archive_is_refused() {
+        let error = |bytes: &[u8]| check_limits(bytes).unwrap_err().to_string();
+        let long = "a".repeat(4000);
+        check_limits(archive(&long, 10).as_slice()).unwrap();
+
+        assert!(error(b"\x1f\x8b\x08").contains("plain tar file"));
+        assert!(error(&archive("a", MAX_ENTRIES)).contains("too many"));
+        assert!(error(&archive(&long, MAX_PATH_BYTES / long.len() + 1)).contains("too many"));
+    }
+}

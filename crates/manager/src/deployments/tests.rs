@@ -4,7 +4,7 @@ use shoal_raft_store::{Change, Command, State};
 use shoal_types::{
     Confined, Id, Timestamp, Version,
     object::{Config, Deployer, File, LeaseId, LeaseState, kind},
-    spec::{STACK_LABEL, ServiceMode},
+    spec::{Mount, MountKind, STACK_LABEL, ServiceMode},
 };
 
 use super::*;
@@ -260,4 +260,22 @@ fn container_options_in_the_config_of_a_token_are_never_restored() {
         let restored = configs::to_record(&config).map(|record| record.body.services.0);
         assert_eq!(restored.as_deref(), expected);
     }
+}
+
+#[test]
+fn a_record_keeps_the_images_that_its_services_mount() {
+    let mut spec = testing::service_spec("shop_web", ServiceMode::Replicated { replicas: 1 });
+    spec.task.container.mounts.push(Mount {
+        kind: MountKind::Image {
+            image: "assets:1".to_owned(),
+            subpath: String::new(),
+        },
+        target: "/assets".into(),
+        read_only: true,
+    });
+
+    let mut cluster = Cluster::default();
+    let record = record_of(&[&spec], "[]".to_owned());
+    cluster.deploy(true, Outcome::Deployed(Some(Box::new(record))));
+    assert!(images(&cluster.state).any(|image| image == "assets:1"));
 }

@@ -88,6 +88,7 @@ mod programs;
 mod project_files;
 mod python_sdk;
 mod recovery;
+mod recovery_slow;
 mod refusals;
 mod registry;
 mod released;

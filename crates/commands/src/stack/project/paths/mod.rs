@@ -114,6 +114,15 @@ fn convert(loaded: &mut Loaded, stack: &Stack<'_>, earlier: &Earlier) -> Uploads
             Err(problem) => report.problem(&field, format!("{} {problem}", source.path)),
         }
     }
+
+    let loses_writes = |(source, kind): (&Source, &Kind)| {
+        *kind == Kind::Shipped && source.setting.is_none() && source.is_writable()
+    };
+    if sources.iter().zip(&kinds).any(loses_writes) {
+        loaded.report.plan_notes.push(format!(
+            "If a service writes to a shipped path, set the top-level key {KEY}: {{PATH: data}} to keep its changes, or {{PATH: scratch}} to discard them"
+        ));
+    }
     uploads
 }
 
@@ -202,9 +211,7 @@ fn plan_line(source: &Source, kind: &Kind, content: &Content, earlier: &Earlier)
                 Some(Setting::Scratch) => {
                     "each task's changes are discarded when it ends".to_owned()
                 }
-                None if source.is_writable() => {
-                    format!("read-only, unlike in Compose; if it is written to, set {KEY}")
-                }
+                None if source.is_writable() => "read-only, unlike in Compose".to_owned(),
                 _ => "read-only".to_owned(),
             };
             format!("Ship {path} with the deployment ({size}): {access}")

@@ -33,8 +33,8 @@ const DATA_WORDS: &str = "acme appdata attachments backup backups cache data dat
     dbdata downloads dumps letsencrypt log logs media out output pgdata sessions spool state \
     storage store tmp upload uploads";
 const FILES_WORDS: &str = "app assets bin certs cfg code conf config configs configuration \
-    dashboards dist entrypoint etc hooks htdocs html init initdb migrations provisioning public \
-    rules script scripts secrets settings setup site src ssl static templates themes tls www";
+    dashboards dist entrypoint etc hooks htdocs html init initdb jwt migrations provisioning \
+    public rules script scripts secrets settings setup site src ssl static templates themes tls www";
 const FILES_EXTENSIONS: &str = "caddyfile cfg cnf conf crt css env hcl htm html ini js key lua \
     pem php properties py rb sh sql template tmpl toml ts vcl xml yaml yml";
 const DATA_EXTENSIONS: &str = "aof db log rdb sqlite sqlite3";
@@ -91,6 +91,13 @@ pub(super) fn guess(path: &str, targets: &[&str], local: &Local) -> Option<Guess
         .or_else(|| {
             let sources = files.iter().filter(|file| is_source_file(file)).count();
             (2 * sources >= files.len()).then_some(Guess::Files)
+        })
+        // Programs keep their state in a hidden directory, such as `~/.ollama`.
+        .or_else(|| {
+            targets
+                .iter()
+                .all(|target| name(target).starts_with('.'))
+                .then_some(Guess::Data)
         })
 }
 
@@ -163,6 +170,8 @@ mod tests {
             ("./custom.css:/custom.css", file(true), Some(Files)),
             ("./acme.json:/etc/acme.json", file(false), Some(Data)),
             ("./history:/history", file(true), Some(Data)),
+            ("./bot:/home/me/.bot", with("identity"), Some(Data)),
+            ("./jwt:/opt/jwt", with("token.hex"), Some(Files)),
             ("./things:/things", with("one.txt"), None),
             ("./src:/app", with("db.sqlite3"), None),
         ] {

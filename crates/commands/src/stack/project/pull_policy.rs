@@ -1,5 +1,7 @@
 //! Applies `pull_policy`. Tags are looked up before the plan, so that it shows each new image.
 
+use std::collections::BTreeSet;
+
 use crate::{
     error::Result,
     output, service,
@@ -55,6 +57,7 @@ pub(super) async fn apply(
     deployment: &mut Deployment<'_>,
     with_registry_auth: bool,
 ) -> Result {
+    let mut checked = BTreeSet::new();
     for (key, source) in &loaded.project.services.0 {
         let name = deployment.stack.scope(key);
         let mut specs = deployment.desired.services.iter_mut().map(|s| &mut s.spec);
@@ -78,11 +81,12 @@ pub(super) async fn apply(
                 }
             }
             Some(Policy::Never)
-                if session
-                    .api
-                    .image(&image)
-                    .await
-                    .is_err_and(|error| error.is_not_found()) =>
+                if checked.insert(image.clone())
+                    && session
+                        .api
+                        .image(&image)
+                        .await
+                        .is_err_and(|error| error.is_not_found()) =>
             {
                 output::note(format!(
                     "WARNING: {name} has pull_policy: never, but the manager does not have {image}, so nodes that lack it will pull it. Load it with shoal load"

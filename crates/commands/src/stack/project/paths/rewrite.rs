@@ -1,6 +1,6 @@
 //! Rewrites the services' mounts according to the kinds of their sources.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, path::Path};
 
 use shoal_types::project_files::{IMAGE_LABEL, PATH_LABEL, SINGLE_FILE};
 
@@ -142,6 +142,7 @@ pub(super) fn create_host_paths(
         for mount in &mut service.volumes.0 {
             if host_paths.contains(&mount.source)
                 && !is_system(&mount.source)
+                && !reads_file(mount)
                 && mount.bind.is_none()
                 && !is_deployed_without_creation(earlier, &stack.scope(key), mount)
             {
@@ -154,6 +155,12 @@ pub(super) fn create_host_paths(
     let line =
         |path| format!("Host path {path} is not copied, and starts empty if the node lacks it");
     loaded.report.plan_notes.extend(created.iter().map(line));
+}
+
+/// Returns whether the mount seems to read a file, for which an empty directory is no substitute.
+fn reads_file(mount: &Mount) -> bool {
+    let has_extension = |path: &str| Path::new(path).extension().is_some_and(|e| e != "d");
+    mount.read_only && has_extension(&mount.source) && has_extension(&mount.target)
 }
 
 /// Setting `create_host_path` on such a mount would replace the service's tasks for no benefit.

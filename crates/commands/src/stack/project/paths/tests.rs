@@ -175,7 +175,9 @@ fn bind_mounts_of_a_single_node_keep_their_data_when_deployed_from_elsewhere() {
 
 #[test]
 fn pwd_is_a_path_of_the_project_and_other_absolute_paths_are_the_nodes() {
-    let text = mounting("'${PWD}/Cargo.toml:/a:ro', /srv/written:/b, /srv/read:/c:ro, /sys:/d");
+    let text = mounting(
+        "'${PWD}/Cargo.toml:/a:ro', /srv/written:/b, /srv/read:/c:ro, /sys:/d, /e.ini:/e.ini:ro",
+    );
     let deployed = first(&text, &[]);
     assert_eq!(deployed.mounts()[0], "[.shoal-file]:/a:ro");
 
@@ -183,7 +185,10 @@ fn pwd_is_a_path_of_the_project_and_other_absolute_paths_are_the_nodes() {
     let created = earlier
         .mounts()
         .map(|(_, mount)| mount.bind_options.is_some());
-    assert_eq!(created.collect::<Vec<_>>(), [false, true, true, false]);
+    assert_eq!(
+        created.collect::<Vec<_>>(),
+        [false, true, true, false, false]
+    );
     assert!(deployed.plan.contains("Host path /srv/read is not copied"));
 }
 

@@ -92,3 +92,32 @@ fn groups_share_their_files_through_a_merge_and_a_drain() {
         &["No changes"],
     );
 }
+
+#[test]
+fn a_group_uses_a_volume_that_was_filled_just_before_the_deployment() {
+    let cluster = Cluster::formed(1, 1);
+    cluster.import("busybox", busybox_tar);
+    let (manager, path) = (cluster.host(0), cluster.host(0).path("compose.yaml"));
+    fs::write(&path, COMPOSE).unwrap();
+
+    let volumes = ["app_rows", "app_uploads"];
+    for volume in volumes {
+        shoal(cluster.host(1), &format!("volume create {volume}"));
+    }
+    wait_for(
+        "both groups on the node of their volumes",
+        || shoal(manager, &format!("deploy --plan -f {path}")),
+        |plan| plan.matches("Group on node2").count() == 2,
+    );
+    for volume in volumes {
+        shoal(
+            cluster.host(1),
+            &format!("run --rm --network none -v {volume}:/data busybox touch /data/seed"),
+        );
+    }
+
+    shoal(manager, &format!("deploy --yes -f {path}"));
+    for service in ["db", "nginx"] {
+        contains_all(&files(&cluster, service, 1), &["/data/seed"]);
+    }
+}

@@ -13,6 +13,7 @@ use shoal_types::{
 };
 
 use super::{
+    decide::is_usable,
     host_paths::{self, describe, overlap},
     members::{Member, ServiceGroup},
     records::membership,
@@ -124,6 +125,9 @@ pub(super) fn locate(state: &State, name: &str) -> Nodes {
     let Some(volume) = state.volume(name) else {
         // Restored managers may lack the record. A copy that was sent elsewhere has nothing newer.
         let holders = split::holders(state, name);
+        if holders.is_empty() {
+            return prepared_node(state, name).into_iter().collect();
+        }
         let sent = state.volume_copies(name).filter(|(_, copy)| copy.was_sent);
         let sent: Nodes = sent.map(|(node, _)| node.id).collect();
         return if holders.is_subset(&sent) {
@@ -138,6 +142,15 @@ pub(super) fn locate(state: &State, name: &str) -> Nodes {
     let mut nodes = split::holders(state, name);
     nodes.insert(home);
     nodes
+}
+
+/// Returns the only node on which a user has created the volume. It may have been filled since the
+/// node last reported it as empty.
+fn prepared_node(state: &State, name: &str) -> Option<NodeId> {
+    let copies = state.volume_copies(name).filter(|(node, copy)| {
+        is_usable(node) && copy.epoch == 0 && !copy.has_task_data && !copy.has_options
+    });
+    only(copies.map(|(node, _)| node.id))
 }
 
 fn pin(state: &State, stack: &str, path: &Path, writers: &[&Member<'_>]) -> Pin {

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use shoal_manager::for_simulation::lasting_problems;
+use shoal_manager::{ProblemKind, for_simulation::lasting_problems};
 use shoal_types::spec::Availability;
 
 use crate::{kernel::Phase, world::World};
@@ -33,23 +33,32 @@ impl World {
             stable = if works { stable + 1 } else { 0 };
         }
 
+        // All nodes are back, so the managers must know more than that a copy may be outdated.
+        self.judge(self.symptoms(), |kind| {
+            may_report && kind != ProblemKind::VolumeUnconfirmed
+        });
+    }
+
+    /// Runs whenever a program starts. Only a restored manager may use a wrong copy, because it has
+    /// yet to learn about the others. It must list the volume meanwhile.
+    pub(crate) fn check_writes_are_visible(&mut self) {
+        let was_restored = self.was_restored();
+        self.judge(self.missing_writes(), |_| was_restored);
+    }
+
+    fn judge(&mut self, symptoms: Vec<Symptom>, accepts: impl Fn(ProblemKind) -> bool) {
+        if symptoms.is_empty() {
+            return;
+        }
+
         let problems = lasting_problems(self.witness.state(), self.now);
-        for symptom in self.symptoms() {
-            let mut names = problems.iter().flat_map(|p| [&p.object, &p.service]);
-            if !may_report || !names.any(|name| *name == symptom.object) {
+        for symptom in symptoms {
+            let accepted = problems.iter().filter(|problem| accepts(problem.kind));
+            let mut names = accepted.flat_map(|p| [&p.object, &p.service]);
+            if !names.any(|name| *name == symptom.object) {
                 let detail = format!("{}; status lists {problems:?}", symptom.detail);
                 self.violate(symptom.invariant, detail);
             }
-        }
-    }
-
-    /// Runs whenever a program starts. Only a restored manager may use a wrong copy for a while,
-    /// because it has yet to learn about the others.
-    pub(crate) fn check_writes_are_visible(&mut self) {
-        if !self.was_restored()
-            && let Some(symptom) = self.missing_writes().pop()
-        {
-            self.violate(symptom.invariant, symptom.detail);
         }
     }
 

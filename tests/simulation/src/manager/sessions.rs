@@ -5,7 +5,9 @@ use std::{collections::BTreeMap, time::Duration};
 use rand::RngExt;
 use shoal_manager::{
     LivenessConfig,
-    for_simulation::{SharedParts, assignment_message, assignments, assignments_with},
+    for_simulation::{
+        SharedParts, assignment_message, assignments, assignments_with, knows_sent_copies,
+    },
 };
 use shoal_raft_store::{Change, Command};
 use shoal_types::{
@@ -68,10 +70,9 @@ impl World {
         }
         let manager = self.manager(host);
         if manager.lead.is_none() {
-            // Now and then one that was deposed has a last word. It is too old to count.
-            // That does not hold after a restore, or if a node has lost its newest set. Projects
-            // omit this fault, because a real manager sends no set before it has opened a session.
-            if self.rng.random_ratio(1, 6) && self.scenario != Scenario::Projects {
+            // A follower sends no set, but a deposed leader does until it notices. This fault
+            // imitates one, so it applies the leader's condition for a session.
+            if self.rng.random_ratio(1, 6) && self.knows_sent_copies(host, node) {
                 let manager = self.manager(host);
                 if manager.state.node(&node).is_some() {
                     let set = assignments(&manager.state, node);
@@ -112,6 +113,12 @@ impl World {
             };
             return self.later(host, Duration::from_millis(50), greet);
         }
+        if !self.knows_sent_copies(host, node) {
+            let elsewhere = ManagerMessage::Elsewhere { leader: None };
+            self.send(stream, Payload::Manager(elsewhere));
+            return;
+        }
+
         let session = Session {
             stream,
             sent: None,
@@ -137,6 +144,18 @@ impl World {
         if idle {
             self.wake(host, Duration::ZERO);
         }
+    }
+
+    /// Applies the leader's condition for a session. Only projects store a description before the
+    /// session opens, so the other scenarios omit it.
+    fn knows_sent_copies(&mut self, host: usize, node: NodeId) -> bool {
+        let is_checked =
+            self.scenario == Scenario::Projects && !self.is(Mutant::NoCopiesAfterRestore);
+        let index = self.hosts.iter().position(|other| other.node == node);
+        index.filter(|_| is_checked).is_none_or(|index| {
+            let description = self.hosts[index].description(index);
+            knows_sent_copies(&self.manager(host).state, node, &description)
+        })
     }
 
     /// Queues the description of a connecting node. Returns whether the state has its volumes, which

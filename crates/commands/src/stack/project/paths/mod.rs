@@ -115,6 +115,12 @@ fn convert(loaded: &mut Loaded, stack: &Stack<'_>, earlier: &Earlier) -> Uploads
         }
     }
 
+    if !uploads.0.is_empty() {
+        let line =
+            "A container's user becomes the owner of copied files that it could not use otherwise";
+        loaded.report.plan_notes.push(line.to_owned());
+    }
+
     let loses_writes = |(source, kind): (&Source, &Kind)| {
         *kind == Kind::Shipped && source.setting.is_none() && source.is_writable()
     };

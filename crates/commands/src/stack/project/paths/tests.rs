@@ -76,6 +76,7 @@ fn the_plan_names_the_kind_and_size_of_each_path() {
         "Ship ./conf with the deployment (2 files, 1.5kB): read-only, unlike in Compose",
         "volume s_data-c2bbd0a0, which is filled once from this machine (1 file, 7B)",
         "which starts empty",
+        "becomes the owner",
         "x-shoal-mounts: {PATH: data}",
     ] {
         assert!(plan.contains(part), "{plan}");

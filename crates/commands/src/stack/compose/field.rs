@@ -324,6 +324,10 @@ impl<T: Field> Field for Ignored<T> {
         self.0.merge(over.0);
     }
 
+    fn clear_part(&mut self, key: &str, path: &[String]) {
+        self.0.clear_part(key, path);
+    }
+
     fn write(&self) -> Node {
         self.0.write()
     }

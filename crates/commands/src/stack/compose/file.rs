@@ -45,6 +45,8 @@ pub(super) struct Document {
     pub(super) project: Project,
     pub(super) name: String,
     resets: Resets,
+    /// Selects the rules of `shoal deploy`.
+    is_project: bool,
 }
 
 impl Document {
@@ -53,6 +55,14 @@ impl Document {
         self.resets.clear(&[], base);
         warn_dropped_keys("networks", &base.networks, &self.project.networks, report);
         warn_dropped_keys("volumes", &base.volumes, &self.project.volumes, report);
+
+        if self.is_project {
+            for (name, service) in &mut self.project.services.0 {
+                if let Some(base) = base.services.0.get(name) {
+                    service.networks.inherit_aliases(&base.networks);
+                }
+            }
+        }
         base.merge(std::mem::take(&mut self.project));
     }
 }
@@ -141,6 +151,7 @@ impl File<'_> {
             project,
             name,
             resets,
+            is_project: self.is_project,
         }
     }
 
@@ -385,6 +396,9 @@ impl File<'_> {
             return Some(service);
         };
         document.resets.clear(&["services", name], &mut whole);
+        if self.is_project {
+            service.networks.inherit_aliases(&whole.networks);
+        }
         whole.merge(service);
         Some(whole)
     }

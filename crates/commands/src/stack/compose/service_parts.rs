@@ -285,6 +285,19 @@ fn is_path(source: &str) -> bool {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Attachments(pub(crate) BTreeMap<String, Option<ServiceNetwork>>);
 
+impl Attachments {
+    /// Adds the aliases of `base` before this is merged over it. Compose keeps them, whereas
+    /// `docker stack` replaces them.
+    pub(super) fn inherit_aliases(&mut self, base: &Self) {
+        for (name, own) in &mut self.0 {
+            if let (Some(own), Some(Some(base))) = (own, base.0.get(name)) {
+                own.aliases.retain(|alias| !base.aliases.contains(alias));
+                own.aliases.splice(0..0, base.aliases.iter().cloned());
+            }
+        }
+    }
+}
+
 impl Field for Attachments {
     fn read(node: &Node) -> Result<Self, Faults> {
         if let Data::List(_) = node.data {

@@ -49,6 +49,10 @@ fn a_later_file_replaces_texts_and_adds_to_lists() {
 
 /// Loads the files from a directory that also contains `e.env`.
 fn loaded(texts: &[&str]) -> Loaded {
+    loaded_as(false, texts)
+}
+
+fn loaded_as(is_project: bool, texts: &[&str]) -> Loaded {
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("e.env"), "A=file\nB=file\n").unwrap();
     let write = |(n, text)| {
@@ -58,6 +62,7 @@ fn loaded(texts: &[&str]) -> Loaded {
     };
     let sources = Sources {
         compose_file: texts.iter().enumerate().map(write).collect(),
+        is_project,
         ..Sources::of(Path::new(""))
     };
     let loaded = load(&sources, "", true).unwrap();
@@ -67,6 +72,40 @@ fn loaded(texts: &[&str]) -> Loaded {
 
 fn of_files(texts: &[&str]) -> String {
     loaded(texts).to_yaml()
+}
+
+#[test]
+fn a_project_keeps_inherited_aliases_and_a_stack_replaces_them() {
+    let base = "a: {image: x, networks: {default: {aliases: [p, q]}}}";
+    for (is_project, aliases, expected) in [
+        (true, "[q, r]", "p q r"),
+        (true, "[]", "p q"),
+        (true, "!override [r]", "r"),
+        (false, "[q, r]", "q r"),
+    ] {
+        let over = format!("networks: {{default: {{aliases: {aliases}}}}}");
+        let first = format!("services: {{{base}, b: {{extends: a, {over}}}}}");
+        let second = format!("services: {{a: {{{over}}}}}");
+
+        let services = loaded_as(is_project, &[&first, &second]).project.services;
+
+        for name in ["a", "b"] {
+            let network = services.0[name].networks.0["default"].as_ref().unwrap();
+            assert_eq!(network.aliases.join(" "), expected, "{name}: {aliases}");
+        }
+    }
+}
+
+#[test]
+fn a_later_file_can_reset_a_build_option() {
+    let files = [
+        "services: {a: {build: {context: ., target: dev}}}",
+        "services: {a: {build: {target: !reset null}}}",
+    ];
+
+    let services = loaded_as(true, &files).project.services;
+
+    assert_eq!(services.0["a"].build.0.target, "");
 }
 
 #[test]

@@ -30,7 +30,14 @@ pub(super) async fn run(session: &Session, names: &[String], force: bool) -> Res
         output::line(name)?;
 
         let Ok(node) = node else { continue };
-        let stranded = stranded(&volumes, &node.id);
+        let remaining = api.nodes(&Filters::default()).await.unwrap_or_default();
+        let (rejoined, stranded) = volumes_on(&volumes, &node, &remaining);
+        if !rejoined.is_empty() {
+            output::note(format!(
+                "{name} seems to have joined again. If its disk was replaced, keep the old one, which has these volumes: {}",
+                rejoined.join(", ")
+            ));
+        }
         if !stranded.is_empty() {
             output::note(format!(
                 "WARNING: {name} has data that the cluster can no longer reach, in these volumes: {}\n\
@@ -45,23 +52,39 @@ pub(super) async fn run(session: &Session, names: &[String], force: bool) -> Res
     CliError::all(errors)
 }
 
-/// Returns the volumes of services that may have files only on `node`.
-fn stranded<'a>(volumes: &'a [SwarmVolume], node: &str) -> Vec<&'a str> {
-    let stranded = volumes.iter().filter(|volume| {
-        let copies = || volume.copies.iter();
-        copies().any(|copy| {
-            // A machine that has joined again reports the same copy under a new ID.
-            let has_rejoined = copies().any(|other| {
-                other.node.id != node
-                    && other.node.hostname == copy.node.hostname
-                    && other.has_service_data
-            });
-            copy.node.id == node
-                && (copy.has_service_data || copy.kind == "current")
-                && !has_rejoined
-        })
-    });
-    stranded.map(|volume| volume.name.as_str()).collect()
+/// Returns the volumes of services that have files on `node`: those that the same machine reports
+/// under a new ID, and those that are stranded.
+fn volumes_on<'a>(
+    volumes: &'a [SwarmVolume],
+    node: &Node,
+    remaining: &[Node],
+) -> (Vec<&'a str>, Vec<&'a str>) {
+    let (mut rejoined, mut stranded) = (Vec::new(), Vec::new());
+    for volume in volumes {
+        let copy_on = |id: &str| volume.copies.iter().find(|copy| copy.node.id == id);
+        if !copy_on(&node.id).is_some_and(|copy| copy.has_service_data || copy.kind == "current") {
+            continue;
+        }
+
+        let mut successors = remaining
+            .iter()
+            .filter(|other| has_rejoined_as(node, other));
+        if successors.any(|other| copy_on(&other.id).is_some_and(|copy| copy.has_service_data)) {
+            rejoined.push(volume.name.as_str());
+        } else {
+            stranded.push(volume.name.as_str());
+        }
+    }
+    (rejoined, stranded)
+}
+
+/// The host name alone proves nothing, because machines from one image often share it.
+fn has_rejoined_as(old: &Node, new: &Node) -> bool {
+    old.id != new.id
+        && old.description.hostname == new.description.hostname
+        && old.status.addr == new.status.addr
+        && old.status.state != "ready"
+        && new.status.state == "ready"
 }
 
 /// Removes the node's server from the context, so that later commands do not wait for it.
@@ -138,12 +161,30 @@ mod tests {
     }
 
     #[test]
-    fn the_data_of_a_node_that_has_joined_again_is_not_stranded() {
-        let copy = |id, hostname| json!({"Node": {"ID": id, "Hostname": hostname}, "HasServiceData": true});
-        let volumes = [
-            typed(json!({"Name": "split", "Copies": [copy("old", "a"), copy("other", "b")]})),
-            typed(json!({"Name": "rejoined", "Copies": [copy("old", "a"), copy("new", "a")]})),
-        ];
-        assert_eq!(stranded(&volumes, "old"), ["split"]);
+    fn data_is_stranded_unless_the_same_machine_has_joined_again() {
+        let node = |id: &str, hostname: &str, addr: &str, state: &str| -> Node {
+            let status = json!({"Addr": addr, "State": state});
+            typed(json!({"ID": id, "Description": {"Hostname": hostname}, "Status": status}))
+        };
+        let copy = |id| json!({"Node": {"ID": id}, "HasServiceData": true});
+        let volumes = [typed(
+            json!({"Name": "rows", "Copies": [copy("old"), copy("new")]}),
+        )];
+        let remaining = [node("new", "a", "10.0.0.1", "ready")];
+
+        for (hostname, addr, state, expected) in [
+            ("a", "10.0.0.1", "down", (1, 0)),
+            ("a", "10.0.0.2", "down", (0, 1)),
+            ("a", "10.0.0.1", "ready", (0, 1)),
+            ("b", "10.0.0.1", "down", (0, 1)),
+        ] {
+            let old = node("old", hostname, addr, state);
+            let (rejoined, stranded) = volumes_on(&volumes, &old, &remaining);
+            assert_eq!(
+                (rejoined.len(), stranded.len()),
+                expected,
+                "{hostname} {addr} {state}"
+            );
+        }
     }
 }

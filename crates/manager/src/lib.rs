@@ -65,7 +65,11 @@ pub use shoal_raft_store::{
 pub use usage::{ClusterUsage, NodeReport, ServiceHistory};
 pub use volumes::archives::{AmbiguousCopy, export_source, volume_owner};
 pub use volumes::merge::{Merge, MergeError, plan_merge};
-pub use volumes::{claimable_volumes, groups::GroupForecast, volume_services};
+pub use volumes::{
+    claimable_volumes,
+    groups::{GroupForecast, bound_data_paths},
+    volume_services,
+};
 
 use shoal_types::text::error_chain;
 

@@ -12,6 +12,10 @@ use crate::spec::{MountKind, TaskSpec};
 /// owner of a project's file. The container's user becomes the owner of those that it cannot read.
 pub const MODES_LABEL: &str = "shoal-stack.file-modes";
 
+/// A service label with a JSON object: for each host path, the constraints that were added to keep
+/// the service on the nodes that have its files.
+pub const HOST_PATHS_LABEL: &str = "shoal-stack.host-paths";
+
 /// The label of a volume mount that replaces a path of the project. Its value is that path.
 pub const PATH_LABEL: &str = "shoal.path";
 /// The label of such a mount that has the ID of its files image.

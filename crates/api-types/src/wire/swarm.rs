@@ -149,6 +149,28 @@ object! {
         empty_volumes: Vec<String> = "EmptyVolumes" omitempty;
         /// Whether the router serves Traefik's labels.
         traefik_labels: bool = "TraefikLabels" omitempty;
+        /// Set only with the query parameter `hostPaths`.
+        host_paths: Vec<HostPathSurvey> = "HostPaths" omitempty;
+    }
+
+    /// The body of `POST /host-paths/check`.
+    HostPathCheck {
+        paths: Vec<String> = "Paths";
+    }
+
+    /// What the nodes have in one host path of a service.
+    HostPathSurvey {
+        service: String = "Service";
+        path: String = "Path";
+        nodes: Vec<HostPathNode> = "Nodes";
+    }
+
+    HostPathNode {
+        id: String = "ID";
+        hostname: String = "Hostname";
+        /// `None` if the node did not answer, or failed to read the path.
+        has_files: Option<bool> = "HasFiles";
+        meets_constraints: bool = "MeetsConstraints";
     }
 
     /// Services that would run on one node.

@@ -123,6 +123,7 @@ fn is_action(route: &Route) -> bool {
         route.path,
         "/audit"
             | "/swarm/check"
+            | "/host-paths/check"
             | "/swarm/leases/{id}/renew"
             | "/containers/{id}/wait"
             | "/containers/{id}/resize"

@@ -6,6 +6,7 @@ use shoal_raft_store::State;
 use shoal_types::{
     Desired, TaskState,
     object::{NodeState, Service, Task, TaskSlot},
+    project_files::HOST_PATHS_LABEL,
 };
 
 /// The start of a task's error if its process exited.
@@ -114,7 +115,7 @@ pub(super) fn obstacle(state: &State, service: &Service) -> String {
         tasks.filter(|task| task.desired.wants_run() && task.status.state < TaskState::Running)
     };
     if let Some(task) = waiting().find(|task| !task.status.err.is_empty()) {
-        return task.status.err.clone();
+        return with_host_paths(service, task);
     }
     let mut tasks = state.tasks_of(service.id);
     let has_exited = tasks.any(|task| task.status.state == TaskState::Complete);
@@ -129,4 +130,30 @@ pub(super) fn obstacle(state: &State, service: &Service) -> String {
         (None, Some(_)) => "its tasks have not started yet".to_owned(),
         (None, None) => "no node runs it".to_owned(),
     }
+}
+
+/// Returns the task's error, and the host paths that restrict its choice of nodes.
+fn with_host_paths(service: &Service, task: &Task) -> String {
+    let label = service
+        .spec
+        .labels
+        .get(HOST_PATHS_LABEL)
+        .filter(|_| task.node.is_none());
+    let added: BTreeMap<String, Vec<String>> = label
+        .and_then(|text| serde_json::from_str(text).ok())
+        .unwrap_or_default();
+
+    let mut parts = vec![task.status.err.clone()];
+    for (path, constraints) in added {
+        if constraints
+            .iter()
+            .all(|text| task.spec.placement.constraints.contains(text))
+        {
+            parts.push(format!(
+                "it needs the files in {path} ({})",
+                constraints.join(", ")
+            ));
+        }
+    }
+    parts.join("; ")
 }

@@ -8,7 +8,7 @@ use shoal_api_types::{
 };
 use shoal_types::template;
 
-use super::{anonymous::sees_cluster, defaults::writable, service_list};
+use super::{anonymous::sees_cluster, host_paths::is_created, service_list};
 use crate::stack::{
     changes,
     desired::Desired,
@@ -36,13 +36,6 @@ pub(super) async fn notes(api: &Client, plan: &Plan, desired: &Desired) -> Vec<S
         }
         for text in of_service(old.as_ref().map(|old| &old.spec), spec, image_has_check) {
             services.entry(text).or_default().push(spec.name.clone());
-        }
-        if may_miss_host_files(spec, desired) {
-            let text = "a read-only host path is empty on nodes that lack it, so add a placement constraint if only some have it";
-            services
-                .entry(text.to_owned())
-                .or_default()
-                .push(spec.name.clone());
         }
     }
 
@@ -120,23 +113,6 @@ fn has_template(text: &str) -> bool {
         part.rfind("{{")
             .is_some_and(|start| template::check(&part[start..]).is_ok())
     })
-}
-
-/// Returns whether the service reads a host path that any node creates, and neither a constraint
-/// nor a writer keeps it on the node that has the files.
-fn may_miss_host_files(spec: &ServiceSpec, desired: &Desired) -> bool {
-    let has_writer = |mount: &Mount| {
-        let mut written = desired.services.iter().flat_map(|s| writable(&s.spec));
-        written.any(|other| Path::new(&mount.source).starts_with(&other.source))
-    };
-    spec.task_template.constraints().is_empty()
-        && changes::mounts(spec)
-            .iter()
-            .any(|mount| is_created(mount) && !has_writer(mount))
-}
-
-fn is_created(mount: &Mount) -> bool {
-    mount.bind_options.iter().any(|bind| bind.create_mountpoint)
 }
 
 fn must_exist(mount: &Mount) -> bool {

@@ -14,6 +14,7 @@ use shoal_types::project_files;
 
 use super::{
     defaults::{self, Cluster},
+    host_paths,
     proxies::{self, Reach},
 };
 use crate::{
@@ -47,6 +48,7 @@ pub(super) async fn plan(
     }
     resolve_links(&mut deployment.desired, &deployment.stack, loaded);
     loaded.report.check()?;
+    locate_host_paths(deployment, existing, loaded, prunes).await?;
 
     // An empty label turns the automatic links off.
     let mut proxies = proxies::find(&deployment.desired);
@@ -123,6 +125,57 @@ pub(super) async fn plan(
             .map(|(proxy, others)| proxy_note(proxy, others)),
     );
     set_nodes(&mut deployment.desired, existing, &verdict.groups);
+    Ok(())
+}
+
+/// Asks the nodes for the files in the host paths, and restricts the services accordingly.
+async fn locate_host_paths(
+    deployment: &mut Deployment<'_>,
+    existing: &Existing,
+    loaded: &mut Loaded,
+    prunes: bool,
+) -> Result {
+    if specs(&deployment.desired)
+        .flat_map(mounts)
+        .all(|mount| mount.kind != "bind")
+    {
+        return Ok(());
+    }
+
+    let request = dry_run::services(&deployment.desired, existing, &deployment.stack, prunes);
+    let verdict = match deployment
+        .api
+        .check_deployment(&request)
+        .flag("hostPaths", true)
+        .await
+    {
+        Err(error) if error.status() == Some(413) => None,
+        verdict => Some(verdict?),
+    };
+    let Some(verdict) = verdict.filter(|verdict| verdict.problems.is_empty()) else {
+        for service in &mut deployment.desired.services {
+            if let Some(old) = existing.service(&service.spec.name) {
+                host_paths::keep(&mut service.spec, &old.spec);
+            }
+        }
+        output::note(
+            "WARNING: failed to look for the files of host paths. If only some nodes have them, add a placement constraint",
+        );
+        return Ok(());
+    };
+
+    let outcome = host_paths::apply(&mut deployment.desired, existing, &verdict);
+    for (name, problem) in outcome.problems {
+        loaded.report.problem(
+            &["services", key(&deployment.stack, &name), "volumes"],
+            problem,
+        );
+    }
+    loaded.report.check()?;
+
+    outcome.warnings.iter().for_each(output::note);
+    loaded.report.plan_notes.extend(outcome.notes);
+    loaded.report.plan_notes.extend(outcome.warnings);
     Ok(())
 }
 

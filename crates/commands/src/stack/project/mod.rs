@@ -10,6 +10,7 @@ mod differences;
 mod file_modes;
 mod groups;
 mod history;
+mod host_paths;
 mod images;
 mod isolation;
 mod labels;

@@ -13,6 +13,7 @@ use shoal_api_types::{
 use super::{
     anonymous,
     history::{History, Record},
+    host_paths,
     undo::Snapshot,
     upgraded::NAME_SOURCE,
 };
@@ -73,6 +74,7 @@ pub(super) fn plan(record: &Record, history: &History, now: &Snapshot) -> (Plan,
             if let Some(source) = old.spec.labels.get(NAME_SOURCE) {
                 spec.labels.insert(NAME_SOURCE.to_owned(), source.clone());
             }
+            host_paths::keep(&mut spec, &old.spec);
             plan.notes.extend(keep_node(&mut spec, &old.spec));
         }
 

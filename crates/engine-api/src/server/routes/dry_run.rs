@@ -7,6 +7,7 @@ use shoal_manager::{DryRun, GroupForecast};
 use shoal_types::object::{Kind, kind};
 
 use super::{
+    host_paths,
     named::{Resource, new_object, validated},
     route_labels,
     secrets::{FileKind, is_same_stack},
@@ -20,6 +21,7 @@ use crate::{
         body::Json,
         error::{ApiError, ApiResult},
         find,
+        query::Query,
     },
     wire,
 };
@@ -27,6 +29,7 @@ use crate::{
 pub(super) async fn check(
     backend: Backend,
     caller: Caller,
+    query: Query,
     Json(request): Json<wire::DeploymentCheck>,
 ) -> ApiResult<Json<wire::DeploymentVerdict>> {
     let state = backend.manager()?.basis().await?;
@@ -81,6 +84,9 @@ pub(super) async fn check(
     if found.is_empty() && !names.is_empty() {
         verdict.groups = run.groups(&names).into_iter().map(group).collect();
         verdict.empty_volumes = run.empty_volumes(&names);
+        if query.flag("hostPaths") {
+            verdict.host_paths = host_paths::survey(&backend, run.state(), &names).await?;
+        }
     }
     verdict.problems = found;
     Ok(Json(verdict))

@@ -9,6 +9,7 @@ mod deployment_record;
 mod deployments;
 mod dry_run;
 mod feature_gate;
+mod host_paths;
 pub(super) mod images;
 mod metrics;
 mod named;

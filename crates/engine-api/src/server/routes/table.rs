@@ -8,7 +8,7 @@ use shoal_types::object::kind;
 use super::{
     alerts, audit, build, configs,
     containers::{self, exec, files, inspect, lifecycle, stats, streams, websocket},
-    deployments, dry_run, feature_gate,
+    deployments, dry_run, feature_gate, host_paths,
     images::{self, cluster, transfer},
     metrics, named, networks, nodes, overview, plugins, services, swarm, swarm_router,
     swarm_volumes, system, tasks, tokens, usage, volumes,
@@ -151,6 +151,7 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         GET    "/swarm/unlockkey"                 Cluster,     Admin   => swarm::unlock_key;
         POST   "/swarm/update"             both(feature_gate::options), Admin   => swarm::update;
         POST   "/swarm/check"                     Cluster,     Deploy(Filtered) => dry_run::check;
+        POST   "/host-paths/check"                Node,        Admin   => host_paths::check;
 
         GET    "/swarm/deployments"               Cluster,     Deploy(Filtered) => deployments::list;
         POST   "/swarm/leases/create"             Cluster,     Deploy(Filtered) => deployments::acquire;

@@ -125,6 +125,23 @@ fn single_failures_of_many_replicas_are_no_crash_loop() {
 }
 
 #[test]
+fn a_task_that_waits_for_the_node_of_a_host_path_names_both() {
+    let mut world = World::new(1, |spec| {
+        let label = shoal_types::project_files::HOST_PATHS_LABEL.to_owned();
+        spec.labels
+            .insert(label, r#"{"/m":["node.hostname==a"]}"#.to_owned());
+        spec.task.placement.constraints = vec!["node.hostname==a".to_owned()];
+    });
+    world.task(1, Pending, "no suitable node");
+    world.wait(120);
+    assert!(
+        world
+            .only()
+            .contains("it needs the files in /m (node.hostname==a)")
+    );
+}
+
+#[test]
 fn missing_replicas_are_listed_after_two_minutes_or_when_nothing_restarts_them() {
     let mut world = World::new(2, |_| {});
     world.task(1, Running, "");

@@ -1,8 +1,12 @@
 //! The mounts whose data stays on one node for good.
 
-use std::path::Path;
+use std::{collections::BTreeSet, path::Path};
 
-use shoal_types::spec::{Mount, MountKind, TaskSpec};
+use shoal_raft_store::State;
+use shoal_types::{
+    object::Service,
+    spec::{Mount, MountKind, ServiceMode, TaskSpec, VolumePolicy},
+};
 
 /// Paths that describe the machine or lead to its services, with everything below them.
 const SYSTEM_TREES: &[&str] = &[
@@ -50,6 +54,24 @@ pub(super) fn of(spec: &TaskSpec) -> impl Iterator<Item = HostPath<'_>> {
             is_written: !mount.read_only,
         })
     })
+}
+
+/// Returns the sources of the service's bind mounts, unless it expects other files on each node.
+pub fn bound_data_paths(state: &State, service: &Service) -> BTreeSet<String> {
+    let spec = &service.spec;
+    if !spec.extensions.compose
+        || matches!(spec.mode, ServiceMode::Global | ServiceMode::GlobalJob)
+        || state.volume_policy(spec) == VolumePolicy::Any
+    {
+        return BTreeSet::new();
+    }
+
+    let mounts = spec.task.container.mounts.iter();
+    let binds = mounts.filter(|mount| matches!(mount.kind, MountKind::Bind(_)));
+    binds
+        .filter_map(source)
+        .map(|path| path.display().to_string())
+        .collect()
 }
 
 fn source(mount: &Mount) -> Option<&Path> {

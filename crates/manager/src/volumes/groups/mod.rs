@@ -31,3 +31,4 @@ pub(crate) use self::{
     stray_files::stray_files,
 };
 pub(super) use self::{records::is_grouped, survey::Survey};
+pub use host_paths::bound_data_paths;

@@ -128,7 +128,7 @@ impl Target {
 }
 
 /// Starts daemons that cannot see the caller's `/mnt`. The last host has a second, private address.
-fn isolated_hosts(count: usize) -> (Machine, Cluster) {
+pub(super) fn isolated_hosts(count: usize) -> (Machine, Cluster) {
     let machine = Machine::isolate();
     run_script(PREPARE, &binary());
 

@@ -152,8 +152,7 @@ pub(super) fn create_host_paths(
         }
     }
     created.retain(|path| !earlier.mounts().any(|(_, old)| old.source == *path));
-    let line =
-        |path| format!("Host path {path} is not copied, and starts empty if the node lacks it");
+    let line = |path| format!("Host path {path} is not copied from this machine");
     loaded.report.plan_notes.extend(created.iter().map(line));
 }
 

@@ -60,8 +60,8 @@ fn a_project_sees_all_its_writes_and_runs_or_status_names_the_problem() {
         scenario: Some(Scenario::Projects),
         ..Options::default()
     };
-    // In the two single seeds, a node that has sent a volume away meets an outdated manager.
-    for seeds in [0..200, 3815..3816, 4078..4079] {
+    // In the single seeds, a node that has sent a volume away meets an outdated manager.
+    for seeds in [0..200, 3815..3816, 4078..4079, 9434..9435] {
         if let Some(failure) = run_all(seeds, 1, options, false).1.first() {
             panic!("{failure} --projects");
         }

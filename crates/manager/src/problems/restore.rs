@@ -5,18 +5,13 @@
 
 use std::time::Duration;
 
-use shoal_types::{
-    format::FeatureLevel,
-    object::{Cluster, Node, NodeState},
-};
-
 use super::{
     cluster::BRIEFLY,
     findings::{Findings, node_name},
     problem::ProblemKind,
     volumes::list,
 };
-use crate::volumes::split;
+use crate::volumes::{split, unreported_nodes};
 
 /// For this long after a restore, the problem is listed without a delay. Later, the delay hides
 /// nodes that have just started and have no assignments yet.
@@ -27,7 +22,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     let Some(cluster) = state.cluster().filter(|cluster| cluster.epoch > 0) else {
         return;
     };
-    let missing = state.nodes().filter(|node| !has_reported(node, cluster));
+    let missing = unreported_nodes(state);
     let mut missing: Vec<String> = missing.map(|node| node_name(state, node)).collect();
     if missing.is_empty() {
         return;
@@ -58,13 +53,4 @@ pub(super) fn check(findings: &mut Findings<'_>) {
                 .delay(delay);
         }
     }
-}
-
-fn has_reported(node: &Node, cluster: &Cluster) -> bool {
-    let reported = &node.description.extensions;
-    // Older releases do not report the epoch.
-    if reported.feature_level < FeatureLevel::PROJECTS {
-        return node.status.state != NodeState::Down;
-    }
-    reported.cluster_epoch >= u64::from(cluster.epoch)
 }

@@ -26,7 +26,7 @@ pub(crate) use self::{
     mounts::{claims_volumes, has_named_volumes},
     moves::{Step, advance_moves, settle},
     placement::{Placement, Site, likely_home},
-    restore::{catch_up, outdated},
+    restore::{catch_up, outdated, unreported_nodes},
 };
 pub use self::{
     fence::knows_sent_copies,

@@ -4,7 +4,7 @@ use shoal_raft_store::{Change, State};
 use shoal_types::{
     Timestamp,
     format::FeatureLevel,
-    object::{MovePhase, Node, Volume, VolumeCopy},
+    object::{MovePhase, Node, NodeState, Volume, VolumeCopy},
 };
 
 use super::group::{copy_on, node_name};
@@ -15,8 +15,36 @@ fn was_sent_away(state: &State, volume: &Volume) -> bool {
     let body = &volume.body;
     // The backup may have been taken before the last pass of the move.
     let is_early = was_restored(state) && body.moving.is_some_and(|m| m.phase < MovePhase::Syncing);
-    home_copy(state, volume)
-        .is_some_and(|copy| copy.was_sent && (is_early || copy.epoch >= body.last_epoch))
+    home_copy(state, volume).is_some_and(|copy| {
+        copy.was_sent && (is_early || copy.epoch >= body.last_epoch || awaits_target(state, volume))
+    })
+}
+
+/// Returns whether the target of the last move has not reported since a restore. If the backup was
+/// taken during the last pass, only that node knows whether the move succeeded.
+fn awaits_target(state: &State, volume: &Volume) -> bool {
+    let body = &volume.body;
+    let failed = body.failure.as_ref().map(|failure| failure.to);
+    // A cancelled move leaves no record of its target.
+    let target = body.moving.map(|moving| moving.to).or(failed);
+
+    unreported_nodes(state).any(|node| target.is_none_or(|target| target == node.id))
+}
+
+/// Returns the nodes whose description is still the one from the managers' backup.
+pub(crate) fn unreported_nodes(state: &State) -> impl Iterator<Item = &Node> {
+    let epoch = state.cluster().map_or(0, |cluster| cluster.epoch);
+    state
+        .nodes()
+        .map(AsRef::as_ref)
+        .filter(move |node: &&Node| {
+            let reported = &node.description.extensions;
+            // Older releases do not report the epoch.
+            if reported.feature_level < FeatureLevel::PROJECTS {
+                return epoch > 0 && node.status.state == NodeState::Down;
+            }
+            reported.cluster_epoch < u64::from(epoch)
+        })
 }
 
 fn was_restored(state: &State) -> bool {

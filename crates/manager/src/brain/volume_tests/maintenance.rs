@@ -143,6 +143,31 @@ fn restored_managers_finish_a_move_that_ended_after_their_backup() {
 }
 
 #[test]
+fn managers_restored_to_the_last_pass_of_a_move_wait_for_its_target() {
+    for has_arrived in [true, false] {
+        for mut world in databases(Follow) {
+            super::request_move(&mut world, "data", 3).unwrap();
+            world.transfer();
+            let epoch = world.volume("data").last_epoch;
+            world.edit_copy(1, "data", |copy| copy.was_sent = true);
+
+            mark_restored(&mut world);
+            world.fail_transfers();
+            assert!(world.running("db").is_empty());
+
+            if has_arrived {
+                world.edit_copy(3, "data", |copy| {
+                    (copy.epoch, copy.has_task_data) = (epoch, true);
+                });
+            }
+            world.describe(3, |node| node.extensions.cluster_epoch = 1);
+            world.settle();
+            assert_eq!(world.running("db"), [if has_arrived { 3 } else { 1 }]);
+        }
+    }
+}
+
+#[test]
 fn restored_managers_do_not_choose_between_two_used_copies() {
     for mut world in databases(Prefer) {
         mark_restored(&mut world);

@@ -4,12 +4,14 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
     io::ErrorKind,
+    path::Path,
     time::Duration,
 };
 
 use axum::body::{Body, to_bytes};
 use futures_util::future::join_all;
 use http::{Request, header};
+use serde::{Deserialize, Serialize};
 use shoal_manager::{State, bound_data_paths};
 use shoal_types::{
     NodeId,
@@ -30,16 +32,26 @@ use crate::{
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_PATHS: usize = 1000;
+/// The number of subdirectories in which a node looks for a file.
+const MAX_DIRECTORIES: usize = 100;
 const MAX_RESPONSE_BYTES: usize = 8 << 20;
 
-/// Whether each path has files. A path that cannot be read is left out.
-type Answer = BTreeMap<String, bool>;
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Content {
+    Nothing,
+    /// Subdirectories without any files.
+    Directories,
+    Files,
+}
+
+/// The content of each path. A path that cannot be read is left out.
+type Answer = BTreeMap<String, Content>;
 
 /// `POST /host-paths/check`, which the leader sends to each node.
 pub(super) async fn check(Json(request): Json<wire::HostPathCheck>) -> ApiResult<Json<Answer>> {
     check_count(request.paths.len())?;
     let paths = request.paths.into_iter();
-    let answers = paths.filter_map(|path| has_files(&path).map(|found| (path, found)));
+    let answers = paths.filter_map(|path| content_of(Path::new(&path)).map(|found| (path, found)));
     let answer = spawn_blocking(move || answers.collect::<Answer>()).await;
     Ok(Json(answer.unwrap_or_default()))
 }
@@ -53,17 +65,46 @@ fn check_count(count: usize) -> ApiResult<()> {
     Ok(())
 }
 
-fn has_files(path: &str) -> Option<bool> {
-    match fs::read_dir(path) {
-        Ok(entries) => {
-            let mut entries = entries.map_while(Result::ok);
-            Some(entries.any(|entry| entry.file_name() != "lost+found"))
-        }
-        Err(error) => match error.kind() {
-            ErrorKind::NotFound => Some(false),
-            ErrorKind::NotADirectory => Some(fs::metadata(path).is_ok()),
+fn content_of(path: &Path) -> Option<Content> {
+    if let Err(error) = fs::read_dir(path) {
+        return match error.kind() {
+            ErrorKind::NotADirectory if path.exists() => Some(Content::Files),
+            ErrorKind::NotFound | ErrorKind::NotADirectory => Some(Content::Nothing),
             _ => None,
-        },
+        };
+    }
+
+    let (mut pending, mut directories) = (vec![path.to_owned()], 0);
+    while let Some(directory) = pending.pop() {
+        // What cannot be searched may hold files.
+        let Ok(entries) = fs::read_dir(directory) else {
+            return Some(Content::Files);
+        };
+        let entries = entries.map_while(Result::ok);
+        for entry in entries.filter(|entry| entry.file_name() != "lost+found") {
+            if directories == MAX_DIRECTORIES || !entry.file_type().is_ok_and(|kind| kind.is_dir())
+            {
+                return Some(Content::Files);
+            }
+            directories += 1;
+            pending.push(entry.path());
+        }
+    }
+    Some(if directories == 0 {
+        Content::Nothing
+    } else {
+        Content::Directories
+    })
+}
+
+/// Empty directories count only if nothing else tells the nodes apart.
+fn has_files(content: Content, all_nodes: &[Content]) -> bool {
+    match content {
+        Content::Nothing => false,
+        Content::Directories => {
+            all_nodes.contains(&Content::Nothing) && !all_nodes.contains(&Content::Files)
+        }
+        Content::Files => true,
     }
 }
 
@@ -105,6 +146,10 @@ pub(super) async fn survey(
     let answers = join_all(questions).await;
 
     let surveys = mounts.into_iter().map(|(spec, path)| {
+        let known = answers.iter().flatten();
+        let contents: Vec<Content> = known
+            .filter_map(|answer| answer.get(&path).copied())
+            .collect();
         let found = nodes
             .iter()
             .zip(&answers)
@@ -113,7 +158,8 @@ pub(super) async fn survey(
                 hostname: node.description.hostname.clone(),
                 has_files: answer
                     .as_ref()
-                    .and_then(|answer| answer.get(&path).copied()),
+                    .and_then(|answer| answer.get(&path))
+                    .map(|content| has_files(*content, &contents)),
                 meets_constraints: Constraint::all_match(&spec.task.placement.constraints, node),
             });
         let nodes = found.collect();
@@ -142,4 +188,46 @@ async fn ask(backend: &Backend, node: NodeId, check: &wire::HostPathCheck) -> Op
         .await
         .ok()?;
     serde_json::from_slice(&body).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        Content::{Directories, Files, Nothing},
+        *,
+    };
+
+    #[test]
+    fn subdirectories_are_searched_for_files() {
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path();
+        fs::create_dir(root.join("lost+found")).unwrap();
+        assert_eq!(content_of(root), Some(Nothing));
+        assert_eq!(content_of(&root.join("a")), Some(Nothing));
+
+        fs::create_dir_all(root.join("a/b")).unwrap();
+        assert_eq!(content_of(root), Some(Directories));
+
+        fs::write(root.join("a/b/film"), "").unwrap();
+        assert_eq!(content_of(root), Some(Files));
+        assert_eq!(content_of(&root.join("a/b/film")), Some(Files));
+    }
+
+    #[test]
+    fn a_tree_that_is_too_large_to_search_counts_as_files() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::create_dir_all(directory.path().join("a/".repeat(MAX_DIRECTORIES + 1))).unwrap();
+        assert_eq!(content_of(directory.path()), Some(Files));
+    }
+
+    #[test]
+    fn files_take_precedence_over_empty_directories() {
+        for (nodes, expected) in [
+            ([Nothing, Directories, Files], [false, false, true]),
+            ([Nothing, Directories, Nothing], [false, true, false]),
+            ([Directories; 3], [false; 3]),
+        ] {
+            assert_eq!(nodes.map(|content| has_files(content, &nodes)), expected);
+        }
+    }
 }

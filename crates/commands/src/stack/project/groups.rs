@@ -137,7 +137,7 @@ async fn locate_host_paths(
 ) -> Result {
     if specs(&deployment.desired)
         .flat_map(mounts)
-        .all(|mount| mount.kind != "bind")
+        .all(|mount| host_paths::path_of(mount).is_none())
     {
         return Ok(());
     }

@@ -56,7 +56,7 @@ pub(super) fn of(spec: &TaskSpec) -> impl Iterator<Item = HostPath<'_>> {
     })
 }
 
-/// Returns the sources of the service's bind mounts, unless it expects other files on each node.
+/// Returns the host paths that the service mounts, unless it expects other files on each node.
 pub fn bound_data_paths(state: &State, service: &Service) -> BTreeSet<String> {
     let spec = &service.spec;
     if !spec.extensions.compose
@@ -67,9 +67,9 @@ pub fn bound_data_paths(state: &State, service: &Service) -> BTreeSet<String> {
     }
 
     let mounts = spec.task.container.mounts.iter();
-    let binds = mounts.filter(|mount| matches!(mount.kind, MountKind::Bind(_)));
-    binds
+    mounts
         .filter_map(source)
+        .filter(|path| path.is_absolute())
         .map(|path| path.display().to_string())
         .collect()
 }

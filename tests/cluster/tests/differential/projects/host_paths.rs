@@ -12,7 +12,7 @@ use super::target::isolated_hosts;
 
 const COMPOSE: &str = r"
 name: app
-volumes: {rows: }
+volumes: {rows: , media: {driver_opts: {type: none, o: bind, device: /mnt/host/a}}}
 x-common: &common
   image: busybox
   command: sleep 1000
@@ -21,6 +21,7 @@ x-common: &common
   deploy: {update_config: {monitor: 200ms}}
 services:
   reader: {<<: *common, volumes: [/mnt/host/a:/data:ro], scale: 2}
+  player: {<<: *common, volumes: [media:/data:ro]}
   writer: {<<: *common, volumes: [/mnt/host/new/:/data, rows:/rows]}
   db: {<<: *common, volumes: [rows:/rows]}
 ";
@@ -42,11 +43,12 @@ fn services_run_only_on_the_node_that_has_their_files() {
         &shoal(manager, &format!("deploy --yes -f {path}")),
         &[
             "has files on node3, so app_reader runs only there",
+            "has files on node3, so app_player runs only there",
             "has files on node1, so app_writer runs only there",
             "Group on node1: app_db, app_writer",
         ],
     );
-    for task in ["reader.1", "reader.2", "writer.1"] {
+    for task in ["reader.1", "reader.2", "player.1", "writer.1"] {
         assert_eq!(
             shoal(manager, &format!("exec app_{task} ls /data")),
             "film\n"

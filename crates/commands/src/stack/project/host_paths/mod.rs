@@ -87,7 +87,11 @@ pub(super) fn apply(
 /// Gives `spec` the constraints that were added to `current`, for the paths that both mount.
 pub(super) fn keep(spec: &mut ServiceSpec, current: &ServiceSpec) {
     let mut kept = added_to(current);
-    kept.retain(|path, _| mounts(spec).iter().any(|mount| mount.source == *path));
+    kept.retain(|path, _| {
+        mounts(spec)
+            .iter()
+            .any(|mount| path_of(mount) == Some(path.as_str()))
+    });
     if kept.is_empty() {
         return;
     }
@@ -216,7 +220,7 @@ impl<'a> Case<'a> {
     fn old_mount(&self) -> Option<&'a Mount> {
         mounts(self.old?)
             .iter()
-            .find(|mount| mount.source == self.survey.path)
+            .find(|mount| path_of(mount) == Some(self.survey.path.as_str()))
     }
 
     /// Prefers the host name, which a machine keeps when it joins again.
@@ -293,6 +297,20 @@ fn restrict(spec: &mut ServiceSpec, added: &Added) {
             serde_json::json!(added).to_string(),
         );
     }
+}
+
+/// Returns the host path of a bind mount, or of a volume with the option `o: bind`.
+pub(super) fn path_of(mount: &Mount) -> Option<&str> {
+    if mount.kind == "bind" {
+        return Some(&mount.source);
+    }
+
+    let driver = mount.volume_options.as_ref()?.driver_config.as_ref()?;
+    let device = driver.options.get("device")?;
+    let mut flags = driver.options.get("o")?.split(',');
+    flags
+        .any(|flag| matches!(flag, "bind" | "rbind"))
+        .then_some(device.as_str())
 }
 
 pub(super) fn is_created(mount: &Mount) -> bool {

@@ -144,3 +144,16 @@ fn a_rollback_keeps_the_current_nodes() {
         assert_eq!(recorded, current, "{answers}");
     }
 }
+
+#[test]
+fn a_volume_that_binds_the_path_keeps_its_nodes() {
+    let (current, _) = deploy(&[], None, &verdict("-F"));
+    for (flags, expected) in [("bind", "==b"), ("ro,rbind", "==b"), ("addr=nas", "")] {
+        let options = json!({"DriverConfig": {"Options": {"o": flags, "device": "/m"}}});
+        let mut recorded = service(&[]);
+        recorded.container_mut().mounts =
+            typed(json!([{"Type": "volume", "Source": "media", "VolumeOptions": options}]));
+        keep(&mut recorded, &current);
+        assert_eq!(placement(&recorded), expected, "{flags}");
+    }
+}

@@ -16,6 +16,7 @@ use super::{
     limits::{self, MAX_FILES, MAX_NESTING},
     model::{Include, Project, Service},
     node::{Data, Node, first_document},
+    overrides,
     project_keys::{check_builds, complete_build},
     pwd,
     report::Report,
@@ -58,8 +59,8 @@ impl Document {
 
         if self.is_project {
             for (name, service) in &mut self.project.services.0 {
-                if let Some(base) = base.services.0.get(name) {
-                    service.networks.inherit_aliases(&base.networks);
+                if let Some(base) = base.services.0.get_mut(name) {
+                    overrides::prepare(base, service);
                 }
             }
         }
@@ -132,7 +133,10 @@ impl File<'_> {
             report.unparsed(&faults);
             pwd::record(&mounts, &root, self.environment, report);
         }
-        let resets = Resets::take(&mut root);
+        let mut resets = Resets::take(&mut root);
+        if self.is_project {
+            resets.add_empty_values(&root);
+        }
         faults.add(check(&mut root, self.is_project, &mut warnings));
         if self.is_project {
             super::command_line::apply(&mut root, &mut warnings, report);
@@ -325,6 +329,7 @@ impl File<'_> {
 
     fn include(&self, include: &Include, report: &mut Report) -> Project {
         let mut all = Project::default();
+        let mut first = None;
         for path in &include.path {
             let path = absolute(self.directory, path);
             let own = path.parent().unwrap_or_else(|| Path::new("/"));
@@ -332,6 +337,11 @@ impl File<'_> {
                 "" => own.to_owned(),
                 directory => absolute(self.directory, directory),
             };
+            if self.is_project && *first.get_or_insert_with(|| directory.clone()) != directory {
+                let message = "resolves relative paths from the directory of each file, whereas Compose uses that of the first file; set project_directory";
+                report.warning(self.name, "include", message, 0);
+            }
+
             let files: Vec<String> = include.env_file.iter().map(|f| self.absolute(f)).collect();
             let mut environment = Environment::read(&files, &directory, report);
             // The including project's variables take precedence.
@@ -397,7 +407,7 @@ impl File<'_> {
         };
         document.resets.clear(&["services", name], &mut whole);
         if self.is_project {
-            service.networks.inherit_aliases(&whole.networks);
+            overrides::prepare(&mut whole, &mut service);
         }
         whole.merge(service);
         Some(whole)

@@ -19,6 +19,7 @@ mod keys;
 mod limits;
 mod model;
 mod node;
+mod overrides;
 mod project;
 mod project_keys;
 mod pwd;
@@ -218,6 +219,7 @@ pub(crate) fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result
     {
         environment.set_default(pwd::NAME, &here.to_string_lossy());
     }
+    let is_named_by_files = sources.is_project && environment.get(PROJECT_NAME).is_none();
     let mut whole = Document::default();
     for (n, name) in files.iter().enumerate() {
         let file = File {
@@ -231,6 +233,13 @@ pub(crate) fn load(sources: &Sources, stack: &str, interpolates: bool) -> Result
         let mut document = file.read(&mut report);
         if !document.name.is_empty() {
             environment.set_default(PROJECT_NAME, &document.name);
+            if is_named_by_files && environment.get(PROJECT_NAME).as_ref() != Some(&document.name) {
+                let message = format!(
+                    "is ignored because an earlier file names the project; to use it as Compose does, pass --project-name {}",
+                    document.name
+                );
+                report.warning(name, "name", &message, 0);
+            }
         }
         if n == 0 {
             whole = document;

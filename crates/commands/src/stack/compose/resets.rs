@@ -5,6 +5,24 @@ use super::{
     node::{Data, Entry, Node},
 };
 
+/// The service keys that an empty string or zero resets in Compose, but not in `docker stack`.
+const RESET_IF_EMPTY: [&str; 14] = [
+    "cpuset",
+    "domainname",
+    "hostname",
+    "ipc",
+    "mem_limit",
+    "mem_reservation",
+    "memswap_limit",
+    "network_mode",
+    "oom_score_adj",
+    "pid",
+    "pids_limit",
+    "stop_signal",
+    "user",
+    "working_dir",
+];
+
 /// The paths of the values that are not merged.
 #[derive(Debug, Default)]
 pub(super) struct Resets(Vec<Vec<String>>);
@@ -15,6 +33,23 @@ impl Resets {
         let mut resets = Self::default();
         resets.find(root, &mut Vec::new());
         resets
+    }
+
+    /// Adds the keys in [`RESET_IF_EMPTY`] that a file sets to an empty string or zero.
+    pub(super) fn add_empty_values(&mut self, root: &Node) {
+        for service in root.get("services").map_or(&[][..], Node::entries) {
+            for entry in service.value.entries() {
+                let is_empty = entry.value.data == Data::Int(0)
+                    || matches!(entry.value.as_text(), Some("" | "0"));
+                if is_empty && RESET_IF_EMPTY.contains(&entry.key.as_str()) {
+                    self.0.push(vec![
+                        "services".to_owned(),
+                        service.key.clone(),
+                        entry.key.clone(),
+                    ]);
+                }
+            }
+        }
     }
 
     fn find(&mut self, node: &mut Node, path: &mut Vec<String>) {

@@ -97,6 +97,70 @@ fn a_project_keeps_inherited_aliases_and_a_stack_replaces_them() {
 }
 
 #[test]
+fn a_project_merges_services_as_compose_does() {
+    let twice = "secrets: [{source: p, target: x}, {source: p, target: z}]";
+    for (base, over, expected) in [
+        (twice, "tty: false", Some(twice)),
+        ("secrets: [p]", "secrets: [q]", Some("secrets: [p, q]")),
+        (
+            "secrets: [p]",
+            "secrets: [{source: q, target: /run/secrets/p}]",
+            None,
+        ),
+        ("configs: [p]", "configs: [{source: q, target: /p}]", None),
+        ("devices: ['/dev/x:r']", "devices: ['/dev/y:/dev/x']", None),
+        (
+            "tmpfs: [/u, '/t:size=1m']",
+            "tmpfs: [/t]",
+            Some("tmpfs: [/u, /t]"),
+        ),
+        (
+            "healthcheck: {test: x}",
+            "healthcheck: {disable: true}",
+            None,
+        ),
+        ("user: me, mem_limit: 9m", "user: '', mem_limit: 0", None),
+    ] {
+        let expected = expected.unwrap_or(over);
+        let first = format!("services: {{a: {{image: x, {base}}}, b: {{extends: a, {over}}}}}");
+        let second = format!("services: {{a: {{{over}}}, c: {{image: x, {expected}}}}}");
+
+        let services = loaded_as(true, &[&first, &second]).project.services.0;
+
+        assert_eq!(services["a"], services["c"], "{over}");
+        assert_eq!(services["b"], services["c"], "{over}");
+    }
+}
+
+#[test]
+fn a_project_warns_about_another_name_in_a_later_file() {
+    for (later, warns) in [("name: one", false), ("name: two", true)] {
+        let loaded = loaded_as(true, &["name: one\nservices: {a: {image: x}}", later]);
+
+        let warnings = loaded.report.warnings().concat();
+        assert_eq!(warnings.contains("--project-name"), warns, "{warnings}");
+    }
+}
+
+#[test]
+fn a_project_warns_about_an_include_from_two_directories() {
+    let directory = tempfile::tempdir().unwrap();
+    let other = directory.path().join("other.yaml");
+    std::fs::write(&other, "services: {a: {image: x}}").unwrap();
+    let second = directory.path().join("sub/other.yaml");
+    std::fs::create_dir(directory.path().join("sub")).unwrap();
+    std::fs::copy(&other, &second).unwrap();
+
+    for (option, warns) in [("", true), (", project_directory: .", false)] {
+        let paths = format!("'{}', '{}'", other.display(), second.display());
+        let loaded = loaded_as(true, &[&format!("include: [{{path: [{paths}]{option}}}]")]);
+
+        let warnings = loaded.report.warnings().concat();
+        assert_eq!(warnings.contains("project_directory"), warns, "{warnings}");
+    }
+}
+
+#[test]
 fn a_later_file_can_reset_a_build_option() {
     let files = [
         "services: {a: {build: {context: ., target: dev}}}",

@@ -60,6 +60,12 @@ pub(super) fn collect(
             }
         };
         match sources.get_mut(&path_clean::clean(loaded.directory.join(path))) {
+            Some(source) if source.setting.is_some_and(|other| other != setting) => {
+                report.problem(
+                    &[KEY, path],
+                    "conflicts with another entry for the same path; remove one of them",
+                );
+            }
             Some(source) => source.setting = Some(setting),
             None => report.warning_at(
                 &[KEY, path],

@@ -215,3 +215,16 @@ fn data_stays_visible_when_its_parent_is_mounted_instead() {
         assert_eq!(deployed.mounts(), ["s_data[]:/data", "s_data[]:/data/up"]);
     }
 }
+
+#[test]
+fn two_settings_for_one_path_are_refused() {
+    let text = mounting("./d:/d") + "x-shoal-mounts: {./d: data, d: files}";
+
+    let error = deploy(&text, &[("d/a", 1)], &Earlier::default()).err();
+
+    let message = error.unwrap().to_string();
+    assert!(
+        message.contains("conflicts with another entry"),
+        "{message}"
+    );
+}

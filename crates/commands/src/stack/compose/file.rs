@@ -46,6 +46,8 @@ pub(super) struct Document {
     pub(super) project: Project,
     pub(super) name: String,
     resets: Resets,
+    /// The services whose `build` section has no `context`.
+    default_contexts: Vec<String>,
     /// Selects the rules of `shoal deploy`.
     is_project: bool,
 }
@@ -60,6 +62,7 @@ impl Document {
         if self.is_project {
             for (name, service) in &mut self.project.services.0 {
                 if let Some(base) = base.services.0.get_mut(name) {
+                    overrides::warn_kept_values(name, base, service, report);
                     overrides::prepare(base, service);
                 }
             }
@@ -141,6 +144,7 @@ impl File<'_> {
         if self.is_project {
             super::command_line::apply(&mut root, &mut warnings, report);
             let invalid = check_builds(&root, &mut warnings);
+            super::project_keys::warn_invalid_values(&root, &mut warnings);
             report.unparsed(&invalid);
             faults.add(invalid);
         }
@@ -150,8 +154,10 @@ impl File<'_> {
         faults.add(invalid);
         let name = root.get("name").and_then(Node::as_text).unwrap_or_default();
         let name = name.to_owned();
+        let default_contexts = super::project_keys::default_contexts(&root);
         report.file(self.name, root, faults, warnings);
         Document {
+            default_contexts,
             project,
             name,
             resets,
@@ -396,6 +402,16 @@ impl File<'_> {
             let file = absolute(self.directory, &base.file);
             let directory = file.parent().unwrap_or_else(|| Path::new("/"));
             let document = self.read_referenced(&file.to_string_lossy(), directory, report)?;
+            if self.is_project
+                && directory != self.directory
+                && service.build.0.context.is_empty()
+                && document.default_contexts.contains(&base.service)
+            {
+                report.warning_at(
+                    &path,
+                    "builds in the directory of the extended file, whereas Compose uses the project's; set build.context to choose",
+                );
+            }
             document.project.services.0.get(&base.service).cloned()
         };
         let Some(mut whole) = found else {
@@ -407,6 +423,7 @@ impl File<'_> {
         };
         document.resets.clear(&["services", name], &mut whole);
         if self.is_project {
+            overrides::warn_kept_values(name, &whole, &service, report);
             overrides::prepare(&mut whole, &mut service);
         }
         whole.merge(service);

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::{model::Service, service_parts::FileUse};
+use super::{model::Service, report::Report, service_parts::FileUse, startup::Condition};
 
 /// Adjusts both services, so that merging `over` into `base` gives the same result as in Compose.
 pub(super) fn prepare(base: &mut Service, over: &mut Service) {
@@ -16,6 +16,37 @@ pub(super) fn prepare(base: &mut Service, over: &mut Service) {
         && over.disable
     {
         base.test.0.clear();
+    }
+}
+
+/// Warns about the inherited values that Compose would drop. They are kept, because deployed
+/// projects may depend on them.
+pub(super) fn warn_kept_values(name: &str, base: &Service, over: &Service, report: &mut Report) {
+    for (variable, value) in &over.environment.0 {
+        if value.is_none()
+            && base
+                .environment
+                .0
+                .get(variable)
+                .is_some_and(Option::is_some)
+        {
+            report.warning_at(
+                &["services", name, "environment", variable],
+                "keeps its inherited value, whereas Compose unsets it; to unset it, use !reset",
+            );
+        }
+    }
+
+    for (service, dependency) in &over.depends_on.0 {
+        let inherited = base.depends_on.0.get(service);
+        if dependency.condition.is_empty()
+            && inherited.is_some_and(|old| old.known_condition() != Some(Condition::Started))
+        {
+            report.warning_at(
+                &["services", name, "depends_on", service],
+                "keeps its inherited condition, whereas Compose uses service_started; set condition to choose",
+            );
+        }
     }
 }
 

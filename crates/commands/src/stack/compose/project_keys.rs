@@ -11,6 +11,8 @@ use super::{
     field::Field,
     model::Build,
     node::{Data, Node},
+    startup::Dependency,
+    values::string_or_list,
 };
 
 /// The service keys that only `shoal deploy` implements, and that `docker stack` parses and ignores.
@@ -83,6 +85,42 @@ pub(super) fn check_builds(root: &Node, warnings: &mut Warnings) -> Faults {
         }
     }
     faults
+}
+
+/// Warns about invalid values that are ignored, because earlier releases accepted them.
+pub(super) fn warn_invalid_values(root: &Node, warnings: &mut Warnings) {
+    let services = root.get("services").map_or(&[][..], Node::entries);
+    for entry in services.iter().flat_map(|service| service.value.entries()) {
+        let value = &entry.value;
+        let (is_valid, message) = match (entry.key.as_str(), &value.data) {
+            ("pull_policy", _) => (value.as_text().is_some(), "is ignored: it must be a string"),
+            ("depends_on", Data::Map(entries)) => (
+                entries
+                    .iter()
+                    .all(|entry| Dependency::read(&entry.value).is_ok()),
+                "has options that are ignored: condition must be a string, and required a boolean",
+            ),
+            ("depends_on", _) => (
+                string_or_list(value).is_ok(),
+                "is ignored: it must be a list of services or a mapping",
+            ),
+            _ => continue,
+        };
+        if !is_valid {
+            warnings.add(&entry.key, message, entry.line);
+        }
+    }
+}
+
+/// Returns the services whose `build` section has options, but no `context`.
+pub(super) fn default_contexts(root: &Node) -> Vec<String> {
+    let lacks_context =
+        |build: &Node| !build.entries().is_empty() && build.get("context").is_none();
+    let services = root.get("services").map_or(&[][..], Node::entries).iter();
+    services
+        .filter(|service| service.value.get("build").is_some_and(lacks_context))
+        .map(|service| service.key.clone())
+        .collect()
 }
 
 /// Resolves the paths of a build against `directory`. `is_referenced` is true for an included or extended file, whose default

@@ -307,3 +307,36 @@ fn a_service_that_is_never_restarted_is_a_migration_unless_it_serves() {
     let once = names.map(|name| defaults::runs_once(spec(&desired, name)));
     assert_eq!(once, [true, true, false, false, false]);
 }
+
+#[test]
+fn kept_and_ignored_values_get_a_warning() {
+    let base = "services: {b: {build: {target: t}, environment: {SHOAL_UNSET: x}, \
+                depends_on: {db: {condition: service_healthy}}}}";
+    for (keys, expected) in [
+        ("build: .", None),
+        ("user: u", Some("set build.context")),
+        (
+            "environment: [SHOAL_UNSET]",
+            Some("keeps its inherited value"),
+        ),
+        ("depends_on: [db]", Some("keeps its inherited condition")),
+        ("depends_on: 5", Some("must be a list of services")),
+        (
+            "depends_on: {db: {required: maybe}}",
+            Some("required a boolean"),
+        ),
+        ("pull_policy: [1]", Some("must be a string")),
+    ] {
+        let text = format!(
+            "services: {{db: {{image: x}}, a: {{extends: {{file: sub/b.yaml, service: b}}, {keys}}}}}"
+        );
+
+        let (_root, loaded) = load(&[("compose.yaml", &text), ("sub/b.yaml", base)]);
+
+        let warnings = loaded.report.warnings().join("\n");
+        match expected {
+            Some(text) => assert!(warnings.contains(text), "{keys}: {warnings}"),
+            None => assert_eq!(warnings, ""),
+        }
+    }
+}

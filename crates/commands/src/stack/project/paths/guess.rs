@@ -92,7 +92,7 @@ pub(super) fn guess(path: &str, targets: &[&str], local: &Local) -> Option<Guess
             let sources = files.iter().filter(|file| is_source_file(file)).count();
             (2 * sources >= files.len()).then_some(Guess::Files)
         })
-        // Programs keep their state in a hidden directory, such as `~/.ollama`.
+        // Programs keep their state in a hidden directory, such as `~/.myapp`.
         .or_else(|| {
             targets
                 .iter()

@@ -67,8 +67,10 @@ impl FeatureLevel {
     pub const OPERATIONS: Self = Self(5);
     /// Nodes handle services with Compose's behaviour, volume groups and stored deployments.
     pub const PROJECTS: Self = Self(6);
+    /// Nodes handle the router's proxy settings, device requests, and an encrypted `ingress` network.
+    pub const HOSTING: Self = Self(7);
     /// The highest level that this build supports.
-    pub const CURRENT: Self = Self::PROJECTS;
+    pub const CURRENT: Self = Self::HOSTING;
 }
 
 impl fmt::Display for FeatureLevel {

@@ -80,8 +80,13 @@ fn content_of(path: &Path) -> Option<Content> {
         let Ok(entries) = fs::read_dir(directory) else {
             return Some(Content::Files);
         };
-        let entries = entries.map_while(Result::ok);
-        for entry in entries.filter(|entry| entry.file_name() != "lost+found") {
+        for entry in entries {
+            let Ok(entry) = entry else {
+                return Some(Content::Files);
+            };
+            if entry.file_name() == "lost+found" {
+                continue;
+            }
             if directories == MAX_DIRECTORIES || !entry.file_type().is_ok_and(|kind| kind.is_dir())
             {
                 return Some(Content::Files);

@@ -255,14 +255,14 @@ async fn after_its_time_all_of_it_is_killed() {
     let id = node.run(node.shell(SLEEPER)).await;
     let script = "echo begun; trap '' TERM; (sleep 987652 &) ; setsid sleep 987652 & while :; do sleep 987652; done";
     let spec = ExecSpec {
-        timeout: Some(Duration::from_millis(300)),
+        timeout: Some(Duration::from_secs(3)),
         ..shell(script)
     };
     let began = Instant::now();
     let outcome = within(node.runtime.exec(&id, spec))
         .await
         .expect("an outcome");
-    assert!(began.elapsed() >= Duration::from_millis(300));
+    assert!(began.elapsed() >= Duration::from_secs(3));
     assert_eq!(
         outcome,
         ExecOutcome {

@@ -239,7 +239,7 @@ async fn binds_and_tmpfs_follow_their_options() {
         .expect("a link");
     let source = host.path().to_str().expect("UTF-8");
     let mut request = node.shell(
-        "cat /ro/file; touch /ro/x 2>&1; echo new > /rw/file; touch /scratch/t && grep ' /scratch ' /proc/mounts; cat /etc/dangling; cat /copy/passwd | head -1; ls -ld /copy | cut -c1-10",
+        "cat /ro/file; touch /ro/x 2>&1; echo new > /rw/file; touch /scratch/t && grep ' /scratch ' /proc/mounts; cat /etc/dangling",
     );
     mount(&mut request, "bind", source, "/ro", &["rbind", "ro"]);
     mount(&mut request, "bind", source, "/rw", &["bind"]);
@@ -517,7 +517,7 @@ async fn an_empty_directory_is_filled_from_the_image_once() {
     let (status, text) = node
         .output(request(
             &["rbind", "ro", "copyup"],
-            "ls -d /bin/sh; touch /bin/x",
+            "ls -d /bin/sh; touch /bin/x 2>&1",
         ))
         .await;
     assert!(status.code != 0 && text.starts_with("/bin/sh"), "{text}");

@@ -68,8 +68,9 @@ async fn a_kept_layer_in_a_sandbox_is_not_volatile_either() {
 #[tokio::test]
 async fn a_layer_that_is_still_mounted_is_not_mounted_again() {
     let node = Node::start().await;
-    let request = kept(&node, "echo up; test -e /again || exec sleep 1000");
+    let request = kept(&node, "test -e /again && exit; echo up; exec sleep 1000");
     let id = node.run(request.clone()).await;
+    node.wait_for_output(&id, "up").await;
     let state = node.runtime.state(&id).await.expect("an answer");
     let Some(Phase::Running(started)) = state.map(|state| state.phase) else {
         panic!("it runs");

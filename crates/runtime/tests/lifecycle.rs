@@ -91,12 +91,19 @@ async fn a_paused_container_stands_still_and_can_be_killed() {
     node.runtime.pause(&id).await.expect("is paused already");
     let paused = |state: Option<ContainerState>| state.expect("it exists").paused;
     assert!(paused(node.runtime.state(&id).await.expect("an answer")));
-    // What was on its way when it was stopped may still come.
+    // Output from before the pause can still arrive. Then the log must stop growing.
     let pause = std::time::Duration::from_millis(50);
-    tokio::time::sleep(pause).await;
-    let before = node.text(&id).await.len();
-    tokio::time::sleep(pause).await;
-    assert_eq!(node.text(&id).await.len(), before);
+    within(async {
+        let (mut length, mut unchanged) = (0, 0);
+        while unchanged < 10 {
+            tokio::time::sleep(pause).await;
+            let now = node.text(&id).await.len();
+            unchanged = if now == length { unchanged + 1 } else { 0 };
+            length = now;
+        }
+    })
+    .await;
+
     node.runtime.kill(&id).await.expect("is killed");
     let status = within(node.runtime.wait(&id)).await.expect("ends");
     assert_eq!(status.code, 137);

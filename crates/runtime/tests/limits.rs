@@ -66,7 +66,7 @@ async fn a_container_cannot_have_more_processes_than_it_may() {
 async fn a_container_at_its_limit_of_processes_goes_on_when_some_have_ended() {
     let node = Node::start().await;
     let script = "sleep 100 & a=$!; sleep 100 & b=$!; \
-        sh -c 'sleep 100 & wait' || echo refused; kill $a $b; wait; sleep 0 && echo recovered";
+        sh -c 'sleep 100 & wait' 2>&1 || echo refused; kill $a $b; wait; sleep 0 && echo recovered";
     let mut request = node.shell(script);
     let mut pids = LinuxPids::default();
     pids.set_limit(4);
@@ -252,7 +252,7 @@ async fn what_a_container_writes_to_its_etc_files_is_not_in_the_hosts_run() {
 #[tokio::test]
 async fn limits_can_be_changed_while_a_container_runs() {
     let node = Node::start().await;
-    let mut request = node.shell("sleep 1000 & exec sleep 1000");
+    let mut request = node.shell("sleep 1000 & echo forked; exec sleep 1000");
     let mut memory = LinuxMemory::default();
     memory.set_limit(Some(16 << 20)).set_swap(Some(32 << 20));
     let mut cpu = LinuxCpu::default();
@@ -261,6 +261,8 @@ async fn limits_can_be_changed_while_a_container_runs() {
         .set_memory(Some(memory))
         .set_cpu(Some(cpu));
     let id = node.run(request).await;
+    node.wait_for_output(&id, "forked").await;
+
     // Beyond what memory and swap together may be so far, and then back.
     for size in [64 << 20, 20 << 20] {
         let mut memory = LinuxMemory::default();

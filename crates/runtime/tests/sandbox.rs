@@ -80,7 +80,7 @@ async fn a_container_in_a_sandbox_is_like_any_other() {
 #[tokio::test(flavor = "multi_thread")]
 async fn nobody_finds_what_another_left() {
     let node = Node::start().await;
-    let script = "cat /dev/shm/* /tmp/* /dev/left; echo x > /dev/shm/left; echo x > /tmp/left; \
+    let script = "cat /dev/shm/* /tmp/* /dev/left 2>&1; echo x > /dev/shm/left; echo x > /tmp/left; \
                   mknod /dev/left p; hostname; echo done";
     let shell = || node.shell(script);
     for _ in 0..3 {

@@ -144,7 +144,7 @@ async fn a_terminal_of_its_own_can_be_typed_on_and_sized() {
 
     let spec = ExecStart {
         terminal: true,
-        ..command(&["cat"])
+        ..command(&["sleep", "1000"])
     };
     let running = node.runtime.start_exec(&id, spec).await.expect("runs");
     let (pid, ended) = (running.pid, running.wait());

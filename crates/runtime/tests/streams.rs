@@ -56,7 +56,7 @@ async fn create(node: &Node, request: CreateRequest) -> String {
 async fn a_client_that_attached_before_the_start_misses_nothing() {
     let node = Node::start().await;
     for discard in [false, true] {
-        let mut request = node.shell("printf 'a prompt> '; usleep 50000; echo bad >&2; exit 3");
+        let mut request = node.shell("printf 'a prompt> '; echo bad >&2; exit 3");
         request.log = LogConfig {
             discard,
             ..LogConfig::default()
@@ -70,7 +70,10 @@ async fn a_client_that_attached_before_the_start_misses_nothing() {
         let errors = node.runtime.attach(&id, false, true).await;
         node.runtime.start(&id).await.expect("starts");
         let expected = [(1, "a prompt> ".to_owned()), (2, "bad\n".to_owned())];
-        assert_eq!(frames(both).await, expected);
+        // The streams are separate pipes, so they can arrive in either order.
+        let mut received = frames(both).await;
+        received.sort();
+        assert_eq!(received, expected);
         assert_eq!(frames(errors.expect("attaches")).await, expected[1..]);
         let state = node.runtime.state(&id).await.expect("an answer");
         let phase = state.expect("it exists").phase;

@@ -184,7 +184,8 @@ async fn a_stopped_supervisor_costs_neither_status_nor_output() {
 async fn no_line_is_lost_or_doubled_when_supervisors_are_killed_under_load() {
     const LINES: usize = 30_000;
     let node = Node::start().await;
-    let id = node.run(node.shell(&format!("seq 1 {LINES}"))).await;
+    let script = format!("seq 1 {LINES}; exec sleep 1000");
+    let id = node.run(node.shell(&script)).await;
     let follower = {
         let options = LogOptions {
             follow: true,
@@ -198,25 +199,12 @@ async fn no_line_is_lost_or_doubled_when_supervisors_are_killed_under_load() {
                 .collect::<Vec<_>>(),
         )
     };
-    let mut killed = 0;
-    while killed < 8 {
-        let before = node.runtime.supervisor_pid().await;
-        let state = node
-            .runtime
-            .state(&id)
-            .await
-            .expect("an answer")
-            .expect("it exists");
-        if matches!(state.phase, Phase::Exited(_)) {
-            break;
-        }
-        if let Some(pid) = before {
-            kill(pid);
-            killed += 1;
-            node.new_supervisor_than(pid).await;
-        }
+
+    for _ in 0..8 {
+        node.new_supervisor_than(node.kill_supervisor().await).await;
     }
-    assert!(killed > 0, "the container was too fast");
+    node.wait_for_output(&id, &format!("{LINES}\n")).await;
+    node.runtime.kill(&id).await.expect("is killed");
     within(node.runtime.wait(&id)).await.expect("ends");
     let expected: Vec<String> = (1..=LINES).map(|number| format!("{number}\n")).collect();
     let logged: Vec<String> = node
@@ -233,7 +221,7 @@ async fn no_line_is_lost_or_doubled_when_supervisors_are_killed_under_load() {
         .collect();
     assert!(
         logged == expected,
-        "{} lines, {} distinct, after {killed} kills",
+        "{} lines, {} distinct",
         logged.len(),
         logged.iter().collect::<BTreeSet<_>>().len()
     );

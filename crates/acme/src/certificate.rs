@@ -10,6 +10,9 @@ use shoal_types::{
 };
 use x509_parser::{certificate::X509Certificate, extensions::GeneralName, prelude::FromDer as _};
 
+/// The host of the default certificate, which may be valid for any names.
+pub const ANY_HOST: &str = "*";
+
 /// The reason why a certificate cannot serve a host. The messages never quote the key.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateError {
@@ -65,7 +68,7 @@ pub(crate) fn check(pem: &[u8], host: &str) -> Result<Validity, CertificateError
             _ => None,
         })
         .collect();
-    if !names.iter().any(|name| covers(name, host)) {
+    if host != ANY_HOST && !names.iter().any(|name| covers(name, host)) {
         let shown = names[..names.len().min(5)].join(", ");
         let (host, names) = (host.to_owned(), shown.escape_debug().to_string());
         return Err(CertificateError::WrongHost { host, names });

@@ -12,7 +12,7 @@ mod probe;
 
 use std::pin::Pin;
 
-pub use certificate::{CertificateError, Validity, check_own, split_pem, validity};
+pub use certificate::{ANY_HOST, CertificateError, Validity, check_own, split_pem, validity};
 pub use client::{ChallengeKind, Client, ExternalAccount, NewOrder, RenewalWindow};
 pub use error::{AcmeError, ErrorKind};
 pub use https::{Https, check_roots, is_https_url};

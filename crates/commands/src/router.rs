@@ -4,13 +4,13 @@ use clap::{Args, Subcommand};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use shoal_api_types::{
     client::{ByteStream, Call, Client, ClientError},
-    wire::RouterSpec,
+    wire::{ListenerSpec, RouterSpec},
 };
 
 use crate::{
     error::{CliError, Result},
     input_files, inspect,
-    opts::{ObjectFormat, assign},
+    opts::{GoDuration, ObjectFormat, assign},
     output,
     session::Session,
 };
@@ -68,9 +68,27 @@ pub(crate) struct UpdateArgs {
     /// PEM file with additional root certificates for connections to the CA
     #[arg(long, value_name = "file")]
     acme_root: Option<String>,
+    /// Name of the secret with the certificate for clients that send no known server name
+    #[arg(long, value_name = "string")]
+    default_cert: Option<String>,
+    /// Timeout for a TLS handshake and for the headers of a request (default 10s)
+    #[arg(long, value_name = "duration")]
+    header_timeout: Option<GoDuration>,
+    /// Path at which each router answers a load balancer's health checks, for any host
+    #[arg(long, value_name = "string")]
+    health_path: Option<String>,
+    /// How long a request waits for a ready task (default 30s)
+    #[arg(long, value_name = "duration")]
+    hold_timeout: Option<GoDuration>,
+    /// How long a connection without requests stays open (default 75s)
+    #[arg(long, value_name = "duration")]
+    idle_timeout: Option<GoDuration>,
     /// Run the router only on the nodes that match a constraint; "" selects all nodes
     #[arg(long, value_name = "list")]
     nodes: Vec<String>,
+    /// How long a client may pause while it sends or receives a body (default 30s)
+    #[arg(long, value_name = "duration")]
+    stall_timeout: Option<GoDuration>,
     /// Create routes from the Traefik labels of services
     #[arg(long, value_name = "bool")]
     traefik_labels: Option<bool>,
@@ -80,7 +98,7 @@ pub(crate) struct UpdateArgs {
 }
 
 impl UpdateArgs {
-    fn apply(&self, spec: &mut RouterSpec) {
+    fn apply(&self, spec: &mut RouterSpec) -> Result {
         assign(&mut spec.access_log, self.access_log);
         assign(&mut spec.traefik_labels, self.traefik_labels);
         for (list, values) in [
@@ -98,6 +116,22 @@ impl UpdateArgs {
         assign(&mut acme.eab_secret, self.acme_eab_secret.as_ref());
         assign(&mut acme.email, self.acme_email.as_ref());
         assign(&mut acme.resolver, self.acme_resolver.as_ref());
+
+        let mut unsupported = ListenerSpec::default();
+        let listener = spec.listener.as_mut().unwrap_or(&mut unsupported);
+        assign(&mut listener.default_cert, self.default_cert.as_ref());
+        assign(&mut listener.health_path, self.health_path.as_ref());
+        assign(&mut listener.idle_timeout, self.idle_timeout);
+        assign(&mut listener.header_timeout, self.header_timeout);
+        assign(&mut listener.stall_timeout, self.stall_timeout);
+        assign(&mut listener.hold_timeout, self.hold_timeout);
+        if unsupported != ListenerSpec::default() {
+            return Err(CliError::message(
+                "the leader does not support a health path, a default certificate or timeouts: \
+                 upgrade all nodes to the release of this client",
+            ));
+        }
+        Ok(())
     }
 }
 
@@ -142,7 +176,7 @@ async fn update(api: &Client, args: &UpdateArgs) -> Result {
     let mut attempt = 1;
     loop {
         let mut router = api.edit_router().await.map_err(explain)?;
-        args.apply(&mut router.spec);
+        args.apply(&mut router.spec)?;
         assign(&mut router.spec.acme.roots, roots.as_ref());
         match api.update_router(&router).await.map_err(CliError::from) {
             Err(error) if error.is_out_of_sequence() && attempt < ATTEMPTS => attempt += 1,

@@ -20,6 +20,24 @@ pub struct Table {
     pub access_log: bool,
     /// The key that signs sticky cookies. All routers of a cluster use the same key.
     pub cookie_key: Secret,
+    pub listener: Listener,
+}
+
+/// The settings that apply to a connection or request before a route is chosen.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Listener {
+    /// The path at which the router answers health checks, unless it is empty.
+    pub health_path: String,
+    /// The table lacks keys that its routes need, so health checks and TLS handshakes fail.
+    pub lacks_keys: bool,
+    /// The router identifies itself to a path that ends with this token, unless it is empty.
+    pub check_token: String,
+    /// This and the following timeouts replace those of the same name in [`crate::Limits`].
+    pub idle: Option<Duration>,
+    pub head: Option<Duration>,
+    pub stall: Option<Duration>,
+    pub hold: Option<Duration>,
 }
 
 /// A host and path prefix, with its options and backends.
@@ -68,6 +86,7 @@ pub struct Backend {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Certificate {
     /// The lowercase server name that selects this certificate, such as `*.example.com`.
+    /// The default certificate has the name `*`.
     pub host: String,
     /// The certificate chain in PEM, leaf first. Sections of other types are ignored.
     pub chain: Secret,

@@ -97,6 +97,7 @@ extensions! {
         6 => force_rotate: u64, level NETWORKS;
         /// The CA of `--api-addr`, which access tokens pin. It is created with the first token.
         7 => api_authority: Option<crate::object::CertifiedKey>, level OPERATIONS;
+        37 => router_listener: crate::object::ListenerSettings, level HOSTING;
     }
 
     /// Extension fields of a [`Node`](crate::object::Node).

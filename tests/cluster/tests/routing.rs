@@ -74,7 +74,13 @@ fn https_survives_the_death_of_each_process_and_no_key_reaches_the_disk() {
         cluster.host(0),
         &format!("{CREATE} --name web {route} shoal/hello"),
     );
-    let request = ["--insecure", "https://web.test/"];
+    let fetch_root = || cluster.host(0).try_shoal(&["router", "ca"]).stdout;
+    let (pem, root) = (
+        wait_for("the local CA", fetch_root, |pem| !pem.is_empty()),
+        cluster.host(0).path("root.pem"),
+    );
+    std::fs::write(&root, pem).unwrap();
+    let request = ["--cacert", &root, "https://web.test/"];
     cluster.client().wait_routed(cluster.addr(1), &request);
     let check = |cluster: &Cluster, event: &str| {
         cluster

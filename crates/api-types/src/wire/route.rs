@@ -61,7 +61,7 @@ object! {
 
     RouteCertificate {
         state: CertificateState = "State";
-        /// `acme`, `local` or `secret`.
+        /// `acme`, `local`, `secret`, or `self-signed` for a catch-all host without a certificate.
         source: String = "Source";
         expires_at: Option<Time> = "ExpiresAt" omitempty;
         /// The error of the last check or order.
@@ -77,6 +77,9 @@ object! {
         nodes: Vec<RouterNode> = "Nodes";
         /// The root certificate for local names, in PEM. It is created for the first route with such a name.
         local_ca: String = "LocalCA" omitempty;
+        /// Routers answer a path that ends with this token themselves, with the header
+        /// `Shoal-Check`. It is empty while a node runs a release that does not.
+        check_token: String = "CheckToken" omitempty;
     }
 
     RouterNode {
@@ -96,6 +99,19 @@ object! {
         trusted_proxies: Vec<String> = "TrustedProxies";
         access_log: bool = "AccessLog";
         acme: AcmeSpec = "ACME";
+        /// An update without this field keeps the stored values. Older releases omit it.
+        listener: Option<ListenerSpec> = "Listener" omitempty;
+    }
+
+    /// The settings for load balancers. Timeouts are in nanoseconds, and 0 selects the default.
+    ListenerSpec {
+        health_path: String = "HealthPath";
+        /// The name of a secret.
+        default_cert: String = "DefaultCert";
+        idle_timeout: i64 = "IdleTimeout";
+        header_timeout: i64 = "HeaderTimeout";
+        stall_timeout: i64 = "StallTimeout";
+        hold_timeout: i64 = "HoldTimeout";
     }
 
     /// The settings for certificates from an ACME CA. An empty string selects the default.

@@ -9,7 +9,7 @@ use shoal_manager::{
 };
 use shoal_types::{
     NetworkId, NodeId, ServiceId, Timestamp, Version,
-    object::{AnyNamed, LeaseId, RouterSettings},
+    object::{AnyNamed, LeaseId, ListenerSettings, RouterSettings},
     spec::{NetworkSpec, NodeSpec, ServiceSpec},
     wire::Period,
 };
@@ -79,6 +79,7 @@ pub trait Control: Send + Sync + 'static {
         &self,
         version: Version,
         settings: RouterSettings,
+        listener: ListenerSettings,
     ) -> BoxFuture<'_, ControlResult<()>>;
     /// Replaces the selected join tokens or the unlock key. The old values stop working.
     fn rotate(&self, version: Version, which: Rotation) -> BoxFuture<'_, ControlResult<()>>;

@@ -13,7 +13,7 @@ use shoal_manager::{
 };
 use shoal_types::{
     NetworkId, NodeId, ServiceId, Version,
-    object::{AnyNamed, LeaseId, RouterSettings},
+    object::{AnyNamed, LeaseId, ListenerSettings, RouterSettings},
     spec::{NetworkSpec, NodeSpec, ServiceSpec},
     wire::Period,
 };
@@ -105,8 +105,9 @@ impl Control for Manager {
         &self,
         version: Version,
         settings: RouterSettings,
+        listener: ListenerSettings,
     ) -> BoxFuture<'_, ControlResult<()>> {
-        done(Self::update_router(self, version, settings))
+        done(Self::update_router(self, version, settings, listener))
     }
 
     fn rotate(&self, version: Version, which: Rotation) -> BoxFuture<'_, ControlResult<()>> {

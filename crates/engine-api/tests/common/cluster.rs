@@ -13,8 +13,8 @@ use shoal_types::{
     ClusterId, ContainerId, ContainerStatus, Desired, NetworkId, NodeId, RaftId, ServiceId, Slot,
     TaskId, TaskState, TaskStatus, Timestamp, Version,
     object::{
-        AnyNamed, Cluster, Endpoint, EndpointAtBirth, ManagerStatus, Meta, Network,
-        NetworkAttachment, Node, NodeDescription, NodeResources, NodeState, NodeStatus,
+        AnyNamed, Cluster, Endpoint, EndpointAtBirth, ListenerSettings, ManagerStatus, Meta,
+        Network, NetworkAttachment, Node, NodeDescription, NodeResources, NodeState, NodeStatus,
         RouterSettings, SnapshotSettings, Task, TaskSlot, Trust, UnlockKey, UpdateState,
         UpdateStatus, VirtualIp,
     },
@@ -377,10 +377,12 @@ impl Control for MemoryCluster {
         &self,
         version: Version,
         settings: RouterSettings,
+        listener: ListenerSettings,
     ) -> BoxFuture<'_, ControlResult<()>> {
         async move {
             let mut cluster = Box::new((**self.now().cluster().unwrap()).clone());
             cluster.extensions.router = settings;
+            cluster.extensions.router_listener = listener;
             self.apply(vec![Change::UpdateCluster { version, cluster }])?;
             Ok(())
         }

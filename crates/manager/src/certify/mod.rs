@@ -14,5 +14,5 @@ mod simulation;
 mod step;
 
 pub(crate) use run::run;
-pub use served::own_certificate_expiry;
+pub use served::{check_token, default_certificate, own_certificate_expiry};
 pub(crate) use served::{cookie_key, host_tls};

@@ -9,7 +9,7 @@ use std::{
 };
 
 use rand::{Rng, RngExt};
-use shoal_acme::{ChallengeKind, Reach};
+use shoal_acme::{ANY_HOST, ChallengeKind, Reach};
 use shoal_raft_store::{Change, State};
 use shoal_types::{
     Id, Timestamp, Version,
@@ -190,7 +190,7 @@ impl Certifier {
     }
 }
 
-/// Returns the hosts of HTTPS routes, except those with an own certificate.
+/// Returns the hosts of HTTPS routes, except the catch-all and those with an own certificate.
 fn managed_hosts(state: &State) -> BTreeSet<&str> {
     let routes = || {
         state
@@ -202,6 +202,7 @@ fn managed_hosts(state: &State) -> BTreeSet<&str> {
     for route in routes().filter(|route| route.cert.is_some()) {
         hosts.remove(&*route.host);
     }
+    hosts.remove(ANY_HOST);
     hosts
 }
 

@@ -46,6 +46,24 @@ pub(crate) fn cookie_key(state: &State) -> Sensitive {
     shoal_acme::local::derive_key(root_key.unwrap_or_default(), "sticky cookie")
 }
 
+/// Returns the token with which a client recognizes this cluster's routers. It is not secret. A
+/// cluster that was restored from a backup has another token than the original.
+pub fn check_token(state: &State) -> String {
+    let cluster = state
+        .cluster()
+        .map(|cluster| format!("{} {}", cluster.id, cluster.epoch));
+    let mut token =
+        shoal_acme::local::derive_key(cluster.unwrap_or_default().as_bytes(), "check").0;
+    token.truncate(32);
+    token
+}
+
+/// Returns the secret that the setting `--default-cert` names.
+pub fn default_certificate(state: &State) -> Option<&Secret> {
+    let name = &state.cluster()?.extensions.router_listener.default_cert;
+    state.get_by_name::<kind::Secret>(name).map(AsRef::as_ref)
+}
+
 /// Returns the expiry of the first certificate in the content of a `cert=` secret.
 pub fn own_certificate_expiry(pem: &[u8]) -> Option<Timestamp> {
     shoal_acme::validity(pem).map(|validity| validity.not_after)

@@ -16,6 +16,7 @@ pub(crate) mod network;
 mod node;
 mod root;
 mod router;
+mod router_listener;
 mod routes;
 pub(crate) mod service;
 pub(crate) mod usage;

@@ -6,7 +6,7 @@ use shoal_types::{
     object::{AnyNamed, Kind},
 };
 
-use super::{error::ControlError, handle::Control, router::uses_secret, routes};
+use super::{error::ControlError, handle::Control, router::uses_secret, router_listener, routes};
 
 impl Control {
     pub async fn create_named(&self, object: AnyNamed) -> Result<Applied, ControlError> {
@@ -33,7 +33,9 @@ impl Control {
         new: AnyNamed,
     ) -> Result<Applied, ControlError> {
         validate(&new)?;
-        routes::validate_replacement(&*self.basis().await?, &new)?;
+        let state = self.basis().await?;
+        routes::validate_replacement(&state, &new)?;
+        router_listener::validate_replacement(&state, &new)?;
         let sent = self.send(Change::replace_named(version, old, new)).await;
         sent.map_err(|error| self.explained(error))
     }
@@ -46,6 +48,7 @@ impl Control {
             );
             return Err(ControlError::InUse { kind, message });
         }
+        router_listener::validate_removal(&self.local_state(), &object)?;
         let change = Change::remove_named(kind, object.id());
         self.send(vec![change]).await.map_err(|error| match error {
             // This message is the same as Docker's.

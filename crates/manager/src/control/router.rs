@@ -7,11 +7,11 @@ use shoal_acme::{
 use shoal_raft_store::{Applied, Change, State};
 use shoal_types::{
     Version,
-    object::{AcmeSettings, Cluster, RouterSettings, kind},
+    object::{AcmeSettings, Cluster, ListenerSettings, RouterSettings, kind},
     spec::{Cidr, Constraint},
 };
 
-use super::{error::ControlError, handle::Control};
+use super::{error::ControlError, handle::Control, router_listener};
 
 const MAX_ENTRIES: usize = 256;
 const MAX_TEXT: usize = 1024;
@@ -23,12 +23,16 @@ impl Control {
         &self,
         version: Version,
         settings: RouterSettings,
+        listener: ListenerSettings,
     ) -> Result<Applied, ControlError> {
         let state = self.basis().await?;
         let stored = state.cluster().ok_or(ControlError::NoCluster)?;
         validate(&state, &settings)?;
+        router_listener::validate(&state, &listener)?;
+
         let mut cluster = Box::new(Cluster::clone(stored));
         cluster.extensions.router = settings;
+        cluster.extensions.router_listener = listener;
         self.propose(Change::UpdateCluster { version, cluster })
             .await
     }
@@ -45,11 +49,11 @@ pub(super) fn uses_secret(state: &State, name: &str) -> bool {
     })
 }
 
-fn invalid(field: &str, problem: impl std::fmt::Display) -> ControlError {
+pub(super) fn invalid(field: &str, problem: impl std::fmt::Display) -> ControlError {
     ControlError::invalid(field, format!("invalid router setting: {problem}"))
 }
 
-fn ensure(is_valid: bool, field: &str, problem: &str) -> Result<(), ControlError> {
+pub(super) fn ensure(is_valid: bool, field: &str, problem: &str) -> Result<(), ControlError> {
     is_valid
         .then_some(())
         .ok_or_else(|| invalid(field, problem))
@@ -139,7 +143,11 @@ fn validate_acme(state: &State, acme: &AcmeSettings) -> Result<(), ControlError>
 }
 
 /// Returns the content of a secret. The error omits the name, which may be a credential that was given by mistake.
-fn secret<'a>(state: &'a State, field: &str, name: &str) -> Result<&'a [u8], ControlError> {
+pub(super) fn secret<'a>(
+    state: &'a State,
+    field: &str,
+    name: &str,
+) -> Result<&'a [u8], ControlError> {
     let secret = state.get_by_name::<kind::Secret>(name);
     let problem = "secret not found: create it with \"shoal secret create\", and give its name";
     secret

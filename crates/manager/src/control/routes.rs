@@ -16,7 +16,7 @@ use super::error::ControlError;
 
 /// Every router gets all routes and their certificates in one message.
 const MAX_ROUTES: usize = 5000;
-const MAX_SECRET_BYTES: usize = 64 << 10;
+pub(super) const MAX_SECRET_BYTES: usize = 64 << 10;
 
 type Checked = Result<(), ControlError>;
 

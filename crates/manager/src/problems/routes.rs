@@ -13,7 +13,7 @@ use super::{
     problem::ProblemKind,
     tasks::{is_running, obstacle},
 };
-use crate::certify::served::own_certificate_expiry;
+use crate::certify::served::{default_certificate, own_certificate_expiry};
 
 /// The time that a route may take to get its first task or certificate.
 const DELAY: Duration = Duration::from_secs(30);
@@ -59,9 +59,12 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     }
     for (host, (service, secret)) in hosts {
         match secret {
-            Some(secret) => check_own(findings, service, host, secret),
+            Some(secret) => check_own(findings, Some(service), host, secret),
             None => check_managed(findings, service, host),
         }
+    }
+    if let Some(secret) = default_certificate(state) {
+        check_own(findings, None, "default", &secret.name);
     }
 }
 
@@ -107,7 +110,7 @@ fn without_tasks(state: &State, service: &Service) -> (String, String) {
 }
 
 /// Checks a certificate that a user supplies in a secret.
-fn check_own(findings: &mut Findings<'_>, service: &Service, host: &str, secret: &str) {
+fn check_own(findings: &mut Findings<'_>, service: Option<&Service>, host: &str, secret: &str) {
     let stored = findings.state.get_by_name::<kind::Secret>(secret);
     let Some(expiry) = stored.and_then(|stored| own_certificate_expiry(&stored.body.data)) else {
         return;
@@ -121,10 +124,10 @@ fn check_own(findings: &mut Findings<'_>, service: &Service, host: &str, secret:
         } else {
             since
         };
-        findings
-            .add(kind, host, &message, command)
-            .affects(service)
-            .since(since);
+        let finding = findings.add(kind, host, &message, command).since(since);
+        if let Some(service) = service {
+            finding.affects(service);
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use shoal_acme::ANY_HOST;
 use shoal_raft_store::State;
 use shoal_types::{
     TaskState,
@@ -30,6 +31,9 @@ pub(crate) fn router_assignment(state: &State, previous: &RouterAssignment) -> R
         let own = hosts.entry(&route.host).or_default();
         *own = own.or_else(|| secret(state, route.cert.as_ref()?));
     }
+    if let Some(default) = certify::default_certificate(state) {
+        hosts.entry(ANY_HOST).or_default().get_or_insert(default);
+    }
     let certificates = hosts.into_iter().map(|(host, own)| {
         let known = previous
             .certificates
@@ -49,6 +53,11 @@ pub(crate) fn router_assignment(state: &State, previous: &RouterAssignment) -> R
         certificates: certificates.collect(),
         trusted_proxies: proxies.filter_map(|text| text.parse().ok()).collect(),
         access_log: settings.is_some_and(|settings| settings.access_log),
+        listener: state
+            .cluster()
+            .map(|cluster| cluster.extensions.router_listener.clone())
+            .unwrap_or_default(),
+        check_token: certify::check_token(state),
         cookie_key: certify::cookie_key(state),
         ..RouterAssignment::default()
     }

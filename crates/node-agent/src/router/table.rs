@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
 
-use shoal_router::table::{Backend, Certificate, Challenge, Cidr, Route, Secret, Table};
+use shoal_router::table::{Backend, Certificate, Challenge, Cidr, Listener, Route, Secret, Table};
 use shoal_types::{
     NetworkId, NodeId, ServiceId,
     object::{AcmeChallenge, CertifiedKey},
@@ -64,6 +64,7 @@ impl Target {
             trusted_proxies: cidrs(&router.trusted_proxies),
             access_log: router.access_log,
             cookie_key: Secret(router.cookie_key.0.clone()),
+            listener: listener(router),
             ..Table::default()
         };
         for service in &router.services {
@@ -130,6 +131,20 @@ fn route(service: ServiceId, assigned: &RouteAssignment, backends: Vec<Backend>)
         max_body: route.body,
         timeout: route.timeout,
         backends,
+    }
+}
+
+fn listener(router: &RouterAssignment) -> Listener {
+    let settings = &router.listener;
+    let mut routes = router.services.iter().flat_map(|service| &service.routes);
+    Listener {
+        health_path: settings.health_path.clone(),
+        lacks_keys: router.is_redacted && routes.any(|r| r.route.https || r.route.auth.is_some()),
+        check_token: router.check_token.clone(),
+        idle: settings.idle_timeout,
+        head: settings.header_timeout,
+        stall: settings.stall_timeout,
+        hold: settings.hold_timeout,
     }
 }
 

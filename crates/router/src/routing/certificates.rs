@@ -57,6 +57,11 @@ impl Certificates {
             .or_else(|| self.get(&format!("*.{}", name.split_once('.')?.1)))
     }
 
+    /// Returns the certificate for clients that send no server name, or an unknown one.
+    pub(crate) fn fallback(&self) -> Option<Arc<CertifiedKey>> {
+        self.get("*")
+    }
+
     fn get(&self, host: &str) -> Option<Arc<CertifiedKey>> {
         let entry = self.0.get(host)?;
         let loaded = entry.loaded.get_or_init(|| {

@@ -16,7 +16,7 @@ use super::group::{Endpoint, Group, Member};
 use super::path;
 use super::target::Target;
 use crate::failure::Failure;
-use crate::table::{Backend, Challenge, Cidr, Table};
+use crate::table::{Backend, Challenge, Cidr, Listener, Table};
 use crate::traffic::{Counters, RouteKey};
 
 /// The groups of each host, longest path first.
@@ -40,6 +40,7 @@ pub(crate) struct Snapshot {
     http_challenges: HashMap<(String, String), String>,
     trusted_proxies: Vec<Cidr>,
     pub(crate) access_log: bool,
+    pub(crate) listener: Listener,
 }
 
 impl Snapshot {
@@ -54,6 +55,7 @@ impl Snapshot {
             certificates: Certificates::new(table.certificates, &previous.certificates),
             trusted_proxies: table.trusted_proxies,
             access_log: table.access_log,
+            listener: table.listener,
             ..Self::default()
         };
         let mut alpn = Vec::new();

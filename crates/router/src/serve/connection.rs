@@ -34,7 +34,7 @@ pub(super) async fn serve(local: Rc<Local>, socket: TcpStream, peer: IpAddr, tls
     let mut work = pin!(async {
         let trusted = local.snapshot().trusts(peer);
         let open = Transport::open(socket, client, trusted, tls.then_some(&local.tls));
-        let Ok(Some((transport, is_http2))) = timeout(local.shared.limits.head, open).await else {
+        let Ok(Some((transport, is_http2))) = timeout(local.limits().head, open).await else {
             return;
         };
         let session = Rc::new(Session {
@@ -89,7 +89,7 @@ async fn serve_http1(session: Rc<Session>, mut transport: Transport) {
         Box::pin(tunnel::run(
             transport,
             backend,
-            session.local.shared.limits.stall,
+            session.local.limits().stall,
         ))
         .await;
     } else {
@@ -130,7 +130,7 @@ async fn drive(
     poll: &mut dyn FnMut(&mut Context<'_>, bool) -> Poll<()>,
 ) -> bool {
     let Session { local, client, .. } = session;
-    let limits = &local.shared.limits;
+    let limits = local.limits();
     let (mut timer, mut stall) = (Timer::default(), None);
     let (mut closing_since, mut idle_expired) = (None, false);
     poll_fn(|cx| {
@@ -208,7 +208,7 @@ async fn run_stream(session: Rc<Session>, mut stream: Pin<Box<dyn Future<Output 
         }
         track_stall(client, &mut stall);
         match &stall {
-            Some(stall) if timer.expired(cx, stall.last_read() + local.shared.limits.stall) => {
+            Some(stall) if timer.expired(cx, stall.last_read() + local.limits().stall) => {
                 Poll::Ready(())
             }
             _ => Poll::Pending,

@@ -9,6 +9,7 @@ use http::{Method, Request, Response, StatusCode, Version};
 use hyper::body::{Body, Incoming};
 use tokio::time::{Instant, timeout_at};
 
+use super::checks;
 use super::local::{Local, Session};
 use super::response::{Reply, ResponseBody, Source};
 use crate::access_log::Entry;
@@ -61,10 +62,14 @@ pub(super) async fn handle(
             head.parts.uri.path(),
         )
     });
-    let upload = Upload::new(body, &head, client, local.shared.limits.stall);
-    let result = match &location {
-        Ok(_) if !has_room => Err(Failure::Overloaded),
-        Ok(location) => {
+    let upload = Upload::new(body, &head, client, local.limits().stall);
+    let check = framing
+        .ok()
+        .and_then(|()| checks::find(&local.snapshot(), &head));
+    let result = match (&location, check) {
+        (_, Some(check)) => Ok(check.reply(&head)),
+        (Ok(_), None) if !has_room => Err(Failure::Overloaded),
+        (Ok(location), None) => {
             route(
                 &session,
                 &head,
@@ -75,7 +80,7 @@ pub(super) async fn handle(
             )
             .await
         }
-        Err(failure) => Err(*failure),
+        (Err(failure), None) => Err(*failure),
     };
     // hyper may close a connection with an unread body, so the client must not reuse it.
     let mut close = local.shutting_down.get() || !upload.is_finished();
@@ -171,7 +176,7 @@ async fn route(
         let now = Instant::now();
         let choice = group.choose(&head.parts.headers, avoid, now, &mut rand::rng());
         let Some(choice) = choice else {
-            let deadline = *hold_deadline.get_or_insert(now + local.shared.limits.hold);
+            let deadline = *hold_deadline.get_or_insert(now + local.limits().hold);
             Box::pin(hold(local, &group, generation, deadline)).await?;
             continue;
         };

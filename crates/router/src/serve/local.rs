@@ -11,6 +11,7 @@ use crate::backend::connection::Connection;
 use crate::backend::http2;
 use crate::backend::pool::Pool;
 use crate::client::registry::{Client, Registry};
+use crate::limits::Limits;
 use crate::routing::activity::InUse;
 use crate::routing::snapshot::Snapshot;
 use crate::shared::Shared;
@@ -49,6 +50,19 @@ impl Local {
             self.snapshot.replace(updates.borrow_and_update().clone());
         }
         Ref::map(self.snapshot.borrow(), |snapshot| &**snapshot)
+    }
+
+    /// Returns the limits, with the timeouts of the table that this thread used last.
+    pub(super) fn limits(&self) -> Limits {
+        let snapshot = self.snapshot.borrow();
+        let (set, defaults) = (&snapshot.listener, self.shared.limits);
+        Limits {
+            idle: set.idle.unwrap_or(defaults.idle),
+            head: set.head.unwrap_or(defaults.head),
+            stall: set.stall.unwrap_or(defaults.stall),
+            hold: set.hold.unwrap_or(defaults.hold),
+            ..defaults
+        }
     }
 
     /// Waits for a table that is newer than `generation`.

@@ -1,6 +1,7 @@
 //! The request path, from the listeners to the response body. Each connection stays on one thread.
 
 pub(crate) mod accept;
+mod checks;
 mod connection;
 mod forward;
 mod local;

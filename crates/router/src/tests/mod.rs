@@ -5,5 +5,6 @@ mod failover;
 mod forwarding;
 mod harness;
 mod limits;
+mod listener;
 mod protocols;
 mod traffic;

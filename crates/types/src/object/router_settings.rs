@@ -1,5 +1,7 @@
 //! The cluster's settings and keys for the router.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use super::certificate::{CertifiedKey, Sensitive};
@@ -16,6 +18,24 @@ pub struct RouterSettings {
     pub trusted_proxies: Vec<String>,
     pub access_log: bool,
     pub acme: AcmeSettings,
+}
+
+/// The router settings for load balancers. An empty string or `None` selects the default.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ListenerSettings {
+    /// The path at which routers answer health checks, for any host.
+    pub health_path: String,
+    /// The name of the secret with the certificate for server names that have no other.
+    pub default_cert: String,
+    /// How long a connection without requests stays open.
+    pub idle_timeout: Option<Duration>,
+    /// The timeout for the TLS handshake and for a request head.
+    pub header_timeout: Option<Duration>,
+    /// How long a client may pause while it sends or receives a body.
+    pub stall_timeout: Option<Duration>,
+    /// How long a request waits for a ready task.
+    pub hold_timeout: Option<Duration>,
 }
 
 /// The settings for certificates from an ACME CA. An empty string means that a setting is not set.

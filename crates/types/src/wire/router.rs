@@ -6,7 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     NetworkId, NodeId, ServiceId, TaskId,
-    object::certificate::{HostTls, Sensitive},
+    object::{
+        certificate::{HostTls, Sensitive},
+        router_settings::ListenerSettings,
+    },
     spec::{Cidr, Route},
 };
 
@@ -18,10 +21,13 @@ pub struct RouterAssignment {
     pub addresses: BTreeMap<NetworkId, Ipv4Addr>,
     /// Sorted by ID.
     pub services: Vec<Arc<RoutedService>>,
-    /// Sorted by host.
+    /// Sorted by host. The default certificate has the host `*`.
     pub certificates: Vec<Arc<RouterCertificate>>,
     pub trusted_proxies: Vec<Cidr>,
     pub access_log: bool,
+    pub listener: ListenerSettings,
+    /// Routers identify themselves to a request whose path ends with this token.
+    pub check_token: String,
     /// The key that signs sticky cookies.
     pub cookie_key: Sensitive,
     /// The set was read from disk, so it lacks the certificates, the cookie key and the htpasswd files.

@@ -58,6 +58,19 @@ pub(crate) async fn projects(
     leader.send().await
 }
 
+/// Forwards the router's settings. Those for load balancers need [`FeatureLevel::HOSTING`].
+pub(crate) async fn router_settings(
+    backend: Backend,
+    Extension(leader): Extension<LeaderRequest>,
+) -> ApiResult<Response> {
+    require(&backend, FeatureLevel::ROUTES)?;
+    let spec = json::from_slice::<wire::RouterSpec>(leader.body()).unwrap_or_default();
+    if spec.listener.unwrap_or_default() != wire::ListenerSpec::default() {
+        require(&backend, FeatureLevel::HOSTING)?;
+    }
+    leader.send().await
+}
+
 /// Forwards the request for the list of routes. While a node lacks routes, the list is empty.
 pub(crate) async fn route_list(
     backend: Backend,

@@ -1,12 +1,17 @@
 //! The routes of the cluster, and the router's settings and access log. Docker lacks these endpoints.
 
+use std::time::Duration;
+
 use axum::{
     body::Body,
     response::{IntoResponse, Response},
 };
 use http::header;
 use shoal_engine::clock::now;
-use shoal_types::object::{AcmeSettings, RouterSettings};
+use shoal_types::{
+    format::FeatureLevel,
+    object::{AcmeSettings, ListenerSettings, RouterSettings},
+};
 
 use super::{
     route_labels,
@@ -60,7 +65,15 @@ pub(crate) async fn inspect(backend: Backend) -> ApiResult<Json<wire::Router>> {
     let local_ca = cluster.extensions.router_keys.local_ca.as_ref();
     Ok(Json(wire::Router {
         version: convert::version(&cluster.meta),
-        spec: spec(cluster.extensions.router.clone()),
+        spec: spec(
+            cluster.extensions.router.clone(),
+            &cluster.extensions.router_listener,
+        ),
+        check_token: if state.supports(FeatureLevel::HOSTING) {
+            shoal_manager::check_token(&state)
+        } else {
+            String::new()
+        },
         nodes: nodes.collect(),
         local_ca: local_ca.map(|ca| ca.chain.clone()).unwrap_or_default(),
     }))
@@ -77,7 +90,13 @@ pub(crate) async fn update(
     let cluster = state.cluster().ok_or_else(ApiError::no_swarm)?;
     let warnings = (spec.traefik_labels != cluster.extensions.router.traefik_labels)
         .then(|| route_labels::traefik_warnings(&state, spec.traefik_labels));
-    manager.update_router(version, settings(spec)).await?;
+    let listener = match &spec.listener {
+        Some(listener) => listener_settings(listener),
+        None => cluster.extensions.router_listener.clone(),
+    };
+    manager
+        .update_router(version, settings(spec), listener)
+        .await?;
     Ok(Json(wire::RouterUpdated { warnings }))
 }
 
@@ -95,13 +114,14 @@ pub(crate) async fn logs(backend: Backend, query: Query) -> ApiResult<Response> 
     Ok((headers, Body::from_stream(chunks)).into_response())
 }
 
-fn spec(settings: RouterSettings) -> wire::RouterSpec {
+fn spec(settings: RouterSettings, listener: &ListenerSettings) -> wire::RouterSpec {
     let acme = settings.acme;
     wire::RouterSpec {
         constraints: settings.constraints,
         traefik_labels: settings.traefik_labels,
         trusted_proxies: settings.trusted_proxies,
         access_log: settings.access_log,
+        listener: Some(listener_spec(listener)),
         acme: wire::AcmeSpec {
             directory: acme.directory,
             roots: acme.roots,
@@ -130,5 +150,33 @@ fn settings(spec: wire::RouterSpec) -> RouterSettings {
             dns: acme.dns,
             resolver: acme.resolver,
         },
+    }
+}
+
+fn listener_spec(settings: &ListenerSettings) -> wire::ListenerSpec {
+    let nanos = |timeout: Option<Duration>| {
+        i64::try_from(timeout.unwrap_or_default().as_nanos()).unwrap_or(i64::MAX)
+    };
+    wire::ListenerSpec {
+        health_path: settings.health_path.clone(),
+        default_cert: settings.default_cert.clone(),
+        idle_timeout: nanos(settings.idle_timeout),
+        header_timeout: nanos(settings.header_timeout),
+        stall_timeout: nanos(settings.stall_timeout),
+        hold_timeout: nanos(settings.hold_timeout),
+    }
+}
+
+fn listener_settings(spec: &wire::ListenerSpec) -> ListenerSettings {
+    // A negative timeout becomes zero, which the manager refuses.
+    let timeout =
+        |nanos: i64| (nanos != 0).then(|| Duration::from_nanos(nanos.max(0).unsigned_abs()));
+    ListenerSettings {
+        health_path: spec.health_path.clone(),
+        default_cert: spec.default_cert.clone(),
+        idle_timeout: timeout(spec.idle_timeout),
+        header_timeout: timeout(spec.header_timeout),
+        stall_timeout: timeout(spec.stall_timeout),
+        hold_timeout: timeout(spec.hold_timeout),
     }
 }

@@ -170,7 +170,7 @@ pub(in crate::server) fn routes() -> Vec<Route> {
 
         GET    "/swarm/routes"    both(feature_gate::route_list), Inspect(Filtered) => swarm_router::routes;
         GET    "/swarm/router"        both(feature_gate::routes), Inspect(Shared) => swarm_router::inspect;
-        POST   "/swarm/router/update" both(feature_gate::routes), Admin   => swarm_router::update;
+        POST   "/swarm/router/update" both(feature_gate::router_settings), Admin => swarm_router::update;
         GET    "/swarm/router/logs"   SelectedNode,               Read    => swarm_router::logs;
 
         GET    "/swarm/alerts"           both(feature_gate::operations), Read  => alerts::list;

@@ -7,6 +7,9 @@ fn main() {
     println!("cargo:rerun-if-changed=build.rs");
     let variable = |name: &str| env::var(name).unwrap_or_else(|_| panic!("cargo sets {name}"));
     let output = PathBuf::from(variable("OUT_DIR")).join("hello");
+    // Cargo sets this if the target has its own linker, as in a cross build.
+    let linker = env::var("RUSTC_LINKER").map(|linker| format!("-Clinker={linker}"));
+
     // Static and not position independent: the layer holds no libc and no loader. Small, because
     // it is part of our own binary and unpacked on every node.
     let status = Command::new(variable("RUSTC"))
@@ -32,6 +35,7 @@ fn main() {
         } else {
             ["-C", "lto=fat", "-C", "codegen-units=1"]
         })
+        .args(linker.ok())
         .arg("-o")
         .arg(&output)
         .arg("hello/main.rs")

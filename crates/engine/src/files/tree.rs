@@ -237,7 +237,8 @@ impl Tree {
             modified: stat.st_mtime,
             device: (fs::major(stat.st_rdev), fs::minor(stat.st_rdev)),
             inode: (stat.st_dev, stat.st_ino),
-            names: stat.st_nlink,
+            #[allow(clippy::useless_conversion, reason = "it is a u32 on aarch64")]
+            names: stat.st_nlink.into(),
         }))
     }
 

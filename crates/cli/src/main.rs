@@ -7,6 +7,8 @@ mod daemon;
 mod heap;
 #[cfg(target_os = "linux")]
 mod linux;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod name_service;
 #[cfg(target_os = "linux")]
 mod node_probe;
 #[cfg(target_os = "linux")]
@@ -20,6 +22,8 @@ use std::process::ExitCode;
 
 #[cfg(target_os = "linux")]
 fn main() -> ExitCode {
+    #[cfg(target_env = "gnu")]
+    name_service::use_built_in_services();
     linux::main()
 }
 

@@ -14,7 +14,7 @@ use anyhow::{Context, Result, bail};
 use nix::{
     errno::Errno,
     sys::socket::{self, AddressFamily, SockFlag, SockType, UnixAddr},
-    unistd::{Group, chown},
+    unistd::{Gid, Group, chown},
 };
 use shoal_engine_api as api;
 use tokio::net::{TcpListener, UnixListener};
@@ -172,11 +172,24 @@ fn split(address: &str) -> Option<(&str, u16)> {
 fn set_group(path: &Path, group: &str) -> Result<()> {
     let found =
         Group::from_name(group).with_context(|| format!("failed to look up the group {group}"))?;
-    let Some(found) = found else {
+    let Some(gid) = found
+        .map(|found| found.gid)
+        .or_else(|| directory_group(group))
+    else {
         return Ok(());
     };
-    chown(path, None, Some(found.gid))
+    chown(path, None, Some(gid))
         .with_context(|| format!("failed to assign {} to the group {group}", path.display()))
+}
+
+/// Finds a group of LDAP or another NSS module, which a static program cannot load itself.
+fn directory_group(name: &str) -> Option<Gid> {
+    let mut getent = std::process::Command::new("getent");
+    let output = getent.args(["group", "--", name]).output().ok()?;
+
+    let entry = String::from_utf8(output.stdout).ok()?;
+    let fields = entry.strip_prefix(name)?.strip_prefix(':')?;
+    fields.split(':').nth(1)?.parse().ok().map(Gid::from_raw)
 }
 
 /// Removes the socket that a killed daemon left behind. Fails if the path is in use or is not a socket.

@@ -2,6 +2,12 @@
 
 use libc::c_void;
 
+unsafe extern "C" {
+    /// The ELF header of this program. The linker defines the symbol.
+    #[link_name = "__ehdr_start"]
+    static ELF_HEADER: u8;
+}
+
 /// Releases the resident pages of the executable. They are read again from the page cache when needed.
 pub(crate) fn forget_program() {
     for (start, length) in program_pages() {
@@ -26,9 +32,13 @@ fn program_pages() -> Vec<(*mut c_void, usize)> {
     // SAFETY: the kernel's values are address and length of the program's own table of headers, which
     // stays mapped, and is not written, for as long as the process lives.
     let headers = unsafe { std::slice::from_raw_parts(table_at as *const libc::Elf64_Phdr, count) };
-    let own = headers.iter().find(|header| header.p_type == libc::PT_PHDR);
+    // A static program may have no `PT_PHDR`, so the load address comes from the ELF header.
+    let first = headers
+        .iter()
+        .find(|header| header.p_type == libc::PT_LOAD && header.p_offset == 0);
+    let loaded_at = (&raw const ELF_HEADER).addr() as u64;
     let page = told(libc::AT_PAGESZ).max(4096);
-    let Some(base) = own.and_then(|own| table.checked_sub(own.p_vaddr)) else {
+    let Some(base) = first.and_then(|first| loaded_at.checked_sub(first.p_vaddr)) else {
         return Vec::new();
     };
     let read_only = headers

@@ -53,6 +53,7 @@ if [ -z "$DESTDIR" ]; then
     [ "$(id -u)" = 0 ] || die "installing needs root: sudo deploy/install.sh"
     has_systemd || [ "$any_init" = yes ] ||
         die "systemd is not running: start \"shoal daemon\" with your init system instead, or pass --any-init"
+    getent group shoal >/dev/null || command -v groupadd >/dev/null || die "groupadd is missing: install the package passwd, shadow-utils or shadow"
     release=$(uname -r)
     major=${release%%.*} minor=${release#*.}
     minor=${minor%%[!0-9]*}
@@ -75,7 +76,11 @@ elif [ -z "$binary" ]; then
     binary=$(realpath "$SHOAL")
 fi
 [ -f "$binary" ] && [ -x "$binary" ] || die "$binary is not a program"
-"$binary" --version >/dev/null || die "$binary does not run on this machine"
+# package.sh sets SHOAL_EMULATOR for a program of another architecture.
+run_binary() { ${SHOAL_EMULATOR:+"$SHOAL_EMULATOR"} "$binary" "$@"; }
+run_binary --version >/dev/null || die "$binary does not run on this machine. A program that Cargo built needs the C library of the" \
+    "machine that built it. Use a static program: download a release, or build one with deploy/release.sh --programs," \
+    "and pass it to shoal node add --release"
 [ "$check" = no ] || exit 0
 
 [ -n "$docker" ] || [ -e "$DESTDIR$PREFIX/bin/shoal" ] || docker=yes
@@ -112,19 +117,22 @@ share=$PREFIX/share
 # The manual is next to this script in an archive, and one directory up in a checkout.
 manual=$here
 [ -f "$here/LICENSE" ] || manual=$here/..
-if "$binary" manual --man "$pages" 2>/dev/null; then
+if run_binary manual --man "$pages" 2>/dev/null; then
     place_pages "$share/man/man1" "$pages"/*.1
 fi
-for shell in bash zsh fish; do "$binary" completion "$shell" >"$pages/$shell"; done
+for shell in bash zsh fish; do run_binary completion "$shell" >"$pages/$shell"; done
 {
     place 644 "$pages/bash" "$share/bash-completion/completions/shoal"
     place 644 "$pages/zsh" "$share/zsh/site-functions/_shoal"
     place 644 "$pages/fish" "$share/fish/vendor_completions.d/shoal.fish"
-    for page in "$here/firewall.md" "$here"/monitoring/* "$manual"/{LICENSE,README.md,docs/*.md}; do
+    for page in "$here/firewall.md" "$here"/monitoring/* "$manual"/{LICENSE,THIRD-PARTY-NOTICES,README.md,CHANGELOG.md,docs/*.md}; do
         [ ! -f "$page" ] || place 644 "$page" "$share/doc/shoal/${page##*/}"
     done
 } >/dev/null
 [ "$changed" = no ] || say "installed man pages, completions for bash, zsh and fish, and the manual in $DESTDIR$share/doc/shoal"
+
+# The script removes only an installation with the default prefix.
+[ "$PREFIX" != /usr/local ] || place 755 "$here/uninstall.sh" "$PREFIX/bin/shoal-uninstall"
 
 compat=$PREFIX/bin/shoal-docker-compat
 place 755 "$here/docker-compat.sh" "$compat"
@@ -137,7 +145,7 @@ esac
 [ -z "$DESTDIR" ] || exit 0
 
 [ -s /etc/ssl/certs/ca-certificates.crt ] || [ -s /etc/pki/tls/certs/ca-bundle.crt ] || [ -s /etc/ssl/ca-bundle.pem ] ||
-    say "no CA certificates were found: install the package ca-certificates, or pulls from public registries fail"
+    echo "warning: no CA certificates were found: install the package ca-certificates, or pulls from public registries fail" >&2
 
 # Members of this group can use the API socket, which is equivalent to root access.
 getent group shoal >/dev/null || { groupadd --system shoal && say "created the group shoal"; }

@@ -1,18 +1,18 @@
 #!/usr/bin/env bash
 # Builds the archive for a laptop: a client, and the Linux programs that "shoal node add" installs on servers.
 #
-#   deploy/package-client.sh PLATFORM CLIENT LINUX_ARCHIVE...
+#   deploy/package-client.sh PLATFORM CLIENT [LINUX_ARCHIVE...]
 #
 # PLATFORM is a name such as macos-aarch64 or windows-x86_64. CLIENT is the program that "cargo build --release --package shoal"
 # creates on that platform. Each LINUX_ARCHIVE is a .tar.gz from deploy/package.sh, of the same version. The archive is written to
-# target/package, or to the directory $OUT.
+# target/package, or to the directory $OUT. It includes the licence notices in the file $NOTICES, which deploy/release.sh sets.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
 OUT=${OUT:-${CARGO_TARGET_DIR:-$root/target}/package}
 
 die() { echo "package-client: $*" >&2; exit 1; }
 
-[ $# -ge 3 ] || die "usage: $0 PLATFORM CLIENT LINUX_ARCHIVE..."
+[ $# -ge 2 ] || die "usage: $0 PLATFORM CLIENT [LINUX_ARCHIVE...]"
 platform=$1 client=$2
 shift 2
 [[ $platform =~ ^(linux|macos|windows)-(x86_64|aarch64)$ ]] || die "unknown platform $platform; use a name such as macos-aarch64"
@@ -33,7 +33,8 @@ for archive in "$@"; do
     tar -xzOf "$archive" "$directory/shoal" >"$work/$name/shoal-linux-$machine"
     chmod 755 "$work/$name/shoal-linux-$machine"
 done
-cp "$root"/{LICENSE,README.md} "$work/$name/"
+[ -z "${NOTICES:-}" ] || cp "$NOTICES" "$work/$name/THIRD-PARTY-NOTICES"
+cp "$root"/{LICENSE,README.md,CHANGELOG.md} "$work/$name/"
 cp "$root"/docs/*.md "$work/$name/docs/"
 tar -C "$work" -czf "$OUT/$name.tar.gz" "$name"
 echo "package-client: created $OUT/$name.tar.gz"

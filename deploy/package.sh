@@ -1,16 +1,16 @@
 #!/usr/bin/env bash
-# Builds binary packages: a .deb, and an archive for other Linux distributions.
+# Builds the packages for one architecture: an archive, a .deb and an .rpm. deploy/release.sh runs it for each.
 #
-#   deploy/package.sh                  builds the binary for glibc 2.31 and newer (Debian 11, RHEL 9, Ubuntu 20.04)
-#   deploy/package.sh --binary FILE    packages that binary
+#   deploy/package.sh                  builds a static binary for this machine's architecture
+#   deploy/package.sh --binary FILE    packages that binary; another architecture needs qemu-user-static
 #
-# The packages are written to target/package, or to the directory $OUT. Needs rustup, Python with venv, and access to PyPI to
-# download the linker for older C libraries, which is cached in target/zig. Without `dpkg-deb`, only the archive is built.
+# The packages are written to target/package, or to the directory $OUT. The .deb needs `dpkg-deb`, and the .rpm needs
+# `rpmbuild`. The licence notices come from Cargo, or from the file $NOTICES.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-. deploy/build.sh
+. deploy/release/static.sh
+umask 022
 
-GLIBC=2.31
 TARGET=${CARGO_TARGET_DIR:-$PWD/target}
 OUT=${OUT:-$TARGET/package}
 
@@ -34,26 +34,22 @@ while [ $# -gt 0 ]; do
     shift
 done
 
-machine=$(uname -m)
-case $machine in
-x86_64) architecture=amd64 ;;
-aarch64) architecture=arm64 ;;
-*) die "there is no build for $machine; x86_64 and aarch64 are supported" ;;
-esac
+[ -z "$binary" ] || [ -f "$binary" ] || die "$binary is not a file"
+machine=${binary:+$(machine_of "$binary")}
+machine=${machine:-$(uname -m)}
+[[ $machine =~ ^(x86_64|aarch64)$ ]] || die "there is no build for $machine; x86_64 and aarch64 are supported"
 
 if [ -z "$binary" ]; then
-    zig=$TARGET/zig
-    if [ ! -x "$zig/bin/cargo-zigbuild" ]; then
-        say "installing a linker for older C libraries in $zig"
-        python3 -m venv "$zig" || die "python3 with venv is missing: apt-get install python3-venv"
-        "$zig/bin/pip" install --quiet --disable-pip-version-check cargo-zigbuild==0.24.1 ziglang==0.17.1
-    fi
-    # Compile C code with the usual compiler, and use zig only as the linker.
-    export "CC_${machine}_unknown_linux_gnu=cc" "AR_${machine}_unknown_linux_gnu=ar"
-    PATH=$zig/bin:$PATH run_cargo zigbuild --profile dist --locked --package shoal --target "$machine-unknown-linux-gnu.$GLIBC"
-    binary=$TARGET/$machine-unknown-linux-gnu/dist/shoal
+    prepare_static "$machine"
+    build_static "$machine" dist
+    binary=$SHOAL
 fi
-version=$("$binary" --version | cut -d ' ' -f 2) || die "$binary does not run on this machine"
+export SHOAL_EMULATOR=
+[ "$machine" = "$(uname -m)" ] || SHOAL_EMULATOR=qemu-$machine-static
+version=$($SHOAL_EMULATOR "$binary" --version | cut -d ' ' -f 2) || die "$binary does not run on this machine"
+# dpkg and rpm sort 0.4.0~dev before 0.4.0. File names keep the hyphen, because some hosts rename files with a tilde.
+package_version=${version//-/\~}
+glibc=$(required_glibc "$binary")
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -63,39 +59,105 @@ mkdir -p "$OUT"
 name=shoal-$version-linux-$machine
 mkdir "$work/$name"
 install -m 755 "$binary" "$work/$name/shoal"
-cp deploy/{install.sh,uninstall.sh,docker-compat.sh,shoal.service,firewall.md} LICENSE README.md "$work/$name/"
+cp deploy/{install.sh,uninstall.sh,docker-compat.sh,shoal.service,firewall.md} LICENSE README.md CHANGELOG.md "$work/$name/"
+if [ -n "${NOTICES:-}" ]; then
+    cp "$NOTICES" "$work/$name/THIRD-PARTY-NOTICES"
+elif command -v cargo >/dev/null; then
+    deploy/release/notices.sh "$machine-unknown-linux-gnu" >"$work/$name/THIRD-PARTY-NOTICES"
+else
+    say "skipping the licence notices: cargo is missing"
+fi
 cp -r deploy/monitoring "$work/$name/"
 mkdir "$work/$name/docs"
 cp docs/*.md "$work/$name/docs/"
 tar -C "$work" --owner=0 --group=0 --sort=name -czf "$OUT/$name.tar.gz" "$name"
 say "created $OUT/$name.tar.gz"
 
-command -v dpkg-deb >/dev/null || { say "skipping the .deb: dpkg-deb is missing"; exit 0; }
-root=$work/deb
-mkdir -p "$root/DEBIAN"
+root=$work/root
 # postinst creates the docker link: as a file of the package it would conflict with Docker's packages.
 DESTDIR=$root PREFIX=/usr UNITS=/usr/lib/systemd/system "$work/$name/install.sh" --no-docker >/dev/null
 gzip -n9 "$root"/usr/share/man/man1/*.1
 # Debian expects the licence at this path.
 mv "$root/usr/share/doc/shoal/LICENSE" "$root/usr/share/doc/shoal/copyright"
-# dpkg sorts 0.4.0~dev before 0.4.0, but 0.4.0-dev after it.
-version=${version/-/\~}
-cat >"$root/DEBIAN/control" <<CONTROL
+
+SUMMARY="container orchestrator with the commands of Docker Swarm"
+DESCRIPTION=" Runs services across machines with a single self-contained binary:
+ replicated state, containers, networks and the Docker Engine API."
+
+build_deb() {
+    local architecture package
+    architecture=$(debian_architecture "$machine")
+    package=$OUT/shoal_${version}_$architecture.deb
+    install -D -m 755 -t "$root/DEBIAN" deploy/debian/*
+    cat >"$root/DEBIAN/control" <<CONTROL
 Package: shoal
-Version: $version
+Version: $package_version
 Architecture: $architecture
 Maintainer: The Shoal project
 Section: admin
 Priority: optional
 Installed-Size: $(du -sk "$root/usr" | cut -f 1)
-Depends: libc6 (>= $GLIBC), ca-certificates
+Depends: ${glibc:+libc6 (>= $glibc), }ca-certificates
 Recommends: tzdata
-Description: container orchestrator with the commands of Docker Swarm
- Runs services across machines with a single self-contained binary:
- replicated state, containers, networks and the Docker Engine API.
+Description: $SUMMARY
+$DESCRIPTION
 CONTROL
-cp deploy/debian/* "$root/DEBIAN/"
-chmod 755 "$root"/DEBIAN/{postinst,prerm,postrm}
-package=$OUT/shoal_${version}_$architecture.deb
-dpkg-deb --root-owner-group --build "$root" "$package" >/dev/null
-say "created $package"
+
+    # Ubuntu's default is zstd, which Debian 11 cannot read.
+    dpkg-deb --root-owner-group "-Z${DPKG_DEB_COMPRESSOR_TYPE:-xz}" --build "$root" "$package" >/dev/null
+    say "created $package"
+}
+
+# The scriptlets translate rpm's argument, the number of installed versions, and run the scripts of the .deb.
+build_rpm() {
+    local package=$OUT/shoal-$version-1.$machine.rpm
+    cat >"$work/shoal.spec" <<SPEC
+%global __os_install_post %{nil}
+%global debug_package %{nil}
+%global _build_id_links none
+%global _binary_payload w6.gzdio
+%global _binary_filedigest_algorithm 8
+Name: shoal
+Version: $package_version
+Release: 1
+Summary: $SUMMARY
+License: Apache-2.0
+AutoReqProv: no
+Requires: ${glibc:+glibc >= $glibc, }ca-certificates
+Requires(post): /usr/sbin/groupadd
+Requires(preun): findutils
+Recommends: tzdata
+
+%description
+$DESCRIPTION
+
+%install
+mkdir -p "%{buildroot}"
+cp -a "$root/usr" "%{buildroot}/"
+
+%post
+if [ "\$1" = 1 ]; then set -- configure ""; else set -- configure upgrade; fi
+$(sed 's/%/%%/g' deploy/debian/postinst)
+
+%preun
+[ "\$1" = 0 ] || exit 0
+set -- remove
+$(sed 's/%/%%/g' deploy/debian/prerm)
+
+%postun
+set -- remove
+$(sed 's/%/%%/g' deploy/debian/postrm)
+
+%files
+%defattr(-,root,root)
+%dir /usr/share/doc/shoal
+$(find "$root/usr" ! -type d -printf '/usr/%P\n')
+SPEC
+
+    rpmbuild -bb --quiet --target "$machine-linux" --define "_topdir $work/rpm" --dbpath "$work/rpmdb" "$work/shoal.spec" >/dev/null
+    mv "$work/rpm/RPMS/$machine"/*.rpm "$package"
+    say "created $package"
+}
+
+if command -v dpkg-deb >/dev/null; then build_deb; else say "skipping the .deb: dpkg-deb is missing"; fi
+if command -v rpmbuild >/dev/null; then build_rpm; else say "skipping the .rpm: rpmbuild is missing"; fi

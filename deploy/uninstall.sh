@@ -26,7 +26,7 @@ for word in "$@"; do
     *) die "unknown argument $word; use --yes, --keep-data or --help" ;;
     esac
 done
-[ "$(id -u)" = 0 ] || die "uninstalling needs root: sudo deploy/uninstall.sh"
+[ "$(id -u)" = 0 ] || die "uninstalling needs root: sudo $0"
 
 if [ "$yes" = no ]; then
     [ -t 0 ] || die "cannot ask for confirmation without a terminal; pass --yes"
@@ -70,4 +70,5 @@ rm -rf "$share/doc/shoal" "$share"/man/man1/{shoal,shoal-*}.1 "$share/bash-compl
     "$share/zsh/site-functions/_shoal" "$share/fish/vendor_completions.d/shoal.fish"
 [ ! -d /run/systemd/system ] || systemctl daemon-reload
 if getent group shoal >/dev/null; then groupdel shoal; fi
+rm -f /usr/local/bin/shoal-uninstall
 say "done$([ $keep = no ] || echo "; $DATA was kept, and running containers were not stopped")"

@@ -22,7 +22,7 @@ fn run(command: &mut Command) -> String {
 }
 
 #[test]
-fn both_packages_hold_program_unit_completions_pages_and_manual() {
+fn all_packages_hold_program_unit_completions_pages_and_manual() {
     let directory = tempfile::tempdir().unwrap();
     let program = directory.path().join("shoal");
     let script = format!("#!/bin/sh\nexec {} \"$@\"\n", binary().display());
@@ -31,6 +31,7 @@ fn both_packages_hold_program_unit_completions_pages_and_manual() {
     run(Command::new(root().join("deploy/package.sh"))
         .arg("--binary")
         .arg(&program)
+        .env("NOTICES", root().join("LICENSE"))
         .env("OUT", directory.path().join("out")));
     let made = |end: &str| {
         let files = fs::read_dir(directory.path().join("out")).unwrap();
@@ -41,6 +42,11 @@ fn both_packages_hold_program_unit_completions_pages_and_manual() {
     };
 
     let package = run(Command::new("dpkg-deb").arg("--contents").arg(made(".deb")));
+    let rpm = run(Command::new("rpm")
+        .arg("--dbpath")
+        .arg(directory.path().join("rpmdb"))
+        .arg("-qlp")
+        .arg(made(".rpm")));
     for path in [
         "/usr/bin/shoal",
         "/usr/lib/systemd/system/shoal.service",
@@ -48,9 +54,11 @@ fn both_packages_hold_program_unit_completions_pages_and_manual() {
         "/usr/share/bash-completion/completions/shoal",
         "/usr/share/zsh/site-functions/_shoal",
         "/usr/share/doc/shoal/copyright",
+        "/usr/share/doc/shoal/THIRD-PARTY-NOTICES",
         "/usr/share/doc/shoal/operations.md",
     ] {
         assert!(package.contains(path), "{path} is not in\n{package}");
+        assert!(rpm.contains(path), "{path} is not in\n{rpm}");
     }
 
     assert!(!package.contains("/usr/bin/docker"), "{package}");
@@ -95,6 +103,7 @@ fn both_packages_hold_program_unit_completions_pages_and_manual() {
         "{unit}"
     );
     assert!(target.join("usr/local/share/man/man1/shoal.1").exists());
+    assert!(target.join("usr/local/bin/shoal-uninstall").exists());
     let link = fs::read_link(target.join("usr/local/bin/docker")).unwrap();
     assert_eq!(link, Path::new("shoal"));
 }
@@ -146,7 +155,14 @@ fn the_docker_command_and_socket_never_replace_dockers() {
 
 #[test]
 fn each_script_says_what_it_does() {
-    for script in ["quickstart", "cluster", "install", "uninstall", "package"] {
+    for script in [
+        "quickstart",
+        "cluster",
+        "install",
+        "uninstall",
+        "package",
+        "release",
+    ] {
         let path = root().join(format!("deploy/{script}.sh"));
         let help = run(Command::new(&path).arg("--help"));
         assert!(help.contains(&format!("{script}.sh")), "{script}: {help}");

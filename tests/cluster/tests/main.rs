@@ -91,6 +91,7 @@ mod recovery;
 mod recovery_slow;
 mod refusals;
 mod registry;
+mod release_downloads;
 mod released;
 mod remote;
 mod renumbering;

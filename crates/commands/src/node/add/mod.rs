@@ -9,6 +9,7 @@ mod firewall;
 mod network;
 mod plan;
 mod program;
+mod release;
 mod server;
 mod survey;
 mod swarm;
@@ -52,6 +53,9 @@ pub(crate) struct AddArgs {
     /// Ignore the selected swarm, and save the servers' swarm as this context
     #[arg(long, value_name = "string")]
     name: Option<String>,
+    /// URL or directory of the release to install (default: this client's release)
+    #[arg(long, value_name = "string", conflicts_with = "binary")]
+    release: Option<String>,
     /// Role of new nodes ("manager", "worker") (default: manager if that makes three managers)
     #[arg(long, value_name = "string", hide_possible_values = true)]
     role: Option<Role>,
@@ -71,7 +75,8 @@ pub(super) async fn run(session: &Session, args: &AddArgs) -> Result {
         let known = programs.iter().position(|own| own.machine == *machine);
         program_of.push(known.unwrap_or(programs.len()));
         if known.is_none() {
-            programs.push(Program::read(args.binary.as_deref(), machine)?);
+            let program = Program::get(args.binary.as_deref(), args.release.as_deref(), machine);
+            programs.push(program.boxed_local().await?);
         }
     }
     let programs: Vec<&Program> = program_of.into_iter().map(|at| &programs[at]).collect();

@@ -29,8 +29,9 @@ macro_rules! embedded {
 }
 
 /// The files of the Linux archive that the installer reads.
-const INSTALLER: [(&str, &str); 5] = [
+const INSTALLER: [(&str, &str); 6] = [
     embedded!("deploy/", "install.sh"),
+    embedded!("deploy/", "uninstall.sh"),
     embedded!("deploy/", "docker-compat.sh"),
     embedded!("deploy/", "shoal.service"),
     embedded!("deploy/", "firewall.md"),

@@ -27,6 +27,7 @@ need tmux tmux
 need node nodejs
 need zstd zstd
 need xz xz-utils
+need rpmbuild rpm
 need openssl openssl
 need ssh-agent openssh-client
 need mmdebstrap mmdebstrap
@@ -153,6 +154,7 @@ case ${1:-} in
     SHOAL_RELEASES=${SHOAL_RELEASES:-$(tests/releases.sh)} || status=1
     export SHOAL_RELEASES
     phase "tests of both tiers" cargo xtask test "$@" || status=1
+    phase "release for x86_64 and aarch64" tests/release.sh || status=1
     phase "clients for macOS and Windows" tests/clients.sh || status=1
     phase "virtual machine" tests/vm.sh --tests encrypted::with_wireguard,isolation:: || status=1
     exit "$status"

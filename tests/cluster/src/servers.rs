@@ -80,7 +80,21 @@ impl Servers {
         let wrapper = format!("#!/bin/sh\nexec /usr/bin/ssh -F {home}/ssh_config \"$@\"\n");
         fs::write(bin.join("ssh"), wrapper)?;
         fs::set_permissions(bin.join("ssh"), fs::Permissions::from_mode(0o755))?;
-        Ok(symlink(binary(), bin.join("shoal"))?)
+        self.install_client()
+    }
+
+    /// `tests/release.sh` sets these variables, to use another client than the one that Cargo built.
+    fn install_client(&self) -> Result<()> {
+        if let Some(installer) = std::env::var_os("SHOAL_TEST_INSTALLER") {
+            ok(self
+                .command(installer)
+                .arg("--client")
+                .env("PREFIX", self.home()))?;
+            return Ok(());
+        }
+
+        let client = std::env::var_os("SHOAL_TEST_CLIENT").map_or_else(binary, PathBuf::from);
+        Ok(symlink(client, self.home().join("bin/shoal"))?)
     }
 
     pub fn server(&self, index: usize) -> &Server {

@@ -1,0 +1,47 @@
+#!/usr/bin/env bash
+# Builds an unoptimised release for x86_64 and aarch64, and uses it as users do. Needs root, Debian 12
+# on x86_64, and the programs that "tests/run.sh --prepare" installs.
+#
+#   tests/release.sh [STEP...]     the default is all steps, in this order:
+#
+#   build       builds the release in target/test-release
+#   x86_64      runs its program in a virtual machine without glibc
+#   aarch64     the same in an emulated ARM machine, with the runtime's seccomp and isolation tests
+#   tutorial    follows the tutorial on a laptop that installs its client from the release
+#   cargo       runs a service with the program that "cargo install --git" builds from the last commit
+set -euo pipefail
+cd "$(dirname "$0")/.."
+. deploy/release/static.sh
+
+die() { echo "tests/release.sh: $*" >&2; exit 1; }
+
+TARGET=${CARGO_TARGET_DIR:-$PWD/target}
+release=$TARGET/test-release
+
+step_build() (
+    . tests/release/toolchain.sh
+    OUT=$release deploy/release.sh --profile quick --only linux-x86_64 --only linux-aarch64
+    cd "$release"
+    sha256sum --check --quiet SHA256SUMS
+)
+
+step_x86_64() { tests/release/vm.sh "$release"/shoal-*-linux-x86_64; }
+
+step_aarch64() (
+    . tests/release/toolchain.sh
+    built=$(static_cargo aarch64 test --no-run --profile quick --package shoal-runtime --message-format json-render-diagnostics)
+    mapfile -t tests < <(sed -n 's|.*"executable":"\([^"]*/deps/[^"]*\)".*|\1|p' <<<"$built")
+    [ ${#tests[@]} -gt 0 ] || die "Cargo built no tests"
+    tests/release/vm.sh "$release"/shoal-*-linux-aarch64 "${tests[@]}"
+)
+
+step_tutorial() { SHOAL_TEST_INSTALLER=$release/install.sh cargo xtask test --full two_commands; }
+
+step_cargo() {
+    cargo install --quiet --locked --force --profile quick --git "file://$PWD" --root "$TARGET/installed" --target-dir "$TARGET" shoal
+    SHOAL_TEST_CLIENT=$TARGET/installed/bin/shoal cargo xtask test the_tutorial_leads
+}
+
+[ $# -gt 0 ] || set -- build x86_64 aarch64 tutorial cargo
+for step in "$@"; do declare -F "step_$step" >/dev/null || die "unknown step $step"; done
+for step in "$@"; do "step_$step"; done

@@ -52,7 +52,7 @@ struct Options {
     /// The `shoal` binary whose daemon is measured.
     #[arg(long)]
     shoal: Option<PathBuf>,
-    /// Compare with this other `shoal` binary instead of dockerd, or with both in the paired cases. Runs only the cases that use a daemon.
+    /// Compare with this other `shoal` binary instead of dockerd, or with both in the paired cases. Skips the network and usage cases.
     #[arg(long, conflicts_with = "cluster")]
     baseline: Option<PathBuf>,
     /// Run only this group of cases.
@@ -312,7 +312,7 @@ async fn parts(options: &Options, report: &mut Report) -> Result<()> {
 
     if wants(Part::Start) {
         eprintln!("bench: container start");
-        let measured = start(options, amounts, cgroup, &tools, busybox, config, report).await;
+        let measured = start(options, config, report).await;
         if let Err(error) = measured {
             report.note(format!("container start: {error:#}"));
         }
@@ -388,7 +388,7 @@ async fn several_nodes(options: &Options, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// Compares two builds of Shoal in the cases that need a daemon.
+/// Compares two builds of Shoal in the start cases and the cases that need a daemon.
 async fn two_builds(options: &Options, baseline: &Path, report: &mut Report) -> Result<()> {
     let image = image::busybox_tar(&options.tools().find("busybox")?)?;
     report.peers.push(baseline.display().to_string());
@@ -405,6 +405,14 @@ async fn two_builds(options: &Options, baseline: &Path, report: &mut Report) -> 
             stats::merge(&mut all[side], series);
         }
     }
+    if options.wants(Part::Start) {
+        let programs = sides.map(|(_, program)| program);
+        let measured = Box::pin(start_of_two_builds(options, programs, &image, &mut all));
+        if let Err(error) = measured.await {
+            report.note(format!("container start: {error:#}"));
+        }
+    }
+
     let [theirs, ours] = all;
     report.compare("baseline", &ours, &theirs);
     Ok(())
@@ -479,16 +487,9 @@ async fn measure(
     Ok(all)
 }
 
-async fn start(
-    options: &Options,
-    amounts: &Amounts,
-    cgroup: &str,
-    tools: &Tools,
-    busybox: PathBuf,
-    config: Value,
-    report: &mut Report,
-) -> Result<()> {
-    let plan = start::Plan {
+fn start_plan(options: &Options, config: Value) -> Result<start::Plan> {
+    let (amounts, tools) = (options.amounts(), options.tools());
+    Ok(start::Plan {
         rounds: amounts.rounds,
         burst: amounts.burst,
         bursts: amounts.bursts,
@@ -499,14 +500,41 @@ async fn start(
         shoal: options.shoal()?.to_owned(),
         stamp: fs::canonicalize(&options.stamp)
             .with_context(|| format!("find {}", options.stamp.display()))?,
-        busybox,
-        cgroup: cgroup.to_owned(),
+        supervisor: std::env::current_exe().context("find the path of this program")?,
+        busybox: tools.find("busybox")?,
+        cgroup: options.cgroup()?.to_owned(),
         config,
-    };
-    let mut sides = start::measure(&plan).await?;
+    })
+}
+
+/// Runs the start cases with each of two programs as the supervisor, and adds to their series.
+async fn start_of_two_builds(
+    options: &Options,
+    programs: [&Path; 2],
+    image: &[u8],
+    all: &mut [Vec<Series>; 2],
+) -> Result<()> {
+    let (dir, tools) = (options.work.join("dockerd"), options.tools());
+    let mut dockerd = Daemon::dockerd(&dir, &tools, options.cgroup()?, image).await?;
+    let mut plan = start_plan(options, dockerd.container_config().await?)?;
+    dockerd.end()?;
+
+    for (turn, side) in [0, 1, 1, 0].into_iter().enumerate() {
+        eprintln!("bench: container start, {}", programs[side].display());
+        plan.dir = options.work.join(format!("start-{turn}"));
+        plan.shoal = programs[side].into();
+        plan.supervisor = programs[side].into();
+        let series = start::measure(&plan).await?.remove(start::OURS);
+        stats::merge(&mut all[side], series.unwrap_or_default());
+    }
+    Ok(())
+}
+
+async fn start(options: &Options, config: Value, report: &mut Report) -> Result<()> {
+    let mut sides = start::measure(&start_plan(options, config)?).await?;
     let ours = sides.remove(start::OURS).unwrap_or_default();
     for peer in start::PEERS {
-        report.peers.push(version(tools, peer)?);
+        report.peers.push(version(&options.tools(), peer)?);
         report.compare(peer, &ours, &sides.remove(peer).unwrap_or_default());
     }
     Ok(())

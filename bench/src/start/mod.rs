@@ -46,6 +46,8 @@ pub(crate) struct Plan {
     pub(crate) dir: PathBuf,
     pub(crate) tools: PathBuf,
     pub(crate) shoal: PathBuf,
+    /// The program that runs as the supervisor.
+    pub(crate) supervisor: PathBuf,
     /// The static program of `stamp.c`.
     pub(crate) stamp: PathBuf,
     pub(crate) busybox: PathBuf,

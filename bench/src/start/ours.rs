@@ -39,7 +39,7 @@ impl OurRuntime {
             // Use the sandbox's `/run`, as crun and runc do by default.
             exec_root: "/run/shoal".into(),
             state_root: plan.dir.join("state"),
-            supervisor_exe: std::env::current_exe().context("find the path of this program")?,
+            supervisor_exe: plan.supervisor.clone(),
             cgroup_parent: plan.cgroup.clone(),
             storage_driver: None,
         })

@@ -36,7 +36,7 @@ pub struct Validity {
 
 /// Returns the validity of the first certificate in `pem`.
 pub fn validity(pem: &[u8]) -> Option<Validity> {
-    let leaf = CertificateDer::from_pem_slice(pem).ok()?;
+    let leaf = CertificateDer::from_pem_slice(split_pem(pem).chain.as_bytes()).ok()?;
     let (_, leaf) = X509Certificate::from_der(&leaf).ok()?;
     Some(validity_of(&leaf))
 }
@@ -52,11 +52,13 @@ pub fn check_own(pem: &[u8], host: &str, now: Timestamp) -> Result<Timestamp, Ce
 
 /// Like [`check_own`], but accepts any validity.
 pub(crate) fn check(pem: &[u8], host: &str) -> Result<Validity, CertificateError> {
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+    let CertifiedKey { chain, key } = split_pem(pem);
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain.as_bytes()).collect();
     let chain = chain.map_err(|_| CertificateError::NoCertificate)?;
     let leaf = chain.first().ok_or(CertificateError::NoCertificate)?;
     let (_, leaf) = X509Certificate::from_der(leaf).map_err(|_| CertificateError::NoCertificate)?;
-    let key = PrivateKeyDer::from_pem_slice(pem).map_err(|_| CertificateError::NoKey)?;
+    let key =
+        PrivateKeyDer::from_pem_slice(key.0.as_bytes()).map_err(|_| CertificateError::NoKey)?;
     rustls::sign::CertifiedKey::from_der(chain.clone(), key, &aws_lc_rs::default_provider())
         .map_err(|_| CertificateError::WrongKey)?;
 
@@ -76,11 +78,13 @@ pub(crate) fn check(pem: &[u8], host: &str) -> Result<Validity, CertificateError
     Ok(validity_of(&leaf))
 }
 
-/// Separates the certificates in `pem` from its other sections.
+/// Separates the certificates in `pem` from its other sections. Each section gets its own lines,
+/// even if files with a byte-order mark or without a final newline were concatenated.
 pub fn split_pem(pem: &[u8]) -> CertifiedKey {
     const BEGIN: &str = "-----BEGIN ";
     let (mut chain, mut key) = (String::new(), String::new());
-    for section in String::from_utf8_lossy(pem).split(BEGIN).skip(1) {
+    let text = String::from_utf8_lossy(pem).replace('\u{feff}', "");
+    for section in text.split(BEGIN).skip(1) {
         let is_certificate = section.starts_with("CERTIFICATE-");
         let part = if is_certificate { &mut chain } else { &mut key };
         part.extend([BEGIN, section.trim_end(), "\n"]);
@@ -136,6 +140,21 @@ mod tests {
             (&other_key, CertificateError::WrongKey),
         ] {
             assert_eq!(check(pem, "b.a.test", NOW), Err(error));
+        }
+    }
+
+    #[test]
+    fn byte_order_marks_and_missing_newlines_are_accepted() {
+        let certified = issue("a.test");
+        let (chain, key) = (certified.chain.trim_end(), certified.key.0.trim_end());
+        for pem in [
+            format!("{chain}{key}"),
+            format!("\u{feff}{chain}\n{key}\n"),
+            format!("\u{feff}{key}\u{feff}{chain}"),
+        ] {
+            let expiry = check_own(pem.as_bytes(), "a.test", NOW).unwrap();
+            assert_eq!(validity(pem.as_bytes()).unwrap().not_after, expiry);
+            assert_eq!(split_pem(pem.as_bytes()), certified);
         }
     }
 

@@ -26,6 +26,9 @@ const POLLING: RetryPolicy = RetryPolicy::new()
     .initial_delay(Duration::from_millis(100))
     .timeout(Duration::from_mins(1));
 
+/// A rate limit that ends within this time means that the CA is busy, not that a quota is used up.
+const MAX_BUSY: Duration = Duration::from_mins(1);
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ChallengeKind {
     Http,
@@ -220,6 +223,8 @@ async fn create_order(
             // The CA may lack ARI, or regard the certificate as replaced by an order that failed.
             Err(instant_acme::Error::Unsupported(_) | instant_acme::Error::Api(_))
                 if is_renewal => {}
+            // `instant_acme` refuses an order that does not repeat `replaces`.
+            Err(instant_acme::Error::Other(error)) if is_renewal && !error.is::<AcmeError>() => {}
             result => return Ok(result?),
         }
     }
@@ -363,9 +368,15 @@ fn check_status(response: Response<Bytes>) -> Result<Response<Bytes>, AcmeError>
     let problem = problem.filter(|problem| problem.r#type.is_some());
     let reported = problem.as_ref().map(AcmeError::from);
     let delay = retry_after(&response).unwrap_or_default();
+    // Let's Encrypt sheds load with the status 503 and the type `rateLimited`.
+    let limited = if status.is_server_error() || (!delay.is_zero() && delay <= MAX_BUSY) {
+        ErrorKind::Unavailable(delay)
+    } else {
+        ErrorKind::RateLimited(delay)
+    };
     let kind = match reported.as_ref().map(|error| error.kind) {
-        Some(ErrorKind::RateLimited(_)) => ErrorKind::RateLimited(delay),
-        _ if status == StatusCode::TOO_MANY_REQUESTS => ErrorKind::RateLimited(delay),
+        Some(ErrorKind::RateLimited(_)) => limited,
+        _ if status == StatusCode::TOO_MANY_REQUESTS => limited,
         Some(_) if status.is_client_error() => return Ok(response),
         _ => ErrorKind::Unavailable(delay),
     };

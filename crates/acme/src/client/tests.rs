@@ -66,6 +66,11 @@ async fn errors_keep_their_kind_and_retry_after() {
             problem("serverInternal", "a"),
             ErrorKind::Unavailable(hour),
         ),
+        (
+            503,
+            problem("rateLimited", "busy"),
+            ErrorKind::Unavailable(hour),
+        ),
         (404, Value::Null, ErrorKind::Unavailable(hour)),
         (
             400,
@@ -84,6 +89,22 @@ async fn errors_keep_their_kind_and_retry_after() {
         assert_eq!(error.kind, kind, "{error}");
         assert!(error.message.len() <= 500 && !error.message.contains(char::is_control));
     }
+}
+
+#[test]
+fn a_short_rate_limit_is_not_a_quota() {
+    let error = check_status(response(429, "2", &problem("rateLimited", "a"))).unwrap_err();
+    assert_eq!(error.kind, ErrorKind::Unavailable(Duration::from_secs(2)));
+}
+
+#[tokio::test]
+async fn a_renewal_succeeds_if_the_order_omits_replaces() {
+    let order = json!({"status": "ready", "authorizations": [], "finalize": ""});
+    let client = client(move |_, _| response(201, "", &order)).await;
+    client
+        .order("a.test", ChallengeKind::Http, Some(&chain()))
+        .await
+        .unwrap();
 }
 
 #[test]

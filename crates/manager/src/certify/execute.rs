@@ -93,8 +93,9 @@ impl Executor<'_> {
         });
         let result = self.client(account).complete(host, order, publish).await;
         // An order that is resumed may still need its record.
-        let stays_open =
-            matches!(&result, Err(error) if matches!(error.kind, ErrorKind::Unavailable(_)));
+        let stays_open = result.as_ref().is_err_and(|error| {
+            !matches!(error.kind, ErrorKind::Rejected | ErrorKind::UnknownAccount)
+        });
         if let Some(value) = value.filter(|_| !stays_open)
             && let Err(error) = self.edit_dns(Edit::Remove, value).await
         {

@@ -103,7 +103,10 @@ impl Certifier {
                 shared.account_error = format!("failed to register the ACME account: {error}");
                 shared.account_pause.start(now, Pause::SERVER, retry_after);
             }
-            (_, ErrorKind::Unavailable(_), _) if !is_stuck => {
+            (_, ErrorKind::Unavailable(_), _)
+            | (Step::Complete(..), ErrorKind::RateLimited(_), _)
+                if !is_stuck =>
+            {
                 body.obstacle = error.message;
                 host.pause.start(now, Pause::SERVER, retry_after);
             }

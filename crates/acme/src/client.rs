@@ -54,14 +54,20 @@ pub struct RenewalWindow {
 }
 
 /// The credentials for external account binding.
-pub struct ExternalAccount(ExternalAccountKey);
+pub struct ExternalAccount {
+    id: String,
+    key: ExternalAccountKey,
+}
 
 impl ExternalAccount {
     /// Returns `None` unless `key` is base64url.
     pub fn new(id: &str, key: &[u8]) -> Option<Self> {
         let text = std::str::from_utf8(key).ok()?.trim().trim_end_matches('=');
         let key = BASE64_URL_SAFE_NO_PAD.decode(text).ok()?;
-        (!key.is_empty()).then(|| Self(ExternalAccountKey::new(id.to_owned(), &key)))
+        (!key.is_empty()).then(|| Self {
+            id: id.to_owned(),
+            key: ExternalAccountKey::new(id.to_owned(), &key),
+        })
     }
 }
 
@@ -87,7 +93,8 @@ impl Client {
                 terms_of_service_agreed: true,
                 only_return_existing: false,
             };
-            let external = external.as_ref().map(|external| &external.0);
+            let eab_key_id = external.as_ref().map(|external| external.id.clone());
+            let external = external.as_ref().map(|external| &external.key);
             let created = builder(https).create(&request, directory.to_owned(), external);
             let (account, credentials) = created.await?;
             let key = credentials.private_key().secret_pkcs8_der();
@@ -95,6 +102,7 @@ impl Client {
                 directory: directory.to_owned(),
                 url: account.id().to_owned(),
                 email: email.to_owned(),
+                eab_key_id: Some(eab_key_id.unwrap_or_default()),
                 key: Sensitive(BASE64_STANDARD.encode(key)),
             })
         })

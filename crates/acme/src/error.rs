@@ -23,7 +23,7 @@ pub enum ErrorKind {
     RateLimited(Duration),
     /// The CA rejected the request or the challenge.
     Rejected,
-    /// The CA does not know the account.
+    /// The CA does not know the account, or has closed it.
     UnknownAccount,
 }
 
@@ -69,9 +69,11 @@ impl From<&instant_acme::Problem> for AcmeError {
         let urn = problem.r#type.as_deref().unwrap_or_default();
         let name = urn.rsplit(':').next().unwrap_or_default();
         let is_server_error = problem.status.is_some_and(|status| status >= 500);
+        let detail = problem.detail.as_deref().unwrap_or("no details");
         let kind = match name {
             "rateLimited" => ErrorKind::RateLimited(Duration::ZERO),
             "accountDoesNotExist" => ErrorKind::UnknownAccount,
+            "unauthorized" if is_closed_account(detail) => ErrorKind::UnknownAccount,
             // `orderNotReady` means that a former leader has finalized the order in the meantime.
             "badNonce" | "serverInternal" | "orderNotReady" => {
                 ErrorKind::Unavailable(Duration::ZERO)
@@ -79,7 +81,12 @@ impl From<&instant_acme::Problem> for AcmeError {
             _ if is_server_error => ErrorKind::Unavailable(Duration::ZERO),
             _ => ErrorKind::Rejected,
         };
-        let detail = problem.detail.as_deref().unwrap_or("no details");
         Self::new(kind, &format!("the CA reports: {detail} ({name})"))
     }
+}
+
+/// RFC 8555 has no error type for a closed account, so only the text identifies it.
+fn is_closed_account(detail: &str) -> bool {
+    let detail = detail.to_ascii_lowercase();
+    detail.contains("account") && (detail.contains("deactivated") || detail.contains("revoked"))
 }

@@ -71,6 +71,12 @@ async fn errors_keep_their_kind_and_retry_after() {
             problem("rateLimited", "busy"),
             ErrorKind::Unavailable(hour),
         ),
+        (
+            403,
+            problem("unauthorized", "Account is deactivated"),
+            ErrorKind::UnknownAccount,
+        ),
+        (403, problem("unauthorized", "a"), ErrorKind::Rejected),
         (404, Value::Null, ErrorKind::Unavailable(hour)),
         (
             400,

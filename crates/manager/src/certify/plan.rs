@@ -329,12 +329,18 @@ impl<'a> Decision<'a> {
         }
     }
 
-    /// Returns the account at the configured CA.
+    /// Returns the account at the configured CA, unless other EAB credentials have been set.
     fn account(&self) -> Option<&'a AcmeAccount> {
         let extensions = &self.cluster.extensions;
+        let eab_key_id = &extensions.router.acme.eab_key_id;
         extensions.router_keys.account.as_ref().filter(|account| {
             account.directory == extensions.router.acme.directory_url()
                 && account.url != self.shared.unknown_account
+                && (eab_key_id.is_empty()
+                    || account
+                        .eab_key_id
+                        .as_ref()
+                        .is_none_or(|id| id == eab_key_id))
         })
     }
 

@@ -31,6 +31,11 @@ impl Control {
         router_listener::validate(&state, &listener)?;
 
         let mut cluster = Box::new(Cluster::clone(stored));
+        if let Some(account) = &mut cluster.extensions.router_keys.account {
+            // An account from an older release belongs to the credentials that are being replaced.
+            let previous = &stored.extensions.router.acme.eab_key_id;
+            account.eab_key_id.get_or_insert_with(|| previous.clone());
+        }
         cluster.extensions.router = settings;
         cluster.extensions.router_listener = listener;
         self.propose(Change::UpdateCluster { version, cluster })

@@ -84,6 +84,9 @@ pub struct AcmeAccount {
     pub url: String,
     /// The contact address that the CA has.
     pub email: String,
+    /// The EAB key ID at the registration; `None` if an older release stored the account.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub eab_key_id: Option<String>,
     /// PKCS #8, in base64.
     pub key: Sensitive,
 }

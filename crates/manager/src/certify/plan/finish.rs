@@ -93,6 +93,9 @@ impl Certifier {
             .is_some_and(|order| now.since(order.created_at) > DAY);
         match (&job.step, error.kind, job.step.account()) {
             (_, ErrorKind::UnknownAccount, Some(account)) => {
+                if matches!(job.step, Step::Order { .. }) {
+                    body.obstacle = error.message;
+                }
                 shared.unknown_account.clone_from(&account.url);
                 shared.throttled_until = now.after(THROTTLE);
             }

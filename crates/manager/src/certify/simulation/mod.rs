@@ -216,3 +216,21 @@ fn a_wildcard_waits_for_a_dns_provider() {
     world.run(MINUTE);
     assert!(world.is_valid("*.example.com"));
 }
+
+#[test]
+fn new_eab_credentials_register_a_new_account() {
+    let mut world = World::new(0);
+    for (host, set, expected) in [("a", "one", "one"), ("b", "two", "two"), ("c", "", "two")] {
+        let host = format!("{host}.example.com");
+        world.update_settings(|acme| set.clone_into(&mut acme.eab_key_id));
+        world.add_route(&host, Dns::Routers);
+        world.run(MINUTE);
+
+        let keys = &world.state.cluster().unwrap().extensions.router_keys;
+        assert_eq!(
+            keys.account.as_ref().unwrap().eab_key_id.as_deref(),
+            Some(expected)
+        );
+        assert!(world.is_valid(&host));
+    }
+}

@@ -179,6 +179,7 @@ impl World {
                     directory: settings.directory_url().to_owned(),
                     url: url.unwrap_or_else(|| now.0.to_string()),
                     email: settings.email.clone(),
+                    eab_key_id: Some(settings.eab_key_id.clone()),
                     key: Sensitive::default(),
                 })
             }

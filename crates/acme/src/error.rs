@@ -21,6 +21,8 @@ pub enum ErrorKind {
     Unavailable(Duration),
     /// A rate limit of the CA was reached. The duration is its `Retry-After`, or zero.
     RateLimited(Duration),
+    /// The TXT record of a challenge could not be added.
+    DnsProvider,
     /// The CA rejected the request or the challenge.
     Rejected,
     /// The CA does not know the account, or has closed it.

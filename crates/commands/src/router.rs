@@ -50,7 +50,7 @@ pub(crate) struct UpdateArgs {
     /// URL of the ACME directory (default: Let's Encrypt)
     #[arg(long, value_name = "string")]
     acme_directory: Option<String>,
-    /// DNS provider for wildcard certificates, such as cloudflare,secret=SECRET
+    /// DNS provider for wildcards and private hosts, such as cloudflare,secret=SECRET
     #[arg(long, value_name = "string")]
     acme_dns: Option<String>,
     /// Key ID for external account binding

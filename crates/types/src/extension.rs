@@ -220,6 +220,8 @@ extensions! {
         1 => replaced: bool, level DATA;
         /// When a user last asked to gather the tasks of a volume on its home.
         21 => selected_at: Option<crate::Timestamp>, level PROJECTS;
+        /// The CA last validated this certificate by DNS-01, so a renewal tries that first.
+        37 => prefers_dns: bool, level EXTENSIONS;
     }
 
     /// Extension fields of an [`Assignments`](crate::wire::Assignments) set.

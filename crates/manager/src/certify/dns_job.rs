@@ -50,20 +50,31 @@ pub(super) fn spec(
         max_concurrent: 1,
         total_completions: 1,
     };
-    ServiceSpec::new(format!("shoal-acme-{}", certificate.id), task, mode)
+    ServiceSpec::new(name(certificate), task, mode)
+}
+
+/// Returns the name of the job's service.
+pub(super) fn name(certificate: &Certificate) -> String {
+    format!("shoal-acme-{}", certificate.id)
+}
+
+/// Removes the job of an earlier attempt, if it exists.
+pub(super) async fn remove(control: &Control, name: &str) -> Result<(), ControlError> {
+    let earlier = control
+        .local_state()
+        .service_named(name)
+        .map(|service| service.id);
+    match earlier {
+        Some(id) => control.remove_service(id).await.map(drop),
+        None => Ok(()),
+    }
 }
 
 /// Runs the job to its end. A job that fails stays until the next attempt, so that its logs can be read.
 pub(super) async fn run(control: &Control, spec: ServiceSpec) -> Result<(), AcmeError> {
     let name = spec.name.clone();
     let failed = |error: ControlError| AcmeError::failed_to("run the DNS job", &error);
-    let earlier = control
-        .local_state()
-        .service_named(&name)
-        .map(|service| service.id);
-    if let Some(id) = earlier {
-        control.remove_service(id).await.map_err(failed)?;
-    }
+    remove(control, &name).await.map_err(failed)?;
     let id = control.create_service(spec).await.map_err(failed)?;
     let ended = |state: &State| {
         let mut statuses = state.tasks_of(id).map(|task| &task.status);

@@ -82,7 +82,8 @@ impl Executor<'_> {
         };
         let publish: BoxFuture<'_, Result<(), AcmeError>> = Box::pin(async {
             let Some(value) = value else { return Ok(()) };
-            let record = self.edit_dns(Edit::Add, value).await?;
+            let added = self.edit_dns(Edit::Add, value).await;
+            let record = added.map_err(|e| AcmeError::new(ErrorKind::DnsProvider, &e.message))?;
             if !self.resolver().wait_for(&record).await {
                 tracing::warn!(
                     host,
@@ -92,14 +93,23 @@ impl Executor<'_> {
             Ok(())
         });
         let result = self.client(account).complete(host, order, publish).await;
-        // An order that is resumed may still need its record.
-        let stays_open = result.as_ref().is_err_and(|error| {
+        // An order that is resumed may still need its record, and a failed provider added none.
+        let skips_removal = result.as_ref().is_err_and(|error| {
             !matches!(error.kind, ErrorKind::Rejected | ErrorKind::UnknownAccount)
         });
-        if let Some(value) = value.filter(|_| !stays_open)
+        if let Some(value) = value.filter(|_| !skips_removal)
             && let Err(error) = self.edit_dns(Edit::Remove, value).await
         {
             tracing::warn!(host, %error, "failed to remove the TXT record of a challenge");
+        }
+
+        // Another challenge can succeed after the DNS job has failed.
+        if result.is_ok()
+            && value.is_none()
+            && let Err(error) =
+                dns_job::remove(self.control, &dns_job::name(&self.job.certificate)).await
+        {
+            tracing::warn!(host, %error, "failed to remove a failed DNS job");
         }
         result.map(|(certified, validity)| Outcome::Issued(certified, validity))
     }

@@ -4,7 +4,6 @@ mod finish;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
     time::Duration,
 };
 
@@ -112,6 +111,7 @@ impl Certifier {
                     cluster,
                     name,
                     body: &certificate.body,
+                    prefers_dns: certificate.extensions.prefers_dns,
                     host: self.hosts.entry(name.clone()).or_default(),
                     shared: &self.shared,
                 };
@@ -206,7 +206,7 @@ fn managed_hosts(state: &State) -> BTreeSet<&str> {
     hosts
 }
 
-fn update(certificate: &Arc<Certificate>, body: CertificateState) -> Change {
+fn update(certificate: &Certificate, body: CertificateState) -> Change {
     let updated = Certificate {
         body,
         ..Certificate::clone(certificate)
@@ -220,6 +220,7 @@ struct Decision<'a> {
     cluster: &'a Cluster,
     name: &'a str,
     body: &'a CertificateState,
+    prefers_dns: bool,
     host: &'a mut Host,
     shared: &'a Shared,
 }
@@ -282,8 +283,10 @@ impl<'a> Decision<'a> {
             self.host.reach = None;
             return self.blocked(String::new(), if_reachable);
         }
+
+        let has_provider = !self.cluster.extensions.router.acme.dns.is_empty();
         if self.name.starts_with('*') {
-            if self.cluster.extensions.router.acme.dns.is_empty() {
+            if !has_provider {
                 let obstacle = "a wildcard certificate needs a DNS provider: set one with \
                                 \"shoal router update --acme-dns\", or add cert=SECRET to the route";
                 return self.blocked(obstacle.to_owned(), now.after(HOUR));
@@ -295,6 +298,10 @@ impl<'a> Decision<'a> {
         };
         // NAT or a CDN can make the probe fail although the CA would succeed, so a name that resolves is still tried.
         let is_reachable = *reach == Reach::Router;
+        if has_provider && (is_reachable || now >= otherwise) {
+            let challenge = schedule::challenge_with_provider(failure, reach, self.prefers_dns);
+            return self.with_account(challenge, is_reachable);
+        }
         if is_reachable || (matches!(reach, Reach::Missed { .. }) && now >= otherwise) {
             let challenge = schedule::challenge(failure, reach);
             return self.with_account(challenge, is_reachable);
@@ -403,7 +410,12 @@ fn explain(state: &State, name: &str, reach: &Reach) -> String {
             error: None,
             ..
         } => {
-            format!("{name} points to {address}, where another server answers on port 80: {advice}")
+            format!(
+                "{name} points to {address}, where another server answers on port 80: {advice}. \
+                 If that server is a CDN or a load balancer, let it forward \
+                 /.well-known/acme-challenge/ without verifying the router's certificate, or set \
+                 a DNS provider with \"shoal router update --acme-dns\""
+            )
         }
         Reach::Missed {
             address,

@@ -83,6 +83,27 @@ pub(super) fn challenge(failure: Option<&OrderFailure>, reach: &Reach) -> Challe
     }
 }
 
+/// Chooses the challenge while a DNS provider is set. Every second order uses DNS-01, because
+/// the CA may not reach the name, and the provider may not manage its zone.
+pub(super) fn challenge_with_provider(
+    failure: Option<&OrderFailure>,
+    reach: &Reach,
+    prefers_dns: bool,
+) -> ChallengeKind {
+    let count = failure.map_or(0, |failure| failure.count);
+    if matches!(reach, Reach::Unresolved { .. }) || count.is_multiple_of(2) == prefers_dns {
+        return ChallengeKind::Dns;
+    }
+
+    // The other two challenges alternate from one pair of orders to the next.
+    let is_corrected = *reach == Reach::Router && failure.is_some_and(|f| !f.was_reachable);
+    match challenge(None, reach) {
+        first if is_corrected || (count / 2).is_multiple_of(2) => first,
+        ChallengeKind::Http => ChallengeKind::TlsAlpn,
+        ChallengeKind::TlsAlpn | ChallengeKind::Dns => ChallengeKind::Http,
+    }
+}
+
 /// Returns the time at two thirds of a new certificate's life. A wrong clock cannot cause more than one order an hour.
 pub(super) fn renew_at(validity: Validity, now: Timestamp) -> Timestamp {
     let life = validity.not_after.since(validity.not_before);

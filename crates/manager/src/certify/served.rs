@@ -20,7 +20,10 @@ pub(crate) fn host_tls(state: &State, host: &str, own: Option<&Secret>) -> HostT
     let challenge = if is_local_host(host) || host.starts_with('*') {
         None
     } else if let Some(order) = &certificate.body.order {
-        order.challenge.clone()
+        order
+            .challenge
+            .clone()
+            .filter(|c| !matches!(c, AcmeChallenge::Dns { .. }))
     } else {
         let (token, response) = probe_challenge(certificate);
         Some(AcmeChallenge::Http { token, response })

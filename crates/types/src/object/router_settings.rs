@@ -52,7 +52,7 @@ pub struct AcmeSettings {
     pub eab_key_id: String,
     /// The name of the secret that holds the EAB key, in base64url.
     pub eab_secret: String,
-    /// The DNS provider for wildcard certificates, as `PROVIDER,OPTION=VALUE,...`.
+    /// The DNS provider for DNS-01 challenges, as `PROVIDER,OPTION=VALUE,...`.
     pub dns: String,
     /// The DNS server for the checks before an order, as `ADDRESS[:PORT]`. The default is the leader's resolver.
     pub resolver: String,

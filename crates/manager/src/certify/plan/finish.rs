@@ -8,7 +8,7 @@ use shoal_raft_store::{Change, State};
 use shoal_types::{
     Timestamp,
     object::{
-        AcmeChallenge, CertificateOrder, CertificateState, Cluster, IssuedCertificate,
+        AcmeChallenge, Certificate, CertificateOrder, CertificateState, Cluster, IssuedCertificate,
         OrderFailure, RouterKeys,
     },
 };
@@ -36,6 +36,7 @@ impl Certifier {
         host.is_busy = false;
         self.shared.is_changing_keys &= !job.step.changes_keys();
         let account = job.step.account();
+        let mut certificate = Certificate::clone(&job.certificate);
         let mut body = job.certificate.body.clone();
         match result {
             Ok(Outcome::Root(root)) => return set_keys(state, |keys| keys.local_ca = Some(root)),
@@ -60,6 +61,10 @@ impl Certifier {
             Ok(Outcome::Issued(certified, validity)) => {
                 host.pause = Pause::default();
                 host.check_renewal_at = Some(now.after(HOUR));
+                if let Some(challenge) = body.order.as_ref().and_then(|o| o.challenge.as_ref()) {
+                    certificate.extensions.prefers_dns =
+                        matches!(challenge, AcmeChallenge::Dns { .. });
+                }
                 (body.order, body.failure) = (None, None);
                 body.obstacle.clear();
                 body.issued = Some(IssuedCertificate {
@@ -77,7 +82,7 @@ impl Certifier {
             }
             Err(error) => self.fail(job, &mut body, error, now),
         }
-        (body != job.certificate.body).then(|| update(&job.certificate, body))
+        (body != job.certificate.body).then(|| update(&certificate, body))
     }
 
     fn fail(&mut self, job: &Job, body: &mut CertificateState, error: AcmeError, now: Timestamp) {
@@ -85,13 +90,22 @@ impl Certifier {
         let host = self.hosts.entry(job.certificate.name.clone()).or_default();
         let retry_after = match error.kind {
             ErrorKind::Unavailable(delay) | ErrorKind::RateLimited(delay) => delay,
-            ErrorKind::Rejected | ErrorKind::UnknownAccount => Duration::ZERO,
+            ErrorKind::DnsProvider | ErrorKind::Rejected | ErrorKind::UnknownAccount => {
+                Duration::ZERO
+            }
         };
         let is_stuck = body
             .order
             .as_ref()
             .is_some_and(|order| now.since(order.created_at) > DAY);
-        match (&job.step, error.kind, job.step.account()) {
+        let is_wildcard = job.certificate.name.starts_with('*');
+        let kind = match error.kind {
+            // A wildcard has no other challenge, so its order waits for the provider.
+            ErrorKind::DnsProvider if is_wildcard => ErrorKind::Unavailable(Duration::ZERO),
+            kind => kind,
+        };
+
+        match (&job.step, kind, job.step.account()) {
             (_, ErrorKind::UnknownAccount, Some(account)) => {
                 if matches!(job.step, Step::Order { .. }) {
                     body.obstacle = error.message;
@@ -124,11 +138,27 @@ impl Certifier {
                     .map_or(0, |f| f.count)
                     .saturating_add(1);
                 let challenge = body.order.take().and_then(|order| order.challenge);
+
+                // With a DNS provider, orders come in pairs that have no delay between them.
+                let has_provider = !job.cluster.extensions.router.acme.dns.is_empty();
+                let is_paired = has_provider && !is_wildcard && !is_limit && challenge.is_some();
+                let mut message = error.message;
+                let mut retry_at = schedule::retry_at(now, count, retry_after);
+                if is_paired && !count.is_multiple_of(2) {
+                    retry_at = now;
+                } else if let Some(first) = body
+                    .failure
+                    .as_ref()
+                    .filter(|first| is_paired && first.message != message)
+                {
+                    message = format!("{}; in the next order, {message}", first.message);
+                }
+
                 body.obstacle.clear();
                 body.failure = Some(OrderFailure {
                     count,
-                    message: error.message,
-                    retry_at: schedule::retry_at(now, count, retry_after),
+                    message,
+                    retry_at,
                     limited_by: account.filter(|_| is_limit).map(|a| a.directory.clone()),
                     was_http: matches!(challenge, Some(AcmeChallenge::Http { .. })),
                     was_reachable: was_reachable(step),

@@ -36,7 +36,13 @@ fn certificates_arrive_and_stay_valid_after_any_faults() {
     for seed in 0..40 {
         println!("seed {seed}");
         let mut world = World::new(seed);
-        world.update_settings(|acme| "cloudflare,secret=token".clone_into(&mut acme.dns));
+        // Half of the runs have no DNS provider, and therefore no wildcard.
+        let mut hosts = hosts;
+        if seed % 2 == 0 {
+            world.update_settings(|acme| "cloudflare,secret=token".clone_into(&mut acme.dns));
+        } else {
+            hosts[3] = "d.example.org";
+        }
         for host in hosts {
             let dns = *records.choose(&mut world.rng).unwrap();
             world.add_route(host, dns);
@@ -233,4 +239,54 @@ fn new_eab_credentials_register_a_new_account() {
         );
         assert!(world.is_valid(&host));
     }
+}
+
+fn with_provider() -> World {
+    let mut world = World::new(0);
+    world.update_settings(|acme| "cloudflare,secret=token".clone_into(&mut acme.dns));
+    world
+}
+
+fn challenges(world: &World) -> Vec<ChallengeKind> {
+    world
+        .ca
+        .orders
+        .iter()
+        .map(|order| order.challenge)
+        .collect()
+}
+
+#[test]
+fn a_name_that_the_ca_cannot_reach_is_validated_and_renewed_by_dns() {
+    use ChallengeKind::{Dns as Txt, Http};
+    for (dns, expected) in [
+        (Dns::Routers, vec![Http, Http]),
+        (Dns::Private, vec![Http, Txt, Txt]),
+        (Dns::Elsewhere, vec![Http, Txt, Txt]),
+        (Dns::Missing, vec![Txt, Txt]),
+    ] {
+        let mut world = with_provider();
+        world.add_route(HOST, dns);
+        world.run(MINUTE);
+        assert!(world.is_valid(HOST), "{dns:?}");
+
+        world.change_leader();
+        world.run(LIFE * 3 / 4);
+        assert_eq!(challenges(&world), expected, "{dns:?}");
+    }
+}
+
+#[test]
+fn a_name_outside_the_providers_zones_still_gets_the_other_challenges() {
+    let (mut world, host) = (with_provider(), "a.other.example");
+    world.add_route(host, Dns::Firewall);
+    world.run(MINUTE);
+    assert_eq!(
+        world.error(host),
+        "the validation failed; in the next order, no such zone"
+    );
+
+    world.run(HOUR);
+    assert!(world.is_valid(host));
+    assert_eq!(challenges(&world)[2..], [ChallengeKind::TlsAlpn]);
 }

@@ -3,11 +3,13 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use rand::{RngExt, SeedableRng, rngs::StdRng};
-use shoal_acme::{AcmeError, ChallengeKind, Reach};
+use shoal_acme::{AcmeError, ChallengeKind, ErrorKind, Reach};
 use shoal_raft_store::{Change, Command, State};
 use shoal_types::{
     ServiceId, Timestamp, Version,
-    object::{AcmeAccount, AcmeSettings, CertificateState, Cluster, Sensitive, kind},
+    object::{
+        AcmeAccount, AcmeChallenge, AcmeSettings, CertificateState, Cluster, Sensitive, kind,
+    },
     spec::{Route, ServiceMode},
 };
 
@@ -31,6 +33,8 @@ pub(super) enum Dns {
     Nat,
     /// The leader reaches the routers, but the CA reaches only port 443.
     Firewall,
+    /// The leader reaches the routers, but the CA does not.
+    Private,
 }
 
 pub(super) struct World {
@@ -184,7 +188,7 @@ impl World {
                 })
             }
             Step::Probe => Outcome::Probed(match dns {
-                Dns::Routers | Dns::Firewall => Reach::Router,
+                Dns::Routers | Dns::Firewall | Dns::Private => Reach::Router,
                 Dns::Missing => Reach::Unresolved { error: None },
                 Dns::Elsewhere | Dns::Nat => Reach::Missed {
                     address: [192, 0, 2, 1].into(),
@@ -206,6 +210,12 @@ impl World {
                 Outcome::Ordered(self.ca.order(host, *challenge, now)?)
             }
             Step::Complete(_, order) => {
+                // The DNS provider does not manage this zone.
+                if host.ends_with(".other.example")
+                    && matches!(order.challenge, Some(AcmeChallenge::Dns { .. }))
+                {
+                    return Err(AcmeError::new(ErrorKind::DnsProvider, "no such zone"));
+                }
                 let served = host_tls(&self.routers.0, host, None).challenge;
                 let (certified, validity) = self.ca.complete(&order.url, now, |kind| {
                     kind == ChallengeKind::Dns || {

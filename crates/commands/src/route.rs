@@ -106,6 +106,7 @@ fn row(route: &Route, now: Timestamp) -> Row {
 
 fn describe(certificate: &RouteCertificate, now: Timestamp) -> String {
     match certificate.state {
+        CertificateState::Valid if certificate.expires_at.is_none() => certificate.source.clone(),
         CertificateState::Valid => {
             let expiry = certificate
                 .expires_at

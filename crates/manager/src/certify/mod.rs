@@ -12,7 +12,9 @@ pub(crate) mod served;
 #[cfg(test)]
 mod simulation;
 mod step;
+mod wildcard;
 
 pub(crate) use run::run;
 pub use served::{check_token, default_certificate, own_certificate_expiry};
 pub(crate) use served::{cookie_key, host_tls};
+pub use wildcard::issued_certificate;

@@ -20,6 +20,7 @@ use shoal_types::{
 use super::{
     schedule::{self, HOUR, Pause},
     step::{Job, Step},
+    wildcard,
 };
 
 /// The number of concurrent steps, separately for local and other names.
@@ -94,7 +95,8 @@ impl Certifier {
             return plan;
         };
         self.note_version(cluster.meta.version);
-        let mut wanted = managed_hosts(view.state);
+        let managed = managed_hosts(view.state);
+        let mut wanted = managed.clone();
         self.hosts
             .retain(|name, host| host.is_busy || wanted.contains(name.as_str()));
         let mut ready = Vec::new();
@@ -110,6 +112,7 @@ impl Certifier {
                     view,
                     cluster,
                     name,
+                    managed: &managed,
                     body: &certificate.body,
                     prefers_dns: certificate.extensions.prefers_dns,
                     host: self.hosts.entry(name.clone()).or_default(),
@@ -219,6 +222,7 @@ struct Decision<'a> {
     view: &'a View<'a>,
     cluster: &'a Cluster,
     name: &'a str,
+    managed: &'a BTreeSet<&'a str>,
     body: &'a CertificateState,
     prefers_dns: bool,
     host: &'a mut Host,
@@ -249,7 +253,7 @@ impl<'a> Decision<'a> {
         let current = issued.filter(|i| i.directory.as_deref() == directory && now < i.renew_at);
         let Some(issued) = current else {
             return match &self.cluster.extensions.router_keys.local_ca {
-                _ if !is_local => self.order(),
+                _ if !is_local => self.use_wildcard().unwrap_or_else(|| self.order()),
                 Some(root) => Next::Run(Step::IssueLocal(root.clone())),
                 None => Next::Run(Step::CreateRoot),
             };
@@ -271,6 +275,22 @@ impl<'a> Decision<'a> {
             account.clone(),
             issued.certified.chain.clone(),
         ))
+    }
+
+    /// Returns the next step if a wildcard makes an order for this host unnecessary.
+    fn use_wildcard(&self) -> Option<Next> {
+        let View { state, now, .. } = *self.view;
+        let above = wildcard::above(state, self.name)
+            .filter(|above| self.managed.contains(above.name.as_str()))?;
+        let until = wildcard::covers_until(state, above, self.name, now)?;
+
+        // Once the wildcard serves the host, the host's old certificate and errors are obsolete.
+        let is_served = wildcard::issued_certificate(state, self.name)
+            .is_some_and(|served| Some(served) == above.body.issued.as_ref());
+        if is_served && *self.body != CertificateState::default() {
+            return Some(Next::Update(CertificateState::default()));
+        }
+        Some(Next::Wait(Some(until)))
     }
 
     /// Returns the next step toward a new order.

@@ -6,6 +6,8 @@ use shoal_types::{
     object::{AcmeChallenge, Certificate, HostTls, Secret, Sensitive, is_local_host, kind},
 };
 
+use super::wildcard::issued_certificate;
+
 /// Returns the TLS data of `host`. `own` is the secret of its `cert=` option.
 pub(crate) fn host_tls(state: &State, host: &str, own: Option<&Secret>) -> HostTls {
     if let Some(secret) = own {
@@ -28,7 +30,7 @@ pub(crate) fn host_tls(state: &State, host: &str, own: Option<&Secret>) -> HostT
         let (token, response) = probe_challenge(certificate);
         Some(AcmeChallenge::Http { token, response })
     };
-    let issued = certificate.body.issued.as_ref();
+    let issued = issued_certificate(state, host);
     HostTls {
         certificate: issued.map(|issued| issued.certified.clone()),
         challenge,

@@ -13,7 +13,7 @@ use super::{
     problem::ProblemKind,
     tasks::{is_running, obstacle},
 };
-use crate::certify::served::{default_certificate, own_certificate_expiry};
+use crate::certify::{default_certificate, issued_certificate, own_certificate_expiry};
 
 /// The time that a route may take to get its first task or certificate.
 const DELAY: Duration = Duration::from_secs(30);
@@ -138,7 +138,7 @@ fn check_managed(findings: &mut Findings<'_>, service: &Service, host: &str) {
         return;
     };
     let error = stored.body.error();
-    let (kind, message) = match (&stored.body.issued, error) {
+    let (kind, message) = match (issued_certificate(state, host), error) {
         (None, None) => return,
         (None, Some(error)) => (
             ProblemKind::CertificateMissing,

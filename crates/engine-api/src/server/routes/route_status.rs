@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use shoal_manager::{State, own_certificate_expiry};
+use shoal_manager::{State, default_certificate, issued_certificate, own_certificate_expiry};
 use shoal_types::{
     TaskState, Timestamp,
     object::{Node, NodeState, Service, is_local_host, kind},
@@ -132,8 +132,11 @@ fn task_problem(state: &State, service: &Service, route: &Route) -> String {
 fn with_certificate(state: &State, route: &Route) -> Route {
     let routes = state.routes().map(|(_, other)| other);
     let mut of_host = routes.filter(|other| other.https && other.host == route.host);
+    let default = default_certificate(state).filter(|_| route.host == "*");
     Route {
-        cert: of_host.find_map(|other| other.cert.clone()),
+        cert: of_host
+            .find_map(|other| other.cert.clone())
+            .or_else(|| default.map(|secret| secret.name.clone())),
         ..route.clone()
     }
 }
@@ -148,10 +151,15 @@ fn certificate(state: &State, route: &Route, now: Timestamp) -> wire::RouteCerti
             shown.error = format!("secret {name} holds no certificate");
         }
         "secret"
+    } else if route.host == "*" {
+        // No CA issues a certificate for the catch-all host, so the route waits for none.
+        "self-signed".clone_into(&mut shown.source);
+        shown.state = CertificateState::Valid;
+        return shown;
     } else {
         if let Some(stored) = state.get_by_name::<kind::Certificate>(&route.host) {
             let body = &stored.body;
-            expiry = body.issued.as_ref().map(|issued| issued.not_after);
+            expiry = issued_certificate(state, &route.host).map(|issued| issued.not_after);
             body.error()
                 .unwrap_or_default()
                 .clone_into(&mut shown.error);

@@ -290,3 +290,48 @@ fn a_name_outside_the_providers_zones_still_gets_the_other_challenges() {
     assert!(world.is_valid(host));
     assert_eq!(challenges(&world)[2..], [ChallengeKind::TlsAlpn]);
 }
+
+#[test]
+fn a_wildcard_serves_its_hosts_for_as_long_as_it_has_a_route() {
+    let (wildcard, earlier, deeper) = ("*.example.com", "b.example.com", "x.a.example.com");
+    let served = |world: &World, host: &str| {
+        super::host_tls(&world.state, host, None)
+            .certificate
+            .unwrap()
+    };
+    let mut world = with_provider();
+    world.add_route(earlier, Dns::Routers);
+    world.run(DAY);
+    for host in [wildcard, HOST, deeper] {
+        world.add_route(host, Dns::Routers);
+    }
+
+    world.run(2 * LIFE);
+    for (host, orders) in [(HOST, 0), (earlier, 1)] {
+        assert_eq!(served(&world, host), served(&world, wildcard));
+        assert_eq!(world.ca.orders_of(host).count(), orders);
+    }
+    assert!(world.is_valid(deeper));
+
+    world.remove_route(wildcard);
+    let meanwhile = served(&world, HOST);
+    world.run(MINUTE);
+    assert!(world.is_valid(HOST));
+    assert_ne!(served(&world, HOST), meanwhile);
+}
+
+#[test]
+fn a_failing_wildcard_does_not_block_its_hosts() {
+    for was_issued in [false, true] {
+        let mut world = with_provider();
+        world.add_route("*.example.com", Dns::Routers);
+        world.add_route(HOST, Dns::Routers);
+        if was_issued {
+            world.run(MINUTE);
+        }
+
+        world.update_settings(|acme| acme.dns.clear());
+        world.run(if was_issued { LIFE * 9 / 10 } else { MINUTE });
+        assert!(world.is_valid(HOST));
+    }
+}

@@ -75,6 +75,8 @@ impl World {
         self.dns.insert(host.to_owned(), dns);
         let id = ServiceId::from_random(self.rng.random());
         let mut spec = Box::new(testing::service_spec(id.as_str(), ServiceMode::Global));
+        spec.labels
+            .insert("com.docker.stack.namespace".to_owned(), "sites".to_owned());
         spec.extensions.routes = vec![Route::parse("", &format!("{host}:80")).unwrap()];
         self.commit(vec![Change::CreateService { id, spec }]);
     }

@@ -43,7 +43,9 @@ mod usage;
 mod volumes;
 
 pub use alerts::{DeliveryError, alert_receiver, test_alert};
-pub use certify::{check_token, default_certificate, issued_certificate, own_certificate_expiry};
+pub use certify::{
+    check_token, default_certificate, end_backoff, issued_certificate, own_certificate_expiry,
+};
 pub use cluster::{ImageGrant, ImageRead, Missing, NoQuorum};
 pub use confine::{Confinement, Refusal, limit_stored_credentials, mark_restored};
 pub use control::{

@@ -15,6 +15,7 @@ mod step;
 mod wildcard;
 
 pub(crate) use run::run;
+pub use schedule::end_backoff;
 pub use served::{check_token, default_certificate, own_certificate_expiry};
 pub(crate) use served::{cookie_key, host_tls};
 pub use wildcard::issued_certificate;

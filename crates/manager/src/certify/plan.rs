@@ -59,6 +59,8 @@ struct Host {
     /// The start of the last step. Hosts take turns in this order.
     started_at: Timestamp,
     pause: Pause,
+    /// The stored end of the backoff in the last plan. A change ends the pause.
+    retry_at: Option<Timestamp>,
     /// The result of a probe that has not been acted on.
     reach: Option<Reach>,
     /// The version that the routers must apply before the next step, and the deadline.
@@ -232,6 +234,10 @@ struct Decision<'a> {
 impl<'a> Decision<'a> {
     fn next(mut self, rng: &mut impl Rng) -> Next {
         let (now, body) = (self.view.now, self.body);
+        let retry_at = body.failure.as_ref().map(|failure| failure.retry_at);
+        if std::mem::replace(&mut self.host.retry_at, retry_at) != retry_at {
+            self.host.pause = Pause::default();
+        }
         if now < self.host.pause.until {
             return Next::Wait(Some(self.host.pause.until));
         }

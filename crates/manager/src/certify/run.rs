@@ -7,7 +7,7 @@ use rand::rng;
 use shoal_acme::{AcmeError, BoxFuture, Https};
 use shoal_raft_store::{Change, Commits, ObjectChange, ProposeError, RecvError, State, Store};
 use shoal_transport::clock;
-use shoal_types::Version;
+use shoal_types::{Version, object::AnyNamed};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -126,7 +126,7 @@ fn log(job: &Job, result: &Result<Outcome, AcmeError>) {
     }
 }
 
-/// Waits for a commit that changes the cluster's settings or a service's routes.
+/// Waits for a commit that changes the cluster's settings, a service's routes or a backoff.
 async fn relevant_commit(feed: &mut Commits) {
     let is_relevant = |change: &ObjectChange| match change {
         ObjectChange::Cluster { .. } => true,
@@ -138,6 +138,10 @@ async fn relevant_commit(feed: &mut Commits) {
             });
             old != new
         }
+        ObjectChange::Named {
+            after: Some(AnyNamed::Certificate(certificate)),
+            ..
+        } => certificate.body.failure.is_some(),
         _ => false,
     };
     loop {

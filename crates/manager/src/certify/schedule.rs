@@ -6,11 +6,16 @@ use rand::{Rng, RngExt};
 use shoal_acme::{ChallengeKind, Reach, RenewalWindow, Validity};
 use shoal_types::{
     Timestamp,
-    object::{CertificateState, Cluster, IssuedCertificate, OrderFailure},
+    object::{Certificate, CertificateState, Cluster, IssuedCertificate, OrderFailure},
 };
 
 pub(super) const HOUR: Duration = Duration::from_hours(1);
 pub(super) const DAY: Duration = Duration::from_hours(24);
+
+/// The backoff after the first failed order.
+const FIRST_DELAY: Duration = Duration::from_mins(15);
+/// The number of consecutive failures after which a deployment can still retry at once.
+const QUICK_RETRIES: u32 = 4;
 
 /// A delay that doubles with each use. It is in the leader's memory, and applies to steps that use no rate limit.
 #[derive(Default)]
@@ -42,8 +47,27 @@ fn doubled(first: Duration, times: u32, max: Duration) -> Duration {
 /// Let's Encrypt allows five failed validations per name and hour. These delays lead to at most four, including the orders
 /// that [`blocked_until`] allows early.
 pub(super) fn retry_at(now: Timestamp, count: u32, retry_after: Duration) -> Timestamp {
-    let backoff = doubled(Duration::from_mins(15), count.saturating_sub(1), DAY);
-    now.after(backoff.max(retry_after.min(7 * DAY)))
+    now.after(backoff(count).max(retry_after.min(7 * DAY)))
+}
+
+fn backoff(count: u32) -> Duration {
+    doubled(FIRST_DELAY, count.saturating_sub(1), DAY)
+}
+
+/// Returns `certificate` with its backoff ended, if it has one that a deployment may end.
+///
+/// All stacks share the account's rate limits, so a name that keeps failing gets at most one such
+/// order every 15 minutes.
+pub fn end_backoff(certificate: &Certificate, now: Timestamp) -> Option<Certificate> {
+    let mut changed = certificate.clone();
+    let failure = changed.body.failure.as_mut()?;
+    let failed_at = failure.retry_at.before(backoff(failure.count));
+    let is_waiting = certificate.body.order.is_none() && now < failure.retry_at;
+    let is_allowed = failure.limited_by.is_none()
+        && (failure.count <= QUICK_RETRIES || now.since(failed_at) >= FIRST_DELAY);
+
+    failure.retry_at = now;
+    (is_waiting && is_allowed).then_some(changed)
 }
 
 /// Returns the time before which `failure` allows no order.

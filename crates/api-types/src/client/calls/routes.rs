@@ -16,6 +16,11 @@ impl Client {
         self.get(&["swarm", "routes"]).filters(filters).decode()
     }
 
+    /// Asks the leader to order the failed certificate of `host` again, if its limits allow that.
+    pub fn retry_certificate(&self, host: &str) -> Call<()> {
+        self.post(&["swarm", "routes", "retry"]).query("host", host)
+    }
+
     pub fn router(&self) -> Call<wire::Router> {
         self.get(&["swarm", "router"]).decode()
     }

@@ -6,11 +6,11 @@ use axum::{
     body::Body,
     response::{IntoResponse, Response},
 };
-use http::header;
+use http::{StatusCode, header};
 use shoal_engine::clock::now;
 use shoal_types::{
     format::FeatureLevel,
-    object::{AcmeSettings, ListenerSettings, RouterSettings},
+    object::{AcmeSettings, ListenerSettings, RouterSettings, kind},
 };
 
 use super::{
@@ -49,6 +49,28 @@ pub(crate) async fn routes(
     let now = now();
     let routes = wanted.map(|(service, route)| route_status::route(&state, service, route, now));
     Ok(Json(routes.collect()))
+}
+
+/// Ends the backoff of the certificate of `host`, if the caller has a route for that host.
+pub(crate) async fn retry(backend: Backend, caller: Caller, query: Query) -> ApiResult<StatusCode> {
+    let manager = backend.manager()?;
+    let state = manager.state().await?;
+    let host = query.text("host").to_ascii_lowercase();
+    let is_routed = state
+        .routes()
+        .any(|(service, route)| route.host == host && caller.sees(&service.spec.labels));
+    if !is_routed {
+        let message = format!("invalid host {host:?}: expected the host of one of your routes");
+        return Err(ApiError::bad_request(message).with_field("host"));
+    }
+
+    let stored = state.get_by_name::<kind::Certificate>(&host);
+    if let Some(changed) = stored.and_then(|stored| shoal_manager::end_backoff(stored, now())) {
+        manager
+            .update_named(changed.meta.version, changed.into())
+            .await?;
+    }
+    Ok(StatusCode::NO_CONTENT)
 }
 
 pub(crate) async fn inspect(backend: Backend) -> ApiResult<Json<wire::Router>> {

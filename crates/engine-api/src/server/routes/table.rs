@@ -169,6 +169,7 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         GET    "/swarm/overview"    both(feature_gate::overview), Inspect(Filtered) => overview::overview;
 
         GET    "/swarm/routes"    both(feature_gate::route_list), Inspect(Filtered) => swarm_router::routes;
+        POST   "/swarm/routes/retry"  Cluster,           Deploy(Filtered) => swarm_router::retry;
         GET    "/swarm/router"        both(feature_gate::routes), Inspect(Shared) => swarm_router::inspect;
         POST   "/swarm/router/update" both(feature_gate::router_settings), Admin => swarm_router::update;
         GET    "/swarm/router/logs"   SelectedNode,               Read    => swarm_router::logs;

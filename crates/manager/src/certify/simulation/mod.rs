@@ -335,3 +335,31 @@ fn a_failing_wildcard_does_not_block_its_hosts() {
         assert!(world.is_valid(HOST));
     }
 }
+
+#[test]
+fn a_deployment_ends_the_backoff_within_limits() {
+    let mut world = World::new(0);
+    world.add_route(HOST, Dns::Private);
+    world.run(MINUTE);
+    assert!(world.retry(HOST));
+    world.run(DAY);
+
+    // After many failures, retries are 15 minutes apart.
+    assert!(world.retry(HOST));
+    world.run(10 * MINUTE);
+    assert!(!world.retry(HOST));
+    world.dns.insert(HOST.to_owned(), Dns::Routers);
+    world.run(10 * MINUTE);
+    assert!(world.retry(HOST));
+    world.run(MINUTE);
+    assert!(world.is_valid(HOST));
+
+    let limited = "b.example.com";
+    world
+        .ca
+        .limits
+        .insert(limited.to_owned(), world.now.after(DAY));
+    world.add_route(limited, Dns::Routers);
+    world.run(HOUR);
+    assert!(!world.retry(limited));
+}

@@ -16,7 +16,7 @@ use shoal_types::{
 use super::ca::{Ca, LIFE, certified, validity};
 use crate::{
     certify::{
-        host_tls,
+        end_backoff, host_tls,
         plan::{Certifier, View},
         step::{Job, Outcome, Step},
     },
@@ -92,6 +92,19 @@ impl World {
         edit(&mut cluster.extensions.router.acme);
         let version = cluster.meta.version;
         self.commit(vec![Change::UpdateCluster { version, cluster }]);
+    }
+
+    /// Requests a retry, as a deployment does. Returns whether the backoff ended.
+    pub(super) fn retry(&mut self, host: &str) -> bool {
+        let stored = self.state.get_by_name::<kind::Certificate>(host).unwrap();
+        let Some(changed) = end_backoff(stored, self.now) else {
+            return false;
+        };
+        self.commit(vec![Change::update_named(
+            changed.meta.version,
+            changed.into(),
+        )]);
+        true
     }
 
     pub(super) fn record(&self, host: &str) -> Option<&CertificateState> {

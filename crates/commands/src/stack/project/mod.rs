@@ -3,6 +3,7 @@
 mod adapt;
 mod addresses;
 mod anonymous;
+mod certificate_wait;
 mod completed;
 mod configs;
 mod defaults;

@@ -27,13 +27,25 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The most addresses of one host that are checked.
 const MAX_ADDRESSES: usize = 16;
+/// The most bytes of a response that are read.
+const MAX_RESPONSE: u64 = 128 << 10;
 
 /// The result of a probe of one address.
 #[derive(Debug)]
 pub(super) enum Answer {
-    /// The port is open, and no request was sent.
+    /// The port is open, and the page was not requested.
     Connected,
     Status(u16),
+    /// Another server than a router of this cluster answered, with this status.
+    OtherServer(u16),
+    /// A router answered, but it has no route for the host and path that it received.
+    NoRoute,
+    /// A router answered, but it has not received the host's certificate.
+    NoCertificate,
+    /// The page redirects to its own URL.
+    RedirectLoop,
+    /// The task refused the request because its port speaks TLS.
+    ExpectsTls,
     NoConnection(io::Error),
     NoResponse(io::Error),
 }
@@ -44,6 +56,90 @@ pub(super) struct Request<'a> {
     pub(super) host: &'a str,
     pub(super) path: &'a str,
     pub(super) https: bool,
+    /// The token that this cluster's routers answer. It is empty if they are too old for that.
+    pub(super) token: &'a str,
+    /// Whether the page is requested too, which would wake a sleeping service.
+    pub(super) wants_page: bool,
+}
+
+/// The parts of a response that the checks use.
+#[derive(Debug, Default)]
+struct Response {
+    status: u16,
+    /// The header `Shoal-Check`.
+    check: String,
+    location: String,
+    sets_cookie: bool,
+    /// The start of the body, in lowercase. It is read only for the status 400.
+    body: String,
+}
+
+impl Response {
+    /// Returns `None` until `bytes` has the whole head of the final response.
+    fn parse(mut bytes: &[u8]) -> io::Result<Option<Self>> {
+        loop {
+            let mut headers = vec![httparse::EMPTY_HEADER; 256];
+            let mut head = httparse::Response::new(&mut headers);
+            let parsed = head
+                .parse(bytes)
+                .map_err(|_| io::Error::other("the response is not HTTP"))?;
+            let httparse::Status::Complete(length) = parsed else {
+                return Ok(None);
+            };
+            bytes = &bytes[length..];
+            let Some(status @ 200..) = head.code else {
+                continue;
+            };
+
+            let value = |name: &str| {
+                let found = head
+                    .headers
+                    .iter()
+                    .find(|h| h.name.eq_ignore_ascii_case(name));
+                found.map(|header| String::from_utf8_lossy(header.value).into_owned())
+            };
+            return Ok(Some(Self {
+                status,
+                check: value("shoal-check").unwrap_or_default(),
+                location: value("location").unwrap_or_default(),
+                sets_cookie: value("set-cookie").is_some(),
+                body: String::from_utf8_lossy(bytes).to_ascii_lowercase(),
+            }));
+        }
+    }
+
+    fn redirects_to(
+        &self,
+        Request {
+            host, path, https, ..
+        }: Request<'_>,
+    ) -> bool {
+        let (scheme, port) = if https { ("https", 443) } else { ("http", 80) };
+        let urls = [
+            format!("{scheme}://{host}{path}"),
+            format!("{scheme}://{host}:{port}{path}"),
+        ];
+        (300..400).contains(&self.status) && urls.contains(&self.location)
+    }
+
+    /// Interprets the response to the request for a page.
+    fn answer(&self, request: Request<'_>) -> Answer {
+        // The error pages of nginx, Go, Apache and Tomcat.
+        let hints = [
+            "to https port",
+            "to an https server",
+            "ssl-enabled server",
+            "requires tls",
+        ];
+        if self.status == 400 && hints.iter().any(|hint| self.body.contains(hint)) {
+            return Answer::ExpectsTls;
+        }
+        // A page may set a cookie and then reload itself.
+        if self.redirects_to(request) && !self.sets_cookie {
+            return Answer::RedirectLoop;
+        }
+        Answer::Status(self.status)
+    }
 }
 
 /// Returns the sorted addresses of a host, or none if the lookup fails.
@@ -56,16 +152,62 @@ pub(super) async fn resolve(host: &str) -> Vec<IpAddr> {
     addresses
 }
 
-pub(super) async fn probe(address: SocketAddr, request: Option<Request<'_>>) -> Answer {
-    let stream = match limited(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
-        Ok(stream) => stream,
-        Err(error) => return Answer::NoConnection(error),
-    };
-    let Some(request) = request else {
-        return Answer::Connected;
-    };
-    let status = limited(RESPONSE_TIMEOUT, Box::pin(get(stream, request))).await;
-    status.map_or_else(Answer::NoResponse, Answer::Status)
+/// Checks that a router of this cluster answers at `ip`, and then requests the page. Returns the
+/// last address that was used, and its answer.
+pub(super) async fn probe(ip: IpAddr, mut request: Request<'_>) -> (SocketAddr, Answer) {
+    let (Ok(answer) | Err(answer)) = Box::pin(visit(ip, &mut request)).await;
+    (address(ip, request), answer)
+}
+
+async fn visit(ip: IpAddr, request: &mut Request<'_>) -> Result<Answer, Answer> {
+    if !request.token.is_empty() {
+        // A proxy may forward only the route's path, and the random part bypasses its cache.
+        let (prefix, nonce) = (request.path.trim_end_matches('/'), rand::random::<u64>());
+        let path = format!("{prefix}/shoal-check-{nonce:x}-{}", request.token);
+        let check = Request {
+            path: &path,
+            ..*request
+        };
+        let mut response = fetch(ip, check).await?;
+
+        // A load balancer may provide HTTPS for an `http://` route.
+        let secure = Request {
+            https: true,
+            ..check
+        };
+        if !request.https && response.redirects_to(secure) {
+            request.https = true;
+            response = fetch(ip, secure).await?;
+        }
+        match response.check.as_str() {
+            "" => return Err(Answer::OtherServer(response.status)),
+            "no-route" => return Err(Answer::NoRoute),
+            "no-certificate" => return Err(Answer::NoCertificate),
+            _ => {}
+        }
+    } else if !request.wants_page {
+        connect(ip, *request).await?;
+    }
+
+    if !request.wants_page {
+        return Ok(Answer::Connected);
+    }
+    Ok(fetch(ip, *request).await?.answer(*request))
+}
+
+fn address(ip: IpAddr, request: Request<'_>) -> SocketAddr {
+    SocketAddr::new(ip, if request.https { 443 } else { 80 })
+}
+
+async fn connect(ip: IpAddr, request: Request<'_>) -> Result<TcpStream, Answer> {
+    let connected = limited(CONNECT_TIMEOUT, TcpStream::connect(address(ip, request))).await;
+    connected.map_err(Answer::NoConnection)
+}
+
+async fn fetch(ip: IpAddr, request: Request<'_>) -> Result<Response, Answer> {
+    let stream = connect(ip, request).await?;
+    let response = limited(RESPONSE_TIMEOUT, Box::pin(get(stream, request))).await;
+    response.map_err(Answer::NoResponse)
 }
 
 async fn limited<T>(limit: Duration, future: impl Future<Output = io::Result<T>>) -> io::Result<T> {
@@ -73,9 +215,9 @@ async fn limited<T>(limit: Duration, future: impl Future<Output = io::Result<T>>
     result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
-async fn get(stream: TcpStream, request: Request<'_>) -> io::Result<u16> {
+async fn get(stream: TcpStream, request: Request<'_>) -> io::Result<Response> {
     if !request.https {
-        return status(stream, request).await;
+        return exchange(stream, request).await;
     }
     let config = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
         .with_safe_default_protocol_versions()
@@ -87,29 +229,33 @@ async fn get(stream: TcpStream, request: Request<'_>) -> io::Result<u16> {
     let stream = TlsConnector::from(Arc::new(config))
         .connect(name, stream)
         .await?;
-    status(stream, request).await
+    exchange(stream, request).await
 }
 
-async fn status(
+async fn exchange(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     Request { host, path, .. }: Request<'_>,
-) -> io::Result<u16> {
+) -> io::Result<Response> {
     let head = format!(
         "GET {path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: shoal-deploy\r\nConnection: close\r\n\r\n"
     );
     stream.write_all(head.as_bytes()).await?;
     stream.flush().await?;
-    let mut start = [0; "HTTP/1.1 200".len()];
-    stream.read_exact(&mut start).await?;
-    let code = str::from_utf8(&start[9..])
-        .ok()
-        .and_then(|code| code.parse().ok());
-    code.filter(|_| start.starts_with(b"HTTP/"))
-        .ok_or_else(|| io::Error::other("the response is not HTTP"))
+
+    let (mut stream, mut bytes) = (stream.take(MAX_RESPONSE), Vec::with_capacity(4096));
+    loop {
+        let read = stream.read_buf(&mut bytes).await;
+        match (Response::parse(&bytes)?, read) {
+            (None | Some(Response { status: 400, .. }), Ok(1..)) => {}
+            (Some(response), _) => return Ok(response),
+            (None, Ok(_)) => return Err(io::ErrorKind::UnexpectedEof.into()),
+            (None, Err(error)) => return Err(error),
+        }
+    }
 }
 
 /// The managers report whether a certificate is valid, and this machine may not trust its CA. The request holds nothing secret,
-/// and only the status of the response is used.
+/// and the response only decides what is reported.
 #[derive(Debug)]
 struct AnyCertificate;
 
@@ -148,5 +294,42 @@ impl ServerCertVerifier for AnyCertificate {
         provider
             .signature_verification_algorithms
             .supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_is_judged_by_its_status_location_and_body() {
+        let request = Request {
+            host: "a.test",
+            path: "/",
+            https: true,
+            token: "",
+            wants_page: true,
+        };
+        for (head, body, expected) in [
+            ("301 A\r\nLocation: https://a.test/", "", "RedirectLoop"),
+            ("308 A\r\nlocation: https://a.test:443/", "", "RedirectLoop"),
+            ("302 A\r\nLocation: https://a.test/login", "", "Status(302)"),
+            (
+                "302 A\r\nLocation: https://a.test/\r\nSet-Cookie: a=b",
+                "",
+                "Status(302)",
+            ),
+            ("400 A", "plain HTTP was sent to HTTPS port", "ExpectsTls"),
+            ("400 A", "a parameter is missing", "Status(400)"),
+            ("103 A\r\n\r\nHTTP/1.1 500 A", "", "Status(500)"),
+        ] {
+            let text = format!("HTTP/1.1 {head}\r\n\r\n{body}");
+            let response = Response::parse(text.as_bytes()).unwrap().unwrap();
+            assert_eq!(
+                format!("{:?}", response.answer(request)),
+                expected,
+                "{text}"
+            );
+        }
     }
 }

@@ -265,6 +265,16 @@ fn each_problem_of_a_url_has_a_next_step() {
     };
     for (answers, expected) in [
         (vec![], "Create DNS records"),
+        (
+            vec![("192.0.2.9:443", Answer::OtherServer(200))],
+            "not from a router of this cluster. Point the DNS",
+        ),
+        (
+            vec![("192.0.2.9:443", Answer::RedirectLoop)],
+            "--trusted-proxy",
+        ),
+        (vec![("192.0.2.9:443", Answer::NoRoute)], "Host header"),
+        (vec![("192.0.2.1:443", Answer::ExpectsTls)], "option tls"),
         (vec![("192.0.2.1:443", Answer::Status(500))], "ready=PATH"),
         (
             vec![("192.0.2.1:443", failed(io::ErrorKind::TimedOut))],

@@ -11,11 +11,14 @@ use futures_util::future::join_all;
 use shoal_api_types::{
     client::{Client, Filters},
     convert::options,
-    wire::{CertificateState, Route, RouteState, RouterNode},
+    wire::{CertificateState, Route, RouteState, Router, RouterNode},
 };
 use tokio::time::{Instant, sleep};
 
-use super::probe::{self, Answer, Request};
+use super::{
+    certificate_wait::{Action, CertificateWait},
+    probe::{self, Answer, Request},
+};
 use crate::{
     error::{CliError, Result, lower_os},
     output::{
@@ -29,8 +32,10 @@ use crate::{
 const CERTIFICATE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The timeout for the routers to start.
 const ROUTER_TIMEOUT: Duration = Duration::from_secs(10);
-/// A router may receive a route or certificate shortly after the manager reports it.
+/// The number of probes, a second apart, after an error that may be temporary.
 const ATTEMPTS: usize = 3;
+/// A router may receive a route or certificate some time after the manager reports it.
+const ROUTER_ATTEMPTS: usize = 15;
 
 /// Returns a plan line with the current addresses of each routed host.
 pub(super) async fn dns(desired: &Desired) -> Vec<String> {
@@ -67,21 +72,30 @@ pub(super) async fn report(api: &Client, stack: &Stack<'_>, checks: bool, quiet:
     if routes.is_empty() {
         return Ok(());
     }
-    let nodes = &api.router().await?.nodes;
+    let router = &api.router().await?;
     let mut works = true;
     // In batches, to limit the open connections.
     for routes in routes.chunks(8) {
         let visits = routes.iter().map(|route| async move {
             if checks {
-                visit(route, nodes).await
+                visit(route, router).await
             } else {
-                Vec::new()
+                None
             }
         });
-        for (route, problems) in routes.iter().zip(join_all(visits).await) {
+        for (route, answers) in routes.iter().zip(join_all(visits).await) {
+            let found = answers
+                .as_ref()
+                .map(|answers| problems(route, &router.nodes, answers));
+            let problems = found.unwrap_or_default();
             works &= problems.is_empty() && !is_broken(route);
             output::line(format!("{}  {}", route.url, summary(route)))?;
-            for problem in route.reasons.iter().chain(&problems) {
+            for problem in route
+                .reasons
+                .iter()
+                .chain(&problems)
+                .chain(&hint(route, &answers.unwrap_or_default()))
+            {
                 output::note(format!("  {problem}"));
             }
         }
@@ -103,7 +117,7 @@ async fn wait_for_routes(
     quiet: bool,
 ) -> Result<Vec<Route>> {
     let (mut board, since) = (Board::new(quiet), Instant::now());
-    let mut is_reachable: BTreeMap<String, bool> = BTreeMap::new();
+    let mut hosts: BTreeMap<String, CertificateWait> = BTreeMap::new();
     loop {
         let routes = match api.routes(&Filters::default().with("stack", stack.0)).await {
             // The manager runs a release without routes.
@@ -112,22 +126,8 @@ async fn wait_for_routes(
         };
         let mut is_pending = false;
         for route in routes.iter().filter(|route| waits && is_broken(route)) {
-            let timeout = match route.certificate.as_ref().map(|c| c.state) {
-                Some(CertificateState::Valid) | None => ROUTER_TIMEOUT,
-                Some(CertificateState::Pending) => CERTIFICATE_TIMEOUT,
-                // The user may just have fixed the DNS records or a firewall, and the leader checks again within a minute.
-                Some(CertificateState::Failed) if !route.host.starts_with('*') => {
-                    if !is_reachable.contains_key(&route.host) {
-                        let has_no_problems = visit(route, &[]).await.is_empty();
-                        is_reachable.insert(route.host.clone(), has_no_problems);
-                    }
-                    if !is_reachable[&route.host] {
-                        continue;
-                    }
-                    CERTIFICATE_TIMEOUT
-                }
-                Some(_) => continue,
-            };
+            let wait = hosts.entry(route.host.clone()).or_default();
+            let timeout = timeout(api, route, wait).await?;
             if since.elapsed() < timeout {
                 is_pending = true;
                 let reason = route.reasons.first().map_or("", String::as_str);
@@ -142,6 +142,68 @@ async fn wait_for_routes(
     }
 }
 
+/// Returns how long to wait for a broken route. Requests a new order if its certificate has
+/// failed, because the user may just have fixed the DNS records or a firewall.
+async fn timeout(api: &Client, route: &Route, wait: &mut CertificateWait) -> Result<Duration> {
+    let retry_at = match route.certificate.as_ref().map(|c| (c.state, c.retry_at)) {
+        Some((CertificateState::Valid, _)) | None => return Ok(ROUTER_TIMEOUT),
+        Some((CertificateState::Pending, _)) => {
+            wait.note_pending();
+            return Ok(CERTIFICATE_TIMEOUT);
+        }
+        Some((_, retry_at)) => retry_at,
+    };
+    if route
+        .certificate
+        .as_ref()
+        .is_some_and(|c| c.source == "secret")
+    {
+        return Ok(Duration::ZERO);
+    }
+
+    if wait.is_reachable.is_none() {
+        let answers = visit(route, &api.router().await?).await;
+        wait.is_reachable =
+            Some(answers.is_none_or(|found| problems(route, &[], &found).is_empty()));
+    }
+    match wait.after_failure(retry_at, route.host.starts_with('*')) {
+        Action::GiveUp => return Ok(Duration::ZERO),
+        Action::Wait => {}
+        Action::Retry => match api
+            .retry_certificate(&route.host)
+            .await
+            .map_err(CliError::from)
+        {
+            // The leader has just changed the certificate, so the next pass asks again.
+            Err(error) if error.is_out_of_sequence() => wait.forget_retry(),
+            // An older leader lacks this request. The report names the other way to retry.
+            Ok(()) | Err(_) => {}
+        },
+    }
+    Ok(CERTIFICATE_TIMEOUT)
+}
+
+/// Returns advice that does not decide whether the URL works.
+fn hint(route: &Route, answers: &[(SocketAddr, Answer)]) -> Option<String> {
+    if route
+        .certificate
+        .as_ref()
+        .is_some_and(|c| c.retry_at.is_some())
+    {
+        return Some("To order the certificate again now, run: shoal router update".to_owned());
+    }
+    let is_refused = answers
+        .iter()
+        .any(|(_, answer)| matches!(answer, Answer::Status(400)));
+    is_refused.then(|| {
+        format!(
+            "{} answered with status 400. If that is unexpected, check that it accepts the host \
+             name {}, and that port {} speaks the route's protocol.",
+            route.service, route.host, route.port
+        )
+    })
+}
+
 /// A service that was scaled to zero is not expected to answer.
 fn is_broken(route: &Route) -> bool {
     route.state == RouteState::Waiting && (route.desired_tasks > 0 || route.port == 0)
@@ -153,8 +215,13 @@ fn summary(route: &Route) -> String {
         _ if route.port == 0 => "redirects".to_owned(),
         _ => format!("{}/{} ready", route.ready_tasks, route.desired_tasks),
     };
+    let is_self_signed = route
+        .certificate
+        .as_ref()
+        .is_some_and(|c| c.source == "self-signed");
     let certificate = match route.certificate.as_ref().map(|c| c.state) {
         None => "",
+        Some(_) if is_self_signed => ", self-signed certificate",
         Some(CertificateState::Valid) => ", certificate valid",
         Some(CertificateState::Expired) => ", certificate expired",
         Some(CertificateState::Failed | CertificateState::Pending) => ", no certificate",
@@ -162,37 +229,47 @@ fn summary(route: &Route) -> String {
     tasks + certificate
 }
 
-/// Requests a route's URL at each address of its host, and returns the problems.
-async fn visit(route: &Route, nodes: &[RouterNode]) -> Vec<String> {
+/// Requests a route's URL at each address of its host. Returns `None` for a wildcard.
+async fn visit(route: &Route, router: &Router) -> Option<Vec<(SocketAddr, Answer)>> {
     if route.host.starts_with('*') {
-        return Vec::new();
+        return None;
     }
-    let https = route.certificate.is_some();
-    let after_host = route.url.split_once(&route.host).map(|(_, path)| path);
+    let after_scheme = route.url.split_once("://").map_or("", |(_, rest)| rest);
     let request = Request {
         host: &route.host,
-        path: after_host.filter(|path| !path.is_empty()).unwrap_or("/"),
-        https,
+        path: after_scheme.find('/').map_or("/", |at| &after_scheme[at..]),
+        https: route.certificate.is_some(),
+        token: &router.check_token,
+        wants_page: route.state == RouteState::Ready,
     };
-    // A request would wake a sleeping service.
-    let request = (route.state == RouteState::Ready).then_some(request);
+
     let addresses = probe::resolve(&route.host).await;
     let probes = addresses.into_iter().map(|ip| async move {
-        let address = SocketAddr::new(ip, if https { 443 } else { 80 });
-        let mut answer = probe::probe(address, request).await;
-        for _ in 1..ATTEMPTS {
-            match &answer {
+        let mut attempt = 1;
+        loop {
+            let (address, answer) = probe::probe(ip, request).await;
+            let attempts = match &answer {
+                // The route's own reasons explain what is missing.
+                Answer::NoRoute | Answer::NoCertificate if route.state == RouteState::Waiting => {
+                    return (address, Answer::Connected);
+                }
+                Answer::NoRoute | Answer::NoCertificate => ROUTER_ATTEMPTS,
                 Answer::NoConnection(error) | Answer::NoResponse(error)
-                    if error.kind() != ErrorKind::TimedOut => {}
-                Answer::Status(502..=504) => {}
-                _ => break,
+                    if error.kind() != ErrorKind::TimedOut =>
+                {
+                    ATTEMPTS
+                }
+                Answer::Status(502..=504) | Answer::OtherServer(_) => ATTEMPTS,
+                _ => 1,
+            };
+            if attempt >= attempts {
+                return (address, answer);
             }
+            attempt += 1;
             sleep(Duration::from_secs(1)).await;
-            answer = probe::probe(address, request).await;
         }
-        (address, answer)
     });
-    problems(route, nodes, &join_all(probes).await)
+    Some(join_all(probes).await)
 }
 
 /// Explains the answers from the addresses of a route's host. Each problem has its cause and the next step.
@@ -245,19 +322,50 @@ pub(super) fn problems(
                 format!("failed to get a response from {place}: {}", lower_os(error))
             }
             Answer::Status(status) => format!("{place} answered with status {status}"),
+            Answer::OtherServer(status) => format!(
+                "{place} answered with status {status}, but the answer is not from a router of this cluster"
+            ),
+            Answer::NoRoute => format!("the router behind {place} has no route for this URL"),
+            Answer::NoCertificate => format!("the router behind {place} lacks the certificate"),
+            Answer::RedirectLoop => format!("{place} redirects this URL to itself"),
+            Answer::ExpectsTls => format!("port {} of {service} expects HTTPS", route.port),
+        };
+        // The CA validates a name on port 80 first.
+        let ports = if port == 443 {
+            "443/tcp and 80/tcp"
+        } else {
+            "80/tcp"
         };
         let next = match (answer, node) {
             (_, Some(node)) if !node.error.is_empty() => {
                 format!("Its router failed: {}", node.error)
             }
             (Answer::NoConnection(_), Some(_)) => {
-                format!("Open {port}/tcp in the firewall of that node and of its hosting provider")
+                format!("Open {ports} in the firewall of that node and of its hosting provider")
             }
             (Answer::NoConnection(_), None) => format!(
-                "If that address belongs to a node, open {port}/tcp in its firewall. Otherwise point the DNS records of {host} to {target}"
+                "If that address belongs to a node, open {ports} in its firewall. Otherwise point the DNS records of {host} to {target}"
             ),
             (Answer::NoResponse(_), None) => {
                 format!("Check that the DNS records of {host} point to {target}")
+            }
+            (Answer::OtherServer(_), _) => format!(
+                "Point the DNS records of {host} to {target}. If that server is a CDN or a load \
+                 balancer, check that it reaches the nodes and admits requests from this machine"
+            ),
+            (Answer::NoRoute, None) => {
+                "Check that the proxy in front of it keeps the Host header and the path".to_owned()
+            }
+            (Answer::NoRoute | Answer::NoCertificate, _) => {
+                "Check that its node reaches the managers: shoal node ls".to_owned()
+            }
+            (Answer::RedirectLoop, _) => format!(
+                "If a CDN or a load balancer connects to the nodes by HTTP, switch it to HTTPS, \
+                 or run shoal router update --trusted-proxy CIDR with its addresses. Otherwise \
+                 make {service} trust the header X-Forwarded-Proto"
+            ),
+            (Answer::ExpectsTls, _) => {
+                "Add the option tls to the route, or use a port for plain HTTP".to_owned()
             }
             // The router itself answers only with 502, 503 or 504.
             (Answer::Status(500 | 501 | 505..), _) => format!(

@@ -143,7 +143,7 @@ fn with_certificate(state: &State, route: &Route) -> Route {
 
 fn certificate(state: &State, route: &Route, now: Timestamp) -> wire::RouteCertificate {
     let mut shown = wire::RouteCertificate::default();
-    let mut expiry = None;
+    let (mut expiry, mut is_retrying) = (None, false);
     let source = if let Some(name) = &route.cert {
         let secret = state.get_by_name::<kind::Secret>(name);
         expiry = secret.and_then(|secret| own_certificate_expiry(&secret.body.data));
@@ -165,6 +165,8 @@ fn certificate(state: &State, route: &Route, now: Timestamp) -> wire::RouteCerti
                 .clone_into(&mut shown.error);
             let retry_at = body.failure.as_ref().map(|failure| failure.retry_at);
             shown.retry_at = retry_at.filter(|at| *at > now).map(Time::from);
+            is_retrying =
+                body.obstacle.is_empty() && (body.order.is_some() || shown.retry_at.is_none());
         }
         if is_local_host(&route.host) {
             "local"
@@ -177,7 +179,7 @@ fn certificate(state: &State, route: &Route, now: Timestamp) -> wire::RouteCerti
     shown.state = match expiry {
         Some(expiry) if expiry > now => CertificateState::Valid,
         Some(_) => CertificateState::Expired,
-        None if shown.error.is_empty() => CertificateState::Pending,
+        None if shown.error.is_empty() || is_retrying => CertificateState::Pending,
         None => CertificateState::Failed,
     };
     shown
@@ -192,7 +194,9 @@ fn certificate_problem(
     let expiry = certificate.expires_at.unwrap_or_default();
     let is_expiring = route.cert.is_some() && expiry < Time::from(now.after(EXPIRY_WARNING));
     let problem = match certificate.state {
-        CertificateState::Pending => format!("the certificate for {host} is being issued"),
+        CertificateState::Pending => {
+            return Some(format!("the certificate for {host} is being issued"));
+        }
         CertificateState::Failed => format!("failed to get a certificate for {host}"),
         CertificateState::Expired => format!("the certificate for {host} expired at {expiry}"),
         CertificateState::Valid if !error.is_empty() => {

@@ -144,6 +144,7 @@ case ${1:-} in
 --prepare) ;;
 --full)
     unpack knot knot
+    unpack nginx nginx
     # A failure in one phase does not hide the results of the next.
     status=0
     phase "images of the slow tier" tests/images.sh systems

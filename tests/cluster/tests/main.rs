@@ -69,6 +69,7 @@ mod joining_slow;
 mod lan;
 mod lan_programs;
 mod lines;
+mod load_balancers;
 mod locked;
 mod log_drivers;
 mod logs;

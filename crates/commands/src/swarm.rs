@@ -1,6 +1,7 @@
 //! `shoal swarm …`.
 
 mod ca;
+mod encryption;
 mod lock;
 
 use clap::{Args, Subcommand};
@@ -75,6 +76,9 @@ pub(crate) struct Settings {
     /// Require an unlock key to start a stopped manager
     #[arg(long, value_name = "bool")]
     autolock: Option<bool>,
+    /// Encrypt all container traffic between nodes (default for a new swarm at a public address)
+    #[arg(long, value_name = "bool")]
+    encrypt: Option<bool>,
 }
 
 // Settings of the local node.
@@ -229,6 +233,8 @@ fn apply(spec: &mut SwarmSpec, settings: &Settings, trust_root: Option<&str>) {
         &mut spec.encryption_config.auto_lock_managers,
         settings.autolock,
     );
+    let encrypt = &mut spec.encryption_config.encrypt_traffic;
+    *encrypt = settings.encrypt.or(*encrypt);
     apply_ca(&mut spec.ca_config, &settings.ca, trust_root);
 }
 
@@ -282,7 +288,7 @@ async fn init(session: &Session, args: &InitArgs) -> Result {
     if args.settings.autolock == Some(true) {
         print_unlock_command(session).await?;
     }
-    Ok(())
+    encryption::report(&session.api, args.settings.encrypt).await
 }
 
 async fn print_join_command(session: &Session, node: &str, role: &str) -> Result {
@@ -325,7 +331,9 @@ async fn join(session: &Session, args: &JoinArgs) -> Result {
         availability: availability(args.node.availability.as_deref())?,
     };
     session.api.join_swarm(&request).await?;
-    let role = if session.api.info().await?.swarm.control_available {
+    let info = encryption::info_after_join(&session.api).await?;
+    encryption::warn(&info);
+    let role = if info.control_available {
         "manager"
     } else {
         "worker"
@@ -383,12 +391,15 @@ async fn update(
     if settings.autolock == Some(true) && !was_locked {
         print_unlock_command(session).await?;
     }
+    if settings.encrypt.is_some() {
+        encryption::report(&session.api, settings.encrypt).await?;
+    }
     Ok(())
 }
 
 /// Updates the swarm with `edit`, and retries if a concurrent update came first. `rotate` is the query parameter that rotates a
 /// token. Returns the swarm before the update.
-async fn change(
+pub(crate) async fn change(
     api: &Client,
     rotate: Option<&str>,
     edit: impl Fn(&mut Swarm),

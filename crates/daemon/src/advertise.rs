@@ -71,6 +71,12 @@ fn not_local(flag: &'static str, ip: IpAddr) -> AddressError {
     AddressError::NotLocal { flag, ip, list }
 }
 
+/// Whether `ip` is outside of all private networks. The IPv4 ranges for examples stand for such
+/// addresses.
+pub(crate) fn is_external(ip: IpAddr) -> bool {
+    is_public(ip) || matches!(ip, IpAddr::V4(ip) if ip.is_documentation())
+}
+
 /// Whether `ip` is globally routable.
 fn is_public(ip: IpAddr) -> bool {
     match ip {

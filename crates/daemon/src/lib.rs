@@ -14,6 +14,7 @@ mod api_tls;
 mod config;
 mod directories;
 mod disk_pressure;
+mod exposure;
 mod host_config;
 mod listen;
 mod logging;
@@ -181,7 +182,7 @@ async fn serve(config: Config, load: Reload, logging: Logging) -> Result<()> {
         node.init(Addresses::default(), |_options| {}).await?;
     }
 
-    let membership = Arc::new(SwarmMembership { node: node.clone() });
+    let membership = Arc::new(SwarmMembership::new(node.clone(), config.vxlan_nodes_only));
     let backend = api::Backend::new(
         node.agent().engine().clone(),
         membership.clone(),

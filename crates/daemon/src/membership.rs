@@ -1,6 +1,10 @@
 //! Implements the API's swarm operations on a [`Node`].
 
-use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
 
 use futures_util::{FutureExt, StreamExt, TryStreamExt, future::BoxFuture, stream};
 use shoal_api_types::wire::{Diagnosis, ErrorCode};
@@ -22,6 +26,7 @@ use shoal_types::{
 use super::{
     address::{self, AddressError},
     advertise::Addresses,
+    exposure,
     member::MemberError,
     node::{InitError, JoinError, JoinParams, LeaveError, Node, PendingJoin},
     swarm,
@@ -30,6 +35,8 @@ use super::{
 /// The node's membership, for the API.
 pub(crate) struct SwarmMembership {
     pub(crate) node: Arc<Node>,
+    /// The machine's addresses when the daemon started. Empty with `--vxlan-nodes-only`.
+    unfiltered: Vec<IpAddr>,
 }
 
 impl Membership for SwarmMembership {
@@ -205,6 +212,25 @@ impl Membership for SwarmMembership {
         self.node.agent().route_traffic()
     }
 
+    fn traffic_warnings(&self) -> Vec<String> {
+        let agent = self.node.agent();
+        let set = agent.assignments();
+        let is_plain = match self.control() {
+            // A manager that has just joined may have no state yet.
+            Some(control) => control
+                .local_state()
+                .cluster()
+                .is_some_and(|cluster| !cluster.extensions.encrypt_traffic),
+            None => set.networks.iter().any(|network| !network.encrypted),
+        };
+        if !is_plain {
+            return Vec::new();
+        }
+
+        let peers: Vec<IpAddr> = set.peers.iter().map(|peer| peer.addr).collect();
+        exposure::warnings(&agent.description(), &peers, &self.unfiltered)
+    }
+
     fn doctor(&self) -> BoxFuture<'_, Diagnosis> {
         Box::pin(async {
             let shoal_node_agent::Diagnosis { findings, warnings } =
@@ -215,6 +241,14 @@ impl Membership for SwarmMembership {
 }
 
 impl SwarmMembership {
+    pub(crate) fn new(node: Arc<Node>, vxlan_nodes_only: bool) -> Self {
+        let mut unfiltered = Vec::new();
+        if !vxlan_nodes_only {
+            unfiltered.extend(address::host_addresses().into_iter().map(|(_, ip)| ip));
+        }
+        Self { node, unfiltered }
+    }
+
     async fn init_swarm(&self, request: InitRequest) -> Result<NodeId> {
         let addresses = Addresses {
             listen: Some(listening(request.listen.as_deref())?),
@@ -235,6 +269,19 @@ impl SwarmMembership {
                 other => failed("force a new cluster")(other),
             });
         }
+        let has_wireguard = self
+            .node
+            .agent()
+            .description()
+            .extensions
+            .tunnel_key
+            .is_some();
+        if request.encrypt_traffic == Some(true) && !has_wireguard {
+            let message = "traffic cannot be encrypted, because this kernel has no WireGuard: run \
+                \"modprobe wireguard\", and restart the daemon";
+            return Err(SwarmError::Invalid(message.to_owned()));
+        }
+
         let edit = move |options: &mut InitOptions| {
             options.availability = request.availability;
             let cluster = &mut options.cluster;
@@ -246,6 +293,8 @@ impl SwarmMembership {
             cluster.snapshots = request.snapshots;
             cluster.unlock_key = request.autolock.then(new_unlock_key);
             cluster.labels = request.labels;
+            let default = exposure::encrypts_by_default(&options.description);
+            cluster.extensions.encrypt_traffic = request.encrypt_traffic.unwrap_or(default);
             if !request.address_pools.is_empty() {
                 cluster.address_pools = request.address_pools;
             }

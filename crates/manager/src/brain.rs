@@ -187,7 +187,11 @@ impl Brain {
                 (Some(network), None) => self.index.remove_network(network.id),
                 (None, None) => {}
             },
-            _other => {}
+            ObjectChange::Cluster { after, .. } => {
+                self.index.encrypts_all =
+                    after.as_ref().is_some_and(|c| c.extensions.encrypt_traffic);
+            }
+            ObjectChange::Named { .. } => {}
         }
     }
 

@@ -97,6 +97,8 @@ extensions! {
         6 => force_rotate: u64, level NETWORKS;
         /// The CA of `--api-addr`, which access tokens pin. It is created with the first token.
         7 => api_authority: Option<crate::object::CertifiedKey>, level OPERATIONS;
+        /// Every network is encrypted between nodes, regardless of its own options.
+        33 => encrypt_traffic: bool, level HOSTING;
         37 => router_listener: crate::object::ListenerSettings, level HOSTING;
     }
 

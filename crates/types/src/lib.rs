@@ -35,4 +35,4 @@ pub use object::{ConfigId, SecretId};
 pub use shared::Shared;
 pub use task_state::{ContainerStatus, Desired, TaskState, TaskStatus};
 pub use time::Timestamp;
-pub use tunnel::{ParseTunnelKeyError, TunnelKey};
+pub use tunnel::{NO_WIREGUARD, ParseTunnelKeyError, TunnelKey};

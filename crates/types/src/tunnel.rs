@@ -4,6 +4,10 @@ use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
+/// The start of the reason why a swarm that encrypts its traffic refuses a node.
+pub const NO_WIREGUARD: &str =
+    "the swarm encrypts all traffic between nodes, but this node's kernel has no WireGuard";
+
 /// The public half of a node's `WireGuard` key. It is displayed in hexadecimal.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TunnelKey(pub [u8; 32]);

@@ -2,7 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use cluster_tests::{Cluster, Host, Role, TaskLine, fetch, field, line::shoal, wait_for};
+use cluster_tests::{
+    Cluster, Host, Role, TaskLine, fetch, field,
+    line::{shoal, try_shoal},
+    wait_for,
+};
 
 const SUBNET: &str = "10.77.0.";
 
@@ -160,4 +164,119 @@ fn without_wireguard_an_encrypted_network_stays_on_its_node() {
     let said = cluster.host(0).try_shoal(&["doctor"]).stdout;
     assert!(said.contains("this node has no WireGuard"), "{said}");
     assert!(cluster.host(0).get("http://127.0.0.1:8080/").is_ok());
+}
+
+/// Forms a swarm of two nodes at public addresses. Returns the warnings of `init` and `join`.
+fn form_at_public_addresses(cluster: &Cluster) -> [String; 2] {
+    for (host, address) in cluster
+        .hosts()
+        .iter()
+        .zip(["203.0.113.1/24", "203.0.113.2/24"])
+    {
+        let add = ["address", "add", address, "dev", "eth0"];
+        assert!(host.in_network("ip").args(add).status().unwrap().success());
+    }
+
+    let init = try_shoal(cluster.host(0), "swarm init --advertise-addr 203.0.113.1");
+    let token = cluster.token(0, Role::Worker);
+    let join = try_shoal(
+        cluster.host(1),
+        &format!("swarm join --token {token} 203.0.113.1"),
+    );
+    assert!(join.status.success(), "{init:?} {join:?}");
+    cluster.wait_ready(0, 2);
+    [init.stderr, join.stderr]
+}
+
+fn remove_public_addresses(cluster: &Cluster) {
+    for host in cluster.hosts() {
+        let flush = ["address", "flush", "to", "203.0.113.0/24"];
+        assert!(
+            host.in_network("ip")
+                .args(flush)
+                .status()
+                .unwrap()
+                .success()
+        );
+    }
+}
+
+fn has_vxlan_socket(host: &Host) -> bool {
+    let sockets = host.in_network("ss").arg("-Hlun").output().unwrap();
+    String::from_utf8_lossy(&sockets.stdout).contains(":4789 ")
+}
+
+/// Waits until the first node's published port has reached the tasks on both nodes.
+fn reach_both_tasks(cluster: &Cluster) {
+    let mut seen = BTreeSet::new();
+    let count = || {
+        let page = cluster
+            .client()
+            .get(&cluster.url(0, 8080))
+            .unwrap_or_default();
+        seen.extend(field(&page, "task").map(str::to_owned));
+        seen.len()
+    };
+    wait_for("responses from both tasks", count, |count| *count == 2);
+}
+
+#[test]
+#[ignore = "needs a kernel with WireGuard"]
+fn with_wireguard_a_swarm_at_public_addresses_encrypts_every_network() {
+    let cluster = Cluster::new(2);
+    let [init, join] = form_at_public_addresses(&cluster);
+    assert!(
+        init.contains("is encrypted") && join.is_empty(),
+        "{init}{join}"
+    );
+
+    let manager = cluster.host(0);
+    shoal(
+        manager,
+        "service create --mode global --name web -p 8080:80 shoal/hello",
+    );
+    shoal(
+        manager,
+        "service create --mode global --name bridged shoal/hello",
+    );
+    // Docker's client does not know the setting.
+    manager.docker(&["swarm", "update", "--task-history-limit", "3"]);
+    reach_both_tasks(&cluster);
+    shoal(manager, "doctor --containers");
+    assert!(!cluster.hosts().iter().any(has_vxlan_socket));
+
+    for encrypt in [false, true] {
+        shoal(manager, &format!("swarm update --encrypt={encrypt}"));
+        for host in cluster.hosts() {
+            wait_for(
+                "the new tunnels",
+                || has_vxlan_socket(host),
+                |plain| *plain != encrypt,
+            );
+        }
+        reach_both_tasks(&cluster);
+    }
+    remove_public_addresses(&cluster);
+}
+
+#[test]
+#[ignore = "needs a kernel without WireGuard"]
+fn without_wireguard_a_swarm_at_public_addresses_warns() {
+    let cluster = Cluster::new(2);
+    let error = try_shoal(cluster.host(0), "swarm init --encrypt").refusal("init");
+    assert!(error.contains("this kernel has no WireGuard"), "{error}");
+
+    let [init, _] = form_at_public_addresses(&cluster);
+    let warns =
+        |text: &String| text.contains("is not encrypted") && text.contains("vxlan-nodes-only");
+    assert!(warns(&init), "{init}");
+    wait_for(
+        "the worker's warnings",
+        || try_shoal(cluster.host(1), "doctor").stderr,
+        warns,
+    );
+
+    let error = try_shoal(cluster.host(0), "swarm update --encrypt").refusal("update");
+    assert!(error.contains("has no WireGuard"), "{error}");
+    remove_public_addresses(&cluster);
 }

@@ -18,6 +18,9 @@ pub const NO_JOIN_TOKEN: &str =
 /// The swarm as included in `GET /info`, without its join tokens.
 pub type ClusterInfo = Swarm;
 
+/// The start of the swarm's warnings about unprotected traffic between nodes.
+pub const TRAFFIC_EXPOSED: &str = "WARNING: container traffic between nodes";
+
 object! {
     /// `GET /swarm`.
     Swarm {
@@ -92,6 +95,9 @@ object! {
 
     Encryption {
         auto_lock_managers: bool = "AutoLockManagers";
+        /// Whether all traffic between nodes is encrypted. Docker lacks this field, so an update
+        /// without it keeps the setting.
+        encrypt_traffic: Option<bool> = "EncryptTraffic" omitempty;
     }
 
     InitRequest {

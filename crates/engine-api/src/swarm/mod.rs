@@ -121,6 +121,11 @@ pub trait Membership: Send + Sync + 'static {
         Box::pin(std::future::ready(Vec::new()))
     }
 
+    /// Warns if hosts on the internet can read or forge this node's overlay traffic.
+    fn traffic_warnings(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Compares the node's actual state with the state that the managers assigned to it.
     fn doctor(&self) -> BoxFuture<'_, wire::Diagnosis>;
 }

@@ -101,6 +101,8 @@ pub struct InitRequest {
     pub snapshots: SnapshotSettings,
     /// Managers need the unlock key after a restart.
     pub autolock: bool,
+    /// With `None`, traffic is encrypted if the node has a public address and WireGuard.
+    pub encrypt_traffic: Option<bool>,
     pub labels: BTreeMap<String, String>,
 }
 

@@ -103,6 +103,12 @@ enum JoinError {
     )]
     IdInUse(NodeId),
     #[error(
+        "{}. Run \"modprobe wireguard\" and restart the daemon, or turn encryption off with \
+         \"shoal swarm update --encrypt=false\" on a manager",
+        shoal_types::NO_WIREGUARD
+    )]
+    NoWireGuard,
+    #[error(
         "node {node} ({hostname}) is already in this swarm with the address {addr}; give this node another address with \
          --advertise-addr or --data-path-addr"
     )]
@@ -127,6 +133,9 @@ fn check_join(state: &State, request: &JoinRequest, now: Timestamp) -> Result<Ro
     }
     if state.node(&request.node).is_some() {
         return Err(JoinError::IdInUse(request.node));
+    }
+    if state.encrypts_traffic() && request.description.extensions.tunnel_key.is_none() {
+        return Err(JoinError::NoWireGuard);
     }
     if let Some(data_addr) = request.description.data_addr {
         let taken = state.nodes().find(|other| {

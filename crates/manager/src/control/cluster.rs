@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use rand::{RngExt, rng};
-use shoal_raft_store::{Applied, Change};
+use shoal_raft_store::{Applied, Change, State};
 use shoal_transport::clock;
 use shoal_types::{
     Version,
@@ -37,6 +37,8 @@ pub struct ClusterSettings {
     pub autolock: bool,
     /// The volume policy of services that set none.
     pub volume_policy: Option<VolumePolicy>,
+    /// `None` keeps the current setting.
+    pub encrypt_traffic: Option<bool>,
     pub root: RootSettings,
 }
 
@@ -74,6 +76,12 @@ impl Control {
             ..(**cluster).clone()
         };
         cluster.extensions.volume_policy = settings.volume_policy;
+        if let Some(encrypt) = settings.encrypt_traffic {
+            if encrypt && !state.encrypts_traffic() {
+                check_wireguard(&state)?;
+            }
+            cluster.extensions.encrypt_traffic = encrypt;
+        }
         // An outdated spec has an outdated `ForceRotate`, and must fail as out of sequence.
         if version >= cluster.meta.version {
             root::apply(&state, &mut cluster, &settings.root, clock::now())?;
@@ -101,4 +109,17 @@ impl Control {
         self.propose(Change::UpdateCluster { version, cluster })
             .await
     }
+}
+
+/// Fails if encryption would disconnect a node.
+fn check_wireguard(state: &State) -> Result<(), ControlError> {
+    let mut nodes = state.nodes().map(|node| &node.description);
+    let Some(node) = nodes.find(|node| node.extensions.tunnel_key.is_none()) else {
+        return Ok(());
+    };
+    Err(ControlError::precondition(format!(
+        "traffic cannot be encrypted, because the kernel of node {} has no WireGuard: run \
+         \"modprobe wireguard\" there, and restart its daemon",
+        node.hostname
+    )))
 }

@@ -189,7 +189,8 @@ pub fn assignments_with(shared: &mut SharedParts, state: &State, node: NodeId) -
         .port_addresses
         .get_or_insert_with(|| port_addresses(state));
     extensions.port_addresses.clone_from(addresses);
-    let are_any_encrypted = networks.values().any(|network| network.spec.is_encrypted());
+    let are_any_encrypted =
+        state.encrypts_traffic() || networks.values().any(|network| network.spec.is_encrypted());
     if let Some(own) = own
         && own.description.extensions.feature_level >= FeatureLevel::DATA
     {

@@ -111,7 +111,7 @@ pub(super) fn network_assignment(state: &State, network: &Network) -> NetworkAss
         internal: network.spec.internal,
         ingress: network.spec.ingress,
         mtu: network.spec.mtu(),
-        encrypted: network.spec.is_encrypted(),
+        encrypted: state.encrypts_traffic() || network.spec.is_encrypted(),
         services: services.into_values().collect(),
         endpoints,
     }

@@ -195,6 +195,18 @@ fn check_overlay(findings: &mut Findings<'_>) {
         found.map_or(&[][..], Vec::as_slice)
     };
     for node in ready() {
+        // Such a node is not probed, because it has no tunnel.
+        if state.encrypts_traffic()
+            && node.description.extensions.tunnel_key.is_none()
+            && state.nodes().nth(1).is_some()
+        {
+            let message = "its containers cannot reach other nodes, because traffic is encrypted and its \
+                kernel has no WireGuard. Run the command on that node, and restart its daemon";
+            let (name, command) = (node_name(state, node), "modprobe wireguard".to_owned());
+            findings.add(ProblemKind::OverlayBroken, &name, message, command);
+            continue;
+        }
+
         // An isolated node reports all others, so each broken path counts for its worse end.
         let own = observers_of(node);
         let observer = own
@@ -205,6 +217,7 @@ fn check_overlay(findings: &mut Findings<'_>) {
         };
 
         let port = state.cluster().map_or(0, |cluster| cluster.data_path_port);
+        let port = port.saturating_add(state.encrypts_traffic().into());
         let message = format!(
             "containers on {} cannot reach it at {addr}, UDP port {port}. Open that port between the nodes. If a node's address \
              has changed, restore the address, or let that node leave and join again",

@@ -35,6 +35,7 @@ pub(crate) struct NodeIndex {
     claims: BTreeMap<TaskId, Claim>,
     failures: IdMap<(ServiceId, Version), Vec<Failure>>,
     encrypted: BTreeSet<NetworkId>,
+    pub(crate) encrypts_all: bool,
 }
 
 #[derive(Debug)]
@@ -91,7 +92,10 @@ pub(crate) struct Rank {
 
 impl NodeIndex {
     pub(crate) fn new(state: &State) -> Self {
-        let mut index = Self::default();
+        let mut index = Self {
+            encrypts_all: state.encrypts_traffic(),
+            ..Self::default()
+        };
         for node in state.nodes() {
             index.set_node(node);
         }
@@ -117,7 +121,7 @@ impl NodeIndex {
     /// Returns whether other nodes could not reach this node's containers in the network, because
     /// it is encrypted and the node has no tunnel key.
     pub(crate) fn is_cut_off(&self, network: NetworkId, info: &NodeInfo) -> bool {
-        self.encrypted.contains(&network)
+        (self.encrypts_all || self.encrypted.contains(&network))
             && info.node.description.extensions.tunnel_key.is_none()
             && self.nodes().nth(1).is_some()
     }

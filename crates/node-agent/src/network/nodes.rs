@@ -25,6 +25,8 @@ pub struct Nodes {
     silent: BTreeSet<IpAddr>,
     /// The WireGuard keys of the peers. Empty if this node has no WireGuard.
     keys: BTreeMap<NodeId, TunnelKey>,
+    /// Whether the probes, which use the ingress network, go to the WireGuard port.
+    are_probes_encrypted: bool,
     /// Whether every node can proxy IPv6 clients.
     all_proxy_ipv6: bool,
     /// Messages that explain why certain peers are unreachable.
@@ -81,6 +83,10 @@ impl Nodes {
         if self.peers.is_empty() || !networks.any(|network| network.encrypted) {
             return self;
         }
+        self.are_probes_encrypted = assignments
+            .networks
+            .iter()
+            .any(|network| network.ingress && network.encrypted);
         let without = "its containers in encrypted networks cannot reach other nodes; load the wireguard kernel \
                        module on that node and restart its daemon";
         if !can_encrypt {
@@ -103,6 +109,7 @@ impl Nodes {
     #[must_use]
     pub fn avoiding(mut self, silent: &BTreeSet<IpAddr>) -> Self {
         let port = self.here.map_or(0, |(_, port)| port);
+        let port = port.saturating_add(self.are_probes_encrypted.into());
         for (node, addr) in self.peers.iter().filter(|(_, addr)| silent.contains(addr)) {
             self.silent.insert(*addr);
             // A node that the managers consider down is not expected to answer probes.

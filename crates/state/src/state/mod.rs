@@ -189,6 +189,11 @@ impl State {
             .filter_map(|((_, service), ())| self.services.get(service))
     }
 
+    /// Returns whether every network is encrypted between nodes.
+    pub fn encrypts_traffic(&self) -> bool {
+        self.cluster().is_some_and(|c| c.extensions.encrypt_traffic)
+    }
+
     /// Returns the service that requested or was allocated an ingress port.
     pub fn port_owner(&self, protocol: Protocol, port: u16) -> Option<ServiceId> {
         self.ports.get(&(protocol, port)).copied()

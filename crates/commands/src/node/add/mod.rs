@@ -266,8 +266,10 @@ async fn add(
         if host.is_member {
             continue;
         }
-        if index > 0 || !is_new_swarm {
+        if !is_new_swarm {
             swarm.join(host, &remotes).await?;
+        } else if index > 0 {
+            swarm.join_new(host, &remotes).await?;
         }
         host.is_member = true;
         let role = if host.role == Role::Manager {

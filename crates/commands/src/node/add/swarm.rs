@@ -98,6 +98,23 @@ impl Swarm {
         self.wait_until_healthy(host.server).await
     }
 
+    /// Like [`Self::join`], for a swarm that this command has created. If `host` cannot encrypt,
+    /// the swarm does not either. The encryption of an existing swarm is never turned off.
+    pub(super) async fn join_new(&self, host: &Host<'_>, managers: &[SocketAddr]) -> Result {
+        match self.join(host, managers).await {
+            Err(error) if error.to_string().contains(shoal_types::NO_WIREGUARD) => {}
+            result => return result,
+        }
+
+        host.server
+            .warn("its kernel has no WireGuard, so the swarm cannot encrypt its traffic");
+        crate::swarm::change(&self.api, None, |swarm| {
+            swarm.spec.encryption_config.encrypt_traffic = Some(false);
+        })
+        .await?;
+        self.join(host, managers).await
+    }
+
     /// Waits until both the server and the managers report that its node is working.
     pub(super) async fn wait_until_healthy(&self, server: &Server) -> Result {
         let deadline = Instant::now() + READY_TIMEOUT;

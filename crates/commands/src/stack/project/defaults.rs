@@ -18,6 +18,8 @@ const MONITOR: i64 = 5_000_000_000;
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Cluster {
     pub(super) can_encrypt: bool,
+    /// The swarm has several nodes, and does not encrypt all traffic between them.
+    pub(super) has_plain_traffic: bool,
     /// The swarm has a default volume policy.
     pub(super) has_volume_policy: bool,
     /// No node is older than release 0.4.0.
@@ -66,6 +68,27 @@ pub(super) fn apply(desired: &mut Desired, existing: &Existing, cluster: Cluster
     lines
         .map(|(description, names)| format!("{description}: {}", service_list::of(&names, desired)))
         .collect()
+}
+
+/// Returns a note if new networks do not get the default encryption.
+pub(super) fn encryption_note(
+    desired: &Desired,
+    existing: &Existing,
+    cluster: Cluster,
+) -> Option<String> {
+    let names: Vec<&str> = desired
+        .networks
+        .iter()
+        .filter(|new| new.driver == "overlay" && !new.options.contains_key(NetworkSpec::ENCRYPTED))
+        .filter(|new| existing.networks.iter().all(|old| old.name != new.name))
+        .map(|new| new.name.as_str())
+        .collect();
+    (cluster.has_plain_traffic && !cluster.can_encrypt && !names.is_empty()).then(|| {
+        format!(
+            "Traffic between nodes is not encrypted, because a node's kernel has no WireGuard: {}",
+            names.join(", ")
+        )
+    })
 }
 
 /// Keeps the platforms of each unchanged image, because that image is not looked up again.

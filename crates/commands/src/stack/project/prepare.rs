@@ -133,6 +133,11 @@ pub(super) async fn run<'a>(
     if args.prune {
         notes.extend(anonymous::removal_notes(api, &deployment.desired, &existing).await);
     }
+    notes.extend(defaults::encryption_note(
+        &deployment.desired,
+        &existing,
+        cluster,
+    ));
     let mut new = deployment.desired.services.iter();
     if new.any(|new| existing.service(&new.spec.name).is_none()) && !defaults.is_empty() {
         notes.push("Defaults that differ from stack deploy:".to_owned());
@@ -169,9 +174,12 @@ pub(super) async fn cluster(api: &Client) -> Result<defaults::Cluster> {
         }
         verdict => verdict?,
     };
-    let labels = info.swarm.cluster.and_then(|cluster| cluster.spec.labels);
+    let spec = info.swarm.cluster.unwrap_or_default().spec;
+    let labels = spec.labels;
     Ok(defaults::Cluster {
         can_encrypt: verdict.can_encrypt,
+        has_plain_traffic: info.swarm.nodes > 1
+            && spec.encryption_config.encrypt_traffic != Some(true),
         supports_projects: verdict.supports_projects,
         reads_traefik_labels: verdict.traefik_labels,
         has_volume_policy: labels.is_some_and(|labels| labels.contains_key(options::VOLUMES)),

@@ -170,6 +170,13 @@ networks: {old: }
         networks: typed(json!([{"Name": "s_old"}])),
         ..Existing::default()
     };
+    let plain = defaults::Cluster {
+        has_plain_traffic: true,
+        ..defaults::Cluster::default()
+    };
+    let note = defaults::encryption_note(&desired, &existing, plain).unwrap();
+    assert!(note.ends_with("no WireGuard: s_default"), "{note}");
+
     let cluster = defaults::Cluster {
         can_encrypt: true,
         ..defaults::Cluster::default()

@@ -112,6 +112,10 @@ pub(crate) async fn options(
     Extension(leader): Extension<LeaderRequest>,
 ) -> ApiResult<Response> {
     check_options(&backend, leader.body())?;
+    let spec = json::from_slice::<wire::SwarmSpec>(leader.body()).unwrap_or_default();
+    if spec.encryption_config.encrypt_traffic == Some(true) {
+        require(&backend, FeatureLevel::HOSTING)?;
+    }
     leader.send().await
 }
 

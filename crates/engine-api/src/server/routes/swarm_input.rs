@@ -92,6 +92,7 @@ pub(super) fn init_request(request: wire::InitRequest) -> ApiResult<InitRequest>
         heartbeat_period: settings.heartbeat_period,
         snapshots: settings.snapshots,
         autolock: settings.autolock || request.auto_lock_managers,
+        encrypt_traffic: settings.encrypt_traffic,
         labels: settings.labels,
     })
 }
@@ -246,6 +247,7 @@ pub(super) fn settings(spec: &wire::SwarmSpec) -> ApiResult<ClusterSettings> {
     let labels = spec.labels.clone().unwrap_or_default();
     Ok(ClusterSettings {
         volume_policy: convert::options::volume_policy(&labels)?,
+        encrypt_traffic: spec.encryption_config.encrypt_traffic,
         labels,
         task_history_limit: spec
             .orchestration

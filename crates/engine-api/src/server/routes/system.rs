@@ -134,7 +134,10 @@ pub(crate) async fn info(backend: Backend) -> ApiResult<Json<wire::Info>> {
         containers_stopped: total - running - paused,
         images: backend.engine.list_images().len() as u64,
         driver: backend.engine.runtime().storage_driver().name().to_owned(),
-        swarm: swarm_info(backend.membership.swarm()),
+        swarm: swarm_info(
+            backend.membership.swarm(),
+            backend.membership.traffic_warnings(),
+        ),
         ..described
     }))
 }
@@ -265,9 +268,9 @@ fn registries(insecure: &[String], mirrors: &[String]) -> wire::Registries {
     }
 }
 
-fn swarm_info(state: SwarmState) -> wire::SwarmInfo {
+fn swarm_info(state: SwarmState, warnings: Vec<String>) -> wire::SwarmInfo {
     let (name, error) = match state {
-        SwarmState::Active(swarm) => return active(*swarm),
+        SwarmState::Active(swarm) => return active(*swarm, warnings),
         SwarmState::Inactive => ("inactive", String::new()),
         SwarmState::Pending(error) => ("pending", error),
         SwarmState::Error(error) => ("error", error),
@@ -284,7 +287,7 @@ const TWO_MANAGERS: &str = "\
 WARNING: Running Swarm in a two-manager configuration: if either is lost, the
          cluster cannot be changed. Promote a third node, or demote one.";
 
-fn active(swarm: ActiveSwarm) -> wire::SwarmInfo {
+fn active(swarm: ActiveSwarm, warnings: Vec<String>) -> wire::SwarmInfo {
     let managers = swarm.managers.iter();
     let managers = managers.map(|(id, addr)| wire::Peer {
         node_id: id.to_string(),
@@ -297,6 +300,7 @@ fn active(swarm: ActiveSwarm) -> wire::SwarmInfo {
         remote_managers: Some(managers.collect()),
         error: swarm.trouble.unwrap_or_default(),
         local_node_state: "active".to_owned(),
+        warnings,
         ..wire::SwarmInfo::default()
     };
     let Some(control) = &swarm.control else {
@@ -332,6 +336,9 @@ fn active(swarm: ActiveSwarm) -> wire::SwarmInfo {
 /// Serves `shoal doctor`. Docker has no such route.
 pub(crate) async fn doctor(backend: Backend) -> ApiResult<Json<wire::Diagnosis>> {
     let mut diagnosis = backend.membership.doctor().await;
+    diagnosis
+        .warnings
+        .extend(backend.membership.traffic_warnings());
     if let Some(control) = backend.membership.control() {
         let now = shoal_engine::clock::now();
         let warnings = route_status::certificate_warnings(&control.local_state(), now);

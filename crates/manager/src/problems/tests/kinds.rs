@@ -569,3 +569,15 @@ fn a_failing_alert_is_listed_on_one_bounded_line() {
     let message = world.problems().remove(0).message;
     assert!(message.chars().count() == 501 && !message.contains('\n'));
 }
+
+#[test]
+fn a_node_without_wireguard_is_listed_while_all_traffic_is_encrypted() {
+    let mut world = World::new(0, |_| {});
+    let mut cluster = Box::new((**world.state.cluster().unwrap()).clone());
+    cluster.extensions.encrypt_traffic = true;
+    let version = cluster.meta.version;
+    world.apply(Change::UpdateCluster { version, cluster });
+
+    assert_eq!(world.keys()[0], "overlay_broken/node-1");
+    assert_eq!(world.problems()[0].command, "modprobe wireguard");
+}

@@ -309,6 +309,7 @@ async fn start_agent(
         .await
         .context("failed to set up container networking")?;
     description.extensions.tunnel_key = datapath.tunnel_key().await;
+    description.extensions.ignored_limits = machine::ignored_limits();
     let engine = shoal_engine::Engine::open(EngineConfig {
         dir: dirs.directory("engine")?,
         volatile: dirs.exec.join("engine"),

@@ -88,6 +88,18 @@ pub(crate) fn has_idmapped_layers() -> bool {
     numbers.ge([5, 19])
 }
 
+/// Returns the names of the service limits that the kernel cannot enforce.
+pub(crate) fn ignored_limits() -> Vec<String> {
+    let limits = LimitSupport::of_kernel();
+    let all = [
+        (limits.memory, "memory"),
+        (limits.cpu_quota, "CPU"),
+        (limits.pids, "PID"),
+    ];
+    let ignored = all.into_iter().filter(|(is_supported, _)| !is_supported);
+    ignored.map(|(_, name)| name.to_owned()).collect()
+}
+
 /// Returns Docker's warnings for missing kernel features, and a warning if AppArmor profiles cannot be loaded.
 fn warnings(limits: LimitSupport) -> Vec<String> {
     let lacking = [

@@ -136,6 +136,8 @@ extensions! {
         28 => cluster_epoch: u64, level BASE;
         /// The ingress ports that the node cannot publish, such as `80/tcp`, each with its user.
         29 => taken_ports: BTreeMap<String, String>, level BASE;
+        /// The limits that the node's kernel cannot enforce: `memory`, `CPU` or `PID`.
+        34 => ignored_limits: Vec<String>, level BASE;
         /// The settings of the host that break container traffic, each with its fix.
         61 => host_faults: Vec<String>, level BASE;
         /// The private networks of the host, which new overlay networks avoid.

@@ -35,6 +35,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
             check_router(findings, node);
             check_ports(findings, node);
             check_machine(findings, node);
+            super::limits::check(findings, node);
         }
     }
     check_overlay(findings);

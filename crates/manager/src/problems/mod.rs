@@ -9,6 +9,7 @@ mod deployments;
 mod failures;
 mod findings;
 mod groups;
+mod limits;
 pub(crate) mod problem;
 mod restore;
 mod routes;

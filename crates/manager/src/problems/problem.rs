@@ -53,6 +53,7 @@ kinds! {
     ClockSkew: "clock_skew", "node", critical false;
     DrainUnfinished: "drain_unfinished", "node", critical false;
     VolumeCopyUnused: "volume_copy_unused", "volume", critical false;
+    LimitIgnored: "limit_ignored", "node", critical false;
     OutOfMemory: "out_of_memory", "service", critical false;
     Throttled: "throttled", "service", critical false;
     TaskEnded: "task_ended", "service", critical false;

@@ -581,3 +581,15 @@ fn a_node_without_wireguard_is_listed_while_all_traffic_is_encrypted() {
     assert_eq!(world.keys()[0], "overlay_broken/node-1");
     assert_eq!(world.problems()[0].command, "modprobe wireguard");
 }
+
+#[test]
+fn a_limit_that_the_kernel_ignores_is_listed() {
+    let mut world = World::new(1, |spec| spec.task.limits.memory_bytes = 1 << 30);
+    world.task(1, Running, "");
+    for (ignored, expected) in [("CPU", vec![]), ("memory", vec!["limit_ignored/node-1"])] {
+        let (id, mut description) = (node_id(1), Box::new(testing::node(1).description));
+        description.extensions.ignored_limits = vec![ignored.to_owned()];
+        world.apply(Change::SetNodeDescription { id, description });
+        assert_eq!(world.keys(), expected);
+    }
+}

@@ -90,7 +90,7 @@ fn exchange(request: &Request, local: IpAddr, mut deadline: Instant) -> io::Resu
     };
     // If the port is in use, the manager accepts the connections.
     let first = inbound(true).next();
-    let listener = first.and_then(|(_, path)| TcpListener::bind(path.destination()).ok());
+    let listener = first.and_then(|(_, path)| TcpListener::bind((any, path.port.number)).ok());
     let mut callers = BTreeSet::new();
     if let Some(listener) = &listener {
         listener.set_nonblocking(true)?;

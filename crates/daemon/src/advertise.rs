@@ -1,8 +1,9 @@
 //! Resolves the addresses that a node advertises, and checks that the machine has them.
 //!
-//! The cluster port may be behind NAT. Overlay traffic must not be, because nodes identify each other's tunnels by source
-//! address. An address that the machine does not have is therefore accepted only if it is public, or if `--data-path-addr`
-//! names a local address. Any other address is probably a typo, which would produce a `Ready` node whose tasks are unreachable.
+//! An advertised address that the machine does not have is accepted only if it is public, or if
+//! `--data-path-addr` names a local address. Overlay traffic passes through 1:1 NAT only if both
+//! flags name the public address. Any other address is probably a typo, which would produce a
+//! `Ready` node whose tasks are unreachable.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 
@@ -37,11 +38,16 @@ impl Addresses {
             let given = address::resolve(DATA_PATH, &self.data_path, CLUSTER_PORT, [])?;
             (DATA_PATH, given.ip())
         };
-        if !is_local(data) {
+        if !is_local(data) && !is_translated(advertised.ip(), &self.data_path) {
             return Err(not_local(flag, data));
         }
         Ok((advertised, data))
     }
+}
+
+/// Whether `--data-path-addr` repeats the public IPv4 address `advertised`, as it does behind NAT.
+pub(crate) fn is_translated(advertised: IpAddr, data_path: &str) -> bool {
+    advertised.is_ipv4() && is_external(advertised) && data_path.parse::<IpAddr>() == Ok(advertised)
 }
 
 /// The default data path address: `advertised`, or a local address if `advertised` is a public address behind NAT.
@@ -129,6 +135,8 @@ mod tests {
             said.contains("no address 192.0.2.77 (--data-path-addr)"),
             "{said}"
         );
+        assert!(resolve("192.0.2.77", "192.0.2.77").is_ok());
+        assert!(resolve("10.254.253.252", "10.254.253.252").is_err());
         // With both flags, the advertised address may be behind NAT.
         let (addr, data) = resolve("192.0.2.77", "127.0.0.1").unwrap();
         assert_eq!(addr.to_string(), "192.0.2.77:2377");

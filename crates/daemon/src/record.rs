@@ -87,8 +87,10 @@ impl MemberRecord {
         let ip = with_port
             .or_else(|_| self.advertise.parse::<IpAddr>())
             .ok()?;
-        (advertise::is_lost(ip) && (self.data_path.is_empty() || self.data_addr() == Ok(ip)))
-            .then_some(ip)
+        (advertise::is_lost(ip)
+            && !advertise::is_translated(ip, &self.data_path)
+            && (self.data_path.is_empty() || self.data_addr() == Ok(ip)))
+        .then_some(ip)
     }
 
     pub(crate) fn raft(&self) -> Option<RaftId> {

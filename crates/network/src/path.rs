@@ -8,7 +8,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    net::{IpAddr, SocketAddr, UdpSocket},
+    net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket},
 };
 
 use crate::{model::Overlay, netlink::header_bytes, sys};
@@ -41,7 +41,11 @@ impl Paths {
     /// Probes the paths to all other nodes through an interface with the MTU `width`. Call this in the host's namespace.
     pub(crate) fn look(&mut self, overlay: &Overlay, width: u32) -> io::Result<ProbeResult> {
         let mut seen = ProbeResult::default();
-        let local = SocketAddr::new(overlay.local, 0);
+        let mut local = SocketAddr::new(overlay.local, 0);
+        // Behind 1:1 NAT, the host does not have the node's address.
+        if local.is_ipv4() && UdpSocket::bind(local).is_err() {
+            local.set_ip(Ipv4Addr::UNSPECIFIED.into());
+        }
         let prober = UdpSocket::bind(local)?;
         for peer in &overlay.peers {
             // Unreachable nodes are skipped here and detected elsewhere.

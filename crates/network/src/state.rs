@@ -295,6 +295,16 @@ impl State {
         self.underlay.as_ref().map(|underlay| underlay.local)
     }
 
+    /// Like [`Self::sender`], for one network. Behind 1:1 NAT, the host does not have the node's
+    /// public address, so the kernel chooses the source.
+    fn sender_for(&self, state: &NetworkState) -> Option<Ipv4Addr> {
+        let local = state.tunnel().filter(|_| !state.is_encrypted())?.local;
+        let is_public = matches!(local, IpAddr::V4(ip) if !ip.is_private() && !ip.is_loopback());
+        let is_translated = is_public && !self.addresses.contains(&local);
+        self.sender()
+            .or_else(|| is_translated.then_some(Ipv4Addr::UNSPECIFIED))
+    }
+
     /// Deletes the host's unanswered tracked connections between nodes, so that other nodes'
     /// packets reach the current underlay. They arrive so often that the stale entries would never
     /// expire.

@@ -183,3 +183,36 @@ fn a_port_in_use_or_a_newer_release_stops_the_installation() {
     assert!(error.contains("999.0.0, which is newer"), "{error}");
     assert_eq!(installed_files(server), "/usr/local/bin/shoal\n");
 }
+
+/// Translates 203.0.113.`own` to the server's address, below its firewall and connection tracking.
+/// The other server's private address becomes unreachable.
+fn put_behind_nat(server: &Server, own: u8, other: u8) {
+    server.sh(&format!(
+        "ip -6 address flush dev eth0; \
+         ip route add 203.0.113.{other} via 10.200.7.{other}; nft 'add table ip provider; \
+         add chain ip provider inbound {{ type filter hook prerouting priority -450; }}; \
+         add chain ip provider outbound {{ type filter hook postrouting priority 450; }}; \
+         add rule ip provider inbound ip saddr 10.200.7.{other} drop; \
+         add rule ip provider inbound ip daddr 203.0.113.{own} ip daddr set 10.200.7.{own}; \
+         add rule ip provider outbound ip daddr 203.0.113.{other} ip saddr set 203.0.113.{own}'"
+    ));
+}
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn servers_behind_nat_form_a_swarm_at_their_public_addresses() {
+    let servers = Servers::new(2);
+    put_behind_nat(servers.server(0), 1, 2);
+    put_behind_nat(servers.server(1), 2, 1);
+    let error = refusal(&servers, &["root@node1", "root@node2"]);
+    assert!(error.contains("--public-addr HOST=ADDRESS"), "{error}");
+
+    let line = "node add --role manager --public-addr node1=203.0.113.1 --public-addr node2=203.0.113.2 \
+        root@node1 root@node2";
+    for expected in ["as a manager at 203.0.113.2", "up to date"] {
+        let output = servers.try_shoal(&line.split(' ').collect::<Vec<_>>());
+        assert!(output.stderr.contains("12 checks passed."), "{output:?}");
+        assert!(output.success("node add").contains(expected));
+    }
+    servers.shoal(&["doctor"]);
+}

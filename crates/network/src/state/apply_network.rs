@@ -47,7 +47,7 @@ impl State {
         let context = HostContext {
             config: &self.config,
             underlay: underlay(state, &self.host, self.underlay.as_ref(), &self.sealed),
-            sender: self.sender().filter(|_| !state.is_encrypted()),
+            sender: self.sender_for(state),
             mtu: &self.mtu,
         };
         let network = self.networks.get_mut(id).expect("inserted above");
@@ -191,16 +191,18 @@ impl State {
         if state.overlay.is_some() {
             self.refresh_mtu();
         }
+        let sender = self.sender_for(state);
         let network = self.networks.get_mut(id).expect("opened before");
         let at = underlay(state, &self.host, self.underlay.as_ref(), &self.sealed);
         let is_missing = network.clear_tunnel(Some(state), at);
         let made = is_missing.and_then(|is_missing| match state.tunnel() {
             Some(overlay) if is_missing => {
                 let mtu = self.mtu.of(state);
-                let (socket, sender) = match &mut self.underlay {
-                    _ if state.is_encrypted() => (self.sealed.route()?, overlay.local),
-                    Some(underlay) => (&mut underlay.route, underlay.local.into()),
-                    None => (&mut self.host.route, overlay.local),
+                let sender = sender.map_or(overlay.local, Into::into);
+                let socket = match &mut self.underlay {
+                    _ if state.is_encrypted() => self.sealed.route()?,
+                    Some(underlay) => &mut underlay.route,
+                    None => &mut self.host.route,
                 };
                 overlay::create(socket, network.namespace(), overlay, (sender, mtu))
             }

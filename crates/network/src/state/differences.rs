@@ -50,7 +50,7 @@ impl State {
             let context = HostContext {
                 config: &self.config,
                 underlay: underlay(&state, &self.host, self.underlay.as_ref(), &self.sealed),
-                sender: self.sender().filter(|_| !state.is_encrypted()),
+                sender: self.sender_for(&state),
                 mtu: &self.mtu,
             };
             let network = self.networks.get_mut(&id).expect("its key was just listed");

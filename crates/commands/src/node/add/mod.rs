@@ -6,6 +6,7 @@
 mod addresses;
 mod context;
 mod firewall;
+mod nat;
 mod network;
 mod plan;
 mod program;
@@ -53,6 +54,9 @@ pub(crate) struct AddArgs {
     /// Ignore the selected swarm, and save the servers' swarm as this context
     #[arg(long, value_name = "string")]
     name: Option<String>,
+    /// Address at which other nodes reach a server behind 1:1 NAT (format: "<host>=<ip>")
+    #[arg(long, value_name = "list")]
+    public_addr: Vec<String>,
     /// URL or directory of the release to install (default: this client's release)
     #[arg(long, value_name = "string", conflicts_with = "binary")]
     release: Option<String>,
@@ -66,6 +70,11 @@ pub(crate) struct AddArgs {
 
 pub(super) async fn run(session: &Session, args: &AddArgs) -> Result {
     let addresses = parse(&args.servers)?;
+    let names: Vec<&str> = addresses
+        .iter()
+        .map(|address| address.host.as_str())
+        .collect();
+    let public = nat::assign(&args.public_addr, &names)?;
     let selection = Selection::of(session, args.name.as_deref(), &addresses).await?;
     let servers = connect(addresses).await?;
     let mut programs: Vec<Program> = Vec::new();
@@ -80,7 +89,7 @@ pub(super) async fn run(session: &Session, args: &AddArgs) -> Result {
         }
     }
     let programs: Vec<&Program> = program_of.into_iter().map(|at| &programs[at]).collect();
-    let result = add(session, args, selection, &servers, &programs).boxed_local();
+    let result = add(session, args, selection, &servers, &programs, &public).boxed_local();
     let result = result.await;
     join_all(servers.iter().map(Server::remove_upload)).await;
     result
@@ -217,13 +226,14 @@ fn place<'a>(
         .collect()
 }
 
-/// `programs` has the program for each server.
+/// `programs` has the program for each server, and `public` its value of `--public-addr`.
 async fn add(
     session: &Session,
     args: &AddArgs,
     selection: Selection,
     servers: &[Server],
     programs: &[&Program],
+    public: &[Option<IpAddr>],
 ) -> Result {
     let uploads = servers.iter().zip(programs);
     let uploads = uploads.map(|(server, program)| prepare(server, program).boxed_local());
@@ -242,8 +252,12 @@ async fn add(
         },
     };
     let interface = args.interface.as_deref();
-    let usable = hosts.iter();
-    let usable = usable.map(|host| network.usable_addresses(host, interface).boxed_local());
+    let usable = hosts.iter().zip(public);
+    let usable = usable.map(|(host, public)| {
+        network
+            .usable_addresses(host, interface, *public)
+            .boxed_local()
+    });
     let usable = all(usable.collect()).await?;
     let (listed_members, is_new_swarm) = (members.iter().flatten().count(), existing.is_none());
     if listed_members < hosts.len() {

@@ -7,6 +7,7 @@ use futures_util::FutureExt;
 use super::{
     addresses,
     firewall::{self, Peer},
+    nat,
     plan::Role,
     server::{Server, all},
 };
@@ -42,8 +43,15 @@ impl Network {
         &self,
         host: &Host<'_>,
         interface: Option<&str>,
+        public: Option<IpAddr>,
     ) -> Result<Vec<IpAddr>> {
         if host.is_member {
+            if public.is_some_and(|public| public != host.address) {
+                return Err(host.server.error(&format!(
+                    "--public-addr cannot change the address {} of a node. Remove the node first",
+                    host.address
+                )));
+            }
             return Ok(vec![host.address]);
         }
         let mut ports = vec![Port::tcp(CLUSTER_PORT)];
@@ -68,7 +76,18 @@ impl Network {
                 "port {port} is in use, so this node cannot serve routes"
             ));
         }
-        let usable = addresses::usable(&response.addresses, interface);
+        if let Some(public) = public {
+            return Ok(vec![public]);
+        }
+
+        let mut usable = addresses::usable(&response.addresses, interface);
+        // A server that answers SSH at a public address, but has none, is behind NAT.
+        let has_public = usable
+            .iter()
+            .any(|own| own.is_ipv4() && !addresses::is_private(*own));
+        if interface.is_none() && !has_public {
+            usable.extend(nat::public(server.name()));
+        }
         if usable.is_empty() {
             let all = response.addresses.iter();
             let all: Vec<String> = all.map(|(name, ip)| format!("{ip} on {name}")).collect();
@@ -115,9 +134,10 @@ impl Network {
         }
         Err(CliError::message(match first_advice {
             Some(advice) => format!(
-                "{advice}\nNo server has joined. Open the ports and run the command again, or choose another network with --interface"
+                "{advice}\nNo server has joined. Open the ports and run the command again, or choose another network with --interface. \
+                 For a server behind NAT, pass --public-addr HOST=ADDRESS"
             ),
-            None => "the servers have no distinct addresses of the same IP version. Choose a network with --interface".to_owned(),
+            None => "the servers have no distinct addresses of the same IP version. Choose a network with --interface, or pass --public-addr".to_owned(),
         }))
     }
 

@@ -12,6 +12,7 @@ use shoal_api_types::{
 use tokio::time::{Instant, sleep};
 
 use super::{
+    addresses::is_private,
     network::{CLUSTER_PORT, Host, Network, VXLAN_PORT},
     plan::{self, Role},
     server::Server,
@@ -32,6 +33,15 @@ fn listen_address(address: IpAddr) -> String {
     format!("{any}:{CLUSTER_PORT}")
 }
 
+/// A public address may be behind NAT, where the daemon's default is the private address.
+fn data_path(address: IpAddr) -> String {
+    if is_private(address) {
+        String::new()
+    } else {
+        address.to_string()
+    }
+}
+
 impl Swarm {
     pub(super) async fn read(api: &Client) -> Result<Self> {
         let filters = Filters::default();
@@ -50,6 +60,7 @@ impl Swarm {
         let request = InitRequest {
             listen_addr: listen_address(host.address),
             advertise_addr: host.address.to_string(),
+            data_path_addr: data_path(host.address),
             default_addr_pool: pool,
             subnet_size: 24,
             ..InitRequest::default()
@@ -86,6 +97,7 @@ impl Swarm {
         let request = JoinRequest {
             listen_addr: listen_address(host.address),
             advertise_addr: host.address.to_string(),
+            data_path_addr: data_path(host.address),
             remote_addrs: managers.iter().map(ToString::to_string).collect(),
             join_token: match host.role {
                 Role::Manager => tokens.manager.clone(),

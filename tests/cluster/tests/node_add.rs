@@ -75,3 +75,15 @@ fn two_servers_form_a_swarm_that_accepts_vxlan_only_from_its_nodes() {
     );
     assert!(!has_passed(&rules, "stranger"), "{rules}");
 }
+
+#[test]
+fn a_refused_login_shows_the_answer_of_the_server() {
+    let servers = Servers::new(1);
+    servers
+        .server(0)
+        .sh(r#"sed -i 's/^/command="echo Log in as ubuntu.; exit 142" /' /run/sshd-test/key.pub"#);
+    let error = servers
+        .try_shoal(&["node", "add", "root@node1"])
+        .refusal("node add");
+    assert!(error.contains("Log in as ubuntu."), "{error}");
+}

@@ -1,6 +1,6 @@
 //! The operations on one server. Each can be repeated, and none has a secret on its command line.
 
-use std::sync::Arc;
+use std::{cell::RefCell, collections::BTreeSet, process::Output, sync::Arc};
 
 use futures_util::future::{LocalBoxFuture, join_all};
 use shoal_api_types::client::Client;
@@ -11,7 +11,8 @@ use super::{
 };
 use crate::{
     error::{CliError, Result},
-    output, probe,
+    output::{self, printable::one_line},
+    probe,
     remote::{address::SshAddress, dialer::endpoint, ssh::Ssh},
 };
 
@@ -45,18 +46,25 @@ pub(super) struct Server {
     pub(super) survey: Survey,
     /// Uses the uploaded program as the relay, because an older release has none. It works after [`Self::upload`].
     pub(super) api: Client,
+    /// The installer's warnings that were already shown.
+    warned: RefCell<BTreeSet<String>>,
 }
 
 impl Server {
     /// Logs in and surveys the server. `ssh` may prompt for a password or a host key.
     pub(super) async fn connect(address: SshAddress) -> Result<Self> {
         let ssh = Arc::new(Ssh::new(address));
-        let user = ssh.run("id -u", b"").await?.stdout;
-        let Ok(user) = String::from_utf8_lossy(&user).trim().parse::<u32>() else {
+        let login = ssh.run("id -u", b"").await?;
+        let Ok(user) = String::from_utf8_lossy(&login.stdout).trim().parse::<u32>() else {
+            let advice = if login.status.success() {
+                "The login shell must print nothing in non-interactive sessions"
+            } else {
+                "Log in as a user who has a Linux shell, with USER@HOST"
+            };
             return Err(CliError::message(format!(
-                "{}: unexpected output from \"id -u\". The server must run Linux, and the login shell must print \
-                 nothing in non-interactive sessions",
-                ssh.address().host
+                "{}: failed to run \"id -u\". The server answered:\n  {}\n{advice}",
+                ssh.address().host,
+                answer(&login)
             )));
         };
         let is_root = user == 0;
@@ -67,6 +75,7 @@ impl Server {
             ssh,
             sudo,
             survey: Survey::default(),
+            warned: RefCell::default(),
         };
         if !is_root {
             let action = "use sudo. Log in as root, or as a user whose sudo needs no password";
@@ -115,9 +124,18 @@ impl Server {
         let line = format!("{}{line}", self.sudo);
         let output = self.ssh.run(&line, input).await?;
         if !output.status.success() {
-            let stderr = String::from_utf8_lossy(&output.stderr);
-            let stderr = stderr.trim().replace('\n', "\n  ");
-            return Err(self.error(&format!("failed to {action}\n  {stderr}")));
+            return Err(self.error(&format!("failed to {action}\n  {}", answer(&output))));
+        }
+
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        for warning in stderr
+            .lines()
+            .filter_map(|line| line.strip_prefix("warning: "))
+        {
+            // The installer runs twice, first only to check the server.
+            if self.warned.borrow_mut().insert(warning.to_owned()) {
+                self.warn(&one_line(warning));
+            }
         }
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
@@ -215,6 +233,19 @@ impl Server {
         }
         Ok(())
     }
+}
+
+/// Returns the last lines that a command printed, or else its exit status.
+fn answer(output: &Output) -> String {
+    const MAX_LINES: usize = 20;
+
+    let streams = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    let lines = streams.iter().flat_map(|text| text.trim().lines());
+    let lines: Vec<_> = lines.map(one_line).collect();
+    if lines.is_empty() {
+        return format!("(no output; {})", output.status);
+    }
+    lines[lines.len().saturating_sub(MAX_LINES)..].join("\n  ")
 }
 
 /// Runs the operations at the same time. Returns their results in order, or all of their errors.

@@ -15,6 +15,7 @@
 mod alert;
 mod audit;
 mod build;
+mod check;
 mod cli;
 mod complete;
 mod config;
@@ -166,7 +167,11 @@ async fn run(session: &Session, command: TopCommand) -> Result {
         TopCommand::Volume(command) => volume::run(session, command).await,
         TopCommand::Deploy(args) => Box::pin(stack::project::run(session, &args)).await,
         TopCommand::Audit(args) => audit::run(session, args).await,
-        TopCommand::Doctor(format) => system::doctor(session, &format).await,
+        TopCommand::Doctor {
+            containers: true,
+            format,
+        } => check::doctor(session, &format).await,
+        TopCommand::Doctor { format, .. } => system::doctor(session, &format).await,
         TopCommand::Events(args) => system::events(session, &args).await,
         TopCommand::Info(format) => system::info(session, &format).await,
         TopCommand::Status(args) => Box::pin(status::run(session, &args)).await,

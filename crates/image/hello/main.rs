@@ -4,6 +4,9 @@
 //! `/` and any other path: these details. `/health`: ok. `/slow?ms=N`: the same after a delay (at
 //! most a minute). `/bytes?n=N`: N bytes (at most 1 GiB). `HELLO_PORT` overrides port 80.
 //! SIGTERM and SIGINT: no new connections, requests in flight are finished, exit code 0.
+//! `/hello --check` and `/hello --idle` serve `shoal doctor --containers`.
+
+mod check;
 
 use std::{
     env, fs,
@@ -117,6 +120,16 @@ impl Drop for Entered {
 }
 
 fn main() -> ExitCode {
+    let args = env::args_os().skip(1);
+    let args: Vec<String> = args.map(|arg| arg.to_string_lossy().into_owned()).collect();
+    match args.split_first() {
+        Some((mode, rest)) if mode == "--check" => return check::run(rest),
+        Some((mode, _)) if mode == "--idle" => loop {
+            thread::park();
+        },
+        _ => {}
+    }
+
     let port = match env::var("HELLO_PORT").map(|text| text.parse::<u16>()) {
         Err(_) => 80,
         Ok(Ok(port)) => port,

@@ -15,6 +15,7 @@ mod allocate;
 mod autoscale;
 mod brain;
 mod certify;
+mod check_cleanup;
 mod clock;
 mod cluster;
 mod confine;

@@ -34,6 +34,7 @@ pub(crate) async fn run(store: Store, hub: Arc<Hub>, stop: CancellationToken) {
                 () = lead(&store, &hub) => {}
                 () = hub.sessions.pulse() => {}
                 () = autoscale::run(&store, &hub) => {}
+                () = crate::check_cleanup::run(&store) => {}
                 _ = leadership.changed() => {}
                 () = stop.cancelled() => return,
             }

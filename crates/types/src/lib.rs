@@ -10,6 +10,7 @@
 
 mod allow;
 pub mod anonymous;
+pub mod check;
 pub mod extension;
 pub mod format;
 mod id;

@@ -50,6 +50,7 @@ mod docker_cli;
 mod docker_images;
 mod dockerfiles;
 mod doctor;
+mod doctor_containers_slow;
 mod durability;
 mod durability_slow;
 mod elsewhere;

@@ -43,8 +43,12 @@ fn bad_servers_are_reported_together_and_nothing_is_installed() {
 #[test]
 fn two_servers_form_a_swarm_that_accepts_vxlan_only_from_its_nodes() {
     let servers = Servers::new(2);
+    let output = servers.try_shoal(&["node", "add", "admin@node1", "root@node2"]);
+    let passed = "node2: passed: start, names, outbound, overlay, published port";
+    assert!(output.stderr.contains(passed), "{output:?}");
+    assert_eq!(servers.shoal(&["service", "ls", "-q"]), "");
     assert_eq!(
-        servers.shoal(&["node", "add", "admin@node1", "root@node2"]),
+        output.success("node add"),
         "node1: joined as a manager at 10.200.7.1\n\
          node2: joined as a worker at 10.200.7.2\n\
          The current context is node1.\n"

@@ -216,3 +216,25 @@ fn servers_behind_nat_form_a_swarm_at_their_public_addresses() {
     }
     servers.shoal(&["doctor"]);
 }
+
+#[test]
+#[ignore = "slow tier: tests/run.sh --full"]
+fn equal_hostnames_and_missing_ca_certificates_cause_warnings() {
+    let servers = Servers::new(2);
+    for server in servers.servers() {
+        server.sh("hostname localhost");
+    }
+    servers
+        .server(1)
+        .sh("rm -f /etc/ssl/certs/ca-certificates.crt");
+
+    let output = servers.try_shoal(&["node", "add", "--no-check", "root@node1", "root@node2"]);
+    for expected in [
+        "several nodes are named \"localhost\"",
+        "WARNING: node2: no CA certificates",
+    ] {
+        assert_eq!(output.stderr.matches(expected).count(), 1, "{output:?}");
+    }
+    assert!(!output.stderr.contains("passed"), "{output:?}");
+    output.success("node add");
+}

@@ -150,6 +150,8 @@ object! {
         can_encrypt: bool = "CanEncrypt" omitempty;
         /// Whether every node supports the label `shoal.compose` and stored deployments.
         supports_projects: bool = "SupportsProjects" omitempty;
+        /// Whether every node supports `shoal doctor --containers`.
+        supports_checks: bool = "SupportsChecks" omitempty;
         groups: Vec<DeployedGroup> = "Groups" omitempty;
         /// The names of the volumes that would start without data.
         empty_volumes: Vec<String> = "EmptyVolumes" omitempty;

@@ -137,7 +137,13 @@ pub(crate) enum TopCommand {
     /// Build and deploy the Compose project in the working directory
     Deploy(crate::stack::project::DeployArgs),
     /// Check that this node's kernel configuration matches the cluster state
-    Doctor(ObjectFormat),
+    Doctor {
+        /// Instead, run containers on every node to test names, firewalls and networks
+        #[arg(long)]
+        containers: bool,
+        #[command(flatten)]
+        format: ObjectFormat,
+    },
     /// Stream events from the daemon in real time
     Events(EventsArgs),
     /// List images

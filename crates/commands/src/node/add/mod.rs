@@ -5,6 +5,7 @@
 
 mod addresses;
 mod context;
+mod finish;
 mod firewall;
 mod nat;
 mod network;
@@ -18,7 +19,6 @@ mod swarm;
 use std::{
     net::{IpAddr, Ipv4Addr},
     path::PathBuf,
-    time::Duration,
 };
 
 use futures_util::{FutureExt, future::join_all};
@@ -40,8 +40,6 @@ use crate::{
 };
 
 const MAX_SERVERS: usize = 50;
-/// The time that a new node needs to notice that a peer does not answer its probes.
-const PEER_DETECTION: Duration = Duration::from_secs(2);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct AddArgs {
@@ -54,6 +52,9 @@ pub(crate) struct AddArgs {
     /// Ignore the selected swarm, and save the servers' swarm as this context
     #[arg(long, value_name = "string")]
     name: Option<String>,
+    /// Do not run test containers on the nodes
+    #[arg(long)]
+    no_check: bool,
     /// Address at which other nodes reach a server behind 1:1 NAT (format: "<host>=<ip>")
     #[arg(long, value_name = "list")]
     public_addr: Vec<String>,
@@ -304,13 +305,12 @@ async fn add(
         &with_role(Role::Worker),
         is_new_swarm,
     )?;
-    if listed_members < nodes.len() && listed_members < hosts.len() {
-        report_findings(servers).await;
-    }
     if listed_members > 0 {
         network.verify(&hosts).await?;
     }
-    Ok(())
+    finish::run(&swarm.api, servers, !args.no_check)
+        .boxed_local()
+        .await
 }
 
 /// Runs the installer on one member at a time, and stops at the first that does not become healthy.
@@ -338,15 +338,4 @@ async fn upgrade(
         output::line(format!("{}: {result}", server.name()))?;
     }
     Ok(())
-}
-
-/// Unlisted nodes take no part in the port test. The daemons' own probes show whether those nodes are reachable.
-async fn report_findings(servers: &[Server]) {
-    tokio::time::sleep(PEER_DETECTION).await;
-    for server in servers {
-        let findings = server.api.doctor().await.map(|report| report.findings);
-        for finding in findings.unwrap_or_else(|error| vec![error.to_string()]) {
-            server.warn(&finding);
-        }
-    }
 }

@@ -23,7 +23,7 @@ const READY_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A swarm, as one of its managers reported it.
 pub(super) struct Swarm {
-    api: Client,
+    pub(super) api: Client,
     pub(super) nodes: Vec<Node>,
     details: shoal_api_types::wire::Swarm,
 }
@@ -85,6 +85,10 @@ impl Swarm {
             managers: managers.filter_map(|own| own.addr.parse().ok()).collect(),
             vxlan: port.filter(|port| *port != 0).unwrap_or(VXLAN_PORT),
         }
+    }
+
+    pub(super) fn is_encrypted(&self) -> bool {
+        self.details.spec.encryption_config.encrypt_traffic == Some(true)
     }
 
     pub(super) fn managers(&self) -> usize {

@@ -45,6 +45,7 @@ pub(super) async fn check(
             .nodes()
             .all(|node| node.description.extensions.tunnel_key.is_some()),
         supports_projects: state.supports(shoal_types::format::FeatureLevel::PROJECTS),
+        supports_checks: state.supports(shoal_types::format::FeatureLevel::HOSTING),
         traefik_labels: super::route_labels::reads_traefik_labels(&state),
         ..wire::DeploymentVerdict::default()
     };

@@ -1,0 +1,300 @@
+//! Creates and removes the temporary services and networks of a check.
+
+use std::{net::SocketAddr, time::Duration};
+
+use serde_json::{Value, json};
+use shoal_api_types::{
+    client::{Client, Filters},
+    wire::{
+        DeploymentCheck, NetworkCreate, NetworkInspect, Node, ServiceSpec, Task, json::from_value,
+    },
+};
+use shoal_image_name::reference::HELLO_REFERENCE;
+use shoal_types::{check, spec::NetworkSpec};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::plan::{Container, Layout, Outcome, Site};
+use crate::{
+    error::{CliError, Result},
+    output,
+};
+
+/// Each node contacts every other, and takes an address in the ingress network.
+const MAX_NODES: usize = 100;
+const START_TIMEOUT: Duration = Duration::from_mins(1);
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL: Duration = Duration::from_millis(100);
+
+struct Network {
+    name: String,
+    is_encrypted: bool,
+    /// The UDP port that carries its traffic.
+    port: u32,
+}
+
+pub(super) struct Setup {
+    api: Client,
+    /// The service in the overlay networks, and the one in the host's network.
+    services: [String; 2],
+    networks: Vec<Network>,
+    nodes: Vec<Node>,
+    ingress: Option<NetworkInspect>,
+    is_supported: bool,
+}
+
+impl Setup {
+    pub(super) async fn read(api: &Client) -> Result<Self> {
+        let swarm = api.swarm().await?;
+        let mut nodes = api.nodes(&Filters::default()).await?;
+        nodes.sort_by(|a, b| a.name().cmp(b.name()));
+        let existing = api.networks(&Filters::default()).await?;
+        let verdict = match api.check_deployment(&DeploymentCheck::default()).await {
+            Err(error) if matches!(error.status(), Some(404 | 405 | 501)) => Default::default(),
+            verdict => verdict?,
+        };
+
+        // `shoal deploy` encrypts its networks if it can, so a swarm may use both kinds.
+        let name = format!("{}{:08x}", check::PREFIX, rand::random::<u32>());
+        let kinds: &[bool] = match swarm.spec.encryption_config.encrypt_traffic {
+            Some(true) => &[true],
+            _ if verdict.can_encrypt && nodes.len() > 1 => &[false, true],
+            _ => &[false],
+        };
+        let networks = kinds.iter().map(|&is_encrypted| {
+            let port = swarm.data_path_port + u32::from(is_encrypted);
+            Network {
+                name: format!("{name}-{port}"),
+                is_encrypted,
+                port,
+            }
+        });
+
+        Ok(Self {
+            api: api.clone(),
+            networks: networks.collect(),
+            services: [name.clone(), format!("{name}-host")],
+            nodes,
+            ingress: existing.into_iter().find(|network| network.ingress),
+            is_supported: verdict.supports_checks,
+        })
+    }
+
+    /// Returns the reason why the swarm cannot be checked.
+    pub(super) fn obstacle(&self) -> Option<String> {
+        if !self.is_supported {
+            return Some("the test needs Shoal 0.4.0 or later on every node".to_owned());
+        }
+        (self.nodes.len() > MAX_NODES)
+            .then(|| format!("the test supports at most {MAX_NODES} nodes"))
+    }
+
+    /// Returns the seconds after which the leader removes the objects. They suffice if all probes fail.
+    fn lifetime(&self) -> String {
+        (150 + 15 * self.nodes.len()).to_string()
+    }
+
+    async fn create_network(&self, network: &Network) -> Result {
+        let mut request = NetworkCreate {
+            name: network.name.clone(),
+            driver: "overlay".to_owned(),
+            labels: [(check::LIFETIME_LABEL.to_owned(), self.lifetime())].into(),
+            ..NetworkCreate::default()
+        };
+        if network.is_encrypted {
+            request
+                .options
+                .insert(NetworkSpec::ENCRYPTED.to_owned(), String::new());
+        }
+        let options = self
+            .ingress
+            .as_ref()
+            .and_then(|ingress| ingress.options.as_ref());
+        if let Some(mtu) = options.and_then(|options| options.get(NetworkSpec::MTU)) {
+            request
+                .options
+                .insert(NetworkSpec::MTU.to_owned(), mtu.clone());
+        }
+
+        self.api.create_network(&request).await?;
+        Ok(())
+    }
+
+    fn specs(&self) -> [ServiceSpec; 2] {
+        let spec = |name: &str| {
+            json!({
+                "Name": name,
+                "Labels": {(check::LIFETIME_LABEL): self.lifetime()},
+                "Mode": {"Global": {}},
+                "TaskTemplate": {
+                    "ContainerSpec": {"Image": HELLO_REFERENCE, "StopSignal": "SIGKILL"},
+                    "RestartPolicy": {"Condition": "none"},
+                    // The daemon's default may be a log server.
+                    "LogDriver": {"Name": "none"},
+                },
+            })
+        };
+
+        let mut task = spec(&self.services[0]);
+        let networks = self
+            .networks
+            .iter()
+            .map(|network| json!({"Target": network.name}));
+        task["TaskTemplate"]["Networks"] = networks.collect::<Value>();
+        // A query for a name that is not known yet must not leave the node.
+        task["TaskTemplate"]["ContainerSpec"]["DNSConfig"] = json!({"Nameservers": ["127.0.0.1"]});
+        if self.ingress.is_some() {
+            task["EndpointSpec"] = json!({"Ports": [{"TargetPort": 80}]});
+        }
+
+        let mut host = spec(&self.services[1]);
+        host["TaskTemplate"]["Networks"] = json!([{"Target": "host"}]);
+        host["TaskTemplate"]["ContainerSpec"]["Args"] = json!(["--idle"]);
+        [task, host].map(|spec| from_value(spec).expect("the spec above is valid"))
+    }
+
+    /// Creates the objects, and waits until each container runs or has failed.
+    pub(super) async fn start(&self) -> Result<Layout> {
+        for network in &self.networks {
+            self.create_network(network).await?;
+        }
+        let (mut ids, mut filters) = (Vec::new(), Filters::default());
+        for spec in self.specs() {
+            let id = self.api.create_service(&spec, None).await?.id;
+            filters.add("service", id.clone());
+            ids.push(id);
+        }
+
+        let deadline = Instant::now() + START_TIMEOUT;
+        let tasks = loop {
+            let tasks = self.api.tasks(&filters).await?;
+            let is_settled = |node: &Node| {
+                ids.iter()
+                    .all(|id| find(&tasks, id, node).is_some_and(has_settled))
+            };
+            let mut available = self.nodes.iter().filter(|node| is_available(node));
+            if available.all(is_settled) || Instant::now() >= deadline {
+                break tasks;
+            }
+            sleep(POLL).await;
+        };
+
+        let ports = self.api.service(&ids[0], false).await?.endpoint.ports;
+        let sites = self.nodes.iter().map(|node| {
+            self.site(
+                node,
+                find(&tasks, &ids[0], node),
+                find(&tasks, &ids[1], node),
+            )
+        });
+        Ok(Layout {
+            service: self.services[0].clone(),
+            port: ports
+                .first()
+                .and_then(|port| u16::try_from(port.published_port).ok()),
+            sites: sites.collect(),
+        })
+    }
+
+    fn site(&self, node: &Node, task: Option<&Task>, host: Option<&Task>) -> Site {
+        let server = |network: &Network| {
+            let mut attachments = task?.networks_attachments.iter();
+            let own = attachments.find(|own| own.network.spec.name == network.name)?;
+            let (address, _prefix) = own.addresses.first()?.split_once('/')?;
+            Some((network.port, SocketAddr::new(address.parse().ok()?, 80)))
+        };
+        let is_ambiguous = self
+            .nodes
+            .iter()
+            .any(|other| other.id != node.id && other.name() == node.name());
+
+        Site {
+            name: if is_ambiguous {
+                node.id.clone()
+            } else {
+                node.name().to_owned()
+            },
+            address: node.status.addr.parse().ok(),
+            manager: node
+                .manager_status
+                .as_ref()
+                .and_then(|own| own.addr.parse().ok()),
+            task: container(node, task),
+            host: container(node, host),
+            servers: self.networks.iter().filter_map(server).collect(),
+        }
+    }
+
+    /// Removes whatever [`Self::start`] has created.
+    pub(super) async fn remove(&self) {
+        let removal = async {
+            // A network is in use until its tasks have ended.
+            while self.try_remove().await.is_err() {
+                sleep(POLL).await;
+            }
+        };
+        if timeout(REMOVE_TIMEOUT, removal).await.is_err() {
+            output::note(format!(
+                "WARNING: failed to remove the services and networks {}*. The managers remove them later",
+                self.services[0]
+            ));
+        }
+    }
+
+    async fn try_remove(&self) -> Result {
+        let services = self
+            .services
+            .iter()
+            .rev()
+            .map(|name| self.api.remove_service(name));
+        let networks = self
+            .networks
+            .iter()
+            .map(|own| self.api.remove_network(&own.name));
+        for call in services.chain(networks) {
+            match call.await {
+                Err(error) if !error.is_not_found() => return Err(CliError::from(error)),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+fn find<'a>(tasks: &'a [Task], service: &str, node: &Node) -> Option<&'a Task> {
+    tasks
+        .iter()
+        .find(|task| task.service_id == service && task.node_id == node.id)
+}
+
+fn is_available(node: &Node) -> bool {
+    node.status.state == "ready" && node.spec.availability == "active"
+}
+
+fn has_settled(task: &Task) -> bool {
+    matches!(
+        task.status.state.as_str(),
+        "running" | "complete" | "shutdown" | "failed" | "rejected"
+    )
+}
+
+fn container(node: &Node, task: Option<&Task>) -> Container {
+    if !is_available(node) {
+        return Err(Outcome::Skipped(format!(
+            "the node takes no tasks: its status is {}, and its availability is {}",
+            node.status.state, node.spec.availability
+        )));
+    }
+
+    let reason = match task.map(|task| &task.status) {
+        Some(status) => match &status.container_status {
+            Some(own) if status.state == "running" => return Ok(own.container_id.clone()),
+            _ if status.err.is_empty() => format!("its state is {}", status.state),
+            _ => status.err.clone(),
+        },
+        None => "the node got no task; the ingress network may be out of addresses".to_owned(),
+    };
+    Err(Outcome::Failed(format!(
+        "a container did not start ({reason}). For the cause, run \"shoal doctor\" and \
+         \"journalctl -u shoal\" on the node"
+    )))
+}

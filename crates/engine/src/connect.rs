@@ -12,7 +12,7 @@ use crate::{
         model::{BRIDGE, LocalNetwork},
         scope::Scope,
     },
-    standalone::{Attachment, Membership, Observed, entry::Entry},
+    standalone::{Attachment, Desired, Lookup, Membership, Observed, entry::Entry},
 };
 
 impl Engine {
@@ -77,16 +77,34 @@ impl Engine {
         let mut next = membership(&id, 0, request);
         let (asked, name) = (request.request.clone(), network.clone());
         let links = self.find_links(&request.links, std::slice::from_ref(&next))?;
+        next.links.clone_from(&links);
         let engine = self.clone();
         let changed = self.inner.change(&entry, move |desired| {
             engine.resolve_missing(desired);
+            // The network may have been removed and created again, with another ID.
+            let is_replaced = |old: &&Membership| {
+                old.network == next.network
+                    || !old.name.is_empty() && old.name == next.name && old.scope() == next.scope()
+            };
+            let replaced = desired
+                .networks
+                .iter()
+                .find(is_replaced)
+                .map(|old| old.network.clone());
+            if let Some(network) = &replaced {
+                desired.remove_links_of(network);
+            }
+
             for link in links {
                 if !desired.links.contains(&link) {
                     desired.links.push(link);
                 }
             }
             let networks = &mut desired.networks;
-            if let Some(known) = networks.iter_mut().find(|m| m.network == next.network) {
+            if let Some(known) = networks
+                .iter_mut()
+                .find(|m| Some(&m.network) == replaced.as_ref())
+            {
                 // A stopped container gets the new settings.
                 next.number = known.number;
                 *known = next;
@@ -132,8 +150,14 @@ impl Engine {
         Ok(())
     }
 
-    /// Disconnects a container from a network, and waits until it is detached.
-    pub async fn disconnect(&self, reference: &str, network: &str) -> Result<(), EngineError> {
+    /// Disconnects a container from a network, and waits until it is detached. `requested` is the
+    /// client's reference to `network`, which also matches a removed network of that name.
+    pub async fn disconnect(
+        &self,
+        reference: &str,
+        network: &str,
+        requested: &str,
+    ) -> Result<(), EngineError> {
         let own = self.network(network).await.ok();
         let id = own.as_ref().map_or(network, |network| &network.id);
         let entry = self.entry(reference)?;
@@ -143,7 +167,8 @@ impl Engine {
             [id, network].contains(&membership.network.as_str())
                 || attachment.is_some_and(|attachment| is_in(attachment, id))
         };
-        let Some(membership) = desired.networks.iter().find(is_match) else {
+        let found = desired.networks.iter().find(is_match);
+        let Some(membership) = found.or_else(|| self.membership_named(&desired, requested)) else {
             let name = own.as_ref().map_or(network, |network| &network.name);
             return Err(EngineError::Forbidden(format!(
                 "container {} is not connected to network {name}",
@@ -156,9 +181,32 @@ impl Engine {
                 .run
                 .attachments
                 .iter()
-                .any(|attachment| is_in(attachment, id))
+                .any(|attachment| is_in(attachment, &membership.network))
         };
         settled(&entry, has_left).await
+    }
+
+    /// Finds a membership by the name that its network had when the container was connected.
+    fn membership_named<'a>(&self, desired: &'a Desired, name: &str) -> Option<&'a Membership> {
+        // The records of release 0.3.0 have the name only in the request.
+        let request = &desired.request;
+        let was_requested = request["HostConfig"]["NetworkMode"] == name
+            || request["NetworkingConfig"]["EndpointsConfig"]
+                .get(name)
+                .is_some();
+        let is_removed = |membership: &&Membership| {
+            was_requested
+                && membership.name.is_empty()
+                && membership.lookup == Lookup::Done
+                && membership.scope() == Scope::Local
+                && self.inner.networks.get(&membership.network).is_none()
+        };
+
+        let named = desired
+            .networks
+            .iter()
+            .find(|membership| membership.name_or_id() == name);
+        named.or_else(|| desired.networks.iter().find(is_removed))
     }
 
     /// Disconnects a container from the network `none`, so that it can be connected to others.
@@ -177,6 +225,7 @@ impl Engine {
     async fn leave(&self, entry: &Arc<Entry>, network: &str) -> Result<(), EngineError> {
         let network = network.to_owned();
         let changed = self.inner.change(entry, move |desired| {
+            desired.remove_links_of(&network);
             desired
                 .networks
                 .retain(|membership| membership.network != network);

@@ -162,17 +162,25 @@ impl Engine {
         if host.runtime.is_empty() {
             OWN[0].clone_into(&mut host.runtime);
         }
-        let (network, networks) = self.memberships(&new.network).await?;
+        let (network, mut networks) = self.memberships(&new.network).await?;
         let mut ports = ports(&new, image);
         if network != NetworkMode::Own {
             // Ports can be published only from a private network namespace.
             ports.clear();
         }
-        let mut links = new.links.clone();
-        if let NetworkChoice::Own(requests) = &new.network {
-            links.extend(requests.iter().flat_map(|request| request.links.clone()));
+
+        let mut links = self.find_links(&new.links, &networks)?;
+        if let Some(first) = networks.first_mut() {
+            first.links.clone_from(&links);
         }
-        let links = self.find_links(&links, &networks)?;
+        if let NetworkChoice::Own(requests) = &new.network {
+            for (index, request) in requests.iter().enumerate() {
+                let found = self.find_links(&request.links, &networks)?;
+                networks[index].links.extend_from_slice(&found);
+                links.extend(found);
+            }
+        }
+
         let hostname = match network {
             NetworkMode::Of(other) => self.inner.hostname_of(other),
             _ => new.spec.hostname.clone(),
@@ -273,6 +281,8 @@ impl Engine {
 pub(crate) fn membership(network: &str, number: u32, request: &NetworkRequest) -> Membership {
     Membership {
         network: network.to_owned(),
+        name: request.name.clone(),
+        links: Vec::new(),
         lookup: match (request.is_missing, request.scope) {
             (false, _) => Lookup::Done,
             (true, Scope::Local) => Lookup::Local,

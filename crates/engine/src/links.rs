@@ -82,6 +82,17 @@ impl Engine {
     }
 }
 
+impl Desired {
+    /// Removes the links that were set only in `network`. Links in `bridge` stay, because they
+    /// belong to the container's `HostConfig`.
+    pub(crate) fn remove_links_of(&mut self, network: &str) {
+        self.links.retain(|link| {
+            let scope = scope_of(&self.networks, link);
+            !matches!(scope[..], [only] if only.network == network && only.name != BRIDGE)
+        });
+    }
+}
+
 impl Inner {
     fn is_in_bridge(&self, networks: &[Membership]) -> bool {
         let first = networks.first();
@@ -99,11 +110,11 @@ impl Inner {
     /// Returns the private DNS names that the container's links define.
     pub(crate) fn links(&self, desired: &Desired) -> BTreeMap<String, Vec<Ipv4Addr>> {
         let mut names: BTreeMap<String, Vec<Ipv4Addr>> = BTreeMap::new();
-        for (other, alias) in &desired.links {
+        for link @ (other, alias) in &desired.links {
             let Some(entry) = self.linked(other) else {
                 continue;
             };
-            let Some(addr) = address(&entry, desired) else {
+            let Some(addr) = address(&entry, desired, link) else {
                 continue;
             };
             let hostname = make::hostname(&entry.desired().blueprint, &self.tools.hostname);
@@ -125,10 +136,11 @@ impl Inner {
         if desired.links.is_empty() || !self.is_in_bridge(&desired.networks) {
             return Vec::new();
         }
-        let host = |(other, alias): &Link| {
+        let host = |link: &Link| {
+            let (other, alias) = link;
             let entry = self.linked(other)?;
             Some(LinkHost {
-                addr: address(&entry, desired)?,
+                addr: address(&entry, desired, link)?,
                 alias: alias.clone(),
                 hostname: make::hostname(&entry.desired().blueprint, &self.tools.hostname),
                 name: entry.name(),
@@ -147,18 +159,23 @@ impl Inner {
         }
         let own = &desired.blueprint.name;
         let mut all = Vec::new();
-        for (other, alias) in &desired.links {
+        for link @ (other, alias) in &desired.links {
             let entry = self.linked(other);
             let name = entry
                 .as_ref()
                 .map_or_else(|| other.clone(), |entry| entry.name());
-            let running = entry.and_then(|entry| Some((address(&entry, desired)?, entry)));
-            let Some((addr, entry)) = running else {
+            let Some(entry) = entry.filter(|entry| entry.observed().pid != 0) else {
                 // Docker's message.
                 return Err(StepError::Permanent(format!(
                     "Cannot link to a non running container: /{name} AS /{own}/{alias}"
                 )));
             };
+            let Some(addr) = address(&entry, desired, link) else {
+                return Err(StepError::Permanent(format!(
+                    "Cannot link to /{name}, as it does not belong to the default network"
+                )));
+            };
+
             let (ports, env) = self.exports_of(&entry.desired());
             let exports = Exports {
                 addr,
@@ -197,18 +214,33 @@ impl Inner {
     }
 }
 
-/// Returns the address of a running container, preferably in a network that it shares with `desired`.
-fn address(entry: &Entry, desired: &Desired) -> Option<Ipv4Addr> {
+/// Returns the networks in which a link was set. Release 0.3.0 did not store them.
+fn scope_of<'a>(networks: &'a [Membership], link: &Link) -> Vec<&'a Membership> {
+    networks
+        .iter()
+        .filter(|own| own.links.contains(link))
+        .collect()
+}
+
+/// Returns the address of a link's running target in the link's network. A link in `bridge` may use
+/// any shared network, and a link without a stored network may use any address.
+fn address(entry: &Entry, desired: &Desired, link: &Link) -> Option<Ipv4Addr> {
+    let mut scope = scope_of(&desired.networks, link);
+    let is_unscoped = scope.is_empty();
+    if is_unscoped || scope.iter().any(|own| own.name == BRIDGE) {
+        scope = desired.networks.iter().collect();
+    }
+
     let observed = entry.observed();
     let is_shared = |attachment: &&Attachment| {
-        let mut own = desired.networks.iter();
+        let mut own = scope.iter();
         own.any(|own| [&attachment.network, &attachment.requested_as].contains(&&own.network))
     };
     let attachments = &observed.run.attachments;
     let attachment = attachments
         .iter()
         .find(is_shared)
-        .or_else(|| attachments.first());
+        .or_else(|| attachments.first().filter(|_| is_unscoped));
     attachment
         .filter(|_| observed.pid != 0)
         .map(|attachment| attachment.addr)

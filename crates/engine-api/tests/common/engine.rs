@@ -56,6 +56,8 @@ impl Owner for Running {
         let spec = &self.task.spec;
         let membership = |attachment: &NetworkAttachment| Membership {
             network: attachment.network.to_string(),
+            name: String::new(),
+            links: Vec::new(),
             lookup: Lookup::Done,
             scope: Some(shoal_engine::network::Scope::Swarm),
             number: 0,

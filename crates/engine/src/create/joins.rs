@@ -71,6 +71,7 @@ impl Engine {
                 && let Some(network) = self.inner.networks.find(&membership.network)
             {
                 membership.network.clone_from(&network.id);
+                membership.name.clone_from(&network.name);
                 membership.lookup = Lookup::Done;
                 membership.scope = Some(Scope::Local);
             }

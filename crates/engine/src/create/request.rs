@@ -10,7 +10,7 @@ use shoal_types::spec::{ContainerSpec, LogDriver, MountKind, Protocol, Resources
 
 use crate::{
     blueprint::{HostOptions, MountPoint, PortBinding},
-    network::{error::NetworkError, scope::Scope},
+    network::{error::NetworkError, model::BRIDGE, scope::Scope},
     standalone::RestartPolicy,
 };
 
@@ -73,6 +73,8 @@ pub enum NetworkChoice {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NetworkRequest {
     pub network: String,
+    /// The network's name, if `network` has been resolved.
+    pub name: String,
     /// Whether this is a local or a swarm network. The ID or name of a swarm network is resolved by the managers.
     pub scope: Scope,
     /// Whether the network does not exist yet. If so, it is looked up again when the container starts.
@@ -94,6 +96,12 @@ pub struct NetworkRequest {
 impl NetworkRequest {
     /// Checks that the request is valid for the network.
     pub(crate) fn check(&self) -> Result<(), NetworkError> {
+        if self.name == BRIDGE && !self.aliases.is_empty() {
+            let text =
+                "network-scoped alias is supported only for containers in user defined networks";
+            return Err(NetworkError::Invalid(text.to_owned()));
+        }
+
         match self.addr6.filter(|_| self.scope == Scope::Swarm) {
             None => Ok(()),
             Some(addr) => Err(NetworkError::Invalid(format!(

@@ -19,6 +19,10 @@ pub enum NetworkError {
     Overlaps(Net),
     #[error("all predefined address pools have been fully subnetted: specify a subnet")]
     NoSubnet,
+    #[error(
+        "network {network} not found: it was removed; to start without it, run \"shoal network disconnect {network} {container}\""
+    )]
+    Removed { network: String, container: String },
     #[error("invalid network config: {0}")]
     Invalid(String),
     #[error("error while removing network: network {name} has active endpoints (name: {users})")]

@@ -159,6 +159,8 @@ mod tests {
     fn membership(network: &str, number: u32, aliases: &[&str]) -> Membership {
         Membership {
             network: network.to_owned(),
+            name: String::new(),
+            links: Vec::new(),
             lookup: crate::standalone::Lookup::Done,
             scope: None,
             number,

@@ -47,6 +47,13 @@ pub struct Desired {
 pub struct Membership {
     /// The network's id. A swarm network may be given by name.
     pub network: String,
+    /// The network's name, which identifies the membership after the network was removed. It is
+    /// empty in records of release 0.3.0 and earlier.
+    #[serde(default)]
+    pub name: String,
+    /// The entries of [`Desired::links`] that were set in this network.
+    #[serde(default)]
+    pub links: Vec<(String, String)>,
     #[serde(default)]
     pub lookup: Lookup,
     /// The network's scope, which is `None` in records written by release 0.2.0. Use [`Membership::scope`] to read it.
@@ -85,6 +92,15 @@ pub enum Lookup {
 }
 
 impl Membership {
+    /// Returns the network's name, or its ID if the name was not stored.
+    pub fn name_or_id(&self) -> &str {
+        if self.name.is_empty() {
+            &self.network
+        } else {
+            &self.name
+        }
+    }
+
     pub fn scope(&self) -> Scope {
         match (self.scope, self.lookup) {
             (Some(scope), _) => scope,

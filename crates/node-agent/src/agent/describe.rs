@@ -49,6 +49,8 @@ pub(super) fn record(
     }
     let membership = |(number, attachment): (u32, &NetworkAttachment)| Membership {
         network: attachment.network.to_string(),
+        name: String::new(),
+        links: Vec::new(),
         lookup: Lookup::Done,
         scope: Some(shoal_engine::network::Scope::Swarm),
         number,

@@ -54,6 +54,7 @@ pub(crate) fn network_request(
             ..EndpointOptions::default()
         },
         scope: shoal_engine::network::Scope::Local,
+        name: String::new(),
         is_missing: false,
         request,
         addr: address(&ipam.ipv4_address, "IPv4Address", &field)?,

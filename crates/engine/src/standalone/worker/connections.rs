@@ -9,7 +9,7 @@ use crate::{
     container::{StepError, make},
     events::EventKind,
     network::{error::NetworkError, model::BRIDGE, scope::Scope},
-    standalone::{Attachment, Desired, Membership, attachments, etc},
+    standalone::{Attachment, Desired, Lookup, Membership, attachments, etc},
 };
 
 impl Worker {
@@ -57,6 +57,13 @@ impl Worker {
         for membership in attachments::missing(desired, &self.run) {
             let member = attachments::member(desired, &self.run, &membership.network);
             let networks = &self.engine.networks;
+            if membership.lookup == Lookup::Done && networks.get(&membership.network).is_none() {
+                return Err(NetworkError::Removed {
+                    network: membership.name_or_id().to_owned(),
+                    container: desired.blueprint.name.clone(),
+                });
+            }
+
             let (addr, addr6) = networks.take(&membership.network, membership.addr, member)?;
             self.run.attachments.push(Attachment {
                 network: membership.network.clone(),

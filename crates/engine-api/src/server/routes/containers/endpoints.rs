@@ -74,7 +74,7 @@ fn endpoint(
     let network = known_network(backend, id);
     let name = network
         .as_ref()
-        .map_or(&membership.network, |network| &network.name);
+        .map_or_else(|| membership.name_or_id(), |network| network.name.as_str());
     let mut endpoint = EndpointSettings {
         network_id: bridge_id(backend, name).unwrap_or_else(|| id.clone()),
         dns_names: dns_names(container, name, &membership.aliases),
@@ -109,7 +109,7 @@ fn endpoint(
             adapt_to_lan(&mut endpoint, lan, attached.addr, addr6);
         }
     }
-    (name.clone(), endpoint)
+    (name.to_owned(), endpoint)
 }
 
 /// Shows the gateway of each address's own subnet, and omits the settings that the driver's mode does not have.

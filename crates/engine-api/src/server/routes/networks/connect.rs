@@ -43,14 +43,16 @@ pub(crate) async fn disconnect(
         return Ok(StatusCode::OK);
     }
     let mut left = NetworkRequest {
-        network,
+        network: network.clone(),
         ..NetworkRequest::default()
     };
     // A container can leave a network that no longer exists, for example after the node has left its swarm.
     let located = locate(&backend, &mut left).await;
     let disconnected = async {
         let engine = backend.require_standalone(&request.container).await?;
-        Ok(engine.disconnect(&request.container, &left.network).await?)
+        Ok(engine
+            .disconnect(&request.container, &left.network, &network)
+            .await?)
     };
     if let Err(error) = disconnected.await {
         return Err(located.err().unwrap_or(error));
@@ -63,9 +65,11 @@ pub(crate) async fn locate(backend: &Backend, endpoint: &mut NetworkRequest) -> 
     let engine = backend.require_real_engine()?;
     if is_bridge(backend, &endpoint.network) {
         BRIDGE.clone_into(&mut endpoint.network);
+        BRIDGE.clone_into(&mut endpoint.name);
         return Ok(());
     }
-    if engine.networks().find(&endpoint.network).is_some() {
+    if let Some(network) = engine.networks().find(&endpoint.network) {
+        endpoint.name.clone_from(&network.name);
         return Ok(());
     }
     let forbidden = |message| Err(ApiError::new(StatusCode::FORBIDDEN, message));
@@ -99,5 +103,6 @@ pub(crate) async fn locate(backend: &Backend, endpoint: &mut NetworkRequest) -> 
         ));
     }
     endpoint.network = network.id.to_string();
+    endpoint.name.clone_from(&network.spec.name);
     Ok(())
 }

@@ -13,7 +13,11 @@ use http::{HeaderValue, Method, StatusCode, Uri, header};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::json;
 use shoal_engine::network::{BRIDGE, LocalDriver, LocalNetwork, NetworkError};
-use shoal_types::{format::FeatureLevel, object::Network, spec::LanDriver};
+use shoal_types::{
+    format::FeatureLevel,
+    object::Network,
+    spec::{LanDriver, STACK_LABEL},
+};
 
 use super::{
     swarm::removal_timeout,
@@ -109,6 +113,10 @@ pub(crate) async fn inspect(
     Ok(response)
 }
 
+/// Marks the request of [`create_overlay`], which reuses the name of a local network on purpose.
+#[derive(Clone)]
+pub(crate) struct ForService;
+
 /// Returns a request that creates an overlay network with the settings of `local`.
 fn create_overlay(local: &LocalNetwork) -> Request {
     let body = json!({
@@ -124,6 +132,7 @@ fn create_overlay(local: &LocalNetwork) -> Request {
     *request.uri_mut() = Uri::from_static("/networks/create");
     let json = HeaderValue::from_static("application/json");
     request.headers_mut().insert(header::CONTENT_TYPE, json);
+    request.extensions_mut().insert(ForService);
     request
 }
 
@@ -131,6 +140,7 @@ pub(crate) async fn create(
     backend: Backend,
     caller: Caller,
     Extension(leader): Extension<LeaderRequest>,
+    for_service: Option<Extension<ForService>>,
 ) -> ApiResult<Response> {
     let Ok(request) = json::from_slice::<wire::NetworkCreate>(leader.body()) else {
         return leader.send().await;
@@ -139,6 +149,16 @@ pub(crate) async fn create(
         local_engine(&backend, &caller),
         convert::local_driver(&request),
     ) else {
+        // A stack may replace a Compose project whose local networks still exist.
+        let may_share_name = for_service.is_some() || request.labels.contains_key(STACK_LABEL);
+        let local = local_engine(&backend, &caller)
+            .and_then(|engine| engine.networks().find(&request.name));
+        if !may_share_name
+            && local.is_some_and(|local| local.name == request.name && local.name != BRIDGE)
+        {
+            return Err(NetworkError::Exists(request.name).into());
+        }
+
         if LanDriver::named(&request.driver).is_some() {
             feature_gate::require(&backend, FeatureLevel::NETWORKS)?;
         }

@@ -58,7 +58,7 @@ impl Inner {
         for volume in desired.blueprint.volumes() {
             let owner = volume.anonymous.then_some(id);
             let volumes = &self.tools.volumes;
-            let made = volumes.provide(volume, owner);
+            let made = volumes.create(volume, owner);
             let made = made.map_err(|error| volume_error("create", &volume.name, &error))?;
             if volume.anonymous && !made.is_new {
                 // It is borrowed. The cleanup after a removed `--rm` owner must not delete it.

@@ -39,11 +39,19 @@ impl Engine {
         self.on_volume("get", name, Volumes::find).await
     }
 
+    /// Like [`Self::inspect_volume`], with the path and the status that a plugin reports.
+    pub async fn describe_volume(
+        &self,
+        name: &str,
+    ) -> Result<(Volume, Option<serde_json::Value>), EngineError> {
+        self.on_volume("get", name, Volumes::describe).await
+    }
+
     /// Creates a volume, or returns the existing one unchanged.
     pub async fn create_volume(&self, wanted: VolumeUse) -> Result<Volume, EngineError> {
         let name = wanted.name.clone();
         self.on_volume("create", &name, move |volumes, _| {
-            volumes.provide(&wanted, None)
+            volumes.create(&wanted, None)
         })
         .await
     }

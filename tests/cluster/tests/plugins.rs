@@ -349,8 +349,8 @@ fn images_quotas_and_unknown_drivers_are_refused_by_name() {
         (format!("plugin install {REGISTRY}/image"), "not a plugin"),
         ("plugin enable missing".to_owned(), "not found"),
         (
-            "create --volume-driver missing -v data:/data shoal/hello".to_owned(),
-            "plugin \"missing\" not found",
+            "create --volume-driver missing:1 -v data:/data shoal/hello".to_owned(),
+            "plugin \"missing:1\" not found",
         ),
         (
             "volume create -o size=10m data".to_owned(),

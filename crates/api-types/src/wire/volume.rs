@@ -14,6 +14,8 @@ object! {
         name: String = "Name";
         options: Option<Map> = "Options";
         scope: String = "Scope";
+        /// The details that the volume's plugin reports. Only for `GET /volumes/{name}`.
+        status: Option<serde_json::Value> = "Status" omitempty;
         /// Only for `GET /system/df`.
         usage: Option<VolumeUsage> = "UsageData" omitempty;
     }

@@ -23,8 +23,10 @@ pub(crate) const PLUGIN_DIRECTORIES: [&str; 3] = [
     "/usr/lib/docker/plugins",
 ];
 const EXTENSIONS: [&str; 3] = ["sock", "spec", "json"];
-/// How long a mount waits for a plugin that may still be starting.
+/// How long a request waits for a plugin that may still be starting.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a request waits for the file of an external plugin. The name may also be misspelled.
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
@@ -94,17 +96,29 @@ impl Drivers {
         Ok(driver)
     }
 
-    /// Like [`Self::find`], but waits for an installed plugin that is restarting. Shortly after the daemon's start it waits for
-    /// any plugin, because the services of a host that boots start in any order.
+    /// Like [`Self::find`], but waits for a plugin that is starting or restarting.
     pub(super) fn wait_for(&self, name: &str) -> Result<Driver, PluginError> {
+        self.wait_at_least(name, Duration::ZERO)
+    }
+
+    /// Like [`Self::wait_for`], for the plugin of an existing volume. It waits longer shortly after
+    /// the daemon's start, because the services of a host that boots start in any order.
+    pub(super) fn wait_for_known(&self, name: &str) -> Result<Driver, PluginError> {
+        self.wait_at_least(name, START_TIMEOUT.saturating_sub(self.opened.elapsed()))
+    }
+
+    fn wait_at_least(&self, name: &str, minimum: Duration) -> Result<Driver, PluginError> {
         let began = Instant::now();
         loop {
             let found = self.find(name);
-            let since = match found.as_ref().map(|driver| &driver.address) {
-                Ok(Address::Managed(..)) => began,
-                _ => self.opened,
+            let timeout = match &found {
+                Ok(driver) if driver.is_listening() => return found,
+                Ok(_) | Err(PluginError::NoAnswer { .. }) => START_TIMEOUT,
+                // No other name can belong to an external plugin.
+                Err(PluginError::NotFound { .. }) if names::is_valid(name) => DISCOVERY_TIMEOUT,
+                Err(_) => Duration::ZERO,
             };
-            if since.elapsed() >= START_TIMEOUT || found.as_ref().is_ok_and(Driver::is_listening) {
+            if began.elapsed() >= timeout.max(minimum) {
                 return found;
             }
             thread::sleep(POLL_INTERVAL);

@@ -6,6 +6,7 @@
 
 use std::{collections::BTreeMap, fs, io, path::PathBuf};
 
+use serde_json::Value;
 use shoal_types::{
     ContainerId,
     spec::{is_plugin, names_driver},
@@ -15,7 +16,7 @@ use tracing::warn;
 
 use super::{
     Volume, VolumeError, Volumes, check_name,
-    protocol::{Address, Driver, QUERY_TIMEOUT},
+    protocol::{Address, Driver, PluginError, QUERY_TIMEOUT},
     record::{PluginRecord, Record},
 };
 use crate::{
@@ -24,6 +25,8 @@ use crate::{
 };
 
 const MOUNTS: &str = ".mounts";
+/// An empty file next to `volume.json`, present if the node gave up on the last `Unmount`.
+const UNMOUNT_REFUSED: &str = "unmount-refused";
 /// How often an unused volume's `Unmount` may be refused. The agent sends it at least every 15 seconds.
 pub(super) const UNMOUNT_ATTEMPTS: usize = 5;
 
@@ -35,6 +38,102 @@ pub(super) struct PluginMount {
 }
 
 impl Volumes {
+    /// Like [`Self::provide`], for a user's request. It waits for a plugin that is starting, and
+    /// creates a volume again if it was deleted in the storage system.
+    pub(crate) fn create(
+        &self,
+        wanted: &VolumeUse,
+        owner: Option<ContainerId>,
+    ) -> Result<Volume, VolumeError> {
+        if !is_plugin(&wanted.driver) || check_name(&wanted.name).is_err() {
+            return self.provide(wanted, owner);
+        }
+        if matches!(self.get(&wanted.name), Err(VolumeError::NotFound { .. })) {
+            self.drivers.wait_for(&wanted.driver)?;
+            return self.provide(wanted, owner);
+        }
+
+        let found = self.provide(wanted, owner)?;
+        if wanted.anonymous {
+            return Ok(found);
+        }
+        match self.create_again(wanted) {
+            Ok(is_new) => Ok(Volume {
+                is_new,
+                ..self.get(&wanted.name)?
+            }),
+            // The node's record stays valid while the plugin is unavailable.
+            Err(VolumeError::Plugin(error)) if !error.is_refusal() => Ok(found),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Creates a recorded volume if its plugin no longer has it, and returns whether it did so. The
+    /// request's options and labels, if any, replace the recorded ones.
+    fn create_again(&self, wanted: &VolumeUse) -> Result<bool, VolumeError> {
+        let name = wanted.name.as_str();
+        let _guard = self.locks.lock(name);
+        let Some(mut plugin) = self.record(name)?.plugin else {
+            return Ok(false);
+        };
+        if !wanted.options.is_empty() {
+            plugin.options.clone_from(&wanted.options);
+        }
+        if !self
+            .drivers
+            .find(&plugin.driver)?
+            .ensure(name, &plugin.options)?
+        {
+            return Ok(false);
+        }
+
+        let _changing = self.changing.lock();
+        let mut record = self.record(name)?;
+        record.plugin = Some(plugin);
+        if !wanted.labels.is_empty() {
+            record.labels.clone_from(&wanted.labels);
+        }
+        self.replace_record(name, &record)?;
+        Ok(true)
+    }
+
+    /// Like [`Self::find`], with the path and the status that the volume's plugin reports. While
+    /// the plugin is unavailable, it returns the node's record.
+    pub(crate) fn describe(&self, name: &str) -> Result<(Volume, Option<Value>), VolumeError> {
+        let mut volume = self.find(name)?;
+        let Some(Ok(driver)) = volume
+            .plugin
+            .as_deref()
+            .map(|plugin| self.drivers.find(plugin))
+        else {
+            return Ok((volume, None));
+        };
+
+        let mut described = match driver.get(name, QUERY_TIMEOUT) {
+            Ok(Some(described)) => described,
+            Err(error) if !error.is_refusal() || !driver.lacks(name, QUERY_TIMEOUT) => {
+                return Ok((volume, None));
+            }
+            Ok(None) | Err(_) => {
+                let name = name.to_owned();
+                return Err(VolumeError::NotFound { name });
+            }
+        };
+
+        // The paths of an installed plugin are valid only in its container.
+        if !matches!(driver.address, Address::Managed(..)) {
+            if described.mountpoint.is_empty() {
+                described.mountpoint = driver.path(name);
+            }
+            if described.mountpoint.starts_with('/') {
+                volume.mountpoint = described.mountpoint.into();
+            }
+        }
+
+        // Docker's clients fail on a status that is not an object.
+        Ok((volume, described.status.filter(Value::is_object)))
+    }
+
     /// Like [`Self::ensure`], for a volume of any driver. If the request names no driver, an existing volume of a plugin takes
     /// precedence over a new local one.
     pub(crate) fn provide(
@@ -133,7 +232,7 @@ impl Volumes {
             name: name.to_owned(),
         };
         let plugin = self.record(name)?.plugin.ok_or_else(missing)?;
-        let driver = self.drivers.wait_for(&plugin.driver)?;
+        let driver = self.drivers.wait_for_known(&plugin.driver)?;
         self.settle(name, &plugin)?;
         // The plugin may have been installed again, without its state.
         driver.ensure(name, &plugin.options)?;
@@ -141,7 +240,16 @@ impl Volumes {
         let created = fs::create_dir_all(directory).and_then(|()| fs::write(&marker, ""));
         created.map_err(failed("create", &marker))?;
         sync_parent(&marker)?;
-        let path = driver.mount(name, &plugin.mount_id)?;
+
+        let mounted = driver.mount(name, &plugin.mount_id);
+        // A refused call needs no `Unmount`, unless an earlier mount may have caused the refusal.
+        if mounted.as_ref().is_err_and(PluginError::is_refusal)
+            && !self.refusal_marker(name).exists()
+        {
+            json_file::remove(&marker)?;
+        }
+        let path = mounted?;
+
         let container = match driver.address {
             Address::Managed(_, id) => Some(id),
             Address::Unix(_) | Address::Tcp(_) => None,
@@ -186,10 +294,17 @@ impl Volumes {
             // The `Mount` may have failed, or the plugin may have restarted since.
             Err(error) if error.is_refusal() => {
                 warn!(volume.name = name, %error, "failed to unmount the volume; assuming that it is not mounted");
+                // A full disk must not prevent the volume's removal.
+                let _ = fs::write(self.refusal_marker(name), "");
             }
-            result => result?,
+            Err(error) => return Err(error.into()),
+            Ok(()) => json_file::remove(&self.refusal_marker(name))?,
         }
         Ok(json_file::remove(&marker)?)
+    }
+
+    fn refusal_marker(&self, name: &str) -> PathBuf {
+        self.dir.join(name).join(UNMOUNT_REFUSED)
     }
 
     pub(super) fn mount_marker(&self, name: &str) -> PathBuf {

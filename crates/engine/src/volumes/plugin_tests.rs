@@ -23,6 +23,8 @@ struct Plugin {
     /// The plugin performs the next call with this name, and closes the connection without an answer.
     loses_answer_to: Option<&'static str>,
     is_busy: bool,
+    /// Text that follows the JSON value of each answer.
+    trailer: &'static str,
 }
 
 impl Plugin {
@@ -34,7 +36,11 @@ impl Plugin {
             "Create" => self.volumes.insert(name.clone()),
             "Get" => self.volumes.contains(&name),
             "Remove" => !is_mounted && self.volumes.remove(&name),
-            "Mount" => self.volumes.contains(&name) && self.mounts.insert((name.clone(), id)),
+            "Mount" => {
+                !self.is_busy
+                    && self.volumes.contains(&name)
+                    && self.mounts.insert((name.clone(), id))
+            }
             "Unmount" => !self.is_busy && self.mounts.remove(&(name.clone(), id)),
             _ => true,
         };
@@ -47,7 +53,7 @@ impl Plugin {
             .map(|name| json!({"Name": name}))
             .collect();
         json!({"Implements": ["VolumeDriver"], "Capabilities": {"Scope": "global"}, "Volumes": all,
-            "Volume": {"Name": name}, "Mountpoint": "/mnt/volume"})
+            "Volume": {"Name": name, "Status": {"size": 1}}, "Mountpoint": "/mnt/volume"})
     }
 
     fn serve(&mut self, mut stream: &UnixStream) -> Option<()> {
@@ -61,7 +67,7 @@ impl Plugin {
         let request = serde_json::from_reader(reader.take(length.parse().ok()?)).ok()?;
         let answer = self.answer(call, &request);
         if self.loses_answer_to.take_if(|lost| *lost == call).is_none() {
-            write!(stream, "HTTP/1.0 200 OK\r\n\r\n{answer}").ok()?;
+            write!(stream, "HTTP/1.0 200 OK\r\n\r\n{answer}{}", self.trailer).ok()?;
         }
         Some(())
     }
@@ -186,4 +192,73 @@ fn a_refused_unmount_is_sent_again() {
     plugin.lock().is_busy = false;
     volumes.unmount_in_plugin("data").unwrap();
     assert!(plugin.lock().mounts.is_empty() && volumes.mounted_by_plugins().is_empty());
+}
+
+#[test]
+fn a_refused_mount_needs_an_unmount_only_after_a_refused_unmount() {
+    let directory = tempfile::tempdir().unwrap();
+    let plugin = start(directory.path());
+    let volumes = open(directory.path());
+    volumes.create(&wanted("data", "strict"), None).unwrap();
+
+    for is_mounted in [false, true] {
+        plugin.lock().is_busy = true;
+        assert!(volumes.mount_in_plugin("data").is_err());
+        assert_eq!(volumes.mounted_by_plugins().len(), usize::from(is_mounted));
+
+        plugin.lock().is_busy = false;
+        volumes.mount_in_plugin("data").unwrap();
+    }
+}
+
+#[test]
+fn inspect_follows_a_volume_that_is_deleted_and_created_again() {
+    let directory = tempfile::tempdir().unwrap();
+    let plugin = start(directory.path());
+    let volumes = open(directory.path());
+    let mut request = wanted("data", "strict");
+    volumes.create(&request, None).unwrap();
+    request.options.insert("size".to_owned(), "1".to_owned());
+    assert!(volumes.create(&request, None).unwrap().options.is_empty());
+
+    plugin.lock().volumes.clear();
+    assert!(matches!(
+        volumes.describe("data"),
+        Err(VolumeError::NotFound { .. })
+    ));
+
+    assert!(volumes.create(&request, None).unwrap().is_new);
+    let (volume, status) = volumes.describe("data").unwrap();
+    assert_eq!(volume.options, request.options);
+    assert_eq!(volume.mountpoint, Path::new("/mnt/volume"));
+    assert_eq!(status, Some(json!({"size": 1})));
+}
+
+#[test]
+fn only_the_first_json_value_of_an_answer_is_read() {
+    let directory = tempfile::tempdir().unwrap();
+    let plugin = start(directory.path());
+    plugin.lock().trailer = "\n{\"Volume\": {}}";
+
+    open(directory.path())
+        .create(&wanted("data", "strict"), None)
+        .unwrap();
+    assert!(plugin.lock().volumes.contains("data"));
+}
+
+#[test]
+fn a_request_waits_for_a_plugin_that_is_starting() {
+    let directory = tempfile::tempdir().unwrap();
+    let volumes = open(directory.path());
+    let socket = directory.path().join("strict.sock");
+    let unready = UnixListener::bind(&socket).unwrap();
+    let request = std::thread::spawn(move || volumes.create(&wanted("data", "strict"), None));
+
+    // The first handshake gets no answer.
+    drop(unready.accept().unwrap());
+    drop(unready);
+    std::fs::remove_file(socket).unwrap();
+    start(directory.path());
+
+    assert!(request.join().unwrap().unwrap().is_new);
 }

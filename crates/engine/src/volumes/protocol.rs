@@ -17,7 +17,10 @@ use nix::{
     libc::{O_NOFOLLOW, O_PATH},
     sys::socket::{self, AddressFamily, SockFlag, SockType, UnixAddr},
 };
-use serde::{Deserialize, de::DeserializeOwned};
+use serde::{
+    Deserialize,
+    de::{DeserializeOwned, IgnoredAny},
+};
 use serde_json::{Value, json};
 use shoal_types::ContainerId;
 
@@ -88,6 +91,14 @@ struct Named {
     name: String,
 }
 
+/// A plugin's description of a volume.
+#[derive(Deserialize)]
+pub(super) struct Description {
+    name: String,
+    pub(super) mountpoint: String,
+    pub(super) status: Option<Value>,
+}
+
 impl Driver {
     /// Performs the handshake, and returns whether the plugin is a volume driver.
     pub(crate) fn activate(&self) -> Result<bool, PluginError> {
@@ -129,14 +140,37 @@ impl Driver {
             .collect())
     }
 
-    /// Returns whether the volume exists. The protocol does not distinguish a missing volume from other errors.
-    pub(super) fn has(&self, name: &str, timeout: Duration) -> Result<bool, PluginError> {
+    /// Describes a volume. Returns `None` if the answer has neither a volume nor an error.
+    pub(super) fn get(
+        &self,
+        name: &str,
+        timeout: Duration,
+    ) -> Result<Option<Description>, PluginError> {
         #[derive(Deserialize)]
         struct Response {
-            volume: Named,
+            volume: Option<Description>,
         }
-        match self.call::<Response>("VolumeDriver.Get", &json!({"Name": name}), timeout) {
-            Ok(response) => Ok(!response.volume.name.is_empty()),
+        let response: Response = self.call("VolumeDriver.Get", &json!({"Name": name}), timeout)?;
+        Ok(response.volume.filter(|volume| !volume.name.is_empty()))
+    }
+
+    /// Returns the volume's path, or an empty string if the plugin reports none.
+    pub(super) fn path(&self, name: &str) -> String {
+        let response =
+            self.call::<Description>("VolumeDriver.Path", &json!({"Name": name}), QUERY_TIMEOUT);
+        response.map(|found| found.mountpoint).unwrap_or_default()
+    }
+
+    /// Returns whether the plugin lists its volumes, and `name` is not among them.
+    pub(super) fn lacks(&self, name: &str, timeout: Duration) -> bool {
+        self.list(timeout)
+            .is_ok_and(|names| names.iter().all(|listed| listed != name))
+    }
+
+    /// Returns whether the volume exists. The protocol does not distinguish a missing volume from other errors.
+    pub(super) fn has(&self, name: &str, timeout: Duration) -> Result<bool, PluginError> {
+        match self.get(name, timeout) {
+            Ok(found) => Ok(found.is_some()),
             Err(error) if error.is_refusal() => Ok(false),
             Err(error) => Err(error),
         }
@@ -160,12 +194,8 @@ impl Driver {
 
     /// Removes the volume. Succeeds if it does not exist.
     pub(super) fn remove(&self, name: &str) -> Result<(), PluginError> {
-        let is_gone = || {
-            self.list(OPERATION_TIMEOUT)
-                .is_ok_and(|names| names.iter().all(|listed| listed != name))
-        };
         match self.run("VolumeDriver.Remove", &json!({"Name": name})) {
-            Err(error) if error.is_refusal() && is_gone() => Ok(()),
+            Err(error) if error.is_refusal() && self.lacks(name, OPERATION_TIMEOUT) => Ok(()),
             result => result,
         }
     }
@@ -210,7 +240,7 @@ impl Driver {
         timeout: Duration,
     ) -> Result<T, PluginError> {
         let body = self.send(call, request, timeout)?;
-        shoal_go_json::from_slice(&body)
+        shoal_go_json::from_slice(first_value(&body))
             .map_err(|error| self.no_answer(call, io::Error::other(error)))
     }
 
@@ -223,7 +253,7 @@ impl Driver {
     ) -> Result<Vec<u8>, PluginError> {
         let exchanged = self.exchange(call, &request.to_string(), timeout);
         let (status, body) = exchanged.map_err(|source| self.no_answer(call, source))?;
-        let message = match shoal_go_json::from_slice::<Outcome>(&body) {
+        let message = match shoal_go_json::from_slice::<Outcome>(first_value(&body)) {
             Ok(outcome) if !outcome.err.is_empty() => outcome.err,
             _ if status == 200 => return Ok(body),
             _ => format!("status {status}: {}", String::from_utf8_lossy(&body).trim()),
@@ -290,6 +320,15 @@ impl Driver {
                 Ok(Box::new(stream))
             }
         }
+    }
+}
+
+/// Returns the first JSON value of a body. Docker ignores the rest, and some plugins rely on that.
+fn first_value(body: &[u8]) -> &[u8] {
+    let mut values = serde_json::Deserializer::from_slice(body).into_iter::<IgnoredAny>();
+    match values.next() {
+        Some(Ok(_)) => &body[..values.byte_offset()],
+        _ => body,
     }
 }
 

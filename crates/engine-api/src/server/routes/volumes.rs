@@ -73,11 +73,15 @@ pub(crate) async fn inspect(
     caller: Caller,
     Path(name): Path<String>,
 ) -> ApiResult<Json<wire::Volume>> {
-    let volume = backend.engine.inspect_volume(&name).await;
-    let volume = shown_to(&caller, volume.map_err(|error| about(&name, error))?);
-    Ok(Json(
-        volume.ok_or_else(|| ApiError::not_found("volume", &name))?,
-    ))
+    let described = backend.engine.describe_volume(&name).await;
+    let (volume, status) = described.map_err(|error| about(&name, error))?;
+    let volume = shown_to(&caller, volume).ok_or_else(|| ApiError::not_found("volume", &name))?;
+
+    Ok(Json(wire::Volume {
+        // Some plugins repeat the mount options in the status.
+        status: status.filter(|_| caller.sees_secrets()),
+        ..volume
+    }))
 }
 
 /// Returns `None` if the volume is hidden from `caller`. Mount options may contain a password.
@@ -339,6 +343,7 @@ fn shown(volume: Volume) -> wire::Volume {
         name: volume.name,
         options: (!volume.options.is_empty()).then_some(volume.options),
         scope: if volume.is_global { "global" } else { "local" }.to_owned(),
+        status: None,
         usage: None,
     }
 }

@@ -24,6 +24,9 @@ pub trait Client: Send + Sync + 'static {
         Box::pin(ready(Err(BuildError::Request(message))))
     }
 
+    /// Receives the ID of the image that [`Request::keeps_failed_step`](crate::Request) asks for.
+    fn failed_step_kept(&self, _image: String) {}
+
     /// Must not block.
     fn report(&self, event: Event<'_>);
 }
@@ -79,6 +82,8 @@ pub enum Event<'a> {
         position: &'a str,
         /// The step only changes the image's configuration.
         is_setting: bool,
+        /// The step is an `ONBUILD` trigger, which `total` does not include.
+        is_trigger: bool,
         lines: Lines,
     },
     /// A long operation within a step, such as pulling a layer.

@@ -10,6 +10,7 @@
 //! The crate does not use HTTP or gRPC. It reaches the client through [`Client`] and [`Credentials`].
 
 mod agent;
+mod ancestors;
 mod blocking;
 mod builder;
 mod built;
@@ -17,6 +18,7 @@ mod cache_mounts;
 mod cache_source;
 mod check;
 mod chmod;
+mod classic;
 mod client;
 mod context;
 mod context_paths;
@@ -52,6 +54,7 @@ mod units;
 pub use shoal_engine::image::pattern;
 
 pub use self::{
+    ancestors::lineage,
     builder::{build, check_for},
     built::Built,
     cache_source::CacheSource,

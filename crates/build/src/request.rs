@@ -52,6 +52,8 @@ pub struct Request {
     pub allows_host_network: bool,
     /// Follows Docker's classic builder where it differs from BuildKit, and builds one stage at a time.
     pub is_classic: bool,
+    /// Stores the files of a failed `RUN` as an image.
+    pub keeps_failed_step: bool,
     /// Set if the client is limited to one stack.
     pub scope: Option<StackScope>,
 }

@@ -39,6 +39,10 @@ impl Build {
         if words.is_empty() {
             return self.record_setting(state, "RUN []", active).await;
         }
+        if self.request.is_classic {
+            self.create_volume_directories(state, active).await?;
+        }
+
         let args = state.shown_args(self.request.is_classic);
         let created_by = without_login(&format!("RUN {args}{}", words.join(" ")));
         self.charge(created_by.len(), active)?;
@@ -188,11 +192,23 @@ impl Build {
         };
         match Box::pin(self.engine.run_step(step, &output)).await {
             Ok(ran) if ran.code == 0 => Ok(ran),
-            Ok(ran) if ran.oom_killed => {
-                output(2, b"the process was killed: out of memory\n");
-                Err(failed(KILLED))
+            Ok(ran) => {
+                let code = if ran.oom_killed {
+                    output(2, b"the process was killed: out of memory\n");
+                    KILLED
+                } else {
+                    ran.code
+                };
+                if self.request.keeps_failed_step
+                    && let Err(error) = Box::pin(self.keep_failed_step(state, words, ran)).await
+                {
+                    self.warn(
+                        active,
+                        &format!("failed to keep the files of the step: {error}"),
+                    );
+                }
+                Err(failed(code))
             }
-            Ok(ran) => Err(failed(ran.code)),
             Err(EngineError::Start { message, code }) => {
                 output(2, format!("{message}\n").as_bytes());
                 Err(failed(code))

@@ -95,7 +95,7 @@ impl Settings {
         self.size -= old.as_ref().map_or(0, size_of_value);
     }
 
-    fn remove(&mut self, key: &str) {
+    pub(crate) fn remove(&mut self, key: &str) {
         self.size -= self.config.remove(key).as_ref().map_or(0, size_of_value);
     }
 
@@ -159,6 +159,16 @@ impl Settings {
 
     pub(crate) fn add_volume(&mut self, path: String) {
         self.add("Volumes", path, json!({}));
+    }
+
+    /// The volumes as clean absolute paths.
+    pub(crate) fn volumes(&self) -> Vec<String> {
+        let volumes = self.config.get("Volumes").and_then(Value::as_object);
+        volumes
+            .into_iter()
+            .flatten()
+            .map(|(path, _)| format!("/{}", clean(path)))
+            .collect()
     }
 
     /// The working directory as a clean absolute path.

@@ -13,6 +13,7 @@ use shoal_engine::image::words::abbreviated;
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use crate::{
+    ancestors::lineage,
     builder::{ActiveStep, Build},
     client::Event,
     context::Context,
@@ -69,6 +70,13 @@ impl Build {
         // Closes the directories of its layers.
         state.files = None;
         if number != self.plan.target {
+            // Scripts find a stage by its label. Other stages stay in the cache, which is bounded.
+            let steps = &self.file.stages[number].steps;
+            if self.request.is_classic
+                && steps.iter().any(|step| matches!(step.kind, Kind::Label(_)))
+            {
+                state.image = self.store_untagged(&state).await?;
+            }
             self.client.report(Event::StageBuilt {
                 image: &state.image,
             });
@@ -92,8 +100,18 @@ impl Build {
         });
         drop(permit);
         let mut state = base.inspect_err(|error| self.report_failure(&active, error))?;
+
+        let triggers = state.settings.take_triggers();
+        if self.request.is_classic && !triggers.is_empty() {
+            let plural = if triggers.len() == 1 { "" } else { "s" };
+            self.warn(
+                &active,
+                &format!("# Executing {} build trigger{plural}", triggers.len()),
+            );
+        }
         self.end(&active, false, &state.image);
-        for text in state.settings.take_triggers() {
+
+        for text in triggers {
             let trigger = parse_one(&text).map_err(|error| BuildError::Step {
                 problem: format!("ONBUILD {}: {}", abbreviated(&text), error.problem),
                 lines: stage.from.lines,
@@ -153,6 +171,9 @@ impl Build {
             source: &step.source,
             position,
             is_setting: is_setting(&step.kind),
+            // A trigger has the lines of its stage's `FROM`.
+            is_trigger: step.lines == self.file.stages[stage].from.lines
+                && !matches!(step.kind, Kind::From { .. }),
             lines: step.lines,
         });
         active
@@ -180,7 +201,13 @@ impl Build {
     async fn base(&self, active: &ActiveStep) -> Result<State, BuildError> {
         let platform = &self.plan.platforms[active.stage];
         let name = match &self.plan.bases[active.stage] {
-            Source::Scratch => return Ok(State::scratch(platform)),
+            Source::Scratch => {
+                let mut state = State::scratch(platform);
+                if self.request.is_classic {
+                    state.settings.remove("WorkingDir");
+                }
+                return Ok(state);
+            }
             Source::Stage(stage) => return Ok(self.stage(*stage).await.inherited()),
             Source::Image(name) => name,
             Source::Context(name) => match &self.request.contexts[name] {
@@ -204,7 +231,13 @@ impl Build {
                 }
             },
         };
-        Ok(State::of(&*self.image_for(name, active).await?))
+
+        let image = self.image_for(name, active).await?;
+        let mut state = State::of(&image);
+        if self.request.is_classic {
+            state.set_ancestors(&lineage(self.engine.images(), &image));
+        }
+        Ok(state)
     }
 }
 

@@ -12,7 +12,10 @@ use shoal_engine::{
     image::{Digest, Image, Platform, Steps},
 };
 
-use crate::settings::{ENTRY, Settings};
+use crate::{
+    ancestors::ANCESTORS_FIELD,
+    settings::{ENTRY, Settings},
+};
 
 /// The default `PATH`.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -71,7 +74,7 @@ impl State {
         {
             document["variant"] = json!(variant);
         }
-        // Docker's builder sets these two for `FROM scratch`.
+        // BuildKit sets these two for `FROM scratch`.
         let mut settings = Settings::default();
         settings.set_env("PATH", DEFAULT_PATH);
         settings.set("WorkingDir", json!("/"));
@@ -90,6 +93,7 @@ impl State {
     pub(crate) fn of(image: &Image) -> Self {
         let document = image.config.to_value();
         let mut document = document.as_object().cloned().unwrap_or_default();
+        document.remove(ANCESTORS_FIELD);
         let mut field = |key: &str| document.remove(key).unwrap_or_default();
         let settings = Settings::new(field("config").as_object().cloned().unwrap_or_default());
         let record = Record {
@@ -113,6 +117,10 @@ impl State {
             document.remove("variant");
             document.extend(Arc::unwrap_or_clone(Self::scratch(platform).document));
         }
+    }
+
+    pub(crate) fn set_ancestors(&mut self, ids: &BTreeSet<String>) {
+        Arc::make_mut(&mut self.document).insert(ANCESTORS_FIELD.to_owned(), json!(ids));
     }
 
     /// Marks the image as a member of the multi-platform image `key`.

@@ -62,7 +62,7 @@ impl Build {
         None
     }
 
-    fn warn(&self, active: &ActiveStep, text: &str) {
+    pub(crate) fn warn(&self, active: &ActiveStep, text: &str) {
         self.client.report(Event::Output {
             step: active.id,
             stream: 1,

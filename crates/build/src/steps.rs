@@ -22,7 +22,7 @@ use crate::{
     path::prefixes,
     plan::{Source, source},
     state::State,
-    text::hint,
+    text::{hint, without_login},
 };
 
 /// Bytes of memory that an exposed port takes.
@@ -47,6 +47,9 @@ impl Build {
                 .map(|(name, value)| Ok((expanded(state, name)?, expanded(state, value)?)))
                 .collect::<Result<Vec<_>, BuildError>>()
         };
+
+        // The classic builder's history, and thus the image's ID, is independent of the spelling.
+        let mut normalized = None;
         match &step.kind {
             Kind::Run(run) => return self.run(state, run, active).await,
             Kind::Copy(copy) => {
@@ -75,12 +78,16 @@ impl Build {
                 }
             }
             Kind::Env(pairs) => {
-                for (name, value) in expanded_pairs(state, pairs)? {
+                let pairs = expanded_pairs(state, pairs)?;
+                normalized = Some(format!("ENV {}", assignments(&pairs)));
+                for (name, value) in pairs {
                     state.set_env(&name, &value);
                 }
             }
             Kind::Label(pairs) => {
-                for (name, value) in expanded_pairs(state, pairs)? {
+                let pairs = expanded_pairs(state, pairs)?;
+                normalized = Some(format!("LABEL {}", assignments(&pairs)));
+                for (name, value) in pairs {
                     state.settings.set_label(name, value);
                 }
             }
@@ -92,7 +99,12 @@ impl Build {
             Kind::Entrypoint(command) => state.settings.set_entrypoint(command),
             Kind::Expose(words) => {
                 let words = self.expander.list(words, &|name| state.variable(name));
-                for word in words.map_err(|error| active.error(error))? {
+                let mut words = words.map_err(|error| active.error(error))?;
+                if self.request.is_classic {
+                    words.sort();
+                }
+                normalized = Some(format!("EXPOSE {}", words.join(" ")));
+                for word in words {
                     let count = state.settings.expose(&word);
                     let invalid = || active.error(format!("invalid containerPort: {word}"));
                     self.charge(count.ok_or_else(invalid)? * PORT_BYTES, active)?;
@@ -103,6 +115,9 @@ impl Build {
                     let path = expanded(state, path)?;
                     if path.trim().is_empty() {
                         return Err(active.error("VOLUME specified can not be an empty string"));
+                    }
+                    if self.request.is_classic {
+                        self.check_volume(state, &path, active)?;
                     }
                     state.settings.add_volume(path);
                 }
@@ -119,7 +134,12 @@ impl Build {
             Kind::Onbuild(text) => state.settings.add_trigger(text),
             Kind::From { .. } | Kind::Maintainer(_) => {}
         }
-        self.record_setting(state, &step.source, active).await
+
+        let normalized = normalized
+            .filter(|_| self.request.is_classic)
+            .map(|text| without_login(&text));
+        let created_by = normalized.as_deref().unwrap_or(&step.source);
+        self.record_setting(state, created_by, active).await
     }
 
     async fn workdir(&self, state: &mut State, active: &ActiveStep) -> Result<bool, BuildError> {
@@ -266,8 +286,14 @@ impl Build {
     }
 }
 
+/// Formats pairs as `a=1 b=2`.
+fn assignments(pairs: &[(String, String)]) -> String {
+    let words = pairs.iter().map(|(name, value)| format!("{name}={value}"));
+    words.collect::<Vec<_>>().join(" ")
+}
+
 /// Whether a directory exists or can be created.
-fn is_directory(over: &Tree, path: &str) -> io::Result<bool> {
+pub(crate) fn is_directory(over: &Tree, path: &str) -> io::Result<bool> {
     let real = over.resolve(path.as_bytes())?;
     for path in prefixes(&real) {
         match over.status(path)? {

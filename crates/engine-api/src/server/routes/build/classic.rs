@@ -1,6 +1,12 @@
 //! `POST /build`: the classic builder. The context is the request body, and the response is a stream of JSON lines.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
+};
 
 use axum::{body::Body, response::Response};
 use base64::{Engine as _, prelude::BASE64_URL_SAFE};
@@ -13,17 +19,21 @@ use shoal_build::{
     read_ignored_for,
 };
 use shoal_buildkit::server::Events as _;
-use shoal_engine::{Tree, image::RegistryAuth};
-use shoal_types::text::without_error_numbers;
+use shoal_engine::{Engine, Tree, image::RegistryAuth};
+use shoal_types::{ContainerId, text::without_error_numbers};
 use tokio::sync::mpsc::{self, UnboundedSender};
 
 use super::{request, version2};
-use crate::server::{
-    backend::Backend,
-    body::reader,
-    error::{ApiError, ApiResult},
-    query::Query,
-    stream::while_running,
+use crate::{
+    convert,
+    server::{
+        backend::Backend,
+        body::reader,
+        error::{ApiError, ApiResult},
+        query::Query,
+        stream::while_running,
+    },
+    wire,
 };
 
 /// Docker Hub's key in a client's configuration.
@@ -62,15 +72,43 @@ pub(crate) async fn build(
         lines,
         is_quiet,
         pending_id: Mutex::default(),
+        next_step: AtomicU32::new(1),
+        failed_image: Mutex::default(),
     });
     let work = async move {
-        let built = shoal_build::build(&backend.engine, request, client, credentials).await?;
+        let built = shoal_build::build(&backend.engine, request, client.clone(), credentials).await;
+        let failed_image = client.failed_image.lock().take();
+        if let Some(image) = failed_image {
+            let text = match Box::pin(create_container(&backend.engine, image)).await {
+                Ok(id) => format!(" ---> Kept the failed step as container {}\n", id.short()),
+                Err(error) => format!(
+                    "failed to create a container for the step: {}\n",
+                    error.message
+                ),
+            };
+            let _ = client.lines.send(text_line(&text));
+        }
+
+        let built = built?;
         built.store(&names).await?;
         backend.journal.image_stored(built.id.as_str(), &names);
         Ok(result_lines(&built, &names, is_quiet))
     };
     let lines = stream::poll_fn(move |context| receiver.poll_recv(context));
     Ok(while_running(lines.boxed(), work.boxed(), failure).await?)
+}
+
+/// Creates the container in which a failed step can be examined.
+async fn create_container(engine: &Engine, image: String) -> ApiResult<ContainerId> {
+    let config = wire::ContainerConfig {
+        image,
+        ..wire::ContainerConfig::default()
+    };
+    let mut more = wire::ContainerCreate::default();
+    convert::fill_defaults(&mut more.host_config, &engine.defaults());
+
+    let new = convert::new_container("", config, more)?;
+    Ok(engine.create(new).await?)
 }
 
 /// Reads the Dockerfile and the ignore file, and removes the ignored files from the context.
@@ -135,6 +173,10 @@ struct Classic {
     /// The line with the ID of the latest step's result. It is sent when the next step starts, because the last step reports the
     /// image's ID instead.
     pending_id: Mutex<Option<Value>>,
+    /// The number of the next instruction. `ONBUILD` triggers have none.
+    next_step: AtomicU32,
+    /// The ID of the image with the files of a failed step.
+    failed_image: Mutex<Option<String>>,
 }
 
 impl Client for Classic {
@@ -144,6 +186,10 @@ impl Client for Classic {
         _: &'a [String],
     ) -> BoxFuture<'a, Result<Arc<Tree>, BuildError>> {
         std::future::ready(Ok(self.context.clone())).boxed()
+    }
+
+    fn failed_step_kept(&self, image: String) {
+        *self.failed_image.lock() = Some(image);
     }
 
     fn report(&self, event: Event<'_>) {
@@ -158,11 +204,13 @@ impl Client for Classic {
         }
         let line = match event {
             Event::Started {
-                step,
-                total,
-                source,
-                ..
-            } => text_line(&format!("Step {step}/{} : {source}\n", total.max(step))),
+                is_trigger: true, ..
+            }
+            | Event::StageBuilt { image: "" } => return,
+            Event::Started { total, source, .. } => {
+                let step = self.next_step.fetch_add(1, Ordering::Relaxed);
+                text_line(&format!("Step {step}/{} : {source}\n", total.max(step)))
+            }
             Event::Progress { what, id, .. }
                 if id.is_empty() || what.starts_with("Pulling from ") =>
             {
@@ -197,7 +245,6 @@ impl Client for Classic {
                 }
                 text_line(" ---> Using cache\n")
             }
-            Event::StageBuilt { image: "" } => return,
             Event::StageBuilt { image } => json!({"aux": {"ID": image}}),
             Event::Warning(warning) => text_line(&format!("[Warning] {warning}\n")),
         };

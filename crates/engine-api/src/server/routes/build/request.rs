@@ -108,6 +108,9 @@ pub(super) fn read(query: &Query) -> ApiResult<Request> {
             ..HostOptions::default()
         },
         is_classic: true,
+        keeps_failed_step: !query.text("rm").is_empty()
+            && !query.flag("rm")
+            && !query.flag("forcerm"),
         ..Request::default()
     };
     convert::check_build_limits(&request)?;

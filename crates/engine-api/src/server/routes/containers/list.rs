@@ -1,10 +1,11 @@
 //! `GET /containers/json`: filters and summaries.
 
-use std::ops::RangeInclusive;
+use std::{ops::RangeInclusive, path::Path};
 
 use shoal_api_types::convert::signed;
 use shoal_engine::{
-    Selection, Snapshot, clock::now, container::health::HealthStatus, standalone::Status,
+    Selection, Snapshot, blueprint::MountSource, clock::now, container::health::HealthStatus,
+    standalone::Status,
 };
 use shoal_types::{Timestamp, spec::Protocol};
 
@@ -222,6 +223,7 @@ fn is_selected(backend: &Backend, filters: &Filters, container: &Snapshot) -> bo
             let mut mounts = container.desired.blueprint.mounts.iter();
             mounts.any(|mount| {
                 mount.volume_name() == Some(volume) || mount.target.as_os_str() == volume
+|| matches!(&mount.source, MountSource::Bind(bind) if bind.source == Path::new(volume))
             })
         })
         && filters.any("network", |network| {
@@ -239,7 +241,33 @@ fn is_selected(backend: &Backend, filters: &Filters, container: &Snapshot) -> bo
                 || image.strip_suffix(":latest").is_some_and(is_named)
                 || is_named(&format!("{image}:latest"))
                 || wanted.len() >= 4 && id.starts_with(wanted)
+                || descends_from(backend, container, image)
         })
+}
+
+/// Whether the container's image is `ancestor`, or was made from it.
+fn descends_from(backend: &Backend, container: &Snapshot, ancestor: &str) -> bool {
+    let images = backend.engine.images();
+    let (Some(image), Ok(ancestor)) = (&container.image, images.get(ancestor)) else {
+        return false;
+    };
+    shoal_build::lineage(images, image).contains(ancestor.id.as_str())
+}
+
+/// Returns the requested name of the container's image, or its ID if the name no longer means it.
+fn shown_image(backend: &Backend, container: &Snapshot) -> String {
+    let (name, id) = (&container.spec().image, &container.desired.image_id);
+    let is_outdated = match backend.engine.images().get(name) {
+        // A digest never moves.
+        Ok(current) => current.id.as_str() != id && !name.contains('@'),
+        // A task's image need not have its name on this node.
+        Err(_) => !container.is_managed,
+    };
+    if is_outdated && !id.is_empty() {
+        id.clone()
+    } else {
+        name.clone()
+    }
 }
 
 fn summary(backend: &Backend, container: &Snapshot) -> wire::ContainerSummary {
@@ -249,7 +277,7 @@ fn summary(backend: &Backend, container: &Snapshot) -> wire::ContainerSummary {
     wire::ContainerSummary {
         id: container.id().to_string(),
         names: vec![format!("/{}", container.name())],
-        image: container.spec().image.clone(),
+        image: shown_image(backend, container),
         image_id: container.desired.image_id.clone(),
         command: command_line(&container.command()),
         created: container.desired.created.0.div_euclid(1_000_000_000),

@@ -4,6 +4,7 @@ pub(super) mod cluster;
 pub(crate) mod names;
 pub(super) mod project_files;
 mod search;
+mod spare_tags;
 pub(super) mod transfer;
 
 use std::collections::BTreeMap;
@@ -12,6 +13,7 @@ use axum::extract::Path;
 use http::StatusCode;
 use shoal_api_types::convert::signed;
 use shoal_engine::{
+    Selection,
     clock::now,
     image::{Digest, HELLO_LABEL, HELLO_REFERENCE, Image, ImageId, Removal, Removed},
     image_labels,
@@ -59,7 +61,7 @@ pub(crate) async fn list(
     let mut images = backend.engine.list_images();
     images.retain(|(image, _)| {
         let (created, labels) = (convert::image_created(image), image_labels(Some(image)));
-        until.is_none_or(|until| created <= until)
+        until.is_none_or(|until| created < until)
             && before.is_none_or(|other| created < other)
             && since.is_none_or(|other| created > other)
             && dangling.is_none_or(|wanted| wanted == image.repo_tags.is_empty())
@@ -276,12 +278,12 @@ pub(crate) async fn prune(backend: Backend, query: Query) -> ApiResult<Json<wire
     let mut pruned = wire::ImagesPruned::default();
     let mut freed = BTreeMap::new();
     let kept = backend.engine.known_kept_images();
+    let users = backend.engine.containers(Selection::All).await?;
     for (image, containers) in backend.engine.list_images() {
         let labels = image_labels(Some(&image));
         // This includes images that services pulled by digest, which nothing else removes.
         let is_dangling = image.repo_tags.is_empty();
-        if containers != 0
-            || kept.contains(&image.id)
+        if kept.contains(&image.id)
             || is_idle_builtin(&image, containers)
             || dangling && !is_dangling
             || !filters.selects(&labels)
@@ -291,7 +293,9 @@ pub(crate) async fn prune(backend: Backend, query: Query) -> ApiResult<Json<wire
         }
         // Removing each name in turn needs no force. The image is deleted with its last name.
         let mut names = [&image.repo_tags[..], &image.repo_digests].concat();
-        if names.is_empty() {
+        if containers != 0 {
+            names = spare_tags::of(&image, containers, &users);
+        } else if names.is_empty() {
             names.push(image.id.to_string());
         }
         for name in names {

@@ -36,6 +36,7 @@ pub(crate) fn service(state: &State, id: Option<ServiceId>, spec: &ServiceSpec) 
     container(&spec.task.container)?;
     dormant_options(state, id, spec)?;
     networks(state, spec)?;
+    ingress(state, id, spec)?;
     files(state, spec)?;
     port_conflicts(state, id, spec)?;
     autoscale::validate(state, spec)?;
@@ -177,6 +178,21 @@ fn networks(state: &State, spec: &ServiceSpec) -> Checked {
         }
     }
     Ok(())
+}
+
+/// A service that an older release accepted without an ingress network can still be updated.
+fn ingress(state: &State, id: Option<ServiceId>, spec: &ServiceSpec) -> Checked {
+    let stored = id.and_then(|id| state.service(&id));
+    if !publishes_ingress(&spec.endpoint.ports)
+        || stored.is_some_and(|service| publishes_ingress(&service.spec.endpoint.ports))
+        || state.networks().any(|network| network.spec.ingress)
+    {
+        return Ok(());
+    }
+
+    let message = "service needs ingress network, but no ingress network is present: create one with \
+                   \"shoal network create --driver overlay --ingress ingress\", or publish with mode=host";
+    Err(ControlError::invalid("EndpointSpec.Ports", message))
 }
 
 fn files(state: &State, spec: &ServiceSpec) -> Checked {
@@ -336,6 +352,16 @@ mod tests {
         let mut spec = spec();
         edit(&mut spec);
         service(&state(), None, &spec).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn an_ingress_port_needs_the_ingress_network() {
+        let mut spec = spec();
+        spec.endpoint.ports = vec![port(81, PublishMode::Ingress)];
+        service(&state(), None, &spec).unwrap();
+
+        let error = service(&State::default(), None, &spec).unwrap_err();
+        assert!(error.to_string().contains("no ingress network is present"));
     }
 
     #[test]

@@ -135,6 +135,7 @@ async fn a_busy_registry_is_given_the_time_it_asks_for() {
     let error = t.store.pull(&name, None, ProgressSink::none()).await;
     let text = error.unwrap_err().to_string();
     assert!(text.ends_with("pull limit; try again in 1h 1m"), "{text}");
+    assert_eq!(text.matches("toomanyrequests").count(), 1, "{text}");
     assert!(begun.elapsed() < Duration::from_secs(5));
 }
 
@@ -177,5 +178,30 @@ async fn a_registry_is_searched_by_its_old_protocol() {
     assert!(
         error.ends_with("this registry does not support search"),
         "{error}"
+    );
+}
+
+#[tokio::test]
+async fn a_short_layer_is_reported_as_damaged() {
+    let images = canned(&layer("x", 1000));
+    let server = Scripted::start(move |asked, _| {
+        if asked.headers.contains_key("range") {
+            return Answer::new(416, "");
+        }
+        let mut answer = images.answer(&asked.target);
+        if asked.target.ends_with(images.blob.as_str()) {
+            answer.body.truncate(10);
+        }
+        answer
+    })
+    .await;
+
+    let t = TestStore::new().await;
+    let name = format!("{}/app:1", server.host);
+    let error = t.store.pull(&name, None, ProgressSink::none()).await;
+    let text = chain(&error.unwrap_err());
+    assert!(
+        text.contains("damaged in the registry: it has 10 of"),
+        "{text}"
     );
 }

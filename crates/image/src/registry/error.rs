@@ -30,7 +30,7 @@ pub enum RegistryError {
     NameUnknown { repository: String, cause: String },
     #[error("{url}: blob {digest} not found")]
     BlobUnknown { url: String, digest: Digest },
-    #[error("toomanyrequests: {cause}")]
+    #[error("toomanyrequests: {}", .cause.trim_start_matches("toomanyrequests: "))]
     TooManyRequests { cause: String },
     #[error("{url}: unexpected status {status}: {cause}")]
     Status {
@@ -46,6 +46,14 @@ pub enum RegistryError {
     /// The connection broke repeatedly.
     #[error("{url}: transfer interrupted after {received} of {size} bytes")]
     Interrupted {
+        url: String,
+        received: u64,
+        size: u64,
+    },
+    #[error(
+        "{url}: the layer is damaged in the registry: it has {received} of {size} bytes; push the image again"
+    )]
+    Truncated {
         url: String,
         received: u64,
         size: u64,

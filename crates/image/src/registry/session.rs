@@ -331,6 +331,14 @@ impl Session {
             let mut skip = match response.status() {
                 StatusCode::PARTIAL_CONTENT if starts_at(&response, received) => 0,
                 StatusCode::OK => received,
+                StatusCode::RANGE_NOT_SATISFIABLE if received > 0 => {
+                    let (url, size) = (shown(url), blob.size);
+                    return Err(RegistryError::Truncated {
+                        url,
+                        received,
+                        size,
+                    });
+                }
                 _ => return Err(self.blob_refusal(response, url, &blob.digest).await),
             };
             let before = received;

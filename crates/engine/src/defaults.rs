@@ -46,11 +46,7 @@ impl Defaults {
                 own.clone_from(default);
             }
         }
-        for ulimit in &self.ulimits {
-            if !spec.ulimits.iter().any(|own| own.name == ulimit.name) {
-                spec.ulimits.push(ulimit.clone());
-            }
-        }
+        spec.ulimits = self.ulimits_for(&spec.ulimits);
         if self.init && own_runtime && host.pid == Share::Own {
             spec.init.get_or_insert(true);
         }
@@ -74,6 +70,17 @@ impl Defaults {
             spec.hosts = lines.collect();
         }
         filled
+    }
+
+    /// Returns a container's own limits, followed by the defaults that they do not override.
+    pub fn ulimits_for(&self, own: &[Ulimit]) -> Vec<Ulimit> {
+        let mut all = own.to_vec();
+        for ulimit in &self.ulimits {
+            if !all.iter().any(|known| known.name == ulimit.name) {
+                all.push(ulimit.clone());
+            }
+        }
+        all
     }
 
     /// Returns the mapping of a container's user namespace, or `None` if it runs in the host's.

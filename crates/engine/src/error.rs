@@ -11,6 +11,9 @@ pub enum EngineError {
     NotFound(String),
     #[error("No such image: {0}")]
     NoImage(String),
+    /// The volume plugin `name` was not found.
+    #[error("{message}")]
+    NoPlugin { name: String, message: String },
     /// Another kind of object was not found.
     #[error("{0}")]
     Missing(String),

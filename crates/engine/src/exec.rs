@@ -4,7 +4,7 @@ pub(crate) mod table;
 
 use std::{sync::Arc, time::Duration};
 
-use shoal_runtime::{ExecError, ExecStart, ExecStreams, ExecTerminal, TerminalSize};
+use shoal_runtime::{ExecError, ExecStart, ExecStreams, ExecTerminal, Phase, TerminalSize};
 use shoal_types::{ContainerId, text::error_chain};
 use tokio::{io::BufReader, time};
 
@@ -95,7 +95,17 @@ impl Engine {
             Ok(started) => started,
             Err(ExecError::Start { message, exit_code }) => return failed(message, exit_code),
             Err(ExecError::Invalid(message)) => return failed(message.to_owned(), 128),
-            Err(error) => return Err(EngineError::Conflict(error_chain(&error))),
+            Err(error) => {
+                // A container that has exited may not be deleted yet.
+                let state = self.runtime().state(subject.id.as_str()).await;
+                let phase = state.map(|state| state.map(|state| state.phase));
+                if !matches!(phase, Ok(None | Some(Phase::Exited(_)))) {
+                    return Err(EngineError::Conflict(error_chain(&error)));
+                }
+
+                let text = format!("No such exec instance: {id}: its container has stopped");
+                return Err(EngineError::Missing(text));
+            }
         };
         let mut streams = std::mem::take(&mut running.streams);
         if is_detached && let ExecStreams::Terminal(terminal) = std::mem::take(&mut streams) {

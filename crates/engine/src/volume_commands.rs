@@ -157,8 +157,11 @@ pub(crate) fn volume_error(action: &str, name: &str, error: &VolumeError) -> Eng
         VolumeError::InUse { .. } => EngineError::Conflict(error.to_string()),
         VolumeError::OtherDriver { .. } => EngineError::Conflict(text),
         // A removal must not look as if the volume were missing.
-        VolumeError::Plugin(PluginError::NotFound { .. }) if action == "create" => {
-            EngineError::Missing(text)
+        VolumeError::Plugin(PluginError::NotFound { name }) if action == "create" => {
+            EngineError::NoPlugin {
+                name: name.clone(),
+                message: text,
+            }
         }
         _ if error.is_invalid() => EngineError::Invalid(text),
         _ => EngineError::Failed(text),

@@ -31,6 +31,11 @@ pub(super) fn resolve(merged: &Merged) -> Result<Config> {
         ..RegistryConfig::default()
     };
     registries.validate()?;
+    if args.tlsverify == Some(false) && args.host.iter().any(|host| host.starts_with("tcp://")) {
+        warnings
+            .push("tlsverify=false serves TCP sockets without TLS, unlike in dockerd".to_owned());
+    }
+
     Ok(Config {
         data_root: args.data_root.clone(),
         exec_root: args.exec_root.clone(),

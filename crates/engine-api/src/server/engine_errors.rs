@@ -22,6 +22,7 @@ impl From<EngineError> for ApiError {
         let status = match &error {
             EngineError::NotFound(_)
             | EngineError::NoImage(_)
+            | EngineError::NoPlugin { .. }
             | EngineError::Missing(_)
             | EngineError::Network(NetworkError::NotFound(_)) => StatusCode::NOT_FOUND,
             EngineError::Conflict(_)
@@ -56,6 +57,7 @@ impl From<EngineError> for ApiError {
         match &error {
             EngineError::NotFound(name) => response.with_object("container", name),
             EngineError::NoImage(name) => response.with_object("image", name),
+            EngineError::NoPlugin { name, .. } => response.with_object("plugin", name),
             EngineError::Network(NetworkError::NotFound(name)) => {
                 response.with_object("network", name)
             }

@@ -332,7 +332,7 @@ impl Engine {
         if desired.auto_remove && !matches!(update.restart, None | Some(RestartPolicy::No)) {
             let text =
                 "Restart policy cannot be updated because AutoRemove is enabled for the container";
-            return Err(EngineError::Invalid(text.to_owned()));
+            return Err(EngineError::Conflict(text.to_owned()));
         }
         let mut next = update.apply((*desired).clone());
         make::check(&next.blueprint).map_err(EngineError::invalid)?;

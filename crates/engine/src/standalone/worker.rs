@@ -269,6 +269,11 @@ impl Worker {
             Share::Own | Share::Host => Ok(None),
         };
         let network = match blueprint.network {
+            NetworkMode::Of(other) if other == blueprint.id => {
+                let text =
+                    "cannot join own network: --network container:NAME must name another container";
+                return Err(StepError::Permanent(text.to_owned()));
+            }
             NetworkMode::Of(other) => {
                 let process = self.engine.process_of(other, "network").await?;
                 Some((process, self.engine.etc_of(other)))

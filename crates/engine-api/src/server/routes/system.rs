@@ -36,7 +36,7 @@ pub(crate) async fn ping(backend: Backend) -> Response {
         ("cache-control", "no-cache, no-store, must-revalidate"),
         ("pragma", "no-cache"),
         ("content-type", "text/plain; charset=utf-8"),
-        // Version 1 is the classic builder.
+        // With 2, docker 20.10 would switch to BuildKit, whose output scripts do not expect.
         ("builder-version", "1"),
         ("swarm", swarm),
     ];
@@ -123,6 +123,11 @@ pub(crate) async fn info(backend: Backend) -> ApiResult<Json<wire::Info>> {
     let (running, paused) = (count(Status::Running), count(Status::Paused));
     let total = containers.len() as u64;
     let mut described = describe(node);
+    if described.debug {
+        described.n_fd = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count) as u64;
+        let runtime = tokio::runtime::Handle::current();
+        described.n_goroutines = runtime.metrics().num_alive_tasks() as u64;
+    }
     described
         .plugins
         .volume

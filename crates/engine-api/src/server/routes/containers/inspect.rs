@@ -123,7 +123,8 @@ pub(super) fn details(backend: &Backend, container: &Snapshot) -> wire::Containe
         .clone()
         .filter(|_| !is_privileged(container));
     let linux = linux.as_ref();
-    let ulimits = spec.ulimits.iter().map(convert::ulimit).collect();
+    let ulimits = backend.engine.defaults().ulimits_for(&spec.ulimits);
+    let ulimits = ulimits.iter().map(convert::ulimit).collect();
     let storage = backend.engine.runtime().storage_driver().name();
     wire::ContainerInspect {
         id: container.id().to_string(),

@@ -41,6 +41,12 @@ pub(crate) async fn create(
         ));
     }
     let config: wire::ContainerConfig = request.read()?;
+    if config.image.is_empty() {
+        let message =
+            "config cannot be empty in order to create a container: no image is specified";
+        return Err(ApiError::bad_request(message).with_field("Image"));
+    }
+
     let mut more: wire::ContainerCreate = request.read()?;
     let is_before_private_ipc = version.minor < 40;
     if is_before_private_ipc && more.host_config.ipc_mode.is_empty() {
@@ -55,6 +61,11 @@ pub(crate) async fn create(
             match locate(&backend, endpoint).await {
                 Err(error) if error.status == StatusCode::NOT_FOUND => endpoint.is_missing = true,
                 found => found?,
+            }
+            // A network may have this name, so the mistake is certain only after the lookup.
+            if endpoint.is_missing && endpoint.network == "container" {
+                let message = "invalid network mode: name a container, as in container:NAME";
+                return Err(ApiError::bad_request(message).with_field("HostConfig.NetworkMode"));
             }
         }
     }
@@ -85,10 +96,13 @@ pub(crate) async fn create(
         }
     }
     let id = engine.create(new).await.map_err(|error| {
-        let is_missing_image = matches!(error, EngineError::NoImage(_));
+        let is_not_found = matches!(
+            error,
+            EngineError::NoImage(_) | EngineError::NoPlugin { .. }
+        );
         let mut error = ApiError::from(error);
-        // Return 404 only for a missing image, because clients respond to any 404 here by pulling the image.
-        if error.status == StatusCode::NOT_FOUND && !is_missing_image {
+        // Return 404 only where Docker does, because its clients respond by pulling the image.
+        if error.status == StatusCode::NOT_FOUND && !is_not_found {
             error.status = StatusCode::BAD_REQUEST;
         }
         error

@@ -46,11 +46,16 @@ pub(super) fn with_request(shown: wire::ContainerInspect, container: &Snapshot) 
     }
     restore_process(&mut shown["Config"], &sent, container);
     put(&mut shown["Config"], &sent, &filled);
+    // These include the daemon's defaults.
+    let ulimits = shown["HostConfig"]["Ulimits"].clone();
     put(
         &mut shown["HostConfig"],
         &host.unwrap_or_default(),
         &["NetworkMode", "LogConfig"],
     );
+    if !ulimits.is_null() {
+        shown["HostConfig"]["Ulimits"] = ulimits;
+    }
     if shown["HostConfig"]["MemorySwappiness"] == -1 {
         shown["HostConfig"]["MemorySwappiness"].take();
     }

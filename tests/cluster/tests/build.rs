@@ -1,6 +1,7 @@
 //! Images are built with the clients that people have: docker without BuildKit, Compose with it, and shoal itself.
 
 mod ci;
+mod classic;
 mod clients_slow;
 mod guards;
 mod memory_slow;

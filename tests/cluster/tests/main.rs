@@ -46,6 +46,7 @@ mod discover_slow;
 mod django_slow;
 mod dns;
 mod dns_slow;
+mod docker_api;
 mod docker_cli;
 mod docker_images;
 mod dockerfiles;

@@ -1,15 +1,17 @@
 #!/usr/bin/env bash
-# What only a host of its own shows: boots Debian 12 with its kernel, systemd and nothing but unified cgroups in a
-# virtual machine, installs Shoal there as a user does, and goes through tests/vm/host.sh.
+# Boots Debian with its own kernel, systemd and cgroup v2 in a virtual machine, installs Shoal there
+# as a user does, and runs tests/vm/host.sh.
 #
 #   tests/vm.sh                    builds shoal and its tests, and runs everything
 #   tests/vm.sh --shoal FILE       takes that program
 #   tests/vm.sh --tests A,B        also runs the end-to-end tests whose names contain A or B: isolation,health,…
 #   tests/vm.sh --only A,B         only these parts of host.sh, after the installation: firewalls,users_containers,…
 #   tests/vm.sh --only node_add    only the installation by "shoal node add"
+#   tests/vm.sh --debian 13        boots Debian 13 instead of 12
+#   tests/vm.sh --selinux          boots with SELinux enforcing instead of AppArmor
 #   tests/vm.sh --prepare          only installs what is missing and makes the image
 #
-# Needs root, a Debian or Ubuntu machine, 3 GB of disk and, without hardware virtualisation, about half an hour; with
+# Needs root, a Debian or Ubuntu machine, 4 GB of disk and, without hardware virtualisation, about half an hour; with
 # it: ACCEL=kvm tests/vm.sh. The machine has no network but its own. Its image stays in VM_DIR
 # (~/.cache/shoal-tests/vm); every run starts from the same one.
 set -euo pipefail
@@ -23,6 +25,7 @@ ACCEL=${ACCEL:-tcg}
 case $ACCEL in tcg*) MODEL=Westmere DEFAULT_CPUS=1 ;; *) MODEL=max DEFAULT_CPUS=2 ;; esac
 # What a user's host may have; those that would start something are disabled.
 PACKAGES=systemd-sysv,libpam-systemd,dbus,kmod,procps,iproute2,nftables,curl,ca-certificates,busybox-static,python3-minimal,ufw,firewalld,crun,runc,apparmor,openssh-server,nfs-kernel-server,xfsprogs,e2fsprogs,qemu-user-static
+PACKAGES+=,udev,network-manager,selinux-policy-default,policycoreutils
 KERNEL=linux-image-cloud-amd64
 
 die() { echo "tests/vm.sh: $*" >&2; exit 1; }
@@ -45,7 +48,7 @@ prepare() {
     cp "$root"/boot/vmlinuz-* "$VM_DIR/vmlinuz"
     cp "$root"/boot/initrd.img-* "$VM_DIR/initrd"
     echo host >"$root/etc/hostname"
-    for service in firewalld ufw nftables ssh apt-daily.timer apt-daily-upgrade.timer; do
+    for service in NetworkManager firewalld ufw nftables ssh apt-daily.timer apt-daily-upgrade.timer; do
         chroot "$root" systemctl disable --quiet "$service" 2>/dev/null || true
     done
     # It unpacks what the machine is given, runs it, and says on the console how it ended.
@@ -75,7 +78,11 @@ KillMode=process
 WantedBy=multi-user.target
 UNIT
     chroot "$root" systemctl enable --quiet job.service
-    truncate -s 3G "$VM_DIR/disk.new"
+    sed -i 's/^SELINUX=.*/SELINUX=enforcing/' "$root/etc/selinux/config"
+    # Labelling the files at the first boot would take minutes in every run.
+    unshare --mount --propagation private chroot "$root" sh -c \
+        'mount -t proc proc /proc && setfiles -m -F -e /proc /etc/selinux/default/contexts/files/file_contexts /'
+    truncate -s 4G "$VM_DIR/disk.new"
     mke2fs -q -t ext4 -E lazy_itable_init=1 -d "$root" "$VM_DIR/disk.new"
     mv "$VM_DIR/disk.new" "$VM_DIR/disk.img"
     rm -rf --one-file-system "$root"
@@ -88,31 +95,41 @@ boot() {
     run=$(mktemp -d "$VM_DIR/run.XXXX")
     tar -cf "$run/job.tar" -C "$1" .
     truncate -s %1M "$run/job.tar"
-    # What is written goes to a copy that is thrown away.
+    # What is written goes to a copy that is thrown away. With norandmaps, the emulator can
+    # reuse its translation of a program at the next start.
     TMPDIR=$run timeout "${VM_TIMEOUT:-5400}" qemu-system-x86_64 -M q35 -accel "$ACCEL" -cpu "$MODEL" -smp "${CPUS:-$DEFAULT_CPUS}" \
         -m "${MEM:-3072}" -nodefaults -display none -serial stdio -device virtio-rng-pci \
         -kernel "$VM_DIR/vmlinuz" -initrd "$VM_DIR/initrd" \
         -drive "file=$VM_DIR/disk.img,format=raw,if=virtio,snapshot=on" \
         -drive "file=$run/job.tar,format=raw,if=virtio,readonly=on" \
-        -append "root=/dev/vda rw console=ttyS0 quiet loglevel=3 panic=10 mitigations=off systemd.show_status=0 systemd.mask=serial-getty@ttyS0.service" \
+        -append "root=/dev/vda rw console=ttyS0 quiet loglevel=3 panic=10 mitigations=off norandmaps systemd.show_status=0 systemd.mask=serial-getty@ttyS0.service $security" \
         </dev/null | tee "$run/console" || true
     status=$(tr -d '\r' <"$run/console" | sed -n 's/^VM-STATUS //p' | tail -n 1)
     rm -rf "$run"
     return "${status:-255}"
 }
 
-shoal='' tests='' only=''
+shoal='' tests='' only='' debian=12 security='' prepare_only=''
 while [ $# -gt 0 ]; do
     case $1 in
-    --prepare) prepare; exit 0 ;;
+    --prepare) prepare_only=yes ;;
+    --debian) debian=${2:?--debian needs a version}; shift ;;
+    --selinux) security='security=selinux' ;;
     --shoal) shoal=${2:?--shoal needs a file}; shift ;;
     --tests) tests=${2:?--tests needs names}; shift ;;
     --only) only=${2:?--only needs names}; shift ;;
-    *) die "unknown argument $1; there are --shoal FILE, --tests NAMES, --only NAMES and --prepare" ;;
+    *) die "unknown argument $1; there are --shoal FILE, --tests NAMES, --only NAMES, --debian VERSION, --selinux and --prepare" ;;
     esac
     shift
 done
+case $debian in
+12) DEBIAN_SUITE=bookworm ;;
+13) DEBIAN_SUITE=trixie ;;
+*) die "--debian must be 12 or 13" ;;
+esac
+VM_DIR+=/$DEBIAN_SUITE
 prepare
+[ -z "$prepare_only" ] || exit 0
 job=$(mktemp -d)
 trap 'rm -rf "$job"' EXIT
 mkdir -p "$job/debug/deps"

@@ -330,11 +330,11 @@ fn flow_moves_when(more: fn(&mut Overlay, IpAddr)) {
         let near = attached(&datapaths[0], &[("a", "10.0.1.11")]).await;
         let _server = near.serve("near", 80);
         let flow = Flow::new(&client, ip("10.0.1.100"));
-        assert_eq!(flow.ask(), None);
+        assert_eq!(flow.ask_within(Duration::from_secs(1)), None);
         state.vips = vec![vip("10.0.1.100", &["10.0.1.11"])];
         apply(&datapaths[0], &[state.clone()]).await;
         assert_eq!(
-            flow.ask(),
+            flow.ask_within(Duration::from_secs(1)),
             None,
             "a flow stays where it is while the node is there"
         );
@@ -366,7 +366,7 @@ fn a_node_that_does_not_answer_is_known_and_what_waits_for_it_goes_to_another() 
         sh("ip link set p1 down");
         wait_silent(&datapaths, [&all[1..2], &[all[0], all[2]], &all[1..2]]).await;
 
-        assert_eq!(waiting.ask(), None);
+        assert_eq!(waiting.ask_within(Duration::from_secs(1)), None);
         let state = &mut net[0];
         state.vips[0].backends = vec![ip("10.0.9.11")];
         state.overlay.as_mut().unwrap().silent.insert(all[1]);
@@ -407,13 +407,16 @@ impl Flow {
     fn new(from: &Container, to: Ipv4Addr) -> Self {
         let socket = from.run(|| UdpSocket::bind("0.0.0.0:0").unwrap());
         socket.connect((to, 80)).unwrap();
-        let patience = Some(Duration::from_secs(1));
-        socket.set_read_timeout(patience).unwrap();
         Self(socket)
     }
 
     /// The name of who answers.
     fn ask(&self) -> Option<String> {
+        self.ask_within(Duration::from_secs(30))
+    }
+
+    fn ask_within(&self, timeout: Duration) -> Option<String> {
+        self.0.set_read_timeout(Some(timeout)).unwrap();
         let mut buffer = [0; 64];
         self.0.send(b"x").unwrap();
         let length = self.0.recv(&mut buffer).ok()?;

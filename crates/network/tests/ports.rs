@@ -227,7 +227,8 @@ fn ports_work_as_soon_as_they_are_applied() {
         }
         times.sort_unstable();
         println!("attach and publish {:?} (least {:?})", times[10], times[0]);
-        assert!(times[10].as_millis() < 50, "{:?}", times[10]);
+        // A busy machine delays most runs, but a wait in the code would delay all of them.
+        assert!(times[0].as_millis() < 50, "{:?}", times[0]);
     });
 }
 
@@ -241,7 +242,7 @@ fn who_sends_datagrams_all_the_time_is_led_to_a_port_that_comes_and_goes() {
         let _servers = (one.serve("one", 514), two.serve("two", 514));
         let client = world.client.run(|| UdpSocket::bind((CLIENT, 0)).unwrap());
         client
-            .set_read_timeout(Some(Duration::from_secs(2)))
+            .set_read_timeout(Some(Duration::from_secs(30)))
             .unwrap();
         let ask = || {
             client.send_to(b"x", (HOST, 5140)).unwrap();

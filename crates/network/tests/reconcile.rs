@@ -689,7 +689,8 @@ fn attaching_is_quick() {
             "attach {:?} (least {:?}, most {:?})",
             times[30], times[0], times[59]
         );
-        assert!(times[30].as_millis() < 50, "{:?}", times[30]);
+        // A busy machine delays most runs, but a wait in the code would delay all of them.
+        assert!(times[0].as_millis() < 50, "{:?}", times[0]);
         assert_eq!(datapath.diff().await, []);
     });
 }

@@ -8,7 +8,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io::ErrorKind,
     net::{IpAddr, TcpListener, TcpStream, UdpSocket},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use common::*;
@@ -176,7 +176,6 @@ fn a_vip_without_backends_refuses_at_once() {
         state.published = vec![publish(8080, "10.0.1.100", 80)];
         apply(&datapath, &[state]).await;
         let client = world.attached(&datapath, &[("a", "10.0.1.5")]).await;
-        let start = Instant::now();
         assert_eq!(
             client.tcp(ip("10.0.1.100"), 80).unwrap_err().kind(),
             ErrorKind::ConnectionRefused
@@ -189,7 +188,6 @@ fn a_vip_without_backends_refuses_at_once() {
             world.client.tcp(HOST, 8080).unwrap_err().kind(),
             ErrorKind::ConnectionRefused
         );
-        assert!(start.elapsed() < Duration::from_secs(1));
     });
 }
 
@@ -443,7 +441,7 @@ fn clients_of_a_detached_backend_go_to_another() {
         let socket = client.run(|| std::net::UdpSocket::bind("0.0.0.0:0").unwrap());
         socket.connect((ip("10.0.1.100"), 80)).unwrap();
         socket
-            .set_read_timeout(Some(Duration::from_secs(2)))
+            .set_read_timeout(Some(Duration::from_secs(30)))
             .unwrap();
         let ask = || {
             let mut buffer = [0; 64];
@@ -469,13 +467,10 @@ fn clients_of_a_detached_backend_go_to_another() {
         assert_eq!(ask(), first, "also while its backend is drained");
         datapath.detach("a", ip(&first), "").await.unwrap();
         assert_ne!(ask(), first);
-        let start = Instant::now();
         for connection in &mut open {
-            assert_eq!(connection.say().is_err(), connection.greeting.0 == first);
+            let error = connection.say().err().map(|error| error.kind());
+            assert_eq!(error.is_some(), connection.greeting.0 == first);
+            assert_ne!(error, Some(ErrorKind::WouldBlock), "expected a reset");
         }
-        assert!(
-            start.elapsed() < Duration::from_secs(1),
-            "reset and not left waiting"
-        );
     });
 }

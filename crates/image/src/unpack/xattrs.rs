@@ -100,14 +100,23 @@ fn acl(text: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Whether an archive may set this attribute. `trusted.overlay.*` and `user.overlay.*` control
-/// overlay itself: a redirect could reach into other layers.
+/// overlay itself: a redirect could reach into other layers. An SELinux label belongs to the policy
+/// of the host that built the layer, and another policy refuses it.
 pub(super) fn is_safe(name: &[u8]) -> bool {
-    !name.starts_with(b"trusted.overlay.") && !name.starts_with(b"user.overlay.")
+    !name.starts_with(b"trusted.overlay.")
+        && !name.starts_with(b"user.overlay.")
+        && name != b"security.selinux"
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn layers_set_capabilities_but_no_selinux_labels() {
+        assert!(is_safe(b"security.capability"));
+        assert!(!is_safe(b"security.selinux"));
+    }
 
     #[test]
     fn attributes_are_read_as_star_and_libarchive_write_them() {

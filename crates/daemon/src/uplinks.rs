@@ -125,7 +125,13 @@ fn choose(
     let mut link_local = LINK_LOCAL.map(|third| net([169, 254, third, 0], 20));
     link_local.rotate_left(usize::from(hash(instance)) % LINK_LOCAL.len());
     let shared = (0..SHARED).map(|number| net([100, 64 + number, 0, 0], 16));
-    let all = previous.into_iter().chain(link_local).chain(shared);
+    // The benchmarking range (RFC 2544) is for hosts that block both, such as Oracle's with Tailscale.
+    let last_resort = (8..16).map(|number| net([198, 19, 16 * number, 0], 20));
+    let all = previous
+        .into_iter()
+        .chain(link_local)
+        .chain(shared)
+        .chain(last_resort);
     let mut open = all.filter(|pool| !host.is_blocked(*pool));
     let has_any =
         |pool: &Ipv4Net, addresses: &[Ipv4Addr]| addresses.iter().any(|ip| pool.contains(*ip));
@@ -186,5 +192,7 @@ mod tests {
         assert_eq!(chosen(Some(old), &host), net([100, 127, 0, 0], 16));
         host.blocked.push(net([100, 64, 0, 0], 10));
         assert!(chosen(Some(old), &host).addr().is_link_local());
+        host.blocked.push(net([169, 254, 0, 0], 16));
+        assert!(!host.is_blocked(chosen(Some(old), &host)));
     }
 }

@@ -8,6 +8,7 @@ use std::{
     os::fd::OwnedFd,
     sync::mpsc,
     thread,
+    time::Instant,
 };
 
 use shoal_types::{
@@ -34,6 +35,20 @@ type Job = Box<dyn FnOnce(&mut State) + Send>;
 enum Message {
     Job(Job),
     Close,
+}
+
+/// The maximum length of [`Datapath::private_subnets`], which the managers replicate.
+const MAX_PRIVATE_SUBNETS: usize = 64;
+
+/// Waits for a message, and watches for reloads of firewalld meanwhile.
+fn next_message(queue: &mpsc::Receiver<Message>, state: &mut State) -> Option<Message> {
+    while let Some(at) = state.host.poll_firewalld() {
+        match queue.recv_timeout(at.saturating_duration_since(Instant::now())) {
+            Err(mpsc::RecvTimeoutError::Timeout) => {}
+            result => return result.ok(),
+        }
+    }
+    queue.recv().ok()
 }
 
 /// A handle to this node's networks. Clones share one datapath, which stops when the last clone is dropped. The kernel
@@ -78,7 +93,7 @@ impl Datapath {
         thread::Builder::new()
             .name("shoal-network".to_owned())
             .spawn(move || {
-                while let Ok(Message::Job(job)) = queue.recv() {
+                while let Some(Message::Job(job)) = next_message(&queue, &mut state) {
                     job(&mut state);
                 }
             })
@@ -269,6 +284,22 @@ impl Datapath {
     /// host access must not overlap them. The subnets of this datapath's own networks are not included.
     pub async fn taken_subnets(&self) -> Vec<Ipv4Net> {
         self.run(State::taken_subnets).await.unwrap_or_default()
+    }
+
+    /// Returns the largest of the [taken subnets](Self::taken_subnets) in the ranges of RFC 1918.
+    pub async fn private_subnets(&self) -> Vec<Ipv4Net> {
+        let mut subnets = self.taken_subnets().await;
+        subnets.retain(|subnet| subnet.addr().is_private());
+        subnets.sort_by_key(|subnet| subnet.prefix());
+        subnets.truncate(MAX_PRIVATE_SUBNETS);
+        subnets
+    }
+
+    /// Describes the firewall settings that block containers and that the last apply could not
+    /// change, each with its fix.
+    pub async fn host_faults(&self) -> Vec<String> {
+        let faults = self.run(|state| state.host.faults.clone()).await;
+        faults.unwrap_or_default()
     }
 
     /// Returns whether a new bridge cannot have this name, because the host has such an interface or uplinks may need it.

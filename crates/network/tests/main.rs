@@ -14,5 +14,6 @@ mod nodes;
 mod overlay;
 mod ports;
 mod reconcile;
+mod reject_rules;
 mod subnet6;
 mod traffic;

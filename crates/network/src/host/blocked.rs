@@ -1,19 +1,22 @@
-//! Address ranges that the host's firewall blocks. Replies from published ports have an uplink address as their source when
-//! the host filters its input, so the uplink pool must lie outside of these ranges.
+//! Address ranges that the host's firewall blocks. The host's own requests to a published port go
+//! to an uplink address, and the replies come from it, so the uplink pool must avoid these ranges.
 
 use std::net::Ipv4Addr;
 
 use shoal_types::spec::Ipv4Net;
 
-use super::Host;
-use crate::netlink::{KernelError, Socket, nft};
+use super::{Host, closed::MAX_JUMPS};
+use crate::netlink::{
+    KernelError, Socket,
+    nft::{self, ChainName, Condition, ForeignChain, ForeignRule, Hook, Verdict},
+};
 
 /// A range whose packets the host drops.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Blocked {
     pub range: Ipv4Net,
-    /// The firewall chain or program that drops them.
-    pub by: String,
+    /// The start of a sentence that names the firewall chain or program, and ends with the range.
+    by: String,
 }
 
 /// Returns the blocked ranges in the calling thread's network namespace.
@@ -26,31 +29,77 @@ pub fn blocked_ranges() -> Result<Vec<Blocked>, KernelError> {
 }
 
 fn find(nft: &mut Socket, route: &mut Socket) -> Result<Vec<Blocked>, KernelError> {
-    let rules = nft::dropped_sources(nft)?.into_iter();
-    let by_rule = rules.map(|(chain, range)| Blocked {
-        range,
-        by: format!("chain {chain}"),
-    });
-    let mut found: Vec<Blocked> = by_rule.collect();
+    let rules = nft::foreign_rules(nft, "")?;
+    let mut found = blocked_destinations(&nft::foreign_chains(nft)?, &rules);
+    for ForeignRule { chain, summary, .. } in &rules {
+        if summary.verdict == Verdict::Refuse
+            && summary.condition <= Condition::Broad
+            && let (Some(range), None) = (summary.source, summary.destination)
+        {
+            let by = format!("chain {chain} drops packets from");
+            found.push(Blocked { range, by });
+        }
+    }
+
     // With the legacy iptables, Tailscale's rule is not visible here.
     if route.link("tailscale0")?.is_some() {
         let range = Ipv4Net::containing(Ipv4Addr::new(100, 64, 0, 0), 10);
-        let by = "Tailscale".to_owned();
+        let by = "Tailscale drops packets from".to_owned();
         found.extend(range.map(|range| Blocked { range, by }));
     }
     Ok(found)
 }
 
+/// Returns the ranges to which the host itself cannot connect.
+pub(super) fn blocked_destinations(chains: &[ForeignChain], rules: &[ForeignRule]) -> Vec<Blocked> {
+    let output = chains.iter().filter(|chain| chain.is_at(Hook::Output));
+    output
+        .flat_map(|chain| refused_in(&chain.name, None, rules, MAX_JUMPS))
+        .collect()
+}
+
+/// `outer` is the destination of the packets that enter the chain, if a jump has restricted it.
+fn refused_in(
+    chain: &ChainName,
+    outer: Option<Ipv4Net>,
+    rules: &[ForeignRule],
+    jumps: u8,
+) -> Vec<Blocked> {
+    let mut found = Vec::new();
+    for ForeignRule { summary, .. } in rules.iter().filter(|rule| rule.chain == *chain) {
+        if summary.condition > Condition::Protocol || summary.source.is_some() {
+            continue;
+        }
+
+        let ranges = outer.into_iter().chain(summary.destination);
+        let range = ranges.max_by_key(|range| range.prefix());
+        match &summary.verdict {
+            Verdict::Refuse => {
+                let by = format!("chain {chain} drops packets to");
+                found.extend(range.map(|range| Blocked { range, by }));
+            }
+            Verdict::Jump(target) if jumps > 0 => {
+                found.extend(refused_in(&chain.sibling(target), range, rules, jumps - 1));
+            }
+            _ => {}
+        }
+    }
+    found
+}
+
+/// Describes the first of the `blocked` ranges that overlaps the uplink pool.
+pub(super) fn describe_overlap(blocked: &[Blocked], pool: Ipv4Net) -> Option<String> {
+    let Blocked { range, by } = blocked.iter().find(|one| one.range.overlaps(pool))?;
+    Some(format!(
+        "{by} {range}, which overlaps the uplink pool {pool}: the host may get no answer from \
+         published ports. Restart the daemon to let it choose another pool, or set --uplink-pool"
+    ))
+}
+
 impl Host {
     pub(super) fn pool_warning(&mut self) -> Result<Option<String>, KernelError> {
-        let pool = self.config.uplink_pool;
-        let mut all = find(&mut self.nft, &mut self.route)?.into_iter();
-        let clash = all.find(|blocked| blocked.range.overlaps(pool));
-        Ok(clash.map(|Blocked { range, by }| {
-            format!(
-                "{by} drops packets from {range}, which overlaps the uplink pool {pool}: the host may get no answer from \
-                 published ports. Restart the daemon to let it choose another pool, or set --uplink-pool"
-            )
-        }))
+        let blocked = find(&mut self.nft, &mut self.route)?;
+        let warning = describe_overlap(&blocked, self.config.uplink_pool);
+        Ok(warning.filter(|warning| !self.faults.contains(warning)))
     }
 }

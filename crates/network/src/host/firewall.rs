@@ -1,22 +1,27 @@
 //! Shoal's rules in other programs' firewall chains.
 //!
-//! A packet is dropped if any chain drops it, regardless of other tables. If the host drops forwarded packets by default,
-//! as with ufw or Docker, containers cannot reach anything. This module appends two rules to such a chain to accept the
-//! containers' traffic and its replies. They override only the default policy: the administrator's rules come first,
-//! including rules added later. There is one pair for all uplinks, unless the table already has a rule for them, and one
-//! pair for each bridge.
+//! A packet is dropped if any chain drops it, regardless of other tables. If the host refuses
+//! forwarded packets by default, as with ufw, Docker or a final reject rule, containers cannot reach
+//! anything. This module adds pairs of rules to such a chain to accept the containers' traffic and
+//! its replies. They override only that default: the administrator's other rules come first,
+//! including rules added later. There is one pair for all uplinks, unless the table already has a
+//! rule for them, and one pair for each bridge.
 //!
 //! The administrator decides who can reach a published port. The exception is a default policy set by Docker: Docker opens
 //! its own published ports, so Shoal's are opened too.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Instant};
 
-use super::Host;
+use super::{
+    Host, blocked, bus,
+    closed::{ClosedChain, End, closed_chains},
+    firewalld::Firewalld,
+};
 use crate::{
     hash::fnv32,
     netlink::{
         KernelError,
-        nft::{self, ChainName, ClosedChain, Expr, ForeignRule},
+        nft::{self, ChainName, Expr, ForeignRule},
     },
 };
 
@@ -57,10 +62,12 @@ impl Accepted {
 struct Change {
     chain: ChainName,
     deleted: Vec<ForeignRule>,
-    /// The kind of rules to append, if any.
+    /// The kind of rules to add, if any.
     added: Option<Accepted>,
     /// Whether they include a pair for the uplinks.
     has_uplinks: bool,
+    /// The handle of the rule that they must precede.
+    before: Option<u64>,
 }
 
 /// Returns the changes that make the `closed` chains accept container traffic. `rules` lists all existing rules, and
@@ -78,21 +85,24 @@ fn decide(
         let has_uplinks = !is_decided(table, chain, rules);
         let count = 2 * (bridges.len() + usize::from(has_uplinks));
         let closed = closed.iter().find(|closed| closed.name == *chain);
-        let wanted = closed.filter(|_| count > 0).map(|closed| {
-            if closed.is_of_docker {
-                Accepted::SentAndPublished
-            } else {
-                Accepted::Sent
-            }
-        });
+        let (wanted, before) = match closed.filter(|_| count > 0).map(|closed| &closed.end) {
+            Some(End::Policy) => (Some(Accepted::Sent), None),
+            Some(End::DockerPolicy) => (Some(Accepted::SentAndPublished), None),
+            Some(End::Rule(handle)) => (Some(Accepted::Sent), Some(*handle)),
+            Some(End::Shared(_)) | None => (None, None),
+        };
         let here: Vec<&ForeignRule> = rules.iter().filter(|rule| rule.chain == *chain).collect();
         let ours: Vec<ForeignRule> = here.iter().copied().filter(is_ours).cloned().collect();
+        let end = here.iter().position(|rule| Some(rule.handle) == before);
+        let reached = &here[..end.unwrap_or(here.len())];
         let is_done = match wanted {
             None => ours.is_empty(),
             Some(accepted) => {
                 let comment = accepted.comment(table, bridges);
-                let mut last = here.iter().rev().take(count);
-                ours.len() == count && last.all(|rule| rule.comment == comment)
+                let mut last = reached.iter().rev().take(count);
+                ours.len() == count
+                    && reached.len() >= count
+                    && last.all(|rule| rule.comment == comment)
             }
         };
         (!is_done).then(|| Change {
@@ -100,6 +110,7 @@ fn decide(
             deleted: ours,
             added: wanted,
             has_uplinks,
+            before,
         })
     };
     chains.into_iter().filter_map(change).collect()
@@ -117,43 +128,104 @@ fn is_decided(table: &str, chain: &ChainName, rules: &[ForeignRule]) -> bool {
     beside.any(|rule| rule.holds && !is_of(table, rule))
 }
 
+/// Describes a chain that Shoal cannot open, with the commands that open it.
+fn describe_closed(chain: &ChainName, reason: &str, uplinks: &str, bridges: &[String]) -> String {
+    let from = |iptables: &str, nft: &str| {
+        chain.accept_command(&format!("-i {iptables}"), &format!("iifname '\"{nft}\"'"))
+    };
+    let replies = "-m conntrack --ctstate ESTABLISHED,RELATED";
+    let mut commands = vec![
+        chain.accept_command(replies, "ct state established,related"),
+        from(&format!("{uplinks}+"), &format!("{uplinks}*")),
+    ];
+    let bridges = bridges.iter().filter(|name| bus::is_literal(name));
+    commands.extend(bridges.map(|name| from(name, name)));
+
+    format!(
+        "chain {chain} drops outbound container traffic, and {reason}. \
+         Run these commands and save the rules: {}",
+        commands.join("; ")
+    )
+}
+
 impl Host {
-    /// Makes default-drop forward chains accept container traffic if `are_any` is true. A chain that cannot be changed is
-    /// skipped, and [`Host::firewall_warnings`] reports it.
+    /// Makes closed forward chains accept container traffic if `are_any` is true, and configures
+    /// firewalld. Whatever still blocks containers afterwards is listed in [`Host::faults`].
     pub(crate) fn accept_forwarded(&mut self, are_any: bool) -> Result<(), KernelError> {
+        self.is_forwarding = are_any;
         let before = nft::generation(&mut self.nft)?;
-        if self.accepted == Some((before, are_any)) {
+        if self.accepted == Some((before, are_any)) && !self.firewalld.is_retry_due() {
             return Ok(());
         }
+
         let (table, uplinks) = (self.config.host_table(), self.config.uplink_prefix());
-        let bridges = self.bridge_names();
+        let (chains, rules) = self.read_firewall(are_any)?;
+        let (closed, bridges) = (closed_chains(&chains, &rules), self.bridge_names());
+        let mut faults = Vec::new();
         let mut generation = before;
-        for change in self.firewall_changes(are_any)? {
-            let Change {
-                chain,
-                deleted,
-                added,
-                has_uplinks,
-            } = change;
-            // A prefix that ends in NUL matches a whole name.
-            let prefixes = bridges.iter().map(|name| format!("{name}\0"));
-            let prefixes = prefixes.chain(has_uplinks.then(|| uplinks.clone()));
-            let pairs = prefixes.filter_map(|prefix| Some(added?.rules(&chain, &prefix)));
-            let rules: Vec<_> = pairs.flatten().collect();
-            let comment =
-                added.map_or_else(String::new, |accepted| accepted.comment(&table, &bridges));
-            match nft::change_foreign(&mut self.nft, &deleted, (&chain, &rules), &comment) {
+        for change in decide(&table, &bridges, &closed, &rules) {
+            match self.change_chain(&change, &bridges) {
                 Ok(()) => generation = nft::next_generation(generation),
                 // Some tables may be changed by their owner alone.
-                Err(error) => tracing::debug!(%chain, %error, "failed to update a firewall chain"),
+                Err(error) if change.added.is_some() => {
+                    let reason = format!("cannot be changed ({})", error.errno().desc());
+                    faults.push(describe_closed(&change.chain, &reason, &uplinks, &bridges));
+                }
+                Err(error) => tracing::debug!(%error, "failed to delete firewall rules"),
             }
         }
+
+        for ClosedChain { name, end } in &closed {
+            if let End::Shared(other) = end
+                && !is_decided(&table, name, &rules)
+            {
+                let reason = format!("Shoal does not bypass its chain {}", other.chain);
+                faults.push(describe_closed(name, &reason, &uplinks, &bridges));
+            }
+        }
+        let interfaces = self.zone_interfaces();
+        faults.extend(self.firewalld.apply(&interfaces, &rules));
+        let ranges = blocked::blocked_destinations(&chains, &rules);
+        faults.extend(blocked::describe_overlap(&ranges, self.config.uplink_pool));
+        self.faults = faults;
+
         let is_ours = nft::generation(&mut self.nft)? == generation;
         self.accepted = is_ours.then_some((generation, are_any));
         let known = self.known.take();
         let known = known.filter(|(known, _)| is_ours && *known == before);
         self.known = known.map(|(_, content)| (generation, content));
         Ok(())
+    }
+
+    fn change_chain(&mut self, change: &Change, bridges: &[String]) -> Result<(), KernelError> {
+        let (chain, added) = (&change.chain, change.added);
+        // A prefix that ends in NUL matches a whole name.
+        let prefixes = bridges.iter().map(|name| format!("{name}\0"));
+        let prefixes = prefixes.chain(change.has_uplinks.then(|| self.config.uplink_prefix()));
+        let pairs = prefixes.filter_map(|prefix| Some(added?.rules(chain, &prefix)));
+        let rules: Vec<_> = pairs.flatten().collect();
+
+        let table = self.config.host_table();
+        let comment = added.map_or_else(String::new, |added| added.comment(&table, bridges));
+        nft::change_foreign(
+            &mut self.nft,
+            &change.deleted,
+            (chain, &rules),
+            change.before,
+            &comment,
+        )
+    }
+
+    /// Restores the configuration of firewalld after a reload. Returns the time for the next call,
+    /// or `None` on a host without firewalld.
+    pub(crate) fn poll_firewalld(&mut self) -> Option<Instant> {
+        if self.firewalld.poll_at? <= Instant::now() {
+            if let Err(error) = self.accept_forwarded(self.is_forwarding) {
+                tracing::debug!(%error, "failed to read the host's firewall rules");
+            }
+            self.firewalld.schedule_poll();
+        }
+        self.firewalld.poll_at
     }
 
     /// Describes changes to other programs' chains since [`Host::accept_forwarded`].
@@ -165,48 +237,77 @@ impl Host {
         if self.accepted == Some((generation, are_any)) {
             return Ok(Vec::new());
         }
-        let changes = self.firewall_changes(are_any)?.into_iter();
-        let differences = changes.map(|Change { chain, added, .. }| match added {
-            Some(_) => format!("chain {chain} drops outbound container traffic"),
-            None => format!("chain {chain} has obsolete rules for containers"),
-        });
-        Ok(differences.collect())
+
+        let (chains, rules) = self.read_firewall(are_any)?;
+        let closed = closed_chains(&chains, &rules);
+        let changes = decide(
+            &self.config.host_table(),
+            &self.bridge_names(),
+            &closed,
+            &rules,
+        );
+        let differences = changes
+            .into_iter()
+            .map(|Change { chain, added, .. }| match added {
+                Some(_) => format!("chain {chain} drops outbound container traffic"),
+                None => format!("chain {chain} has obsolete rules for containers"),
+            });
+        let missing = Firewalld::missing(&self.zone_interfaces(), &rules).into_iter();
+        let missing = missing.map(|name| format!("interface {name} is in no zone of firewalld"));
+        Ok(differences.chain(missing).collect())
     }
 
-    /// Describes firewall chains that block containers, and why they were not changed.
+    /// Describes the chains in which the administrator must open published ports.
     pub(crate) fn firewall_warnings(&mut self) -> Result<Vec<String>, KernelError> {
         let (table, uplinks) = (self.config.host_table(), self.config.uplink_prefix());
-        let rules = nft::foreign_rules(&mut self.nft, &uplinks)?;
-        let closed = nft::closed_chains(&mut self.nft)?;
+        let (chains, rules) = self.read_firewall(true)?;
         let bridges = self.bridge_names();
-        let changes = decide(&table, &bridges, &closed, &rules);
         let interfaces = [vec![format!("{uplinks}*")], bridges.clone()]
             .concat()
             .join(", ");
+
         let mut found = Vec::new();
-        for ClosedChain { name, is_of_docker } in closed {
-            if changes.iter().any(|change| change.chain == name) {
-                found.push(format!(
-                    "chain {name} drops forwarded packets by default: published ports and outbound connections need rules that accept traffic from and to interfaces {interfaces}"
-                ));
-            } else if !is_of_docker && (!bridges.is_empty() || !is_decided(&table, &name, &rules)) {
-                found.push(format!(
-                    "chain {name} drops forwarded packets by default: other hosts reach published ports only if it has rules that accept traffic to interfaces {interfaces}"
-                ));
+        for ClosedChain { name, end } in closed_chains(&chains, &rules) {
+            if end == End::DockerPolicy || (bridges.is_empty() && is_decided(&table, &name, &rules))
+            {
+                continue;
             }
+            let mut here = chains.iter().filter(|other| other.name.is_beside(&name));
+            let command = if here.any(|other| other.name.chain.starts_with("ufw")) {
+                "ufw route allow proto tcp to any port PORT".to_owned()
+            } else {
+                let iptables = "-p tcp --dport PORT -m conntrack --ctstate DNAT";
+                name.accept_command(iptables, "ct status dnat tcp dport PORT")
+            };
+            found.push(format!(
+                "chain {name} drops forwarded packets by default: other hosts reach published \
+                 ports only if it has rules that accept traffic to interfaces {interfaces}. \
+                 To open a port, run: {command}"
+            ));
         }
         Ok(found)
     }
 
-    fn firewall_changes(&mut self, are_any: bool) -> Result<Vec<Change>, KernelError> {
-        let (table, uplinks) = (self.config.host_table(), self.config.uplink_prefix());
-        let rules = nft::foreign_rules(&mut self.nft, &uplinks)?;
-        let closed = if are_any {
-            nft::closed_chains(&mut self.nft)?
-        } else {
-            Vec::new()
-        };
-        Ok(decide(&table, &self.bridge_names(), &closed, &rules))
+    /// Returns all chains and rules. Without forwarded networks, no chain is relevant.
+    fn read_firewall(
+        &mut self,
+        are_any: bool,
+    ) -> Result<(Vec<nft::ForeignChain>, Vec<ForeignRule>), KernelError> {
+        let rules = nft::foreign_rules(&mut self.nft, &self.config.uplink_prefix())?;
+        if !are_any {
+            return Ok((Vec::new(), rules));
+        }
+        Ok((nft::foreign_chains(&mut self.nft)?, rules))
+    }
+
+    /// Returns the interfaces that need a zone. There are none while the instance is being removed.
+    fn zone_interfaces(&self) -> BTreeSet<String> {
+        let uplinks = format!("{}+", self.config.uplink_prefix());
+        let bridges = self.bridge_names().into_iter();
+        bridges
+            .filter(|name| bus::is_literal(name))
+            .chain(self.bridges.is_some().then_some(uplinks))
+            .collect()
     }
 
     fn bridge_names(&self) -> Vec<String> {
@@ -245,6 +346,7 @@ mod tests {
                 _ => Accepted::Sent.comment("shoal-test1u", &[]),
             },
             holds: matches!(kind, 's' | 'p' | 'u'),
+            summary: nft::Summary::default(),
         };
         each.zip(1..).map(rule).collect()
     }
@@ -275,7 +377,11 @@ mod tests {
         ] {
             let closed = is_of_docker.map(|is_of_docker| ClosedChain {
                 name: forward.clone(),
-                is_of_docker,
+                end: if is_of_docker {
+                    End::DockerPolicy
+                } else {
+                    End::Policy
+                },
             });
             let closed: Vec<_> = closed.into_iter().collect();
             let changes = decide(TABLE, &[], &closed, &rules(&found));

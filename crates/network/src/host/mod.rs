@@ -2,8 +2,12 @@
 
 mod access;
 mod blocked;
+mod bus;
+mod closed;
 mod firewall;
+mod firewalld;
 mod forwarding;
+mod networkd;
 mod uplinks;
 
 use std::{
@@ -48,6 +52,13 @@ pub(crate) struct Host {
     published: Option<Vec<Entry>>,
     /// The generation at which other programs' chains were last correct, and whether any network needed rules there.
     accepted: Option<(u32, bool)>,
+    /// Whether any network needed rules in other programs' chains at the last apply.
+    is_forwarding: bool,
+    /// The firewall settings that blocked containers at the last apply, each with its fix.
+    pub(crate) faults: Vec<String>,
+    firewalld: firewalld::Firewalld,
+    /// The requested bridge names for which systemd-networkd was last configured.
+    unmanaged: Option<BTreeSet<String>>,
     /// The IPv4 and IPv6 sets of interfaces between which forwarding is blocked.
     strangers: Content,
     /// The elements of the VXLAN filter's sets. Empty if the filter is disabled.
@@ -62,7 +73,11 @@ impl Host {
     pub(crate) fn open(config: &NetworkConfig) -> io::Result<Self> {
         let mut table = tables::host::table(config);
         let uplinks = config.uplink_prefix();
-        tables::bridge::add_rules(&mut table, &uplinks, !sys::is_in_user_namespace());
+        let can_write_packets = !sys::is_in_user_namespace();
+        if can_write_packets {
+            tables::host::hide_inner_hop(&mut table, &uplinks);
+        }
+        tables::bridge::add_rules(&mut table, &uplinks, can_write_packets);
         if config.vxlan_nodes_only {
             tables::vxlan::add_filter(&mut table);
         }
@@ -76,6 +91,10 @@ impl Host {
             is_doubted: true,
             published: None,
             accepted: None,
+            is_forwarding: false,
+            faults: Vec::new(),
+            firewalld: firewalld::Firewalld::new(config),
+            unmanaged: None,
             strangers: forwarding::strangers(config),
             vxlan: Content::new(),
             bridges: None,

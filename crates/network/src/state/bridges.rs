@@ -96,6 +96,11 @@ impl State {
         keep: &dyn Fn(&str) -> bool,
         errors: &mut Vec<ApplyError>,
     ) {
+        let names = wanted
+            .values()
+            .filter_map(|state| state.bridge()?.name.clone());
+        self.host.exclude_from_networkd(names.collect());
+
         if !wanted.values().all(|state| self.bridges.is_current(state)) {
             self.refresh_mtu();
         }

@@ -153,6 +153,7 @@ pub(crate) fn remove_all(config: &NetworkConfig) -> Vec<KernelError> {
             }
             errors.extend(bridge::remove_all(&mut host.route, config.link_group()).err());
             errors.extend(Lans::new(config).remove_all(&mut host.route).err());
+            host.set_networkd_file(None);
             errors.extend(host.restore_forwarding().err());
             // Delete the table last, because it blocks traffic that must not be forwarded.
             errors.extend(host.delete_table().err());

@@ -171,6 +171,23 @@ pub(crate) fn table(config: &NetworkConfig) -> Table {
     }
 }
 
+/// Lets replies that would expire in a network's namespace reach the container. A routed container
+/// then needs the same hop limit as one on a bridge. Cloud metadata services reply with a limit of 2
+/// to admit containers, and with 1 to exclude them. The host has already counted its own hop here.
+pub(crate) fn hide_inner_hop(table: &mut Table, uplinks: &str) {
+    let rules = [
+        (Expr::IsV4, Expr::ExtendLastHop),
+        (Expr::IsV6, Expr::ExtendLastHop6),
+    ]
+    .map(|(version, extend)| {
+        let to_uplink = Expr::ToPrefix(uplinks.to_owned());
+        vec![version, to_uplink, Expr::IsReply(true), extend]
+    });
+    if let Some(guard) = table.chains.iter_mut().find(|chain| chain.name == "guard") {
+        guard.rules.extend(rules);
+    }
+}
+
 pub(crate) fn ports(entries: &[Entry]) -> Content {
     let mut content = Content::from(PORT_MAPS.map(|set| (set, Elements::new())));
     for entry in entries {

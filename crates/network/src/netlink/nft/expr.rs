@@ -135,6 +135,10 @@ pub(crate) enum Expr {
         to: u16,
         is_tcp: bool,
     },
+    /// Matches an IPv4 packet whose TTL is 1, and sets the TTL to 2.
+    ExtendLastHop,
+    /// Like `ExtendLastHop`, for the hop limit of IPv6.
+    ExtendLastHop6,
     /// Translates the destination port of an IPv4 connection.
     DnatPort(u16),
     /// The destination is an address of this namespace.
@@ -264,6 +268,8 @@ impl Expr {
                         .attr_be32(7, checksum_offset);
                 });
             }
+            Self::ExtendLastHop => extend_last_hop(batch, 8, Some(10)),
+            Self::ExtendLastHop6 => extend_last_hop(batch, 7, None),
             Self::DnatPort(port) => {
                 immediate(batch, &port.to_be_bytes());
                 expr(batch, "nat", |b| {
@@ -433,6 +439,23 @@ fn write_port(batch: &mut Batch, key: u32, direction: u8) {
             .attr_be32(2, TRANSPORT_HEADER)
             .attr_be32(3, 2)
             .attr_be32(4, 2);
+    });
+}
+
+/// Changes the byte at `offset` of the network header from 1 to 2.
+fn extend_last_hop(batch: &mut Batch, offset: u32, checksum_offset: Option<u32>) {
+    payload(batch, reg::R0, NETWORK_HEADER, offset, 1);
+    equals(batch, &[1]);
+
+    immediate(batch, &[2]);
+    expr(batch, "payload", |b| {
+        b.attr_be32(2, NETWORK_HEADER)
+            .attr_be32(3, offset)
+            .attr_be32(4, 1)
+            .attr_be32(5, reg::R0);
+        if let Some(at) = checksum_offset {
+            b.attr_be32(6, NFT_PAYLOAD_CSUM_INET).attr_be32(7, at);
+        }
     });
 }
 

@@ -4,8 +4,8 @@ use std::fmt;
 
 use super::{
     Expr, GETCHAIN, GETRULE, Hook, NEWCHAIN, NEWRULE, NFNL_MSG_BATCH_BEGIN, NFNL_MSG_BATCH_END,
-    NFNL_SUBSYS_NFTABLES, NFPROTO_INET, NFPROTO_IPV4, NFPROTO_IPV6, comment, comment_in, family,
-    message,
+    NFNL_SUBSYS_NFTABLES, NFPROTO_INET, NFPROTO_IPV4, NFPROTO_IPV6, Summary, comment, comment_in,
+    family, message,
 };
 use crate::netlink::{
     Attrs, Batch, KernelError, Received, Socket,
@@ -13,7 +13,7 @@ use crate::netlink::{
 };
 
 const DELRULE: u16 = message(8);
-pub(super) const FIXED: usize = 4;
+const FIXED: usize = 4;
 /// The families of tables that see forwarded packets.
 const FAMILIES: [u8; 3] = [NFPROTO_IPV4, NFPROTO_IPV6, NFPROTO_INET];
 const NF_DROP: u32 = 0;
@@ -38,18 +38,53 @@ impl ChainName {
         (self.family, &self.table) == (other.family, &other.table)
     }
 
+    /// Returns the name of another chain in the same table.
+    pub(crate) fn sibling(&self, chain: &str) -> Self {
+        Self {
+            chain: chain.to_owned(),
+            ..self.clone()
+        }
+    }
+
+    /// Returns whether the chain is in firewalld's table, or in the one that it uses during a reload.
+    pub(crate) fn is_of_firewalld(&self) -> bool {
+        matches!(self.table.as_str(), "firewalld" | "firewalld_policy_drop")
+    }
+
+    /// Returns a shell command that accepts packets at the start of this chain. The arguments are
+    /// the rule's conditions in the syntax of each program.
+    pub(crate) fn accept_command(&self, iptables: &str, nft: &str) -> String {
+        let family = match self.family {
+            NFPROTO_IPV4 => "ip",
+            NFPROTO_IPV6 => "ip6",
+            _ => "inet",
+        };
+        if self.is_of_iptables() {
+            format!("{family}tables -I FORWARD {iptables} -j ACCEPT")
+        } else {
+            format!("nft insert rule {family} {self} {nft} accept")
+        }
+    }
+
     /// Returns whether iptables manages this chain. Such a chain must contain only rules that iptables understands.
     pub(crate) fn is_of_iptables(&self) -> bool {
         self.family != NFPROTO_INET && self.table == "filter" && self.chain == "FORWARD"
     }
 }
 
-/// A base chain that drops forwarded packets unless a rule accepts them.
+/// A chain created by any program.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ClosedChain {
+pub(crate) struct ForeignChain {
     pub(crate) name: ChainName,
-    /// Whether the chain's table also contains Docker's chains.
-    pub(crate) is_of_docker: bool,
+    hook: Option<u32>,
+    /// Whether its policy is `drop`.
+    pub(crate) drops: bool,
+}
+
+impl ForeignChain {
+    pub(crate) fn is_at(&self, hook: Hook) -> bool {
+        self.hook == Some(hook as u32)
+    }
 }
 
 /// A rule created by any program.
@@ -60,30 +95,24 @@ pub(crate) struct ForeignRule {
     pub(crate) comment: String,
     /// Whether the rule contains the search text.
     pub(crate) holds: bool,
+    pub(crate) summary: Summary,
 }
 
-/// Returns all default-drop forward chains, regardless of their owner.
-pub(crate) fn closed_chains(socket: &mut Socket) -> Result<Vec<ClosedChain>, KernelError> {
-    let answers = list(socket, "list of chains", GETCHAIN, NEWCHAIN)?;
-    let names = answers.iter().filter_map(|answer| name(answer, 3));
-    let of_docker: Vec<ChainName> = names.filter(|name| name.chain == "DOCKER").collect();
-    let closed = answers.iter().filter(|answer| {
+/// Returns all chains, regardless of their owner.
+pub(crate) fn foreign_chains(socket: &mut Socket) -> Result<Vec<ForeignChain>, KernelError> {
+    let chain = |answer: &Received| {
         let attrs = answer.attrs(FIXED);
-        let forwards = attrs.nested(4).be32(1) == Some(Hook::Forward as u32);
-        forwards && attrs.be32(5) == Some(NF_DROP)
-    });
-    let closed = closed.filter_map(|answer| {
-        let name = name(answer, 3)?;
-        let is_beside = |other: &ChainName| other.is_beside(&name);
-        Some(ClosedChain {
-            is_of_docker: of_docker.iter().any(is_beside),
-            name,
+        Some(ForeignChain {
+            name: name(answer, 3)?,
+            hook: attrs.nested(4).be32(1),
+            drops: attrs.be32(5) == Some(NF_DROP),
         })
-    });
-    Ok(closed.collect())
+    };
+    let answers = list(socket, "list of chains", GETCHAIN, NEWCHAIN)?;
+    Ok(answers.iter().filter_map(chain).collect())
 }
 
-/// Returns all rules in chain order, and marks those that contain the search text.
+/// Returns all rules in chain order, and marks those that contain the search text, unless it is empty.
 pub(crate) fn foreign_rules(
     socket: &mut Socket,
     text: &str,
@@ -91,12 +120,13 @@ pub(crate) fn foreign_rules(
     let rule = |answer: &Received| {
         let attrs = answer.attrs(FIXED);
         let expressions = attrs.get(4).unwrap_or_default();
-        let mut parts = expressions.windows(text.len());
+        let mut parts = expressions.windows(text.len().max(1));
         Some(ForeignRule {
             chain: name(answer, 2)?,
             handle: u64::from_be_bytes(attrs.array(3)?),
             comment: comment_of(attrs),
             holds: parts.any(|part| part == text.as_bytes()),
+            summary: Summary::of(*answer.payload.first()?, attrs.nested(4)),
         })
     };
     let answers = list(socket, "list of rules", GETRULE, NEWRULE)?;
@@ -118,11 +148,13 @@ fn comment_of(rule: Attrs<'_>) -> String {
     kept
 }
 
-/// Atomically deletes these rules and appends new ones, with a comment, to `chain`.
+/// Atomically deletes these rules and adds new ones, with a comment, to `chain`. They are inserted
+/// before the rule with the handle `before`, or else appended.
 pub(crate) fn change_foreign(
     socket: &mut Socket,
     deleted: &[ForeignRule],
     (chain, added): (&ChainName, &[Vec<Expr>]),
+    before: Option<u64>,
     text: &str,
 ) -> Result<(), KernelError> {
     let mut batch = Batch::default();
@@ -138,19 +170,22 @@ pub(crate) fn change_foreign(
     }
     for rule in added {
         let label = format!("rule of chain {chain}");
-        let flags = NLM_F_ACK | NLM_F_CREATE | NLM_F_APPEND;
+        let flags = NLM_F_ACK | NLM_F_CREATE | before.map_or(NLM_F_APPEND, |_| 0);
         batch
             .message(label, NEWRULE, flags, &family(chain.family, 0))
             .attr_str(1, &chain.table)
             .attr_str(2, &chain.chain)
             .nest(4, |b| rule.iter().for_each(|expr| expr.encode(b)))
             .attr(7, &comment(text));
+        if let Some(handle) = before {
+            batch.attr(6, &handle.to_be_bytes());
+        }
     }
     batch.message("", NFNL_MSG_BATCH_END, 0, &edge);
     socket.apply(batch)
 }
 
-pub(super) fn list(
+fn list(
     socket: &mut Socket,
     label: &'static str,
     get: u16,
@@ -165,7 +200,7 @@ pub(super) fn list(
 }
 
 /// Returns the chain that a message refers to. `chain` is the attribute that holds its name.
-pub(super) fn name(answer: &Received, chain: u16) -> Option<ChainName> {
+fn name(answer: &Received, chain: u16) -> Option<ChainName> {
     let attrs = answer.attrs(FIXED);
     Some(ChainName {
         family: *answer.payload.first()?,

@@ -3,10 +3,10 @@
 //! The constants come from `linux/netfilter/nf_tables.h` and nfnetlink.h. Integers in messages are in network byte order.
 //! Registers hold values as the packet path sees them: addresses and ports in network order, and marks in host order.
 
-mod drops;
 mod dump;
 mod expr;
 mod foreign;
+mod summary;
 
 use std::collections::BTreeMap;
 
@@ -16,12 +16,12 @@ use super::{
 };
 use crate::hash::fnv64;
 
-pub(crate) use drops::dropped_sources;
 pub(crate) use dump::{Found, dump, generation, next_generation, own_generation, tables};
 pub(crate) use expr::{Expr, PortField, padded, reg};
 pub(crate) use foreign::{
-    ChainName, ClosedChain, ForeignRule, change_foreign, closed_chains, foreign_rules,
+    ChainName, ForeignChain, ForeignRule, change_foreign, foreign_chains, foreign_rules,
 };
+pub(crate) use summary::{Condition, Summary, Verdict};
 
 const NFNL_SUBSYS_NFTABLES: u16 = 10;
 const NFNL_MSG_BATCH_BEGIN: u16 = 0x10;

@@ -22,6 +22,7 @@ mod machine;
 mod member;
 mod membership;
 mod node;
+mod overlay_pool;
 mod pidfile;
 mod purge;
 mod record;
@@ -310,6 +311,7 @@ async fn start_agent(
         .context("failed to set up container networking")?;
     description.extensions.tunnel_key = datapath.tunnel_key().await;
     description.extensions.ignored_limits = machine::ignored_limits();
+    description.extensions.host_subnets = datapath.private_subnets().await;
     let engine = shoal_engine::Engine::open(EngineConfig {
         dir: dirs.directory("engine")?,
         volatile: dirs.exec.join("engine"),

@@ -295,8 +295,12 @@ impl SwarmMembership {
             cluster.labels = request.labels;
             let default = exposure::encrypts_by_default(&options.description);
             cluster.extensions.encrypt_traffic = request.encrypt_traffic.unwrap_or(default);
+            let own = &options.description.extensions.host_subnets;
             if !request.address_pools.is_empty() {
                 cluster.address_pools = request.address_pools;
+            } else if let Some(pool) = crate::overlay_pool::replacement(own, request.subnet_prefix)
+            {
+                cluster.address_pools = vec![pool];
             }
         };
         let node = self.node.clone();

@@ -443,6 +443,7 @@ impl Agent {
             findings.push(format!("the router does not work on this node: {reason}"));
         }
         findings.extend(datapath.diff().await.iter().map(ToString::to_string));
+        findings.extend(datapath.host_faults().await);
         let warnings = datapath.warnings().await;
         Diagnosis { findings, warnings }
     }

@@ -21,17 +21,34 @@ pub(crate) struct Claim {
     pub(crate) vni: u32,
 }
 
-/// Returns the first free subnet of the cluster's pools.
+/// Returns the first free subnet of the cluster's pools. It avoids the networks of the nodes' hosts,
+/// unless they leave no room.
 pub(crate) fn free_subnet(
     state: &State,
     cluster: &Cluster,
     claims: &[Claim],
 ) -> Result<Ipv4Net, AllocateError> {
-    let prefix = cluster.subnet_prefix;
     let used = state.networks().map(|network| network.subnet);
-    let mut used: Vec<Ipv4Net> = used
+    let used: Vec<Ipv4Net> = used
         .chain(claims.iter().map(|claim| claim.subnet))
         .collect();
+    let of_hosts: BTreeSet<Ipv4Net> = state
+        .nodes()
+        .flat_map(|node| node.description.extensions.host_subnets.iter().copied())
+        .collect();
+    let avoiding = |min_prefix: u8| {
+        let avoided = of_hosts.iter().filter(|own| own.prefix() >= min_prefix);
+        first_free(cluster, avoided.chain(&used).copied().collect())
+    };
+
+    // A VPN may have a route to a whole pool. The smaller networks in it are still avoided.
+    avoiding(0)
+        .or_else(|_| avoiding(16))
+        .or_else(|_| first_free(cluster, used.clone()))
+}
+
+fn first_free(cluster: &Cluster, mut used: Vec<Ipv4Net>) -> Result<Ipv4Net, AllocateError> {
+    let prefix = cluster.subnet_prefix;
     used.sort();
     for pool in &cluster.address_pools {
         if prefix < pool.prefix() {

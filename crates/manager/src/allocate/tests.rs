@@ -243,3 +243,20 @@ fn subnets_and_identifiers_are_the_lowest_free_ones() {
     let error = free_subnet(&state, &full, &[]).unwrap_err();
     assert!(error.to_string().contains("10.0.0.0/23"), "{error}");
 }
+
+#[test]
+fn new_subnets_avoid_the_networks_of_the_hosts() {
+    for (own, expected) in [
+        ("10.0.3.7/32", "10.0.4.0/24"),
+        ("10.0.0.0/16", "10.1.0.0/24"),
+        ("10.0.0.0/8 10.0.3.0/24", "10.0.4.0/24"),
+    ] {
+        let (mut state, mut node) = (state(), testing::node(9));
+        let subnets = own.split(' ').map(|net| net.parse().unwrap());
+        node.description.extensions.host_subnets = subnets.collect();
+        apply(&mut state, vec![Change::CreateNode(Box::new(node))]);
+
+        let subnet = free_subnet(&state, state.cluster().unwrap(), &[]).unwrap();
+        assert_eq!(subnet.to_string(), expected, "{own}");
+    }
+}

@@ -34,6 +34,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
             check_ahead(findings, node);
             check_router(findings, node);
             check_ports(findings, node);
+            super::hosts::check(findings, node);
             check_machine(findings, node);
             super::limits::check(findings, node);
         }

@@ -9,6 +9,7 @@ mod deployments;
 mod failures;
 mod findings;
 mod groups;
+mod hosts;
 mod limits;
 pub(crate) mod problem;
 mod restore;

@@ -36,6 +36,7 @@ kinds! {
     NodeDown: "node_down", "node", critical true;
     NodeAhead: "node_ahead", "node", critical true;
     OverlayBroken: "overlay_broken", "node", critical true;
+    HostBlocked: "host_blocked", "node", critical true;
     RouterFailed: "router_failed", "node", critical true;
     PortTaken: "port_taken", "service", critical true;
     VolumeWaiting: "volume_waiting", "volume", critical true;
@@ -52,6 +53,7 @@ kinds! {
     DiskFull: "disk_full", "node", critical false;
     ClockSkew: "clock_skew", "node", critical false;
     DrainUnfinished: "drain_unfinished", "node", critical false;
+    SubnetOverlap: "subnet_overlap", "network", critical false;
     VolumeCopyUnused: "volume_copy_unused", "volume", critical false;
     LimitIgnored: "limit_ignored", "node", critical false;
     OutOfMemory: "out_of_memory", "service", critical false;

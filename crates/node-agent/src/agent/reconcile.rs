@@ -37,6 +37,8 @@ const NODE_PROBE_INTERVAL: Duration = Duration::from_millis(200);
 const SILENCE_REPORT_DELAY: Duration = Duration::from_secs(15);
 /// The maximum number of taken ports in the node's description, which the managers replicate.
 const MAX_REPORTED_PORTS: usize = 64;
+/// The same limit for the faults of the host.
+const MAX_REPORTED_FAULTS: usize = 4;
 
 impl Inner {
     /// Runs a pass after every change, and at least every [`RESYNC`].
@@ -248,6 +250,10 @@ impl Inner {
 
     async fn apply_networks(&self, networks: &[NetworkState], problems: &[String]) -> bool {
         let errors = self.engine.networks().apply_swarm(networks.to_vec()).await;
+        let mut faults = self.engine.datapath().host_faults().await;
+        faults.truncate(MAX_REPORTED_FAULTS);
+        self.describe(|node| &mut node.extensions.host_faults, faults);
+
         let mut texts = problems.to_vec();
         texts.extend(errors.iter().map(error_chain));
         let mut known = self.network_errors.lock();
@@ -330,6 +336,9 @@ impl Inner {
         if let Ok(servers) = (self.name_servers)() {
             datapath.set_upstreams(servers).await;
         }
+
+        let subnets = datapath.private_subnets().await;
+        self.describe(|node| &mut node.extensions.host_subnets, subnets);
     }
 
     /// Keeps the set of unresponsive nodes up to date while there are other nodes.

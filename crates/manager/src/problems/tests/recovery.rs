@@ -249,6 +249,23 @@ fn mounting_a_foreign_name_does_not_make_a_stack_its_owner() {
 }
 
 #[test]
+fn host_faults_and_overlapping_subnets_are_reported() {
+    let mut world = World::new(0, |_| {});
+    let ingress = world.state.networks().find(|network| network.spec.ingress);
+    let subnet = ingress.unwrap().subnet;
+    describe(&mut world, 2, |node| {
+        node.extensions.host_faults = vec!["firewalld rejects traffic".to_owned()];
+        node.extensions.host_subnets = vec!["10.0.0.0/8".parse().unwrap(), subnet];
+    });
+
+    world.wait(5);
+    assert_eq!(
+        world.keys(),
+        ["host_blocked/node-2", "subnet_overlap/ingress"]
+    );
+}
+
+#[test]
 fn only_the_isolated_node_of_a_broken_overlay_is_reported() {
     let mut world = World::new(0, |_| {});
     for (number, silent) in [(1_u8, &[3][..]), (2, &[3]), (3, &[1, 2])] {

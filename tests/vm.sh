@@ -8,7 +8,7 @@
 #   tests/vm.sh --only A,B         only these parts of host.sh, after the installation: firewalls,users_containers,…
 #   tests/vm.sh --only node_add    only the installation by "shoal node add"
 #   tests/vm.sh --debian 13        boots Debian 13 instead of 12
-#   tests/vm.sh --selinux          boots with SELinux enforcing instead of AppArmor
+#   tests/vm.sh --selinux          boots with SELinux enforcing and runs the parts that Debian's policy permits
 #   tests/vm.sh --prepare          only installs what is missing and makes the image
 #
 # Needs root, a Debian or Ubuntu machine, 4 GB of disk and, without hardware virtualisation, about half an hour; with
@@ -114,7 +114,7 @@ while [ $# -gt 0 ]; do
     case $1 in
     --prepare) prepare_only=yes ;;
     --debian) debian=${2:?--debian needs a version}; shift ;;
-    --selinux) security='security=selinux' ;;
+    --selinux) security='security=selinux' only=${only:-compose_project,add_outside,with_networkd,selinux} ;;
     --shoal) shoal=${2:?--shoal needs a file}; shift ;;
     --tests) tests=${2:?--tests needs names}; shift ;;
     --only) only=${2:?--only needs names}; shift ;;

@@ -32,7 +32,7 @@ until_ok() {
     shift
     while ! said=$("$@" 2>&1); do
         if [ $SECONDS -ge $end ]; then fail "$what: $* says: $said"; return; fi
-        sleep 0.2
+        sleep 1
     done
     pass "$what"
 }
@@ -263,93 +263,6 @@ debian_package() {
     is "processes" "$(pgrep -a shoal)" ""
 }
 
-# A block of rules or commands under a heading of deploy/firewall.md: recipe HEADING NUMBER
-recipe() {
-    awk -v heading="## $1" -v wanted="$2" '
-        /^## / { here = $0 == heading; next }
-        here && /^```/ { fence++; next }
-        here && fence == 2 * wanted - 1 { sub(/ +#.*/, ""); print }' deploy/firewall.md
-}
-from_outside() { ip netns exec outside curl -fsS --max-time 3 -o /dev/null "http://10.9.0.1:$1/"; }
-# The ports of the cluster at which packets from an address come through, as a chain behind all others sees them.
-open_to() {
-    nft -f - <<'RULES'
-table ip probe {
-    chain last {
-        type filter hook input priority 200;
-        iifname out0 tcp dport 2377 counter drop
-        iifname out0 udp dport 4789 counter drop
-        iifname out0 udp dport 4790 counter drop
-    }
-}
-RULES
-    ip netns exec outside python3 - "$1" <<'PYTHON'
-import socket, sys
-for kind, port in (socket.SOCK_DGRAM, 4789), (socket.SOCK_DGRAM, 4790), (socket.SOCK_STREAM, 2377):
-    with socket.socket(type=kind) as sender:
-        sender.bind((sys.argv[1], 0))
-        sender.settimeout(0.5)
-        if sender.connect_ex(("10.9.0.1", port)) == 0:
-            sender.send(b"x")
-PYTHON
-    nft list table ip probe | sed -n 's/.*dport \([0-9]*\) counter packets [1-9].*/\1/p' | xargs
-    nft delete table ip probe
-}
-# Behind a firewall that opens port 8080, and not 8090 unless it opens all: behind NAME [all]
-behind() {
-    until_ok "$1: the open port answers" from_outside 8080
-    case "${2-}:$(from_outside 8090 2>/dev/null && echo open)" in
-    :open) fail "$1: the closed port answers" ;;
-    all:) fail "$1: the other port does not answer" ;;
-    *) pass "$1: another port is as its page says" ;;
-    esac
-    is "$1: open to nodes" "$(open_to 10.0.1.2)" "2377 4789 4790"
-    is "$1: open to strangers" "$(open_to 10.9.0.2)" ""
-    ok "$1: containers reach others" shoal run --rm busybox /bin/wget -q -O /dev/null http://10.9.0.2:8000/
-    ok "$1: the host reaches its services" answers "$URL"
-}
-
-firewalls() {
-    local server line
-    ip netns add outside
-    ip link add out0 type veth peer name eth0 netns outside
-    ip address add 10.9.0.1/24 dev out0
-    ip link set out0 up
-    ip -n outside address add 10.9.0.2/24 dev eth0
-    ip -n outside address add 10.0.1.2/32 dev eth0
-    ip -n outside link set eth0 up
-    ip route add 10.0.1.2 via 10.9.0.2
-    ip -n outside route add default via 10.9.0.1
-    mkdir -p /tmp/served
-    echo hello >/tmp/served/index.html
-    ip netns exec outside busybox httpd -f -p 8000 -h /tmp/served &
-    server=$!
-    [ -n "$(shoal service ls --quiet --filter name=web)" ] || create --name web --publish 8080:80 shoal/hello
-    [ -n "$(shoal ps --quiet --filter name=box)" ] || shoal run --detach --name box --publish 8090:80 shoal/hello >/dev/null
-    until_ok "both ports answer without a firewall" eval 'from_outside 8080 && from_outside 8090'
-
-    { recipe nftables 1; echo 'table inet filter { chain forward { type filter hook forward priority filter; policy drop;'; recipe nftables 2; printf '}\n}\n'; } >/tmp/rules
-    ok "nftables: the rules" nft -f /tmp/rules
-    behind nftables
-    nft delete table inet filter
-
-    ok "ufw is switched on" ufw --force enable
-    while read -r line; do [ -z "$line" ] || ok "$line" $line; done < <(recipe ufw 1)
-    behind ufw
-    ufw --force reset >/dev/null 2>&1
-    ufw --force disable >/dev/null
-    nft flush ruleset
-    systemctl restart shoal
-
-    ok "firewalld is started" systemctl start firewalld
-    while read -r line; do [ -z "$line" ] || ok "$line" $line; done < <(recipe firewalld 1)
-    behind firewalld all
-    systemctl stop firewalld
-    kill "$server"
-    ip netns delete outside
-    until_ok "doctor has nothing to say" healthy
-}
-
 # What systemd does with the tree must not touch what is ours.
 systemds_view() {
     local pid before
@@ -455,7 +368,7 @@ removal() {
     said=$(deploy/uninstall.sh --yes 2>&1) || fail "uninstall: $said"
     is "groups" "$(instances)" ""
     is "processes" "$(pgrep -a shoal)" ""
-    is "files" "$(ls -d /var/lib/shoal /run/shoal /usr/local/bin/docker /run/docker.sock /usr/local/bin/shoal /usr/local/share/doc/shoal /etc/systemd/system/shoal.service /etc/systemd/system/multi-user.target.wants/shoal.service 2>/dev/null)" ""
+    is "files" "$(ls -d /var/lib/shoal /run/shoal /run/systemd/network/*shoal* /usr/local/bin/docker /run/docker.sock /usr/local/bin/shoal /usr/local/share/doc/shoal /etc/systemd/system/shoal.service /etc/systemd/system/multi-user.target.wants/shoal.service 2>/dev/null)" ""
     is "mounts" "$(grep shoal /proc/self/mountinfo)" ""
     is "links" "$(ip -o link | cut -d: -f2 | tr -d ' ' | grep -v '^lo$\|^eth\|^dummy')" ""
     is "rules" "$(nft list ruleset | grep shoal; ip rule | grep -v 'lookup \(local\|main\|default\)')" ""
@@ -568,6 +481,7 @@ cloud_init() {
 }
 
 . ./binfmt.sh
+. ./host_services.sh
 . ./lan.sh
 . ./usage.sh
 . ./volumes.sh
@@ -608,6 +522,8 @@ if [ ! -e rebooted ]; then
     nfs_volumes
     quotas
     emulated_builds
+    compose_project
+    network_managers
     firewalls
     if [ "$failed" = 0 ]; then
         touch reboot

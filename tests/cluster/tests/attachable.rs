@@ -55,7 +55,8 @@ fn users_containers_and_services_find_each_other_in_an_attachable_network() {
             || fetch(&cluster, i, "http://web/"),
             |page| page.contains("web."),
         );
-        let published = cluster.host(i).get(&format!("http://127.0.0.1:8{i}80/"));
+        let published = || cluster.host(i).get(&format!("http://127.0.0.1:8{i}80/"));
+        let published = wait_for("the published port", published, Result::is_ok);
         assert_eq!(published.unwrap(), format!("from {i}\n"));
     }
     let addresses = [0, 1].map(|i| address(cluster.host(i), &format!("c{i}")));

@@ -369,6 +369,8 @@ fn files_and_contexts_come_from_elsewhere() {
     git(&format!("-C {served}/code.git update-server-info"));
     let serve = ["httpd", "-f", "-p", "127.0.0.1:8098", "-h", &served];
     let _server = Child(host.in_network("busybox").args(serve).spawn().unwrap());
+    let file = || host.get("http://127.0.0.1:8098/abc");
+    wait_for("the server", file, Result::is_ok).unwrap();
 
     let path = directory(&host, "own", &[("Dockerfile", ELSEWHERE)]);
     build(&host, &format!("-t mixed {path}"));

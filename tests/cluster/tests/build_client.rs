@@ -46,7 +46,7 @@ fn stages_run_side_by_side_and_a_failure_shows_its_output_and_its_lines() {
     let host = host();
     // Each stage waits for a sign of the other.
     let file = "FROM busybox:1 AS other
-RUN --mount=type=cache,target=/c until [ -e /c/1 ]; do sleep 0.1; done; echo why; exit 3
+RUN --mount=type=cache,target=/c until [ -e /c/1 ]; do sleep 0.1; done; rm /c/1; echo why; exit 3
 FROM busybox:1
 RUN --mount=type=cache,target=/c touch /c/1; sleep 100
 COPY --from=other /bin /x

@@ -123,7 +123,7 @@ fn what_is_forbidden_stays_so_but_for_the_option_that_allows_it() {
         ),
         ("dd if=/dev/kmsg count=0", "--privileged", "--cap-add ALL"),
         (
-            "sleep 1 & sleep 1 & sleep 1 & wait",
+            "sleep 60 & sleep 60 & sleep 60 & true",
             "--pids-limit 9",
             "--pids-limit 3",
         ),

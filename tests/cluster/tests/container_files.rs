@@ -226,14 +226,13 @@ fn usage_is_shown() {
         stats["MemUsage"].as_str().unwrap().ends_with("/ 64MiB"),
         "{stats}"
     );
-    assert_eq!(stats["PIDs"], "2");
-    let share: f64 = stats["CPUPerc"]
-        .as_str()
-        .unwrap()
-        .trim_end_matches('%')
-        .parse()
-        .unwrap();
-    assert!(share > 1.0, "{stats}");
+    let is_busy = |stats: &serde_json::Value| {
+        let share = stats["CPUPerc"].as_str().unwrap().trim_end_matches('%');
+        stats["PIDs"] == "2" && share.parse::<f64>().unwrap() > 1.0
+    };
+    if !is_busy(&stats) {
+        wait_for("CPU usage", || docker_json(&host, line), is_busy);
+    }
     docker(&host, "kill busy");
     let stats = docker_json(&host, line);
     assert_eq!(

@@ -14,7 +14,7 @@ use cluster_tests::{
     wait_for,
 };
 
-use crate::python_sdk::environment;
+use crate::{docker_cli::followed_lines, python_sdk::environment};
 
 fn host() -> Host {
     let mut host = Host::new().unwrap();
@@ -73,24 +73,24 @@ fn compose_runs_an_application_of_five_services() {
         &compose("ps --all"),
         &["(healthy)", "Exited (0)", "0.0.0.0:8081->80/tcp"],
     );
-    let page = || compose("exec -T web wget -qO- http://api/");
-    assert_eq!(page(), "secret\nconf=1\n");
-    assert_eq!(host.get("http://127.0.0.1:8081/").unwrap(), "front\n");
+    let page = || try_docker(&host, "exec shop-web-1 wget -qO- http://api/").stdout;
+    wait_for("the api", page, |page| !page.is_empty());
+    assert_eq!(
+        compose("exec -T web wget -qO- http://api/"),
+        "secret\nconf=1\n"
+    );
+    let front = || host.get("http://127.0.0.1:8081/").unwrap_or_default();
+    wait_for("the front page", front, |page| page == "front\n");
     assert!(compose("logs job").contains("migrated"));
     // It follows until it is interrupted.
-    let followed = host
-        .in_network("timeout")
-        .args(["--signal", "INT", "3"])
+    let mut follow = host.in_network("timeout");
+    follow
+        .arg("60")
         .arg(environment("docker-compose"))
-        .args(["logs", "--follow", "--no-log-prefix", "cache"])
+        .args(["logs", "--follow", "--tail=1", "--no-log-prefix", "cache"])
         .current_dir(&directory)
-        .env("DOCKER_HOST", host.socket())
-        .output()
-        .unwrap();
-    let ticks = String::from_utf8_lossy(&followed.stdout)
-        .matches("tick\n")
-        .count();
-    assert!(ticks > 5, "{followed:?}");
+        .env("DOCKER_HOST", host.socket());
+    assert_eq!(followed_lines(&mut follow, 6), ["tick"; 6]);
     assert_eq!(compose("run --rm -T cache echo once"), "once\n");
     compose("cp api:/w/index.html copy");
     assert_eq!(
@@ -307,7 +307,11 @@ fn tools_find_a_container_s_files_and_the_health_of_one_that_has_ended() {
         |text| text == "written\n",
     );
     assert_eq!(read(".GraphDriver.Data.UpperDir", "/file"), "written\n");
-    assert!(read(".LogPath", "").contains(r#"{"log":"said\n","#));
+    wait_for(
+        "the log entry",
+        || read(".LogPath", ""),
+        |log| log.contains(r#"{"log":"said\n","#),
+    );
     assert!(read(".HostsPath", "").contains("localhost"));
     assert!(read(".ResolvConfPath", "").contains("nameserver"));
     let hostname = docker(&host, "exec up hostname");

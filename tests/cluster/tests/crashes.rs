@@ -216,11 +216,13 @@ fn after_a_power_cut_containers_run_as_their_policies_say_and_have_their_files()
     run("--name once");
     docker(&host, "stop --time 0 left");
     let starts = |host: &Host, name: &str| try_docker(host, &format!("exec {name} wc -l /starts"));
-    wait_for(
-        "the first start",
-        || starts(&host, "web").stdout,
-        |out| out.starts_with('1'),
-    );
+    for name in ["web", "once"] {
+        wait_for(
+            "the first start",
+            || starts(&host, name).stdout,
+            |out| out.starts_with('1'),
+        );
+    }
 
     host.cut_power();
     host.boot();

@@ -156,7 +156,8 @@ fn what_the_node_cannot_take_waits_with_the_reason_until_it_can() {
         host.wait_running(service, 1);
     }
     host.wait_running("most", 2);
-    assert!(host.get("http://127.0.0.1:9090/").is_ok());
+    let page = || host.get("http://127.0.0.1:9090/");
+    wait_for("the host port", page, Result::is_ok).unwrap();
     waits(&host, "foreign", "unsupported platform on 1 node");
 
     host.shoal(&["node", "update", "--availability", "pause", node]);
@@ -422,7 +423,17 @@ fn an_update_that_fails_does_what_was_asked_for() {
     let all = ["pauses", "bears", "goes-on", "goes-back"];
     let first = all.map(|service| host.wait_running(service, 4));
     for service in all {
-        update(&host, service, &["--env-add", "VERSION=2"]);
+        // These updates end at the failure, which must not fall outside the monitoring period.
+        let monitor = if matches!(service, "pauses" | "goes-back") {
+            "1h"
+        } else {
+            "1s"
+        };
+        update(
+            &host,
+            service,
+            &["--env-add", "VERSION=2", "--update-monitor", monitor],
+        );
     }
     let status =
         |service: &str| host.json(&["service", "inspect", service])[0]["UpdateStatus"].clone();

@@ -91,7 +91,11 @@ fn a_failed_deployment_is_undone_and_a_rollback_restores_a_pruned_version() {
     assert_eq!(project.log(), "a-1\nb-1\n");
 
     project.set_version(2, "b");
+    // The crash must fall within the monitoring period, however late it is noticed.
+    let monitored = "deploy: {update_config: {monitor: 1m}}, depends_on";
+    project.write("compose.yaml", &COMPOSE.replace("depends_on", monitored));
     let failed = project.try_deploy("--yes");
+    project.write("compose.yaml", COMPOSE);
     refused(&failed, "back at their previous versions");
     contains_all(
         &failed.stderr,
@@ -139,7 +143,8 @@ fn one_deployment_runs_at_a_time_and_an_interrupted_one_is_finished() {
     assert_eq!(first.wait().unwrap().code(), Some(130));
     project.write("go", "");
     project.deploy("--yes");
-    assert_eq!(project.log(), "step\na-1\nb-1\n");
+    let log = wait_for("both tasks", || project.log(), |log| log.contains("b-1"));
+    assert_eq!(log, "step\na-1\nb-1\n");
     assert_eq!(shoal(&project.0, "config ls --format {{.Name}}"), "");
 }
 

@@ -37,6 +37,14 @@ fn fetch(host: &Host, service: &str, address: &str) -> String {
     )
 }
 
+fn wait_page(host: &Host, service: &str, address: &str) -> String {
+    wait_for(
+        address,
+        || fetch(host, service, address),
+        |page| !page.is_empty(),
+    )
+}
+
 #[track_caller]
 fn wait_open(host: &Host, address: &str) {
     wait_for(
@@ -93,7 +101,7 @@ fn ports_open_only_on_their_addresses_and_reach_a_server_bound_to_its_hostname()
             "node {node}, port {port}"
         );
     }
-    assert_eq!(fetch(host, "db", "web"), exec(host, "web", "hostname"));
+    assert_eq!(wait_page(host, "db", "web"), exec(host, "web", "hostname"));
 
     // Every stack with a published port is in the ingress network.
     let ingress = exec(
@@ -101,7 +109,7 @@ fn ports_open_only_on_their_addresses_and_reach_a_server_bound_to_its_hostname()
         "db",
         "ip -4 -o addr show eth1 | grep -o '[0-9.]*/' | tr -d /",
     );
-    assert_ne!(fetch(host, "db", &ingress), "");
+    wait_page(host, "db", &ingress);
     assert_eq!(fetch(host, "web", &ingress), "");
 }
 
@@ -123,7 +131,7 @@ fn a_starting_task_is_reachable_by_its_own_name_and_by_a_link() {
     let own = format!("({})", exec(&host, "db", "hostname -i"));
     contains_all(&exec(&host, "db", "ping -c 1 db"), &[&own]);
     assert_eq!(
-        fetch(&host, "web", "database"),
+        wait_page(&host, "web", "database"),
         exec(&host, "db", "hostname")
     );
 }
@@ -149,7 +157,7 @@ fn network_modes_devices_and_namespaces_apply_to_tasks() {
         exec(&host, "root", "mount -t tmpfs t /tmp && echo ok"),
         "ok"
     );
-    assert_ne!(fetch(&host, "root", "node"), "");
+    wait_page(&host, "root", "node");
     contains_all(&shoal(&host, &deploy), &["No changes"]);
 }
 

@@ -17,8 +17,8 @@ use nix::{
     sys::signal::Signal,
 };
 
-/// Below the 5 s that the C library waits for an answer of a name server.
-const AT_ONCE: Duration = Duration::from_secs(3);
+/// Below the resolver's timeout of 30 s, which the test sets.
+const AT_ONCE: Duration = Duration::from_secs(25);
 
 fn serve(host: &Host) -> Vec<u32> {
     let words =
@@ -170,7 +170,7 @@ fn a_daemon_that_waits_for_a_name_server_ends_at_once_and_can_be_purged() {
     let (resolver, wrapper) = (host.path("resolv.conf"), host.path("wrapper"));
     let deps = std::env::current_exe().unwrap();
     let shoal = deps.parent().and_then(Path::parent).unwrap().join("shoal");
-    fs::write(&resolver, "nameserver 127.0.0.1\n").unwrap();
+    fs::write(&resolver, "nameserver 127.0.0.1\noptions timeout:30\n").unwrap();
     let script = format!(
         "#!/bin/sh\nexec unshare --mount sh -c 'mount --bind {resolver} /etc/resolv.conf && exec \"$@\"' sh {} \"$@\"\n",
         shoal.display()

@@ -1,14 +1,37 @@
 //! The docker CLI against a real daemon: what it asks for happens, and what it prints is what `shoal`
 //! prints.
 
-use std::{collections::BTreeMap, process::Stdio, thread, time::Duration};
+use std::{
+    collections::BTreeMap,
+    io::{BufRead as _, BufReader},
+    process::{Command, Stdio},
+    thread,
+    time::Duration,
+};
 
 use cluster_tests::{
     Host,
     line::{contains_all, create, docker, docker_json, load_busybox, refused, same, try_docker},
     wait_for,
 };
+use nix::sys::signal::Signal;
 use serde_json::Value;
+
+/// Reads `count` lines from a command that must keep running, and then stops it.
+pub(crate) fn followed_lines(command: &mut Command, count: usize) -> Vec<String> {
+    command.stdin(Stdio::null()).stderr(Stdio::null());
+    let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+    let output = BufReader::new(child.stdout.as_mut().unwrap());
+    let lines: Vec<String> = output.lines().take(count).map(Result::unwrap).collect();
+
+    let status = child.try_wait().unwrap();
+    if status.is_none() {
+        cluster_tests::send(child.id(), Signal::SIGTERM);
+    }
+    child.wait().unwrap();
+    assert_eq!((lines.len(), status), (count, None), "{lines:?}");
+    lines
+}
 
 #[test]
 fn a_swarm_begins_and_ends() {
@@ -227,7 +250,10 @@ fn a_service_is_all_that_was_asked_for() {
         &["2/2", "busybox:1", "*:8080->80/tcp"],
     );
 
-    let logs = docker(&host, "service logs --raw full");
+    let logs = || docker(&host, "service logs --raw full");
+    let logs = wait_for("both tasks' output", logs, |logs| {
+        logs.matches("refused\n").count() == 2
+    });
     contains_all(
         &logs,
         &[
@@ -237,9 +263,12 @@ fn a_service_is_all_that_was_asked_for() {
             " 1024 ",
         ],
     );
-    let names = (0..20).filter_map(|_| host.get("http://127.0.0.1:8080/").ok());
-    let names: std::collections::BTreeSet<String> = names.collect();
-    assert_eq!(names.len(), 2, "both answer: {names:?}");
+    let mut names = std::collections::BTreeSet::new();
+    let ask = || {
+        names.extend(host.get("http://127.0.0.1:8080/"));
+        names.len()
+    };
+    wait_for("both tasks to answer", ask, |count| *count == 2);
 
     let container = docker(&host, "ps --quiet --no-trunc --filter name=full.1");
     let container = container.trim();
@@ -310,8 +339,10 @@ fn a_service_is_scaled_updated_rolled_back_and_removed() {
         || state(&host),
         |state| state == "completed\n",
     );
-    let logs = docker(&host, "service logs --raw web");
-    assert_eq!(logs.matches("version 2\n").count(), 2, "{logs}");
+    let logs = || docker(&host, "service logs --raw web");
+    wait_for("both tasks' output", logs, |logs| {
+        logs.matches("version 2\n").count() == 2
+    });
 
     contains_all(
         &docker(&host, "service rollback web"),
@@ -442,28 +473,18 @@ fn logs_are_followed_cut_and_dated() {
         } else {
             "talk"
         };
-        let followed = host
-            .in_network("timeout")
-            .args(["1.5", "docker", "--host", &host.socket()])
+        let mut follow = host.in_network("timeout");
+        follow
+            .args(["60", "docker", "--host", &host.socket()])
             .args(&what)
-            .args(["--follow", "--tail", "1", name])
-            .stdin(Stdio::null())
-            .output()
-            .unwrap();
-        let text = String::from_utf8_lossy(&followed.stdout);
-        assert_eq!(
-            followed.status.code(),
-            Some(124),
-            "it goes on until it is ended"
-        );
-        let numbers: Vec<u32> = text
-            .lines()
+            .args(["--follow", "--tail", "1", name]);
+        let numbers: Vec<u32> = followed_lines(&mut follow, 8)
+            .iter()
             .map(|line| line.strip_prefix("line ").unwrap().parse().unwrap())
             .collect();
-        assert!(numbers.len() >= 3, "{text}");
         assert!(
             numbers.windows(2).all(|pair| pair[1] == pair[0] + 1),
-            "{text}"
+            "{numbers:?}"
         );
     }
 }

@@ -83,11 +83,24 @@ fn what_differs_is_named_and_repaired_by_the_next_change() {
         .into_iter()
         .chain(table.split(' '))
         .collect();
-    run(host.in_network("nft").args(&delete));
-    run(in_overlay(&host, "back", "ip").args(["route", "del", "default"]));
-    assert!(host.get(HELLO).is_err());
 
-    let seen = doctor(&host);
+    // The periodic check may repair the damage before the last command has seen it.
+    let damage = || {
+        let mut ip = in_overlay(&host, "back", "ip");
+        host.in_network("nft").args(&delete).output().unwrap();
+        ip.args(["route", "del", "default"]).output().unwrap();
+        (
+            host.get(HELLO),
+            doctor(&host),
+            host.json(&["doctor", "--format", "json"]),
+        )
+    };
+    let (page, seen, _) = wait_for("two findings", damage, |(_, _, report)| {
+        report["Findings"]
+            .as_array()
+            .is_some_and(|all| all.len() == 2)
+    });
+    assert!(page.is_err());
     assert_eq!(seen.status.code(), Some(1), "{seen:?}");
     let name = table.split(' ').next_back().unwrap();
     for finding in [
@@ -105,8 +118,6 @@ fn what_differs_is_named_and_repaired_by_the_next_change() {
         "{}",
         seen.stderr
     );
-    let report = host.json(&["doctor", "--format", "json"]);
-    assert_eq!(report["Findings"].as_array().unwrap().len(), 2, "{report}");
 
     host.shoal(&["service", "scale", "--detach", "one=2"]);
     host.wait_running("one", 2);

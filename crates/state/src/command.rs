@@ -243,6 +243,15 @@ pub enum Change {
         /// The service that the write creates.
         creates: Option<ServiceId>,
     },
+
+    /// Replaces a service's registry credentials, without starting an update or changing its
+    /// version. Rejected if the service is no longer at `version`.
+    SetRegistryAuth {
+        #[serde(serialize_with = "shoal_types::format::variant_since_hosting")]
+        id: ServiceId,
+        version: Version,
+        auth: String,
+    },
 }
 
 impl Change {

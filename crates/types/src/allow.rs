@@ -93,6 +93,9 @@ impl Allow {
                     last: high,
                 },
             ) => first <= low && high <= last,
+            (Self::Device(all), Self::Device(name)) if all.ends_with("/gpu=all") => {
+                name.starts_with(all.trim_end_matches("all"))
+            }
             _ => self == needed,
         }
     }

@@ -138,6 +138,10 @@ extensions! {
         29 => taken_ports: BTreeMap<String, String>, level BASE;
         /// The limits that the node's kernel cannot enforce: `memory`, `CPU` or `PID`.
         34 => ignored_limits: Vec<String>, level BASE;
+        /// The private images that the node has, with the services that they were granted to.
+        57 => private_images: std::collections::BTreeSet<crate::image::ImageUse>, level BASE;
+        /// The names of the node's CDI devices, such as `nvidia.com/gpu=0`.
+        58 => cdi_devices: std::collections::BTreeSet<String>, level BASE;
         /// The settings of the host that break container traffic, each with its fix.
         61 => host_faults: Vec<String>, level BASE;
         /// The private networks of the host, which new overlay networks avoid.
@@ -246,6 +250,8 @@ extensions! {
         9 => trusted_roots: Vec<String>, level NETWORKS;
         /// The host addresses of the ingress ports that are not published on all addresses.
         13 => port_addresses: Vec<crate::spec::PortAddress>, level PROJECTS;
+        /// The private images that the node reports or copies. They are not saved.
+        57 => private_images: Vec<crate::image::PrivateImage>, level HOSTING;
     }
 }
 

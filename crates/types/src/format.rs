@@ -181,6 +181,15 @@ pub fn variant_since_projects<T: Serialize, S: Serializer>(
     variant_since_6(value, serializer)
 }
 
+/// Like [`variant_since_6`], for a variant that needs [`FeatureLevel::HOSTING`].
+pub fn variant_since_hosting<T: Serialize, S: Serializer>(
+    value: &T,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    require_level(FeatureLevel::HOSTING);
+    variant_since_6(value, serializer)
+}
+
 macro_rules! since {
     ($($name:ident => $format:ident),+ $(,)?) => {$(
         /// For `#[serde(with)]` on a field that this format added. In older formats the field takes no bytes and has

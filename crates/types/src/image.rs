@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::spec::TaskSpec;
+use crate::{ServiceId, spec::TaskSpec};
 
 /// The label of a config that lists images, separated by spaces. Managers do not prune them while the config exists.
 pub const KEEP_LABEL: &str = "shoal-stack.keep-images";
@@ -31,6 +31,23 @@ pub enum CopyStatus {
     Damaged,
 }
 
+/// A service, and the reference of one of its images.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ImageUse {
+    pub service: ServiceId,
+    pub image: String,
+}
+
+/// A node's assignment for a [private image](TaskSpec::private_image).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PrivateImage {
+    pub used: ImageUse,
+    /// The service has obtained the image before, so its credentials are not checked again.
+    pub is_granted: bool,
+    /// The service's credentials, if the node must get a copy even without a task.
+    pub copy_with: Option<String>,
+}
+
 /// Returns the digest of a reference of the form `name@digest`.
 pub fn digest_of(reference: &str) -> Option<&str> {
     reference.split_once('@').map(|(_, digest)| digest)
@@ -46,6 +63,15 @@ pub fn repository_of(reference: &str) -> &str {
 }
 
 impl TaskSpec {
+    /// Returns the spec's image, if it comes from a registry and has a digest and credentials.
+    pub fn private_image(&self) -> Option<&str> {
+        let container = &self.container;
+        let is_private = container.registry_auth.is_some()
+            && self.extensions.image_origin.is_none()
+            && digest_of(&container.image).is_some();
+        is_private.then_some(container.image.as_str())
+    }
+
     /// Returns the ID of the spec's image, if it is a cluster image.
     pub fn cluster_image(&self) -> Option<&str> {
         digest_of(&self.container.image).filter(|_| self.extensions.image_origin.is_some())

@@ -367,7 +367,7 @@ impl UpdateState {
     }
 }
 
-/// One attempt to run one replica. Its spec never changes: a new spec means a new task.
+/// One attempt to run one replica. A new spec means a new task, except for new registry credentials.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Task {
     pub id: TaskId,

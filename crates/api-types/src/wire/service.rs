@@ -114,6 +114,11 @@ object! {
         ended_at: Option<Time> = "EndedAt" omitempty;
     }
 
+    /// The response to `POST /services/{id}/registry-auth`.
+    RegistryAuthSet {
+        changed: bool = "Changed";
+    }
+
     /// The response to `POST /services/{id}/run`.
     RunStarted {
         number: u64 = "Number";

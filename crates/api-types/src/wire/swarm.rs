@@ -159,6 +159,11 @@ object! {
         traefik_labels: bool = "TraefikLabels" omitempty;
         /// Set only with the query parameter `hostPaths`.
         host_paths: Vec<HostPathSurvey> = "HostPaths" omitempty;
+        /// For each service, the architectures of the nodes that have its devices, meet its
+        /// constraints and are not drained. The most common architecture comes first.
+        architectures: std::collections::BTreeMap<String, Vec<String>> = "Architectures" omitempty;
+        /// The names of the CDI devices of all nodes.
+        cdi_devices: Vec<String> = "CDIDevices" omitempty;
     }
 
     /// The body of `POST /host-paths/check`.

@@ -189,6 +189,14 @@ pub enum GenericResource {
     Discrete { kind: String, count: u64 },
 }
 
+impl GenericResource {
+    /// Returns whether a task that reserves this resource gets CDI devices for it.
+    pub fn is_gpu(&self) -> bool {
+        let (Self::Named { kind, .. } | Self::Discrete { kind, .. }) = self;
+        kind.eq_ignore_ascii_case("gpu") || kind.eq_ignore_ascii_case("nvidia-gpu")
+    }
+}
+
 /// When an ended task is replaced by a new one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestartPolicy {
@@ -237,6 +245,17 @@ pub struct Placement {
 pub struct Platform {
     pub architecture: String,
     pub os: String,
+}
+
+impl Platform {
+    /// Returns the name that images use for an architecture, such as `amd64` for `x86_64`.
+    pub fn image_architecture(name: &str) -> String {
+        match name.to_lowercase().as_str() {
+            "x86_64" | "x86-64" => "amd64".to_owned(),
+            "aarch64" => "arm64".to_owned(),
+            other => other.to_owned(),
+        }
+    }
 }
 
 /// Membership of a network.

@@ -123,6 +123,18 @@ impl Client {
             .decode()
     }
 
+    /// Replaces a service's registry credentials without an update. Docker lacks this endpoint.
+    pub fn set_registry_auth(
+        &self,
+        service: &wire::Service,
+        auth: &str,
+    ) -> Call<wire::RegistryAuthSet> {
+        self.post(&["services", &service.id, "registry-auth"])
+            .query("version", service.version.index.to_string())
+            .registry_auth(Some(auth))
+            .decode()
+    }
+
     /// Starts a run of a scheduled job.
     pub fn run_service(&self, service: &str) -> Call<wire::RunStarted> {
         self.post(&["services", service, "run"]).decode()

@@ -98,6 +98,9 @@ fn apply_change(tx: &mut Transaction<'_>, change: &Change) -> Result<(), Rejecti
             spec_version,
             replicas,
         } => service::scale(tx, *id, *spec_version, *replicas)?,
+        Change::SetRegistryAuth { id, version, auth } => {
+            service::set_registry_auth(tx, *id, *version, auth)?;
+        }
         Change::RemoveService { id } => service::remove(tx, *id)?,
 
         Change::CreateTask(task) => task::create(tx, task)?,

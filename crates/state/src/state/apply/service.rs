@@ -3,9 +3,10 @@
 use std::{mem, sync::Arc};
 
 use shoal_types::{
-    ServiceId, Version,
+    ServiceId, Shared, Version,
+    image::repository_of,
     object::{Endpoint, Kind, PreviousSpec, RunStep, Service, UpdateStatus},
-    spec::{PortConfig, PublishMode, ServiceSpec, TaskRoute},
+    spec::{MountKind, PortConfig, PublishMode, ServiceSpec, TaskRoute, TaskSpec},
 };
 
 use super::{run, transaction::Transaction};
@@ -127,6 +128,54 @@ fn update_task_routes(tx: &mut Transaction<'_>, id: ServiceId, spec: &ServiceSpe
         }
         tx.set(ObjectChange::task(Some(before), Some(Arc::new(after))));
     }
+}
+
+/// The tasks and the previous spec get the credentials too, so that no task becomes outdated and a
+/// rollback can pull. Specs with other repositories do not: a deploy token may have chosen them.
+pub(super) fn set_registry_auth(
+    tx: &mut Transaction<'_>,
+    id: ServiceId,
+    version: Version,
+    auth: &str,
+) -> Result<(), Rejection> {
+    let service = tx.existing_service(id)?.clone();
+    check_version(Kind::Service, id, service.meta.version, version)?;
+
+    let (old, mut new) = (service.spec.task.clone(), service.spec.task.clone());
+    new.container.registry_auth = Some(auth.to_owned());
+    let renew = |spec: &mut Shared<TaskSpec>| {
+        if *spec == old {
+            spec.clone_from(&new);
+        } else if repositories(spec).eq(repositories(&old)) {
+            spec.container.registry_auth = Some(auth.to_owned());
+        }
+    };
+
+    let tasks: Vec<_> = tx.tasks_of(id).cloned().collect();
+    for before in tasks {
+        let mut after = (*before).clone();
+        renew(&mut after.spec);
+        tx.set(ObjectChange::task(Some(before), Some(Arc::new(after))));
+    }
+    update(tx, service, |service| {
+        renew(&mut service.spec.task);
+        if let Some(previous) = &mut service.previous {
+            renew(&mut previous.spec.task);
+        }
+    });
+    Ok(())
+}
+
+/// Returns the repositories of the spec's image and image mounts.
+fn repositories(spec: &TaskSpec) -> impl Iterator<Item = &str> {
+    let mounts = spec.container.mounts.iter();
+    let mounted = mounts.filter_map(|mount| match &mount.kind {
+        MountKind::Image { image, .. } => Some(image.as_str()),
+        _other => None,
+    });
+    mounted
+        .chain([spec.container.image.as_str()])
+        .map(repository_of)
 }
 
 pub(super) fn set_asleep(

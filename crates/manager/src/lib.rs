@@ -31,6 +31,7 @@ mod init;
 mod liveness;
 mod manager;
 mod orchestrate;
+mod private_images;
 mod problems;
 mod propose;
 mod reconcile;

@@ -5,7 +5,9 @@ mod copies;
 mod describe;
 mod host_paths;
 mod images;
+mod private_images;
 mod reconcile;
+mod report_file;
 mod workers;
 
 use std::{
@@ -226,6 +228,7 @@ impl Agent {
                     .track_host_paths(config.dir.join("host-paths")),
             ),
             tokio::spawn(inner.clone().fetch_copies()),
+            private_images::track(inner.clone(), config.dir.join("private-images")),
             tokio::spawn(inner.clone().reconcile()),
             tokio::spawn(inner.clone().probe_nodes()),
         ];

@@ -104,6 +104,7 @@ impl Saved {
         let images = &mut public.extensions.images;
         images.retain(|_, role| *role != ImageRole::Keep);
         public.extensions.all_nodes_proxy_ipv6 = false;
+        public.extensions.private_images.clear();
         if let Some(router) = &mut public.extensions.router {
             router.redact();
         }

@@ -28,6 +28,10 @@ pub(crate) struct Links {
     pub(crate) delay: BTreeMap<(usize, usize), u64>,
 }
 
+#[expect(
+    clippy::large_enum_variant,
+    reason = "few messages are in flight at once"
+)]
 pub(crate) enum Payload {
     Agent(AgentMessage),
     Manager(ManagerMessage),

@@ -14,6 +14,7 @@ pub(super) async fn serve(manager: Manager, server: PeerServer, caller: NodeId, 
     let access = match read.grant {
         ImageGrant::Cluster => Access::Stored,
         ImageGrant::Registry { auth } => Access::Registry { auth },
+        ImageGrant::Granted { auth } => Access::Granted { auth },
     };
     if let Err(error) = server
         .serve(&read.image, access, Box::new(read.stream))

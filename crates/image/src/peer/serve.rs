@@ -39,6 +39,8 @@ pub enum Access {
     Stored,
     /// The image is served once its registry has accepted these credentials (`X-Registry-Auth`), and is pulled if needed.
     Registry { auth: Option<String> },
+    /// The image is served if the store has it, and is otherwise pulled with these credentials.
+    Granted { auth: Option<String> },
 }
 
 /// Serves a store's images to other nodes. Clones share their limits.
@@ -85,6 +87,20 @@ impl PeerServer {
         })
     }
 
+    /// Gets the image `reference` as a request with [`Access::Registry`] would, and shares the pull
+    /// with such requests.
+    pub fn prefetch<'a>(
+        &'a self,
+        reference: &'a str,
+        auth: String,
+    ) -> BoxFuture<'a, Result<(), PeerError>> {
+        Box::pin(async move {
+            let parsed = Reference::parse(reference).map_err(refused)?;
+            let pinned = parsed.digest().ok_or(PeerError::Protocol)?;
+            self.pull(reference, pinned, auth).await
+        })
+    }
+
     async fn answer(
         &self,
         reference: &str,
@@ -94,7 +110,12 @@ impl PeerServer {
         let request: Request = protocol::receive(stream).await?;
         let parsed = Reference::parse(reference).map_err(refused)?;
         let pinned = parsed.digest().cloned().ok_or(PeerError::Protocol)?;
-        if let Access::Registry { auth } = access {
+        let auth = match access {
+            Access::Stored => None,
+            Access::Granted { .. } if self.store.get(reference).is_ok() => None,
+            Access::Granted { auth } | Access::Registry { auth } => Some(auth.unwrap_or_default()),
+        };
+        if let Some(auth) = auth {
             // The pull may be waiting for another pull of the same layer, so any pull's progress counts.
             let activity = || self.store.inner.pull_activity.load(Ordering::Relaxed);
             let mut last = activity();
@@ -102,7 +123,7 @@ impl PeerServer {
                 let before = std::mem::replace(&mut last, activity());
                 before != last
             };
-            let pull = self.pull(reference, &pinned, auth.unwrap_or_default());
+            let pull = self.pull(reference, &pinned, auth);
             wait_for(pull, stream, is_active).await??;
         }
         let image = self.store.get(reference).map_err(refused)?;

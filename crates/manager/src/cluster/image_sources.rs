@@ -13,6 +13,7 @@ use shoal_types::{
 
 use crate::{
     images::{holders, is_copy_target, is_usable, rank},
+    private_images,
     volumes::arrivals,
 };
 
@@ -26,12 +27,15 @@ pub enum ImageGrant {
     Cluster,
     /// A registry's image, which a manager pulls with the credentials of the node's task.
     Registry { auth: Option<String> },
+    /// A private image that its service has obtained before. Its holders serve it without asking
+    /// the registry.
+    Granted { auth: Option<String> },
 }
 
 /// Returns a grant if an active task on `node` uses `image`, if a volume of a service with that image is moving to
 /// the node, or if the node is asked to keep a copy of it.
 pub(super) fn grant(state: &State, node: NodeId, image: &str) -> Option<ImageGrant> {
-    state.node(&node)?;
+    let is_manager = state.node(&node)?.is_manager();
     let id = digest_of(image)?;
     let mut active = state.tasks_on(node).filter(|task| task.desired.wants_run());
     if project_files::id_of(image).is_some()
@@ -40,33 +44,45 @@ pub(super) fn grant(state: &State, node: NodeId, image: &str) -> Option<ImageGra
         return Some(ImageGrant::Cluster);
     }
 
-    let mut tasks = state.tasks_on(node);
-    let task = tasks.find(|task| task.desired.wants_run() && task.spec.container.image == image);
-    let spec = task.map(|task| &task.spec).or_else(|| {
-        let arriving = arrivals(state).into_iter().filter(|(to, _)| *to == node);
-        let mut specs = arriving.map(|(_, service)| &service.spec.task);
-        specs.find(|spec| spec.container.image == image)
-    });
-    match spec {
-        Some(spec) if spec.cluster_image().is_some() => Some(ImageGrant::Cluster),
-        _ if is_copy_target(state, node, id) => Some(ImageGrant::Cluster),
-        Some(spec) => {
-            let auth = spec.container.registry_auth.clone();
-            Some(ImageGrant::Registry { auth })
-        }
-        None => None,
+    let tasks = state.tasks_on(node).filter(|task| task.desired.wants_run());
+    let arriving = arrivals(state).into_iter().filter(|(to, _)| *to == node);
+    let users: Vec<_> = tasks
+        .map(|task| (task.service, &task.spec))
+        .chain(arriving.map(|(_, service)| (service.id, &service.spec.task)))
+        .filter(|(_, spec)| spec.container.image == image)
+        .collect();
+    let first = users.first().map(|(_, spec)| *spec);
+    if first.is_some_and(|spec| spec.cluster_image().is_some()) || is_copy_target(state, node, id) {
+        return Some(ImageGrant::Cluster);
     }
+
+    // Managers also keep copies for services that have no task on them.
+    let kept = state.services().filter(|_| is_manager);
+    let mut users = users
+        .into_iter()
+        .chain(kept.map(|service| (service.id, &service.spec.task)));
+    let granted = users.find(|(service, spec)| {
+        spec.private_image() == Some(image) && private_images::is_granted(state, *service, image)
+    });
+    if let Some((_, spec)) = granted {
+        let auth = spec.container.registry_auth.clone();
+        return Some(ImageGrant::Granted { auth });
+    }
+
+    let auth = first?.container.registry_auth.clone();
+    Some(ImageGrant::Registry { auth })
 }
 
-/// Returns the nodes from which `caller` should fetch the image with this digest. `leader` relays for workers.
+/// Returns the nodes from which `caller` should fetch `image`. `leader` relays for workers.
 pub(super) fn sources(
     state: &State,
     caller: NodeId,
-    digest: &str,
+    image: &str,
     grant: &ImageGrant,
     leader: NodeId,
     rng: &mut impl Rng,
 ) -> Vec<ImageSource> {
+    let digest = digest_of(image).unwrap_or_default();
     let mut nodes: Vec<&Node> = Vec::new();
     match grant {
         ImageGrant::Cluster => {
@@ -80,6 +96,21 @@ pub(super) fn sources(
             });
         }
         ImageGrant::Registry { .. } => nodes.extend(puller(state, caller, digest)),
+        ImageGrant::Granted { .. } => {
+            // On another platform, the same reference may select another image.
+            let platform = state.node(&caller).map(|node| &node.description.platform);
+            let holders = state.nodes().filter(|node| {
+                node.status.state != NodeState::Down
+                    && Some(&node.description.platform) == platform
+                    && private_images::holds(node, image)
+            });
+            nodes.extend(holders.map(|node| &**node));
+            nodes.shuffle(rng);
+            nodes.sort_by_key(|node| node.manager.is_none());
+
+            let fallback = puller(state, caller, digest);
+            nodes.extend(fallback.filter(|node| !private_images::holds(node, image)));
+        }
     }
     let relay = state.node(&leader).and_then(|node| address(node));
     let others = nodes.into_iter().filter(|node| node.id != caller);
@@ -122,7 +153,7 @@ mod tests {
     use shoal_raft_store::StoredObject;
     use shoal_types::{
         Desired, RaftId, Version,
-        image::CopyStatus,
+        image::{CopyStatus, ImageUse},
         object::{ManagerStatus, Task},
     };
 
@@ -158,7 +189,7 @@ mod tests {
     /// Returns each source with the manager that serves it.
     fn routes(state: &State, caller: u32, grant: &ImageGrant) -> Vec<(NodeId, NodeId)> {
         let mut rng = StdRng::seed_from_u64(1);
-        let sources = sources(state, node_id(caller), DIGEST, grant, node_id(1), &mut rng);
+        let sources = sources(state, node_id(caller), IMAGE, grant, node_id(1), &mut rng);
         sources
             .iter()
             .map(|source| (source.node, source.via.node))
@@ -217,5 +248,31 @@ mod tests {
             node.description.extensions.feature_level = FeatureLevel::BASE;
         };
         assert!(routes(&cluster(old, |_| {}), 6, &registry).is_empty());
+    }
+
+    #[test]
+    fn workers_of_the_same_platform_serve_an_image_to_the_service_it_was_granted_to() {
+        let state = |granted_to: u32| {
+            let edit = |n: u32, node: &mut Node| {
+                if n >= 5 {
+                    "aarch64".clone_into(&mut node.description.platform.architecture);
+                }
+                if n <= 5 {
+                    node.description.extensions.private_images.insert(ImageUse {
+                        service: testing::service_id(granted_to),
+                        image: IMAGE.to_owned(),
+                    });
+                }
+            };
+            cluster(edit, |task| {
+                task.spec.container.registry_auth = Some("expired".to_owned());
+            })
+        };
+
+        for (granted_to, expected) in [(1, vec![(node_id(5), node_id(1))]), (2, Vec::new())] {
+            let state = state(granted_to);
+            let grant = grant(&state, node_id(6), IMAGE).unwrap();
+            assert_eq!(routes(&state, 6, &grant), expected);
+        }
     }
 }

@@ -9,7 +9,6 @@ use shoal_transport::{
 };
 use shoal_types::{
     NodeId,
-    image::digest_of,
     wire::{ImageAnswer, ImageRequest, Open},
 };
 use tokio::{io::AsyncWriteExt as _, time::timeout};
@@ -63,9 +62,8 @@ pub(crate) async fn serve(
     };
     match from {
         None => {
-            let digest = digest_of(&image).unwrap_or_default();
             let sources =
-                image_sources::sources(&state, caller, digest, &grant, here, &mut rand::rng());
+                image_sources::sources(&state, caller, &image, &grant, here, &mut rand::rng());
             finish(stream, ImageAnswer::Sources(sources)).await
         }
         Some(from) if from == here => {
@@ -77,7 +75,7 @@ pub(crate) async fn serve(
             }))
         }
         // A worker serves its store without asking a registry, so that would skip the check of the credentials.
-        Some(_) if grant != ImageGrant::Cluster => {
+        Some(_) if matches!(grant, ImageGrant::Registry { .. }) => {
             refuse(stream, "only managers serve the images of a registry").await
         }
         Some(from) => {

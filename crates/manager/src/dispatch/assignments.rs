@@ -13,7 +13,9 @@ use shoal_types::{
 };
 
 use super::{networks::network_assignment, ports::port_addresses};
-use crate::{images::ImagePlan, root_rotation, routing::router_assignment};
+use crate::{
+    images::ImagePlan, private_images::PrivateImages, root_rotation, routing::router_assignment,
+};
 
 /// Returns the generation of `state`.
 pub(crate) fn generation(state: &State) -> Generation {
@@ -28,6 +30,7 @@ pub struct SharedParts {
     newest: Option<Arc<State>>,
     cached: BTreeMap<NetworkId, Arc<NetworkAssignment>>,
     images: Option<ImagePlan>,
+    private_images: Option<PrivateImages>,
     nodes: Option<NodeList>,
     port_addresses: Option<Vec<PortAddress>>,
     /// The last router assignment that was computed, and whether that was for the newest state.
@@ -95,6 +98,7 @@ impl SharedParts {
         (self.images, self.nodes) = (None, None);
         self.router.1 = false;
         self.port_addresses = None;
+        self.private_images = None;
         self.newest.insert(state.clone()).clone()
     }
 
@@ -196,6 +200,10 @@ pub fn assignments_with(shared: &mut SharedParts, state: &State, node: NodeId) -
     {
         let plan = shared.images.get_or_insert_with(|| ImagePlan::new(state));
         extensions.images = plan.roles(state, own, &tasks);
+        let private = shared
+            .private_images
+            .get_or_insert_with(|| PrivateImages::new(state));
+        extensions.private_images = private.assigned(own, &tasks);
     }
     let networks = networks.into_values();
     let networks = networks.map(|network| shared.get(state, network)).collect();

@@ -361,6 +361,9 @@ async fn send_messages<S: AsyncWrite>(
             if level < FeatureLevel::DATA {
                 next.extensions.images.clear();
             }
+            if level < FeatureLevel::HOSTING {
+                next.extensions.private_images.clear();
+            }
             next.extensions.all_nodes_proxy_ipv6 &= level >= FeatureLevel::NETWORKS;
             let generation = next.generation;
             caught_up.mark_unchanged();

@@ -4,10 +4,12 @@
 //! placement reads only the nodes that it considers.
 
 mod filter;
+mod hardware;
 mod index;
 mod placer;
 
 pub(crate) use filter::Request;
+pub(crate) use hardware::{architecture, cdi_devices, has_devices, platform_names, runs_image};
 pub(crate) use index::{NodeIndex, host_ports, takes_new_tasks};
 pub(crate) use placer::Placer;
 pub(crate) use shoal_types::spec::Constraint;

@@ -3,8 +3,7 @@
 
 use std::{
     collections::BTreeSet,
-    fs,
-    io::{self, Write as _},
+    fs, io,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -18,7 +17,7 @@ use shoal_types::{
 use tokio::{task::spawn_blocking, time};
 use tracing::warn;
 
-use super::Inner;
+use super::{Inner, report_file};
 
 /// The most paths that a node remembers.
 const LIMIT: usize = 1000;
@@ -101,11 +100,7 @@ fn has_files(path: &Path) -> bool {
 }
 
 fn store(file: &Path, paths: &Paths) -> io::Result<()> {
-    let temporary = file.with_extension("new");
-    let mut output = fs::File::create(&temporary)?;
-    output.write_all(&serde_json::to_vec(paths)?)?;
-    output.sync_all()?;
-    fs::rename(temporary, file)
+    report_file::write(file, &serde_json::to_vec(paths)?)
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use shoal_engine::{
     volumes::Volume,
 };
 use shoal_types::{
-    image::repository_of,
+    image::{PrivateImage, repository_of},
     object::Task,
     spec::{names_driver, stack_of},
     text::{error_chain, without_error_numbers},
@@ -23,6 +23,7 @@ pub(crate) async fn check_images(
     engine: &Engine,
     saved: &Saved,
     task: &Task,
+    private: &[PrivateImage],
 ) -> Result<Vec<String>, StepError> {
     let mut granted = Vec::new();
     let Some(mark) = &task.extensions.confined else {
@@ -41,6 +42,13 @@ pub(crate) async fn check_images(
             )));
         }
         if saved.is_granted(&mark.stack, image) {
+            continue;
+        }
+        // The credentials may have expired since another node made this check.
+        if private.iter().any(|other| {
+            other.is_granted && other.used.service == task.service && other.used.image == *image
+        }) {
+            granted.push(image.clone());
             continue;
         }
         let auth = container.registry_auth.as_deref();

@@ -64,7 +64,8 @@ impl Worker {
             return Ok(());
         }
         let (engine, saved) = (&self.context.engine, &self.context.saved);
-        let granted = confined::check_images(engine, saved, task).await?;
+        let private = self.context.newest().0.extensions.private_images.clone();
+        let granted = confined::check_images(engine, saved, task, &private).await?;
         let image = self.image(task).await?;
         if let Some(files) = self.files(task).await?
             && !tmpfs::defers_container(task)

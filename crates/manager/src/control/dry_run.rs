@@ -1,6 +1,6 @@
 //! Applies a sequence of user requests to a private copy of the state, to find those that the cluster would refuse.
 
-use std::collections::BTreeMap;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use rand::{RngExt, rng};
 use shoal_raft_store::{Change, Command, State};
@@ -8,13 +8,16 @@ use shoal_transport::codec;
 use shoal_types::{
     Id, NetworkId, ServiceId, Version,
     object::{AnyNamed, File, Named, NamedKind},
-    spec::{NetworkSpec, ServiceSpec},
+    spec::{Availability, NetworkSpec, ServiceSpec},
 };
 
 use super::{
     error::ControlError, network::create_network, routes, service::create_service, validate,
 };
-use crate::volumes::groups::{self, GroupForecast};
+use crate::{
+    schedule::{Constraint, architecture, has_devices},
+    volumes::groups::{self, GroupForecast},
+};
 
 /// Each method makes the checks of the [`Control`](super::Control) method of the same name.
 pub struct DryRun {
@@ -41,6 +44,31 @@ impl DryRun {
     /// Returns the volumes of the named services that would start without data.
     pub fn empty_volumes(&self, services: &[String]) -> Vec<String> {
         Vec::from_iter(groups::empty_volumes(&self.state, services))
+    }
+
+    /// Returns the architectures of the nodes that may run the service `name` with a suitable image,
+    /// the most common first. Nodes that are down count, so that an outage changes no build.
+    pub fn architectures(&self, name: &str) -> Vec<String> {
+        let Some(spec) = self
+            .state
+            .service_named(name)
+            .map(|service| &service.spec.task)
+        else {
+            return Vec::new();
+        };
+        let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+        for node in self.state.nodes() {
+            if node.spec.availability != Availability::Drain
+                && has_devices(node, spec)
+                && Constraint::all_match(&spec.placement.constraints, node)
+            {
+                *counts.entry(architecture(node)).or_default() += 1;
+            }
+        }
+
+        let mut names: Vec<String> = counts.keys().cloned().collect();
+        names.sort_by_key(|name| Reverse(counts[name]));
+        names
     }
 
     pub fn create_network(&mut self, spec: NetworkSpec) -> Result<(), ControlError> {

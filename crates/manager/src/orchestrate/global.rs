@@ -12,7 +12,7 @@ use super::{
     slot::{SlotSelection, SlotTasks},
     view::{ServiceView, keeps_tasks},
 };
-use crate::schedule::Constraint;
+use crate::schedule::{Constraint, has_devices, runs_image};
 
 /// Keeps one task on each node that meets the constraints. A paused node keeps its task, but gets
 /// none if it has none yet.
@@ -45,13 +45,24 @@ pub(super) fn choose<'a>(view: &ServiceView<'_>, slots: &[SlotTasks<'a>]) -> Slo
 
 /// Returns the nodes that may run the service, ordered by id, whether or not they accept new tasks.
 pub(super) fn eligible<'a>(view: &ServiceView<'a>) -> Vec<&'a Node> {
-    let constraints = &view.service.spec.task.placement.constraints;
-    let Ok(constraints) = Constraint::parse_all(constraints) else {
+    let spec = &view.service.spec;
+    let Ok(constraints) = Constraint::parse_all(&spec.task.placement.constraints) else {
         return Vec::new();
     };
     let nodes = view.state.nodes().map(AsRef::as_ref);
-    nodes
+    let mut nodes: Vec<&Node> = nodes
         .filter(|node| keeps_tasks(node))
         .filter(|node| constraints.iter().all(|c| c.matches(node)))
-        .collect()
+        .collect();
+
+    // Under Swarm's rules, a node of another platform gets a task that stays pending.
+    let can_run = |node: &&Node| {
+        has_devices(node, &spec.task)
+            && (!spec.extensions.compose || runs_image(node, &spec.task.placement.platforms))
+    };
+    // If no node can run the service, its pending tasks show the reason.
+    if nodes.iter().any(can_run) {
+        nodes.retain(can_run);
+    }
+    nodes
 }

@@ -691,3 +691,38 @@ proptest! {
         prop_assert!(settled, "{live:#?}");
     }
 }
+
+#[test]
+fn a_global_service_skips_the_nodes_that_cannot_run_it_unless_none_can() {
+    for (is_compose, architecture, device, expected) in [
+        (true, "amd64", None, 2),
+        (true, "arm64", None, 1),
+        (true, "s390x", None, 3),
+        (false, "amd64", None, 3),
+        (false, "", Some("a.com/gpu=0"), 1),
+        (false, "", Some("a.com/gpu=1"), 3),
+    ] {
+        let mut scene = Scene::new(ServiceMode::Global);
+        let (id, mut description) = (testing::node_id(2), Box::new(testing::node(2).description));
+        "aarch64".clone_into(&mut description.platform.architecture);
+        description
+            .extensions
+            .cdi_devices
+            .insert("a.com/gpu=0".to_owned());
+        scene.apply(vec![Change::SetNodeDescription { id, description }]);
+        scene.edit(|spec| {
+            spec.extensions.compose = is_compose;
+            spec.task.placement.platforms = vec![shoal_types::spec::Platform {
+                architecture: architecture.to_owned(),
+                os: "linux".to_owned(),
+            }];
+            if let Some(device) = device {
+                spec.task.extensions.options.set("devices", device).unwrap();
+            }
+        });
+
+        let actions = scene.decide().actions.into_iter();
+        let created = actions.filter(|action| matches!(action, Action::Create { .. }));
+        assert_eq!(created.count(), expected, "{architecture} {device:?}");
+    }
+}

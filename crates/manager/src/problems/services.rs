@@ -9,7 +9,7 @@ use shoal_raft_store::State;
 use shoal_types::{
     Desired, TaskState, TaskStatus, Timestamp,
     object::{RunOutcome, Service, Task, TaskSlot, UpdateState},
-    spec::{FailureAction, RestartCondition, RestartPolicy, Schedule, ServiceSpec},
+    spec::{FailureAction, RestartCondition, RestartPolicy, Schedule, ServiceMode, ServiceSpec},
 };
 
 use super::{
@@ -21,6 +21,7 @@ use super::{
         remedy,
     },
 };
+use crate::schedule::{Constraint, architecture, has_devices, runs_image, takes_new_tasks};
 
 /// How long a service may lack replicas.
 const MISSING_DELAY: Duration = Duration::from_mins(2);
@@ -55,6 +56,7 @@ pub(super) fn check(findings: &mut Findings<'_>, failures: &mut Failures, servic
         check_one_shot(findings, service);
         if !is_looping && !service.extensions.asleep {
             check_replicas(findings, service);
+            check_architectures(findings, service);
         }
     }
 }
@@ -270,6 +272,36 @@ fn check_replicas(findings: &mut Findings<'_>, service: &Service) {
         )
         .since(since)
         .delay(MISSING_DELAY);
+}
+
+/// Finds a node that a global service skips only because of its image, such as a node of another
+/// architecture that joined after the deployment.
+fn check_architectures(findings: &mut Findings<'_>, service: &Service) {
+    if service.spec.mode != ServiceMode::Global || !service.spec.extensions.compose {
+        return;
+    }
+    let (state, spec) = (findings.state, &service.spec.task);
+    let skipped = state.nodes().find(|node| {
+        !runs_image(node, &spec.placement.platforms)
+            && takes_new_tasks(node)
+            && has_devices(node, spec)
+            && Constraint::all_match(&spec.placement.constraints, node)
+    });
+
+    if let Some(node) = skipped {
+        let message = format!(
+            "has no task on node {}, because its image does not support {}. Use a multi-platform \
+             image, or set platform in its Compose file",
+            node.description.hostname,
+            architecture(node)
+        );
+        findings.add_service(
+            ProblemKind::ReplicasMissing,
+            service,
+            &message,
+            list_tasks(service),
+        );
+    }
 }
 
 /// Counts the slots that run nothing because their task succeeded: it is not restarted, or the restart delay is a timer.

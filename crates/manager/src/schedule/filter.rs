@@ -8,6 +8,7 @@ use shoal_types::{
 
 use super::{
     Constraint,
+    hardware::{cdi_devices, has_device, platform_names, runs_image},
     index::{NodeIndex, NodeInfo, host_ports, takes_new_tasks},
 };
 
@@ -22,6 +23,8 @@ pub(crate) struct Request {
     /// The constraints in their original text.
     expressions: Vec<String>,
     platforms: Vec<Platform>,
+    /// CDI names.
+    devices: Vec<String>,
     ports: Vec<(Protocol, u16)>,
     networks: Vec<NetworkId>,
     volume_plugins: Vec<String>,
@@ -38,17 +41,19 @@ pub(crate) enum Filter {
     Plugin,
     Constraints,
     Platform,
+    Devices,
     HostPorts,
     MaxReplicas,
     Encryption,
 }
 
-const FILTERS: [Filter; 8] = [
+const FILTERS: [Filter; 9] = [
     Filter::Ready,
     Filter::Resources,
     Filter::Plugin,
     Filter::Constraints,
     Filter::Platform,
+    Filter::Devices,
     Filter::HostPorts,
     Filter::MaxReplicas,
     Filter::Encryption,
@@ -66,6 +71,7 @@ impl Request {
             constraints: Constraint::parse_all(&placement.constraints).ok(),
             expressions: placement.constraints.clone(),
             platforms: placement.platforms.clone(),
+            devices: cdi_devices(&task.spec).map(str::to_owned).collect(),
             ports: host_ports(&task.endpoint.ports),
             networks: task.attachments.iter().map(|a| a.network).collect(),
             volume_plugins: plugins.map(str::to_owned).collect(),
@@ -81,9 +87,9 @@ impl Request {
             .find(|filter| !self.passes(*filter, index, info))
     }
 
-    /// Returns whether `node` meets the constraints and platforms, which do not depend on its load.
+    /// Returns whether `node` meets the requirements that do not depend on its load.
     pub(crate) fn suits(&self, node: &Node) -> bool {
-        self.meets_constraints(node) && self.has_platform(node)
+        self.meets_constraints(node) && self.has_platform(node) && self.has_devices(node)
     }
 
     fn meets_constraints(&self, node: &Node) -> bool {
@@ -92,8 +98,11 @@ impl Request {
     }
 
     fn has_platform(&self, node: &Node) -> bool {
-        let has = &node.description.platform;
-        self.platforms.is_empty() || self.platforms.iter().any(|p| platform_matches(p, has))
+        runs_image(node, &self.platforms)
+    }
+
+    fn has_devices(&self, node: &Node) -> bool {
+        self.devices.iter().all(|name| has_device(node, name))
     }
 
     fn passes(&self, filter: Filter, index: &NodeIndex, info: &NodeInfo) -> bool {
@@ -111,6 +120,7 @@ impl Request {
                 .all(|name| has_volume_plugin(node, name)),
             Filter::Constraints => self.meets_constraints(node),
             Filter::Platform => self.has_platform(node),
+            Filter::Devices => self.has_devices(node),
             Filter::HostPorts => !self.ports.iter().any(|port| info.uses_port(*port)),
             Filter::MaxReplicas => {
                 self.max_replicas == 0 || index.count_of(self.service, node.id) < self.max_replicas
@@ -123,18 +133,6 @@ impl Request {
 fn has_volume_plugin(node: &Node, requested: &str) -> bool {
     let mut plugins = node.description.plugins.iter();
     plugins.any(|(kind, name)| kind == "Volume" && names_driver(requested, name))
-}
-
-fn platform_matches(wanted: &Platform, has: &Platform) -> bool {
-    let normal = |architecture: &str| match architecture.to_lowercase().as_str() {
-        "x86_64" => "amd64".to_owned(),
-        "aarch64" => "arm64".to_owned(),
-        other => other.to_owned(),
-    };
-    let architecture =
-        wanted.architecture.is_empty() || normal(&wanted.architecture) == normal(&has.architecture);
-    let os = wanted.os.is_empty() || wanted.os.eq_ignore_ascii_case(&has.os);
-    architecture && os
 }
 
 /// Explains why no node may run the task, as in `insufficient resources on 1 node; …`. The filter
@@ -172,6 +170,17 @@ pub(crate) fn unmet<'a>(
     for (constraint, text) in constraints.zip(&request.expressions) {
         if !nodes.clone().any(|info| constraint.matches(&info.node)) {
             unmet.push(text.clone());
+        }
+    }
+    if !nodes.clone().any(|info| request.has_platform(&info.node)) {
+        unmet.push(format!(
+            "the platform {}",
+            platform_names(&request.platforms)
+        ));
+    }
+    for name in &request.devices {
+        if !nodes.clone().any(|info| has_device(&info.node, name)) {
+            unmet.push(format!("the CDI device {name}"));
         }
     }
     for name in &request.volume_plugins {
@@ -249,6 +258,7 @@ impl Filter {
             Self::Plugin => format!("missing plugin on {nodes}"),
             Self::Constraints => format!("scheduling constraints not satisfied on {nodes}"),
             Self::Platform => format!("unsupported platform on {nodes}"),
+            Self::Devices => format!("missing device on {nodes}"),
             Self::HostPorts => format!("host-mode port already in use on {nodes}"),
             Self::MaxReplicas => "max replicas per node limit exceed".to_owned(),
             Self::Encryption => {
@@ -325,6 +335,23 @@ mod tests {
             "node.color != red",
         ] {
             assert!(!matches(&node, text), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_node_needs_every_cdi_device_of_a_task() {
+        let (mut task, mut node) = (testing::task(1, 1), testing::node(1));
+        let options = &mut task.spec.extensions.options;
+        options
+            .set("devices", "/dev/fuse,a.com/gpu=0,a.com/gpu=1")
+            .unwrap();
+
+        for (added, expected) in [("a.com/gpu=0", false), ("a.com/gpu=1", true)] {
+            node.description
+                .extensions
+                .cdi_devices
+                .insert(added.to_owned());
+            assert_eq!(Request::of(&task).suits(&node), expected);
         }
     }
 }

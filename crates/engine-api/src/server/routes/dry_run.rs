@@ -3,6 +3,8 @@
 //!
 //! Services refer to secrets and configs by name, and these are assumed to exist.
 
+use std::collections::BTreeSet;
+
 use shoal_manager::{DryRun, GroupForecast};
 use shoal_types::object::{Kind, kind};
 
@@ -40,6 +42,10 @@ pub(super) async fn check(
         let id = removed.id;
         run.remove_service(id)?;
     }
+    let devices: BTreeSet<&String> = state
+        .nodes()
+        .flat_map(|node| &node.description.extensions.cdi_devices)
+        .collect();
     let mut verdict = wire::DeploymentVerdict {
         can_encrypt: state
             .nodes()
@@ -47,6 +53,7 @@ pub(super) async fn check(
         supports_projects: state.supports(shoal_types::format::FeatureLevel::PROJECTS),
         supports_checks: state.supports(shoal_types::format::FeatureLevel::HOSTING),
         traefik_labels: super::route_labels::reads_traefik_labels(&state),
+        cdi_devices: devices.into_iter().cloned().collect(),
         ..wire::DeploymentVerdict::default()
     };
     // Stops at the first kind with problems: services would only report that the refused objects are missing.
@@ -85,6 +92,10 @@ pub(super) async fn check(
     if found.is_empty() && !names.is_empty() {
         verdict.groups = run.groups(&names).into_iter().map(group).collect();
         verdict.empty_volumes = run.empty_volumes(&names);
+        verdict.architectures = names
+            .iter()
+            .map(|name| (name.clone(), run.architectures(name)))
+            .collect();
         if query.flag("hostPaths") {
             verdict.host_paths = host_paths::survey(&backend, run.state(), &names).await?;
         }

@@ -19,6 +19,7 @@ use super::{
 use crate::{
     draft::Draft,
     schedule::NodeIndex,
+    schedule::{cdi_devices, platform_names, runs_image},
     volumes::{
         fence::tasks_using,
         group::{next_task, node_name},
@@ -229,7 +230,15 @@ fn contradiction(state: &State, members: &[&Member<'_>]) -> Option<String> {
         return None;
     }
     let demands = members.iter().filter_map(|member| {
-        let constraints = &member.user.service.spec.task.placement.constraints;
+        let spec = &member.user.service.spec.task;
+        let (mut constraints, platforms) = (
+            spec.placement.constraints.clone(),
+            &spec.placement.platforms,
+        );
+        if !state.nodes().all(|node| runs_image(node, platforms)) {
+            constraints.push(format!("the platform {}", platform_names(platforms)));
+        }
+        constraints.extend(cdi_devices(spec).map(|name| format!("the device {name}")));
         (!constraints.is_empty())
             .then(|| format!("{} needs {}", member.name(), constraints.join(" and ")))
     });

@@ -3,6 +3,7 @@
 mod commands;
 mod copies;
 mod describe;
+mod devices;
 mod host_paths;
 mod images;
 mod private_images;
@@ -227,6 +228,7 @@ impl Agent {
                     .clone()
                     .track_host_paths(config.dir.join("host-paths")),
             ),
+            devices::track(inner.clone(), config.dir.join("devices")),
             tokio::spawn(inner.clone().fetch_copies()),
             private_images::track(inner.clone(), config.dir.join("private-images")),
             tokio::spawn(inner.clone().reconcile()),

@@ -10,6 +10,7 @@ mod description;
 #[doc(hidden)]
 pub mod for_simulation;
 
+mod gpus;
 mod images;
 mod network;
 mod outbox;

@@ -123,6 +123,19 @@ pub fn is_name(word: &str) -> bool {
         && device.chars().all(is_device)
 }
 
+/// Returns the names of all devices in the readable specifications. Blocks.
+pub fn device_names(directories: &[PathBuf]) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for Vendor { kind, devices, .. } in read(directories).0.values() {
+        names.extend(
+            devices
+                .iter()
+                .map(|device| format!("{kind}={}", device.name)),
+        );
+    }
+    names
+}
+
 /// Checks that all of these devices can be resolved.
 pub(crate) fn check(names: &[String], directories: &[PathBuf]) -> Result<(), CdiError> {
     edits(names, directories).map(drop)

@@ -3,6 +3,7 @@
 //! The whole object is checked, not the difference from the stored one: a new image in a service that has a bind mount gives
 //! access to the host too. Specs are destructured without `..`, so a new field does not compile until it is judged here.
 
+mod gpus;
 mod mark;
 mod mounts;
 mod names;

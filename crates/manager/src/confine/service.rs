@@ -51,6 +51,7 @@ impl Confinement<'_> {
             self.new_object(state, Kind::Service, name, labels)?;
         }
         self.task(state, task)?;
+        self.gpus(state, Some(name), task)?;
         for port in ports {
             let (first, last) = (port.published, port.published);
             let needed = Allow::Ports { first, last };
@@ -67,6 +68,7 @@ impl Confinement<'_> {
         let TaskSpec {
             container,
             limits: _,
+            // `gpus` checks them.
             reservations: _,
             restart: _,
             placement: _,
@@ -79,6 +81,7 @@ impl Confinement<'_> {
         } = spec;
         let (_image_origin, interface_sysctls, discover_socket, options) = extensions.all();
         self.options(state, options)?;
+        self.gpus(state, None, spec)?;
         if *host_network {
             let needed = Allow::Network("host".to_owned());
             self.require(&needed, NETWORKS, "use the host's network")?;

@@ -163,8 +163,7 @@ fn visit(
         _ if is_project && project_keys::is_implemented(path) => {
             let has_value = entry.value.data != Data::Null;
             if has_value {
-                faults
-                    .add(project_keys::check_value(&entry.key, &mut entry.value).under(&entry.key));
+                faults.add(project_keys::check_value(path, &mut entry.value).under(&entry.key));
             }
             has_value
         }

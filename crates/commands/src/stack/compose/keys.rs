@@ -17,6 +17,7 @@ const FINISHED_IMAGES: &str = "has no effect: build the image with shoal build, 
 const LIMITS: &str = "has no effect: use deploy.resources.limits.cpus";
 const NO_DEVICES: &str =
     "has no effect: use shoal deploy, and list paths or CDI names under devices";
+const NO_GPUS: &str = "has no effect: use shoal deploy, or reserve gpu under generic_resources";
 const ANY_ADDRESS: &str = "has no effect: the cluster assigns addresses; use DNS names";
 const HOOKS: &str = "has no effect: pre_start is the only supported lifecycle hook";
 const PULLED: &str = "has no effect: a node pulls an image only if it is missing";
@@ -145,7 +146,7 @@ pub(crate) const KEYS: &[(&str, Role)] = &[
     ("services.*.deploy.resources.reservations.cpus", Works),
     (
         "services.*.deploy.resources.reservations.devices",
-        Ignored(NO_DEVICES),
+        Ignored(NO_GPUS),
     ),
     (
         "services.*.deploy.resources.reservations.generic_resources",
@@ -211,7 +212,7 @@ pub(crate) const KEYS: &[(&str, Role)] = &[
         Ignored("has no effect: attach both services to one network"),
     ),
     ("services.*.extra_hosts", Works),
-    ("services.*.gpus", Ignored(NO_DEVICES)),
+    ("services.*.gpus", Ignored(NO_GPUS)),
     ("services.*.group_add", Works),
     ("services.*.healthcheck", Works),
     ("services.*.healthcheck.disable", Works),

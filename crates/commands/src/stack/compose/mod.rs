@@ -46,8 +46,8 @@ use node::Node;
 
 pub(crate) use field::Ignored;
 pub(crate) use model::{
-    Build, Deploy, FileObject, HealthCheck, Network, Project, RestartPolicy, Service, UpdateConfig,
-    Volume,
+    Build, Deploy, DeviceRequest, FileObject, HealthCheck, Network, Project, RestartPolicy,
+    Service, UpdateConfig, Volume,
 };
 pub(crate) use project::load as load_project;
 pub(crate) use report::Report;

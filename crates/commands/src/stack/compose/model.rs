@@ -59,6 +59,7 @@ sections! {
         extends: Option<Base> = "extends" with extends;
         external_links: Ignored<Vec<String>> = "external_links";
         extra_hosts: Vec<String> = "extra_hosts" with hosts;
+        gpus: Vec<DeviceRequest> = "gpus" with gpus;
         group_add: Vec<String> = "group_add" with strings_or_numbers;
         hostname: String = "hostname";
         healthcheck: Option<HealthCheck> = "healthcheck";
@@ -79,6 +80,7 @@ sections! {
         networks: Attachments = "networks";
         pid: Ignored<Option<String>> = "pid";
         pids_limit: i64 = "pids_limit";
+        platform: Ignored<String> = "platform";
         ports: Keyed<Port> = "ports";
         pre_start: Vec<Hook> = "pre_start";
         privileged: Ignored<Switch> = "privileged";
@@ -156,6 +158,16 @@ sections! {
         cpus: String = "cpus" with string_or_number;
         memory: Bytes = "memory";
         generic_resources: Vec<GenericResource> = "generic_resources";
+        devices: Vec<DeviceRequest> = "devices";
+    }
+
+    /// An entry of `gpus` or `reservations.devices`.
+    DeviceRequest {
+        capabilities: Vec<String> = "capabilities";
+        driver: String = "driver";
+        count: String = "count" with string_or_number;
+        device_ids: Vec<String> = "device_ids" with strings_or_numbers;
+        options: Map = "options" with pairs;
     }
 
     GenericResource {
@@ -273,6 +285,17 @@ fn build(node: &Node) -> Result<Ignored<Build>, Faults> {
         context: context.to_owned(),
         ..Build::default()
     }))
+}
+
+/// `all` or a number is the count of a single request.
+fn gpus(node: &Node) -> Result<Vec<DeviceRequest>, Faults> {
+    let Ok(count) = string_or_number(node) else {
+        return Vec::read(node);
+    };
+    Ok(vec![DeviceRequest {
+        count,
+        ..DeviceRequest::default()
+    }])
 }
 
 /// A string in the list is the path of one file.

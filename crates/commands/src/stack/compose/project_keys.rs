@@ -29,12 +29,15 @@ const IN_SWARM_SCHEMA: [&str; 9] = [
 ];
 
 /// The service keys that only `shoal deploy` implements, and that `docker stack` does not know.
-const ONLY_IN_COMPOSE: [&str; 9] = [
+const ONLY_IN_COMPOSE: [&str; 12] = [
     "cgroup",
     "cpu_period",
     "cpu_quota",
     "cpu_shares",
     "cpuset",
+    "deploy.resources.reservations.devices",
+    "gpus",
+    "platform",
     "ports.host_ip",
     "runtime",
     "uts",
@@ -93,7 +96,9 @@ pub(super) fn warn_invalid_values(root: &Node, warnings: &mut Warnings) {
     for entry in services.iter().flat_map(|service| service.value.entries()) {
         let value = &entry.value;
         let (is_valid, message) = match (entry.key.as_str(), &value.data) {
-            ("pull_policy", _) => (value.as_text().is_some(), "is ignored: it must be a string"),
+            ("platform" | "pull_policy", _) => {
+                (value.as_text().is_some(), "is ignored: it must be a string")
+            }
             ("depends_on", Data::Map(entries)) => (
                 entries
                     .iter()
@@ -150,7 +155,11 @@ pub(super) fn is_omitted(path: &str, value: &Node) -> bool {
 }
 
 /// Checks the type of an implemented key, where the model accepts any value for `stack deploy`.
-pub(super) fn check_value(key: &str, value: &mut Node) -> Faults {
+pub(super) fn check_value(path: &str, value: &mut Node) -> Faults {
+    let key = path.strip_prefix("services.*.").unwrap_or_default();
+    if matches!(key, "gpus" | "deploy.resources.reservations.devices") {
+        return check_device_requests(value);
+    }
     if let ("devices", Data::List(items)) = (key, &mut value.data) {
         items.iter_mut().for_each(shorten_device);
     }
@@ -158,10 +167,29 @@ pub(super) fn check_value(key: &str, value: &mut Node) -> Faults {
     let checked = match key {
         "devices" | "links" => Vec::<String>::read(value).map(drop),
         "privileged" => bool::read(value).map(drop),
+        "networks.*.ipv4_address" => Ok(()),
         _ if IN_SWARM_SCHEMA.contains(&key) => String::read(value).map(drop),
         _ => Ok(()),
     };
     checked.err().unwrap_or_default()
+}
+
+/// Refuses unknown keys. With a misspelled `count`, the request would select every GPU.
+fn check_device_requests(requests: &Node) -> Faults {
+    const KEYS: [&str; 5] = ["capabilities", "count", "device_ids", "driver", "options"];
+    let mut faults = Faults::default();
+    if let Data::List(items) = &requests.data {
+        for entry in items.iter().flat_map(Node::entries) {
+            let key = entry.key.as_str();
+            if !KEYS.contains(&key) && !key.starts_with("x-") {
+                faults.add(entry.fault(format!(
+                    "has the unknown key {key}; use {}",
+                    KEYS.join(", ")
+                )));
+            }
+        }
+    }
+    faults
 }
 
 /// Rewrites a valid device from the long syntax to the short one.

@@ -90,6 +90,11 @@ impl Worker {
             Arc::new(blueprint::subject(task, Some(image), &set, &node));
         let mut blueprint =
             blueprint::blueprint(task, Some(image), &node).map_err(StepError::permanent)?;
+        // As the default runtime, NVIDIA's adds the reserved GPUs itself.
+        if self.context.engine.defaults().runtimes.default != "nvidia" {
+            let gpus = crate::gpus::devices(&task.generic, &node.extensions.cdi_devices);
+            blueprint.host.cdi.extend(gpus);
+        }
         let wants = |other: &Arc<Task>| other.id == task.id && other.desired.wants_run();
         let is_confirmed = from_manager && set.tasks.iter().any(wants);
         if !is_confirmed && crate::restart::needs_manager(task) {

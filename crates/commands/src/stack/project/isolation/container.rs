@@ -65,7 +65,18 @@ impl Translator<'_> {
         if self.set("devices", "devices", service.devices.0.join(",")) {
             // Many devices have only one user at a time.
             stop_first(self.service);
-            if service.deploy.placement.constraints.is_empty() {
+            let (paths, names): (Vec<_>, Vec<_>) = service
+                .devices
+                .0
+                .into_iter()
+                .partition(|device| device.starts_with('/'));
+            if !names.is_empty() {
+                self.note(format_args!(
+                    "runs only on nodes that have {}",
+                    names.join(" and ")
+                ));
+            }
+            if !paths.is_empty() && service.deploy.placement.constraints.is_empty() {
                 self.note("uses the devices of the node that it runs on; deploy.placement.constraints selects that node");
             }
         }

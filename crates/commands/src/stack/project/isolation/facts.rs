@@ -14,7 +14,7 @@ use shoal_api_types::{
     },
 };
 
-use super::{UNAPPLIED, ports::address, privileges};
+use super::{UNAPPLIED, gpus, ports::address, privileges};
 use crate::{
     error::Result,
     names::NAMESPACE,
@@ -32,6 +32,8 @@ pub(crate) struct Facts {
     pub(super) deployed: BTreeMap<String, ServiceSpec>,
     /// The addresses by which the cluster knows its nodes.
     pub(super) node_addresses: Vec<IpAddr>,
+    /// The CDI devices of all nodes; `None` if they are unknown.
+    pub(super) cdi_devices: Option<Vec<String>>,
     /// The reasons why the cluster refuses a service's first loopback ports, by the service's name.
     pub(super) refused_loopback: BTreeMap<String, String>,
     /// The keys that a service runs without and that the token may not use, by the service's name.
@@ -71,6 +73,11 @@ impl Facts {
             deployed: specs.collect(),
             ..Self::default()
         };
+
+        if services.values().any(gpus::are_requested) {
+            let verdict = api.check_deployment(&DeploymentCheck::default()).await?;
+            facts.cdi_devices = Some(verdict.cdi_devices);
+        }
 
         let mut ports = services.values().flat_map(|service| &service.ports.0);
         if ports.any(|port| !port.host_ip.is_empty()) {

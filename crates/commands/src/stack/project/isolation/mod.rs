@@ -3,6 +3,7 @@
 
 mod container;
 mod facts;
+mod gpus;
 mod network_mode;
 mod ports;
 mod privileges;
@@ -39,6 +40,7 @@ pub(super) fn apply(loaded: &mut Loaded, facts: &Facts) {
         translator.network_options(&project.networks);
         translator.ports(&project.networks);
         translator.names(&project.networks);
+        translator.gpus();
         translator.container();
         translator.profiles(&loaded.directory);
     }

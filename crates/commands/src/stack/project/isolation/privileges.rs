@@ -7,12 +7,14 @@ use std::mem;
 use shoal_api_types::wire::{AppArmor, NetworkAttachmentConfig, ServiceSpec};
 use shoal_types::spec::ContainerOptions;
 
+use super::gpus;
 use crate::stack::compose::{SecurityOption, Service};
 
-pub(super) const KEYS: [&str; 11] = [
+pub(super) const KEYS: [&str; 12] = [
     "cgroup",
     "cpu_shares",
     "devices",
+    gpus::KEY,
     "ipc",
     "network_mode",
     "pid",
@@ -30,6 +32,7 @@ pub(super) fn take(service: &mut Service, key: &str) -> Option<ServiceSpec> {
         "cgroup" => mem::take(&mut service.cgroup),
         "cpu_shares" => mem::take(&mut service.cpu_shares),
         "devices" => mem::take(&mut service.devices.0).join(","),
+        gpus::KEY => gpus::take(service).ok()?.join(","),
         "ipc" => mem::take(&mut service.ipc.0),
         "pid" => service.pid.0.take()?,
         "privileged" => service.privileged.0.0.take()?.to_string(),
@@ -59,6 +62,7 @@ pub(super) fn take(service: &mut Service, key: &str) -> Option<ServiceSpec> {
         _ => return None,
     };
 
+    let key = if key == gpus::KEY { "devices" } else { key };
     ContainerOptions::default().set(key, &text).ok()?;
     spec.labels
         .insert(format!("{}{key}", ContainerOptions::PREFIX), text);

@@ -225,3 +225,75 @@ fn a_pre_start_step_has_the_isolation_of_its_service() {
     let job = crate::stack::pre_start::Step::default().job(&spec, 0);
     assert_eq!(summary(&job), "network_mode=none");
 }
+
+fn with_two_gpus() -> Facts {
+    let names = ["0", "1", "all"].map(|id| format!("nvidia.com/gpu={id}"));
+    Facts {
+        cdi_devices: Some(names.into()),
+        ..Facts::assumed()
+    }
+}
+
+fn reserving(request: &str) -> String {
+    format!("deploy: {{resources: {{reservations: {{devices: [{{{request}}}]}}}}}}")
+}
+
+#[test]
+fn gpu_requests_become_cdi_devices() {
+    for (keys, expected) in [
+        ("gpus: all".to_owned(), "all"),
+        (
+            "gpus: [{count: 1}], devices: [/dev/a]".to_owned(),
+            "/dev/a,0",
+        ),
+        (reserving("capabilities: [gpu]"), "all"),
+        (
+            reserving("driver: nvidia, count: 2, capabilities: [gpu]"),
+            "0,1",
+        ),
+        (reserving("device_ids: ['1'], capabilities: [gpu]"), "1"),
+        (
+            reserving("driver: cdi, device_ids: [nvidia.com/gpu=0]"),
+            "0",
+        ),
+    ] {
+        let (spec, printed) = translate(&keys, &with_two_gpus()).expect(&keys);
+        let devices = spec.labels["shoal.container.devices"].replace("nvidia.com/gpu=", "");
+        assert_eq!(devices, expected, "{keys}");
+        assert!(
+            printed.contains("runs only on nodes that have"),
+            "{printed}"
+        );
+    }
+}
+
+#[test]
+fn invalid_gpu_requests_are_errors() {
+    for (keys, expected) in [
+        ("gpus: some".to_owned(), "use all, or 0 to 64"),
+        ("gpus: [{count: 3}]".to_owned(), "which no node has"),
+        ("gpus: [{cuont: 1}]".to_owned(), "unknown key cuont"),
+        (reserving("count: 1"), "needs capabilities"),
+        (reserving("driver: tpu"), "use nvidia, amd or cdi"),
+        (reserving("count: 1, device_ids: ['0']"), "both count and"),
+        (
+            reserving("driver: cdi, device_ids: [/dev/sda]"),
+            "which no node has",
+        ),
+    ] {
+        let error = translate(&keys, &with_two_gpus()).expect_err(&keys);
+        assert!(error.contains(expected), "{keys}: {error}");
+    }
+}
+
+#[test]
+fn a_service_from_an_earlier_release_keeps_running_without_a_missing_gpu() {
+    let mut facts = with_two_gpus();
+    facts
+        .deployed
+        .insert("s_a".to_owned(), ServiceSpec::default());
+
+    let (spec, printed) = translate("gpus: [{driver: amd}]", &facts).unwrap();
+    assert_eq!(summary(&spec), "s_default");
+    assert!(printed.contains("gpus has no effect"), "{printed}");
+}

@@ -79,6 +79,31 @@ fn remove_addresses(ports: &mut Node, warnings: &mut Warnings) {
     }
 }
 
+/// Removes the texts of a list that are `useless`, with a warning. Earlier releases accepted them.
+fn remove_items(entry: &mut Entry, useless: fn(&str) -> bool, fix: &str, warnings: &mut Warnings) {
+    let Data::List(items) = &mut entry.value.data else {
+        return;
+    };
+    items.retain(|item| {
+        let text = item.as_text().filter(|text| useless(text));
+        if let Some(text) = text {
+            let message = format!("has the entry {text:?}, which is ignored: write {fix}");
+            warnings.add(&entry.key, &message, item.line);
+        }
+        text.is_none()
+    });
+}
+
+/// Removes the entries of `extra_hosts` that have no address.
+fn remove_bare_hosts(entry: &mut Entry, warnings: &mut Warnings) {
+    remove_items(
+        entry,
+        |text| !text.contains([':', '=']),
+        "HOST=ADDRESS",
+        warnings,
+    );
+}
+
 /// Keys that hold file permissions, which users write in octal.
 const FILE_MODES: [&str; 3] = [
     "services.*.configs.mode",
@@ -159,6 +184,20 @@ fn visit(
         faults.add(entry.fault(message));
         return false;
     };
+
+    match (path, &mut entry.value.data) {
+        ("services.*.extra_hosts", _) => remove_bare_hosts(entry, warnings),
+        ("services.*.build", Data::Map(keys)) if is_project => {
+            for hosts in keys.iter_mut().filter(|key| key.key == "extra_hosts") {
+                remove_bare_hosts(hosts, warnings);
+            }
+        }
+        ("services.*.devices", _) if is_project => {
+            remove_items(entry, str::is_empty, "a path or a CDI name", warnings);
+        }
+        _ => {}
+    }
+
     match role {
         _ if is_project && project_keys::is_implemented(path) => {
             let has_value = entry.value.data != Data::Null;

@@ -140,6 +140,9 @@ fn differences_from_compose_are_printed() {
     for (keys, expected) in [
         ("ports: ['10.9.9.9:1:2']", "no node by the address 10.9.9.9"),
         ("pid: 'service:vpn'", "pid has no effect"),
+        ("devices: ['']", "ignored: write a path or a CDI name"),
+        ("extra_hosts: [h]", "ignored: write HOST=ADDRESS"),
+        ("build: {extra_hosts: [h]}", "ignored: write HOST=ADDRESS"),
         (
             "network_mode: bridge, networks: [local]",
             "no effect together with networks",

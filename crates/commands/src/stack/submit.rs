@@ -65,6 +65,11 @@ impl Submitter<'_> {
             // Keep the digest from the last deployment, so that the tasks are not replaced.
             old.image().clone_into(&mut spec.container_mut().image);
         }
+        // Without its platforms, an image that is not looked up again could run on any node.
+        if is_same && let Some(placement) = &old.task_template.placement {
+            let new = spec.task_template.placement.get_or_insert_default();
+            new.platforms.clone_from(&placement.platforms);
+        }
         spec.task_template.force_update = old.task_template.force_update;
         order::keep(old, spec);
         let mut warning = service::pin_image(self.api, spec, ask, auth.as_deref()).await;

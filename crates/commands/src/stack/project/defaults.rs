@@ -9,7 +9,7 @@ use shoal_api_types::{
 use shoal_types::spec::NetworkSpec;
 
 use super::{one_shot, service_list};
-use crate::stack::{convert::IMAGE, desired::Desired, plan::Existing};
+use crate::stack::{desired::Desired, plan::Existing};
 
 /// How long a new task must run for its update to succeed, in nanoseconds.
 const MONITOR: i64 = 5_000_000_000;
@@ -89,19 +89,6 @@ pub(super) fn encryption_note(
             names.join(", ")
         )
     })
-}
-
-/// Keeps the platforms of each unchanged image, because that image is not looked up again.
-pub(super) fn keep_platforms(desired: &mut Desired, existing: &Existing) {
-    for spec in desired.services.iter_mut().map(|service| &mut service.spec) {
-        if let Some(old) = existing.service(&spec.name)
-            && old.spec.labels.get(IMAGE) == spec.labels.get(IMAGE)
-            && let Some(placement) = &old.spec.task_template.placement
-        {
-            let new = spec.task_template.placement.get_or_insert_default();
-            new.platforms.clone_from(&placement.platforms);
-        }
-    }
 }
 
 fn service(spec: &mut ServiceSpec, must_complete: bool, cluster: Cluster) -> Vec<&'static str> {

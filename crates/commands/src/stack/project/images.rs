@@ -27,7 +27,7 @@ pub(super) struct Options {
 
 pub(super) struct Request {
     /// The service's key in the Compose file.
-    service: String,
+    pub(super) service: String,
     /// The service's image as it is written in its spec.
     pub(super) image: String,
     pub(super) args: BuildArgs,
@@ -54,7 +54,7 @@ pub(super) fn requests(loaded: &mut Loaded, options: Options) -> Vec<Request> {
                     other.image.trim_end_matches(":latest")
                         == service.image.trim_end_matches(":latest")
                 })
-                .all(|other| other.build.0 == build);
+                .all(|other| other.build.0 == build && other.platform == service.platform);
         if is_repeated {
             continue;
         }
@@ -187,7 +187,12 @@ pub(super) async fn build(
     let mut built = Vec::new();
     for request in requests {
         let name = &request.service;
-        output::line(format!("Building {name}"))?;
+        let target = request
+            .args
+            .platform
+            .first()
+            .map(|name| format!(" for {name}"));
+        output::line(format!("Building {name}{}", target.unwrap_or_default()))?;
         let id = Box::pin(build::image(session, &request.args, request.inline)).await;
         let id = id.map_err(|error| {
             let after = format!("\nfailed to build the image of {name}; nothing was deployed");

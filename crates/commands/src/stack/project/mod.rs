@@ -20,6 +20,7 @@ mod one_shot;
 mod paths;
 #[cfg(test)]
 mod plan_tests;
+mod platforms;
 mod prepare;
 mod probe;
 mod proxies;
@@ -121,6 +122,7 @@ async fn deploy(session: &Session, args: &DeployArgs, loaded: Loaded) -> Result 
     let Prepared {
         mut deployment,
         mut existing,
+        architectures,
         notes,
         mut service_notes,
     } = prepare::run(session, args, loaded, Stack(&name)).await?;
@@ -133,6 +135,7 @@ async fn deploy(session: &Session, args: &DeployArgs, loaded: Loaded) -> Result 
             output::note(note);
         }
     }
+    let restrictions = architectures.check(desired, &existing)?;
     existing.completed = completed::find(api, &existing).await?;
     let completions = completed::keep(desired, &existing);
 
@@ -142,9 +145,13 @@ async fn deploy(session: &Session, args: &DeployArgs, loaded: Loaded) -> Result 
 
     let mut lines = plan.lines();
     if lines.is_empty() {
-        completions.iter().for_each(output::note);
+        completions
+            .iter()
+            .chain(&restrictions)
+            .for_each(output::note);
     } else {
         lines.extend(completions);
+        lines.extend(restrictions);
         if !args.no_check {
             lines.extend(urls::dns(desired).await);
         }

@@ -11,7 +11,7 @@ use shoal_api_types::{
 
 use super::{
     DeployArgs, adapt, addresses, anonymous, defaults, file_modes, groups, images, isolation,
-    labels, one_shot, paths, pull_policy, upgraded,
+    labels, one_shot, paths, platforms::Architectures, pull_policy, submitter, upgraded,
 };
 use crate::{
     error::{CliError, Result},
@@ -26,6 +26,7 @@ use crate::{
 pub(super) struct Prepared<'a> {
     pub(super) deployment: Deployment<'a>,
     pub(super) existing: Existing,
+    pub(super) architectures: Architectures,
     /// Lines that follow the steps of a plan that changes something.
     pub(super) notes: Vec<String>,
     /// Lines for a plan that creates or changes a service, by the name of that service.
@@ -57,13 +58,18 @@ pub(super) async fn run<'a>(
         Err(_) => isolation::Facts::assumed(),
     };
     isolation::apply(&mut loaded, &facts);
+    let mut architectures = match reached {
+        Ok(_) => Architectures::read(api).await?,
+        Err(_) => Architectures::default(),
+    };
+    architectures.constrain(&mut loaded);
     let uploads = paths::apply(api, &mut loaded, &stack, reached.as_ref().ok().copied()).await?;
     let options = images::Options {
         no_cache: args.no_cache,
         pull: args.pull,
         quiet: args.quiet,
     };
-    let builds = images::requests(&mut loaded, options);
+    let mut builds = images::requests(&mut loaded, options);
     images::drop_build_secrets(&mut loaded);
 
     let desired = Desired::of(&mut loaded, &stack)?;
@@ -114,6 +120,16 @@ pub(super) async fn run<'a>(
     );
     let replaced = dry_run::check(api, &mut loaded, &deployment.stack, requests).await?;
     loaded.report.check()?;
+    let submitter = submitter(session, args);
+    architectures
+        .choose(
+            submitter,
+            &mut deployment,
+            &existing,
+            &mut builds,
+            args.prune,
+        )
+        .await?;
     groups::plan(&mut deployment, &existing, &mut loaded, cluster, args.prune).await?;
     deployment.check(&existing).await?;
 
@@ -125,7 +141,6 @@ pub(super) async fn run<'a>(
         existing = deployment.existing().await?;
     }
     existing.replaced = replaced;
-    defaults::keep_platforms(&mut deployment.desired, &existing);
     pull_policy::apply(session, &loaded, &mut deployment, args.with_registry_auth).await?;
 
     let mut notes = std::mem::take(&mut loaded.report.plan_notes);
@@ -146,6 +161,7 @@ pub(super) async fn run<'a>(
     Ok(Prepared {
         deployment,
         existing,
+        architectures,
         notes,
         service_notes,
     })

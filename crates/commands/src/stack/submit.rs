@@ -2,7 +2,7 @@
 
 use shoal_api_types::{
     client::{Client, Filters},
-    wire::{Service, ServiceSpec},
+    wire::{DeploymentCheck, Service, ServiceSpec},
 };
 
 use super::{convert::IMAGE, desired::Desired, objects::failed, order, plan::Existing};
@@ -104,6 +104,37 @@ impl Submitter<'_> {
             created.map_err(failed("create", "service", name))?.warnings
         };
         output::warnings(warnings);
+        Ok(())
+    }
+
+    /// With `--with-registry-auth`, sends the current credentials to services that need no update.
+    pub(super) async fn renew_credentials(&self, unchanged: &[&Service]) -> Result {
+        if !self.with_registry_auth || unchanged.is_empty() {
+            return Ok(());
+        }
+        if !self
+            .api
+            .check_deployment(&DeploymentCheck::default())
+            .await?
+            .supports_projects
+        {
+            output::note(
+                "WARNING: unchanged services keep their old registry credentials until all nodes run release 0.4.0 or later. Send new ones with: shoal service update --with-registry-auth SERVICE",
+            );
+            return Ok(());
+        }
+
+        for old in unchanged {
+            let name = &old.spec.name;
+            let auth = service::registry_auth(self.session, &old.spec, true)?.unwrap_or_default();
+            let set = self.api.set_registry_auth(old, &auth).await;
+            if set
+                .map_err(failed("renew the registry credentials of", "service", name))?
+                .changed
+            {
+                output::line(format!("Renewed the registry credentials of {name}"))?;
+            }
+        }
         Ok(())
     }
 

@@ -91,6 +91,12 @@ pub trait Control: Send + Sync + 'static {
         version: Version,
         spec: ServiceSpec,
     ) -> BoxFuture<'_, ControlResult<()>>;
+    fn set_registry_auth(
+        &self,
+        id: ServiceId,
+        version: Version,
+        auth: String,
+    ) -> BoxFuture<'_, ControlResult<()>>;
     fn rollback_service(&self, id: ServiceId, version: Version)
     -> BoxFuture<'_, ControlResult<()>>;
     /// Starts a run of a scheduled job, and returns its number.

@@ -127,6 +127,15 @@ impl Control for Manager {
         done(Self::update_service(self, id, version, spec))
     }
 
+    fn set_registry_auth(
+        &self,
+        id: ServiceId,
+        version: Version,
+        auth: String,
+    ) -> BoxFuture<'_, ControlResult<()>> {
+        done(Self::set_registry_auth(self, id, version, auth))
+    }
+
     fn rollback_service(
         &self,
         id: ServiceId,

@@ -445,6 +445,19 @@ impl Control for MemoryCluster {
         .boxed()
     }
 
+    fn set_registry_auth(
+        &self,
+        id: ServiceId,
+        version: Version,
+        auth: String,
+    ) -> BoxFuture<'_, ControlResult<()>> {
+        async move {
+            self.apply(vec![Change::SetRegistryAuth { id, version, auth }])?;
+            Ok(())
+        }
+        .boxed()
+    }
+
     fn rollback_service(
         &self,
         id: ServiceId,

@@ -41,6 +41,17 @@ impl Control {
             .await
     }
 
+    /// Replaces the registry credentials of the service if it is still at `version`.
+    pub async fn set_registry_auth(
+        &self,
+        id: ServiceId,
+        version: Version,
+        auth: String,
+    ) -> Result<Applied, ControlError> {
+        self.propose(Change::SetRegistryAuth { id, version, auth })
+            .await
+    }
+
     /// Rolls the service back to its previous spec.
     pub async fn rollback_service(
         &self,

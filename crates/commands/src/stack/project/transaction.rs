@@ -23,7 +23,7 @@ use crate::{
         convert::Stack,
         retry::{is_transient, retry},
         rollout::Rollout,
-        step::Plan,
+        step::{Plan, Step},
         submit::Submitter,
     },
 };
@@ -124,6 +124,15 @@ impl Transaction<'_> {
             confined,
             ..self.submitter
         };
+
+        // This comes first, because a later step may wait for a service that cannot pull its image.
+        let unchanged = plan.steps.iter().filter_map(|step| match step {
+            Step::Keep(service) => Some(&**service),
+            _other => None,
+        });
+        let unchanged: Vec<&Service> = unchanged.collect();
+        retry(async |_| submitter.renew_credentials(&unchanged).await).await?;
+
         plan.execute(&mut Rollout::watched(submitter, self.stack, self.quiet))
             .await
     }

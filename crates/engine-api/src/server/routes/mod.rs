@@ -17,6 +17,7 @@ mod networks;
 mod nodes;
 mod overview;
 mod plugins;
+mod registry_auth;
 mod route_labels;
 mod route_status;
 mod secrets;

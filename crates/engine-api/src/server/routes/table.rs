@@ -10,8 +10,8 @@ use super::{
     containers::{self, exec, files, inspect, lifecycle, stats, streams, websocket},
     deployments, dry_run, feature_gate, host_paths,
     images::{self, cluster, transfer},
-    metrics, named, networks, nodes, overview, plugins, services, swarm, swarm_router,
-    swarm_volumes, system, tasks, tokens, usage, volumes,
+    metrics, named, networks, nodes, overview, plugins, registry_auth, services, swarm,
+    swarm_router, swarm_volumes, system, tasks, tokens, usage, volumes,
 };
 use crate::server::{
     auth::Permission::{Admin, Deploy, Exec, Inspect, Read},
@@ -196,6 +196,7 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         DELETE "/services/{id}"                   Cluster,     Deploy(Service) => services::remove;
         POST   "/services/{id}/update"  both(cluster::forward_spec), Deploy(Service) => services::update;
         POST   "/services/{id}/run"     both(feature_gate::data),    Deploy(Service) => services::run;
+        POST   "/services/{id}/registry-auth" both(registry_auth::forward), Deploy(Service) => registry_auth::set;
         GET    "/services/{id}/image-copies"      Cluster,     Inspect(Service) => cluster::copies;
         GET    "/services/{id}/usage"   both(feature_gate::operations), Inspect(Service) => usage::service_usage;
         GET    "/services/{id}/history" both(feature_gate::operations), Read(Service) => usage::service_history;

@@ -124,23 +124,41 @@ impl Config {
 
     /// Returns the `X-Registry-Auth` header for an image's registry. Without stored credentials, it only names the registry.
     pub(crate) fn registry_auth(&self, image: &Reference) -> Result<String> {
+        self.auth_header(image, false)
+    }
+
+    /// Like [`Self::registry_auth`], for a user who has asked to send credentials.
+    pub(crate) fn required_registry_auth(&self, image: &Reference) -> Result<String> {
+        self.auth_header(image, true)
+    }
+
+    fn auth_header(&self, image: &Reference, is_required: bool) -> Result<String> {
         let registry = credentials::key(Some(image.domain()));
-        let mut login = self.login(registry)?.unwrap_or_else(|| json!({}));
+        let mut login = self
+            .find_login(registry, is_required)?
+            .unwrap_or_else(|| json!({}));
         login["serveraddress"] = registry.into();
         Ok(base64::engine::general_purpose::URL_SAFE.encode(login.to_string()))
     }
 
     /// Looks up credentials in the environment, then in the credential helper, then in the file.
     pub(crate) fn login(&self, registry: &str) -> Result<Option<Value>> {
+        self.find_login(registry, false)
+    }
+
+    /// Without `is_required`, a helper's failure is only a warning, because the image may be public.
+    fn find_login(&self, registry: &str, is_required: bool) -> Result<Option<Value>> {
         let of = |file: &Value| credentials::login(credentials::find(&file["auths"], registry)?);
         if let Some(given) = of(&self.environment) {
             return Ok(Some(given));
         }
+
+        let in_file = of(&self.file);
         let kept = match credentials::helper(&self.file, registry) {
             "" => None,
-            helper => credentials::ask(helper, registry)?,
+            helper => credentials::ask(helper, registry, is_required && in_file.is_none())?,
         };
-        Ok(kept.or_else(|| of(&self.file)))
+        Ok(kept.or(in_file))
     }
 
     /// Stores credentials. Returns the file's path if they were stored there unencrypted.

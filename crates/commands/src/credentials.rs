@@ -82,7 +82,7 @@ pub(crate) fn helper<'a>(file: &'a Value, registry: &str) -> &'a str {
 }
 
 /// Gets credentials from a helper. Returns `None` if it is not installed or does not know the registry.
-pub(crate) fn ask(helper: &str, registry: &str) -> Result<Option<Value>> {
+pub(crate) fn ask(helper: &str, registry: &str, is_required: bool) -> Result<Option<Value>> {
     let program = program(helper);
     let answer = match run(&program, "get", registry) {
         Ok(answer) => answer,
@@ -92,8 +92,17 @@ pub(crate) fn ask(helper: &str, registry: &str) -> Result<Option<Value>> {
         }
     };
     if !answer.status.success() {
+        if let Some(why) = failure(&answer.stdout, &answer.stderr) {
+            let message =
+                format!("failed to get the credentials for {registry} from {program}: {why}");
+            if is_required {
+                return Err(CliError::Message(message));
+            }
+            output::note(format!("WARNING: {message}"));
+        }
         return Ok(None);
     }
+
     let answer = Document::parse(&answer.stdout)
         .map(|answer| answer.canonical(&HELPER_ANSWER))
         .map_err(|error| CliError::message(format!("{program}: {error}")))?;
@@ -103,6 +112,21 @@ pub(crate) fn ask(helper: &str, registry: &str) -> Result<Option<Value>> {
     } else {
         json!({"username": user, "password": secret})
     }))
+}
+
+/// Returns the message of a helper that has failed, or `None` if it only lacks the registry.
+fn failure(stdout: &[u8], stderr: &[u8]) -> Option<String> {
+    let texts = [stdout, stderr].map(|bytes| String::from_utf8_lossy(bytes.trim_ascii()));
+    if texts
+        .iter()
+        .any(|text| text.contains("credentials not found"))
+    {
+        return None;
+    }
+
+    let text = texts.iter().find(|text| !text.is_empty());
+    let text = text.map_or("it failed without a message", |text| &**text);
+    Some(output::printable::lines(text).chars().take(1000).collect())
 }
 
 /// Stores credentials in a helper.
@@ -130,7 +154,7 @@ pub(crate) fn store(
 
 /// Erases credentials from a helper, and returns whether it had any.
 pub(crate) fn erase(helper: &str, registry: &str) -> bool {
-    let known = matches!(ask(helper, registry), Ok(Some(_)));
+    let known = matches!(ask(helper, registry, false), Ok(Some(_)));
     known && run(&program(helper), "erase", registry).is_ok_and(|answer| answer.status.success())
 }
 
@@ -143,7 +167,7 @@ fn run(program: &str, action: &str, input: &str) -> io::Result<Output> {
         .arg(action)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
-        .stderr(Stdio::null())
+        .stderr(Stdio::piped())
         .spawn()?;
     if let Some(mut stdin) = child.stdin.take() {
         // If the helper exits without reading, its status reports the failure.
@@ -207,7 +231,7 @@ mod tests {
         assert_eq!(helper(&file, "y.io"), "desktop");
         assert_eq!(helper(&json!({}), "y.io"), "");
         // A missing helper is not an error.
-        assert_eq!(ask("not-installed-anywhere", "r.io").unwrap(), None);
+        assert_eq!(ask("not-installed-anywhere", "r.io", true).unwrap(), None);
         assert!(!erase("not-installed-anywhere", "r.io"));
     }
 
@@ -217,5 +241,15 @@ mod tests {
         assert_eq!(key(Some("docker.io")), HUB);
         assert_eq!(key(Some("https://r.io:5000/v2/")), "r.io:5000");
         assert_eq!(key(Some("r.io")), "r.io");
+    }
+
+    #[test]
+    fn an_unknown_registry_is_not_a_failure_of_the_helper() {
+        assert_eq!(
+            failure(b"credentials not found in native keychain\n", b""),
+            None
+        );
+        assert_eq!(failure(b"locked\n", b"trace").unwrap(), "locked");
+        assert_eq!(failure(b"", b"session expired").unwrap(), "session expired");
     }
 }

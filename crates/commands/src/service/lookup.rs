@@ -127,7 +127,7 @@ pub(crate) fn registry_auth(
     }
     let image = spec.image();
     let reference = reference::parse_or(image, &format!("invalid reference format: {image}"))?;
-    session.config.registry_auth(&reference).map(Some)
+    session.config.required_registry_auth(&reference).map(Some)
 }
 
 /// Returns whether `pinned` is `name@ID`, and the name now refers to another image that is in no registry.

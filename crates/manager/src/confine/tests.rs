@@ -434,3 +434,47 @@ fn a_mark_survives_another_spelling_of_its_image() {
     let images = scaled.extensions.confined.unwrap().images;
     assert_eq!(images, BTreeSet::from(["web:latest".to_owned()]));
 }
+
+#[test]
+fn a_gpu_needs_an_exception_unless_a_token_has_reserved_it_for_that_service() {
+    let reserve: Edit = |s| {
+        let (kind, count) = ("NVIDIA-GPU".to_owned(), 1);
+        s.task.reservations.generic =
+            vec![shoal_types::spec::GenericResource::Discrete { kind, count }];
+    };
+    assert!(check("device=nvidia.com/gpu=0", reserve).is_err());
+    assert_eq!(check("device=nvidia.com/gpu=all", reserve), Ok(()));
+    assert!(
+        check("device=a.com/gpu=all", |s| option(
+            s,
+            "devices",
+            "a.com/gpu=0"
+        ))
+        .is_ok()
+    );
+    assert!(
+        check("device=a.com/gpu=all", |s| option(
+            s,
+            "devices",
+            "a.com/disk=0"
+        ))
+        .is_err()
+    );
+
+    for is_from_token in [false, true] {
+        let (mut state, mut web) = (state(), spec("shop", "shop_web"));
+        reserve(&mut web);
+        web.extensions.confined = is_from_token.then(Default::default);
+        let (id, spec, at) = (
+            testing::service_id(3),
+            Box::new(web.clone()),
+            Timestamp::EPOCH,
+        );
+        let changes = vec![Change::CreateService { id, spec }];
+        state.apply(Version(2), &Command { at, changes }).unwrap();
+
+        assert_eq!(shop(&[]).service(&state, &web).is_ok(), is_from_token);
+        "shop_other".clone_into(&mut web.name);
+        assert!(shop(&[]).service(&state, &web).is_err());
+    }
+}

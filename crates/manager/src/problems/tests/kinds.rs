@@ -125,6 +125,26 @@ fn single_failures_of_many_replicas_are_no_crash_loop() {
 }
 
 #[test]
+fn a_new_node_that_cannot_run_the_image_of_a_global_service_is_listed() {
+    let mut node = testing::node(4);
+    let mut world = World::new(0, |spec| {
+        spec.mode = ServiceMode::Global;
+        spec.extensions.compose = true;
+        spec.task.placement.platforms = vec![node.description.platform.clone()];
+    });
+    world.assert_healthy();
+
+    node.spec.role = shoal_types::spec::Role::Worker;
+    "aarch64".clone_into(&mut node.description.platform.architecture);
+    world.apply(Change::CreateNode(Box::new(node)));
+    assert!(
+        world
+            .only()
+            .contains("node-4, because its image does not support arm64")
+    );
+}
+
+#[test]
 fn a_task_that_waits_for_the_node_of_a_host_path_names_both() {
     let mut world = World::new(1, |spec| {
         let label = shoal_types::project_files::HOST_PATHS_LABEL.to_owned();

@@ -18,8 +18,7 @@ use super::{
 };
 use crate::{
     draft::Draft,
-    schedule::NodeIndex,
-    schedule::{cdi_devices, platform_names, runs_image},
+    schedule::{NodeIndex, cdi_devices, platform_names, runs_image},
     volumes::{
         fence::tasks_using,
         group::{next_task, node_name},

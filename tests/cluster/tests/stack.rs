@@ -408,7 +408,11 @@ fn each_stack_means_its_own_service(host: &Host) {
     }
     // Nor is it taken for the other's while nothing serves.
     done(host, "docker", "service scale --detach=false shop_app=0");
-    let answer = ask("app");
+    let answer = wait_for(
+        "the task to stop",
+        || ask("app"),
+        |answer| !answer.contains("task: shop_app."),
+    );
     assert!(!answer.contains("task: "), "{answer}");
     done(host, "shoal", "stack rm shop blog");
     gone(host, "shop");

@@ -197,9 +197,14 @@ fn containers_end_as_they_want_when_the_machine_goes_down() {
     let words = "run --detach --pull never --stop-signal USR1 --volume";
     let mut words: Vec<&str> = words.split(' ').collect();
     let volume = format!("{}:/out", host.dir().display());
-    let script = "trap 'sleep 1; echo bye >/out/said; exit' USR1; while :; do sleep 0.1; done";
+    let script = "trap 'sleep 1; echo bye >/out/said; exit' USR1; touch /out/ready; while :; do sleep 0.1; done";
     words.extend([&volume, "busybox:1", "sh", "-c", script]);
     host.docker(&words);
+    wait_for(
+        "the signal handler",
+        || host.dir().join("ready").exists(),
+        |is_set| *is_set,
+    );
     let first = fs::read_to_string(format!("/proc/{0}/task/{0}/children", daemon.0.id())).unwrap();
     let first: u32 = first.split_whitespace().next().unwrap().parse().unwrap();
     cluster_tests::send(first, nix::sys::signal::Signal::SIGTERM);

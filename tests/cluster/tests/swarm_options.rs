@@ -123,8 +123,8 @@ fn networks_come_from_the_pool_and_lead_to_the_other_node(cluster: &Cluster) {
         assert!(open.contains(":7777") && !open.contains(":4789"), "{open}");
     }
     // What is lost on the way is seen to have gone that way.
-    let answer = cluster.client().get(&cluster.url(1, 8080));
-    assert!(answer.is_ok(), "{answer:?}");
+    let answer = || cluster.client().get(&cluster.url(1, 8080));
+    wait_for("the published port", answer, Result::is_ok).unwrap();
 }
 
 /// The id of the node with this hostname: tasks of global services are named by it.

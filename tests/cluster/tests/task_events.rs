@@ -76,7 +76,11 @@ fn events_resume_on_any_manager_and_logs_continue_when_the_leader_is_killed() {
     let leader = cluster.leader(0);
     let (via, node) = ((leader + 1) % 3, (leader + 2) % 3);
     let counter = Counter::start(&cluster, via, node);
-    let before = stored(cluster.host(leader), "--after 0");
+    let before = wait_for(
+        "the task's events",
+        || stored(cluster.host(leader), "--after 0"),
+        |events| events.iter().any(|event| event["Action"] == "running"),
+    );
     let last = before.last().unwrap();
     assert_eq!(
         [&before[0]["Action"], &last["Action"]],

@@ -464,14 +464,19 @@ fn a_ci_job_builds_and_deploys_without_touching_other_images() {
         write("Dockerfile", &format!("FROM busybox:1\n{step}\n"));
         ci.run(&deploy);
     }
+    // The old task may still be stopping.
+    let only_container = |node: usize| {
+        let list = || shoal(cluster.host(node), "ps -q");
+        wait_for("a single container", list, |ids| ids.lines().count() == 1)
+    };
     let running = || {
-        let container = shoal(cluster.host(1), "ps -q");
+        let container = only_container(1);
         try_shoal(cluster.host(1), &format!("exec {container} cat /version")).stdout
     };
     assert_eq!(running(), "2\n");
     ci.run(&format!("{deploy} --rollback"));
     assert_eq!(running(), "1\n");
-    let container = shoal(manager, "ps -q");
+    let container = only_container(0);
     assert_exec_commands_are_hidden(&cluster, &container);
     assert_eq!(shoal(manager, "image inspect -f {{.Id}} shop-web"), admins);
     refused(&ci.try_run(&format!("{deploy} -p blog")), "stack");

@@ -110,6 +110,18 @@ fn an_upgrade_node_by_node_restarts_no_task_and_loses_no_request() {
         &["--replicas", "6", "--publish", "8080:80"],
     );
     let tasks = cluster.wait_running(0, "hello", 6);
+    // A node learns about the tasks of other nodes after they have started.
+    for i in [1, 4] {
+        for task in &tasks {
+            let answer = || {
+                cluster
+                    .client()
+                    .get(&cluster.url(i, 8080))
+                    .unwrap_or_default()
+            };
+            wait_for("each task's answer", answer, |body| body.contains(&task.id));
+        }
+    }
     // Through a manager and through a worker, and so to every task.
     let loads: Vec<Load> = [1, 4]
         .map(|i| Load::start(cluster.client(), SocketAddr::from((cluster.addr(i), 8080))))

@@ -73,6 +73,11 @@ fn environment(env: &mut Vec<String>, args: &UpdateArgs) {
 }
 
 fn mounts(mounts: &mut Vec<Mount>, args: &UpdateArgs) -> Result {
+    // A new order would replace the tasks.
+    if args.mount_add.is_empty() && args.mount_rm.is_empty() {
+        return Ok(());
+    }
+
     let mut by_target = BTreeMap::new();
     for mount in &args.mount_add {
         if by_target
@@ -96,6 +101,10 @@ fn mounts(mounts: &mut Vec<Mount>, args: &UpdateArgs) -> Result {
 }
 
 fn ulimits(limits: &mut Vec<Ulimit>, args: &UpdateArgs) {
+    if args.ulimit_add.is_empty() && args.ulimit_rm.is_empty() {
+        return;
+    }
+
     limits.retain(|limit| !args.ulimit_rm.iter().any(|entry| key(entry) == limit.name));
     let all = limits
         .drain(..)

@@ -86,7 +86,7 @@ pub(crate) struct UpdateArgs {
     /// Run the router only on the nodes that match a constraint; "" selects all nodes
     #[arg(long, value_name = "list")]
     nodes: Vec<String>,
-    /// How long a client may pause while it sends or receives a body (default 30s)
+    /// How long a client may pause while it sends or receives a body (default 60s)
     #[arg(long, value_name = "duration")]
     stall_timeout: Option<GoDuration>,
     /// Create routes from the Traefik labels of services

@@ -29,6 +29,13 @@ pub(crate) enum Failure {
     TooLarge,
     #[error("too many login attempts; try again later")]
     TooManyLogins,
+    /// Holds the seconds until the client may send a request.
+    #[error("too many requests; try again later")]
+    RateLimited(u32),
+    #[error("the authentication service is unavailable")]
+    AuthUnavailable,
+    #[error("the TLS handshake with the service failed")]
+    Handshake,
     #[error("failed to connect to the service")]
     Unreachable,
     #[error("the service closed the connection without a response")]
@@ -53,9 +60,13 @@ impl Failure {
             Self::Connect => StatusCode::NOT_IMPLEMENTED,
             Self::BodyTimeout => StatusCode::REQUEST_TIMEOUT,
             Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
-            Self::TooManyLogins => StatusCode::TOO_MANY_REQUESTS,
-            Self::Unreachable | Self::Unanswered | Self::BadResponse => StatusCode::BAD_GATEWAY,
-            Self::NoBackend | Self::Overloaded => StatusCode::SERVICE_UNAVAILABLE,
+            Self::TooManyLogins | Self::RateLimited(_) => StatusCode::TOO_MANY_REQUESTS,
+            Self::Unreachable | Self::Handshake | Self::Unanswered | Self::BadResponse => {
+                StatusCode::BAD_GATEWAY
+            }
+            Self::NoBackend | Self::AuthUnavailable | Self::Overloaded => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
             Self::Timeout => StatusCode::GATEWAY_TIMEOUT,
         }
     }

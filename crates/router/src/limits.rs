@@ -7,8 +7,6 @@ use std::time::Duration;
 pub(crate) const HEAD_SIZE: usize = 64 * 1024;
 /// The most concurrent streams on one HTTP/2 connection.
 pub(crate) const STREAMS: u32 = 100;
-/// The request bytes that one HTTP/2 connection may buffer.
-pub(crate) const RECEIVE_WINDOW: u32 = 512 * 1024;
 /// The largest request body that is kept for a retry.
 pub(crate) const REPLAY_SIZE: usize = 64 * 1024;
 /// The most attempts to forward one request.
@@ -56,7 +54,7 @@ impl Default for Limits {
             head: Duration::from_secs(10),
             idle: Duration::from_secs(75),
             shutdown_idle: Duration::from_secs(5),
-            stall: Duration::from_secs(30),
+            stall: Duration::from_mins(1),
             hold: Duration::from_secs(30),
             held: 1000,
         }

@@ -12,19 +12,42 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::{LocalSet, spawn_blocking};
 
+use crate::backend::tls::{self, Stream};
 use crate::backend::{framing, http2};
 use crate::client::upload::Reader;
 
 /// Sends `GET path` on `stream` and returns the response's status. The caller applies a timeout.
-pub async fn probe(mut stream: TcpStream, host: &str, path: &str, h2c: bool) -> io::Result<u16> {
-    HeaderValue::from_str(host).map_err(io::Error::other)?;
-    let uri = Uri::builder().scheme("http").authority(host);
+///
+/// The request claims to have arrived over HTTPS. An application that insists on HTTPS would
+/// otherwise redirect it without checking its own health.
+pub async fn probe(
+    socket: TcpStream,
+    host: &str,
+    path: &str,
+    h2c: bool,
+    use_tls: bool,
+) -> io::Result<u16> {
+    let forwarded_host = HeaderValue::from_str(host).map_err(io::Error::other)?;
+    let scheme = if use_tls { "https" } else { "http" };
+    let uri = Uri::builder().scheme(scheme).authority(host);
     let uri = uri.path_and_query(path).build().map_err(io::Error::other)?;
+
+    let mut stream = if use_tls {
+        tls::handshake(socket, host, h2c).await?
+    } else {
+        Stream::Left(socket)
+    };
     if h2c {
-        return probe_http2(stream, uri).await;
+        return probe_http2(stream, uri, forwarded_host).await;
     }
-    let request = format!("GET {path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n");
+
+    let request = format!(
+        "GET {path} HTTP/1.1\r\nhost: {host}\r\nx-forwarded-host: {host}\r\n\
+         x-forwarded-proto: https\r\nconnection: close\r\n\r\n"
+    );
     stream.write_all(request.as_bytes()).await?;
+    stream.flush().await?;
+
     let mut input = BytesMut::with_capacity(4096);
     while stream.read_buf(&mut input).await? > 0 {
         while let Some(head) = framing::parse_head(&mut input, false).map_err(io::Error::other)? {
@@ -37,12 +60,15 @@ pub async fn probe(mut stream: TcpStream, host: &str, path: &str, h2c: bool) -> 
 }
 
 /// The router's HTTP/2 client is not `Send`, so it runs on a blocking thread until the caller leaves.
-async fn probe_http2(stream: TcpStream, uri: Uri) -> io::Result<u16> {
+async fn probe_http2(stream: Stream, uri: Uri, host: HeaderValue) -> io::Result<u16> {
     let (_waiting, cancelled) = oneshot::channel::<()>();
     let status = spawn_blocking(move || {
         let exchange = pin!(async {
             let mut request = Request::new(Reader::default());
             *request.uri_mut() = uri;
+            let headers = request.headers_mut();
+            headers.insert("x-forwarded-host", host);
+            headers.insert("x-forwarded-proto", HeaderValue::from_static("https"));
             let response = http2::handshake(stream)
                 .await?
                 .send_request(request)

@@ -7,8 +7,10 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use crate::access_log::AccessLog;
+use crate::client::window::Budget;
 use crate::limits::Limits;
 use crate::routing::group::Group;
+use crate::routing::rate::Limiter;
 use crate::routing::snapshot::Snapshot;
 use crate::routing::target::Target;
 use crate::table::{Backend, Status, Table};
@@ -26,6 +28,8 @@ pub(crate) struct Shared {
     pub(crate) access_log: Option<AccessLog>,
     pub(crate) snapshot: watch::Sender<Arc<Snapshot>>,
     pub(crate) status_changed: Arc<Notify>,
+    pub(crate) rates: Limiter,
+    pub(crate) windows: Budget,
     /// The backends of the table, and removed backends that had open requests at the last swap.
     targets: Mutex<HashMap<Backend, Arc<Target>>>,
     held: Mutex<HashMap<(String, String), Held>>,
@@ -38,6 +42,8 @@ impl Shared {
             access_log,
             snapshot: watch::Sender::default(),
             status_changed: Arc::default(),
+            rates: Limiter::default(),
+            windows: Budget::new(limits.connections),
             targets: Mutex::default(),
             held: Mutex::default(),
         }

@@ -46,7 +46,8 @@ pub struct Listener {
 pub struct Route {
     /// Identifies the route's owner in [`Status::wanted`]. Several routes may have the same ID.
     pub id: String,
-    /// A lowercase host name. `*.example.com` matches all names below `example.com`.
+    /// A lowercase host name. `*.example.com` matches all names below `example.com`,
+    /// and `*` matches the hosts that have no other route.
     pub host: String,
     /// A prefix of whole path segments. An empty path and `/` match all paths.
     pub path: String,
@@ -72,6 +73,37 @@ pub struct Route {
     pub timeout: Option<Duration>,
     /// The backends that are ready. While there are none, requests are held.
     pub backends: Vec<Backend>,
+    /// Whether responses are compressed with gzip or zstd.
+    pub compress: bool,
+    /// Response headers that replace those of the backend. An empty value only removes them.
+    pub headers: Vec<(String, String)>,
+    /// The value of `Strict-Transport-Security` in responses to HTTPS requests.
+    pub hsts: Option<String>,
+    /// Whether `Authorization` is removed from forwarded requests.
+    pub hide_password: bool,
+    /// If set, this check replaces `auth`.
+    pub forward_auth: Option<ForwardAuth>,
+    pub rate: Option<Rate>,
+}
+
+/// A server that admits a request by answering its head with a 2xx status.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ForwardAuth {
+    /// The server's ID, protocol, timeout and backends. With `None`, nobody is admitted.
+    pub service: Option<Box<Route>>,
+    /// The path and query to request.
+    pub path: String,
+    /// The headers of the answer that replace those of the request.
+    pub headers: Vec<String>,
+}
+
+/// A limit on the requests of one client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Rate {
+    /// The average time between two requests.
+    pub interval: Duration,
+    /// The most requests at once.
+    pub burst: u32,
 }
 
 /// A server that receives requests.
@@ -80,6 +112,9 @@ pub struct Backend {
     /// Identifies the backend in [`Status::busy`] and in sticky cookies.
     pub id: String,
     pub address: SocketAddr,
+    /// Set if the backend speaks TLS: the server name to send, unless it is a wildcard.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tls: Option<String>,
 }
 
 /// The certificate for one host name or wildcard.

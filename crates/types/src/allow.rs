@@ -60,6 +60,8 @@ pub enum Allow {
     OomScoreAdj,
     /// Use the device with this path or CDI name.
     Device(String),
+    /// Name this service of another stack in `forward-auth=`.
+    ForwardAuth(String),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -124,7 +126,7 @@ impl FromStr for Allow {
 
     fn from_str(text: &str) -> Result<Self, ParseAllowError> {
         const ANY: &str = "exec, discover, subnet, security-opt, oom-score-adj, or KEY=VALUE with the key bind, volume, \
-                           volume-driver, network, alias, secret, config, image, host, cap, device, sysctl, port or log-driver";
+                           volume-driver, network, alias, secret, config, image, host, forward-auth, cap, device, sysctl, port or log-driver";
         let error = |expected| ParseAllowError {
             text: text.chars().take(100).collect(),
             expected,
@@ -155,9 +157,12 @@ impl FromStr for Allow {
             "config" => Ok(Self::Config(name)),
             "image" if crate::image::repository_of(value) == value => Ok(Self::Image(name)),
             "image" => Err(error("a repository without a tag or digest")),
-            "host" if value.starts_with("*.") => Ok(Self::Host(name.to_lowercase())),
+            "forward-auth" => Ok(Self::ForwardAuth(name)),
+            "host" if value == "*" || value.starts_with("*.") => {
+                Ok(Self::Host(name.to_lowercase()))
+            }
             "host" => Err(error(
-                "a wildcard such as *.example.com; other hosts need no exception",
+                "a wildcard such as *.example.com or *; other hosts need no exception",
             )),
             "cap" => {
                 let allow = Self::capability(value);
@@ -197,6 +202,7 @@ impl fmt::Display for Allow {
             Self::Secret(name) => write!(f, "secret={name}"),
             Self::Config(name) => write!(f, "config={name}"),
             Self::Image(name) => write!(f, "image={name}"),
+            Self::ForwardAuth(name) => write!(f, "forward-auth={name}"),
             Self::Host(name) => write!(f, "host={name}"),
             Self::Capability(name) => write!(f, "cap={name}"),
             Self::Device(name) => write!(f, "device={name}"),
@@ -222,6 +228,9 @@ impl From<Allow> for String {
         // An older manager could not read a token that has this exception.
         if matches!(allow, Allow::Device(_)) {
             format::require_level(FeatureLevel::PROJECTS);
+        }
+        if matches!(allow, Allow::ForwardAuth(_)) || allow == Allow::Host("*".to_owned()) {
+            format::require_level(FeatureLevel::HOSTING);
         }
         allow.to_string()
     }

@@ -7,7 +7,7 @@ use shoal_api_types::{
     convert::{kept_spec, options},
     wire::{self, NetworkCreate, SecretSpec, ServiceSpec},
 };
-use shoal_types::spec::{Constraint, check_name};
+use shoal_types::spec::{Constraint, Route, check_name};
 
 use super::{
     compose::{Condition, FileObject, Ignored, Loaded, Project, Service},
@@ -183,7 +183,8 @@ impl Desired {
             DataKind::Config => &service.configs,
         });
         let routes = self.routes().filter(|_| matches!(kind, DataKind::Secret));
-        let of_routes = routes.flat_map(|text| text.split(',').filter_map(route::secret_option));
+        let of_routes =
+            routes.flat_map(|text| Route::fields(text).filter_map(route::secret_option));
         used.map(|file| file.source.as_str())
             .chain(of_routes.map(|(_, name)| name))
             .filter(|name| !self.data(kind).iter().any(|spec| spec.name == *name))

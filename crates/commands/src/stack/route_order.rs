@@ -1,15 +1,15 @@
 //! Orders the services of a deployment so that the cluster accepts their routes.
 
 use shoal_api_types::{
-    convert::options,
+    convert::{options, traefik},
     wire::{Service, ServiceSpec},
 };
-use shoal_types::spec::Route;
+use shoal_types::spec::{Route, stack_of};
 
 use super::desired::DesiredService;
 
 /// Moves a service behind the services that still hold one of its routes, because those must first drop the route or get a
-/// weight. `depends_on` takes precedence.
+/// weight, and behind the services of its `forward-auth=`. `depends_on` takes precedence.
 pub(super) fn apply(services: &mut Vec<DesiredService>, existing: &[Service]) {
     let routes = |spec: &ServiceSpec| options::routes(&spec.labels).unwrap_or_default();
     let held: Vec<_> = existing
@@ -27,12 +27,26 @@ pub(super) fn apply(services: &mut Vec<DesiredService>, existing: &[Service]) {
         };
         let is_free = |service: &DesiredService| {
             let mut dependencies = service.depends_on.iter();
-            !dependencies.any(|other| is_pending(&other.service)) && !waits_for_route(service)
+            !dependencies.any(|other| is_pending(&other.service))
+                && !waits_for_route(service)
+                && !auth_services(&service.spec).iter().any(is_pending)
         };
         let next = services.iter().position(is_free);
         ordered.push(services.remove(next.unwrap_or(0)));
     }
     *services = ordered;
+}
+
+/// Returns the names of the other services that the `forward-auth=` options of `spec` may mean.
+fn auth_services(spec: &ServiceSpec) -> Vec<String> {
+    let stack = stack_of(&spec.labels).unwrap_or_default();
+    let routes = [options::routes(&spec.labels), traefik::routes(&spec.labels)];
+    let routes = routes.into_iter().flatten().flatten();
+    routes
+        .filter_map(|route| route.proxy.forward_auth)
+        .flat_map(|auth| [format!("{stack}_{}", auth.service), auth.service])
+        .filter(|name| *name != spec.name)
+        .collect()
 }
 
 fn conflict(held: &[Route], wanted: &[Route]) -> bool {

@@ -5,12 +5,12 @@ use shoal_types::{
     Allow,
     object::{Kind, kind},
     spec::{
-        ContainerSpec, EndpointSpec, Isolation, LogDriver, NetworkAttachmentSpec, Privileges,
-        Route, STACK_LABEL, SeccompMode, ServiceSpec, TaskSpec, stack_of,
+        ContainerSpec, EndpointSpec, ForwardAuth, Isolation, LogDriver, NetworkAttachmentSpec,
+        Privileges, ProxyOptions, Route, STACK_LABEL, SeccompMode, ServiceSpec, TaskSpec, stack_of,
     },
 };
 
-use super::rules::{Checked, Confinement, Labels, Refusal};
+use super::rules::{Checked, Confinement, Labels, Refusal, has_prefix};
 
 /// The capabilities that every container has. Adding one again after `--cap-drop ALL` needs no exception.
 const DEFAULT_CAPABILITIES: &str = "AUDIT_WRITE CHOWN DAC_OVERRIDE FOWNER FSETID KILL MKNOD NET_BIND_SERVICE NET_RAW SETFCAP \
@@ -260,7 +260,38 @@ impl Confinement<'_> {
             drain: _,
             idle: _,
             share: _,
+            proxy:
+                ProxyOptions {
+                    compress: _,
+                    // The stack's own tasks can send any response header.
+                    headers: _,
+                    hsts: _,
+                    hsts_subdomains: _,
+                    hsts_preload: _,
+                    tls: _,
+                    allow_http: _,
+                    hide_password: _,
+                    forward_auth,
+                    forward_auth_headers: _,
+                    rate: _,
+                    burst: _,
+                },
         } = route;
+        // The router's request bypasses the `auth=` and `allow=` of the service that it asks.
+        if let Some(ForwardAuth { service: name, .. }) = forward_auth {
+            let is_own = match state.service_named(name) {
+                Some(service) => self.owns(&service.spec.labels),
+                None => has_prefix(name, self.stack) && !self.has_longer_prefix(state, name),
+            };
+            if !is_own {
+                let needed = Allow::ForwardAuth(name.clone());
+                self.require(
+                    &needed,
+                    "Labels",
+                    "send requests to a service outside the stack",
+                )?;
+            }
+        }
         if host.starts_with('*') {
             let needed = Allow::Host(host.clone());
             self.require(&needed, "Labels", "route a wildcard host")?;

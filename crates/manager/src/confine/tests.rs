@@ -242,6 +242,13 @@ fn each_refusal_names_the_exception_that_lifts_it() {
         ("secret=shop_lookalike", |s| {
             route(s, "a.example.com:80,cert=shop_lookalike");
         }),
+        ("host=*", |s| route(s, "*:80")),
+        ("forward-auth=blog_web", |s| {
+            route(s, "a.example.com:80,forward-auth=blog_web");
+        }),
+        ("forward-auth=shop_eu_new", |s| {
+            route(s, "a.example.com:80,forward-auth=shop_eu_new");
+        }),
         ("host=*.example.com", |s| route(s, "*.example.com:80")),
         ("alias=example.com", |s| {
             s.task.container.hostname = "example.com".to_owned();

@@ -79,9 +79,17 @@ pub(super) fn validate(state: &State, id: Option<ServiceId>, spec: &ServiceSpec)
         if let Some(problem) = problem {
             return Err(invalid(route, problem));
         }
+        if route.level() > FeatureLevel::ROUTES {
+            state.admit(route.level())?;
+        }
         // A certificate that has expired must not block other updates of its service.
         if stored.contains(route) {
             continue;
+        }
+        // An undo may restore this service before its authentication service.
+        let previous = id.and_then(|id| state.service(&id)?.previous.as_ref());
+        if !previous.is_some_and(|previous| previous.spec.extensions.routes.contains(route)) {
+            check_forward_auth(state, spec, route)?;
         }
         if let Some(own) = &route.cert {
             // Services switch to a new secret one after the other, so those that still have this service's old one are ignored.
@@ -120,6 +128,36 @@ pub(super) fn validate(state: &State, id: Option<ServiceId>, spec: &ServiceSpec)
         }
     }
     Ok(state.check_routes(id, spec)?)
+}
+
+/// Checks that routers can reach the authentication service of `route`, which belongs to `spec`.
+fn check_forward_auth(state: &State, spec: &ServiceSpec, route: &Route) -> Checked {
+    let Some(auth) = &route.proxy.forward_auth else {
+        return Ok(());
+    };
+    let (name, port) = (&auth.service, auth.port);
+    let named = if name.eq_ignore_ascii_case(&spec.name) {
+        Some(spec)
+    } else {
+        state
+            .service_named(name)
+            .map(|service| -> &ServiceSpec { &service.spec })
+    };
+
+    let problem = match named {
+        Some(named) if auth.is_served_by(named) => return Ok(()),
+        Some(_) => format!(
+            "has no route to port {port}: correct the port, or add a route such as login.example.com:{port} to that service"
+        ),
+        None => {
+            "does not exist: create it first, or write STACK_SERVICE for a service of another stack"
+                .to_owned()
+        }
+    };
+    Err(invalid(
+        route,
+        format!("service {name} of forward-auth= {problem}"),
+    ))
 }
 
 /// Checks that the routes which use the name of `new` can use its content.

@@ -6,6 +6,7 @@ use shoal_raft_store::State;
 use shoal_types::{
     Timestamp,
     object::{Service, kind},
+    spec::Route,
 };
 
 use super::{
@@ -39,6 +40,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
         let mut tasks = state.tasks_of(service.id);
         let answers = service.extensions.asleep || tasks.any(|task| is_running(state, task));
         for route in &service.spec.extensions.routes {
+            check_forward_auth(findings, service, route);
             if route.redirect.is_none() {
                 urls.entry(route.url()).or_insert((service, false)).1 |= answers;
             }
@@ -65,6 +67,29 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     }
     if let Some(secret) = default_certificate(state) {
         check_own(findings, None, "default", &secret.name);
+    }
+}
+
+/// Reports a route that refuses all requests, because its authentication service is gone. If that
+/// service only lacks tasks, its own route is reported.
+fn check_forward_auth(findings: &mut Findings<'_>, service: &Service, route: &Route) {
+    if let Some(auth) = &route.proxy.forward_auth
+        && findings.state.auth_service(auth).is_none()
+    {
+        let (name, port) = (&auth.service, auth.port);
+        let message = format!(
+            "refuses all requests: forward-auth= needs service {name} with a route to port {port}"
+        );
+        let command = "shoal route ls".to_owned();
+        findings
+            .add(
+                ProblemKind::RouteUnavailable,
+                &route.url(),
+                &message,
+                command,
+            )
+            .affects(service)
+            .delay(DELAY);
     }
 }
 

@@ -116,5 +116,6 @@ fn backend(state: &State, route: &Route, task: &Task) -> Option<RouteBackend> {
         network: attachment.network,
         addr: attachment.addr,
         port: own.map_or(route.port, |own| own.port),
+        tls: own.map_or(route.proxy.tls, |own| own.tls),
     })
 }

@@ -50,10 +50,14 @@ fn secret(n: u8, data: &str) -> Secret {
 
 impl Cluster {
     fn new(nodes: u32) -> Self {
+        Self::with_level(nodes, FeatureLevel::ROUTES)
+    }
+
+    fn with_level(nodes: u32, level: FeatureLevel) -> Self {
         let mut changes = testing::cluster_changes();
         changes.extend((1..=nodes).map(|n| {
             let mut node = testing::node(n);
-            node.description.extensions.feature_level = FeatureLevel::ROUTES;
+            node.description.extensions.feature_level = level;
             Change::CreateNode(Box::new(node))
         }));
         let mut cluster = Self {
@@ -452,4 +456,41 @@ fn an_idle_service_sleeps_and_a_request_wakes_it() {
         1,
         "an update wakes the service"
     );
+}
+
+#[test]
+fn proxy_options_are_refused_while_a_node_would_ignore_them() {
+    for route in ["a.test:80,rate=1/s", "*:80"] {
+        let write = |level| Cluster::with_level(1, level).write(1, spec("web", &[route]));
+        assert!(write(FeatureLevel::PROJECTS).is_err(), "{route}");
+        write(FeatureLevel::HOSTING).unwrap();
+    }
+}
+
+#[test]
+fn the_catch_all_host_has_one_owner_and_claims_no_other_host() {
+    let mut cluster = Cluster::with_level(1, FeatureLevel::HOSTING);
+    cluster.write(1, spec("a_web", &["a.test:80"])).unwrap();
+    cluster.write(2, spec("b_web", &["*:80"])).unwrap();
+    cluster.write(3, spec("c_web", &["*.c.test:80"])).unwrap();
+
+    cluster.refuses(4, spec("d_web", &["*/path:80"]), "stack b");
+}
+
+#[test]
+fn forward_auth_needs_a_service_with_a_route_to_the_port() {
+    let mut cluster = Cluster::with_level(1, FeatureLevel::HOSTING);
+    let web = || spec("web", &["a.test:80,forward-auth=login:81"]);
+    cluster.refuses(1, web(), "does not exist");
+
+    cluster.write(2, spec("login", &["b.test:80"])).unwrap();
+    cluster.refuses(1, web(), "no route to port 81");
+
+    cluster.write(2, spec("login", &["b.test:81"])).unwrap();
+    cluster.write(1, web()).unwrap();
+
+    // The previous spec can be restored before its authentication service.
+    cluster.write(2, spec("login", &[])).unwrap();
+    cluster.write(1, spec("web", &[])).unwrap();
+    cluster.write(1, web()).unwrap();
 }

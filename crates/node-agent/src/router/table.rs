@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
 
-use shoal_router::table::{Backend, Certificate, Challenge, Cidr, Listener, Route, Secret, Table};
+use shoal_router::table::{
+    Backend, Certificate, Challenge, Cidr, ForwardAuth, Listener, Rate, Route, Secret, Table,
+};
 use shoal_types::{
     NetworkId, NodeId, ServiceId,
     object::{AcmeChallenge, CertifiedKey},
@@ -69,8 +71,10 @@ impl Target {
         };
         for service in &router.services {
             for assigned in &service.routes {
-                let backends = self.backends(router, &assigned.backends);
-                table.routes.push(route(service.id, assigned, backends));
+                table.routes.push(Route {
+                    forward_auth: self.forward_auth(router, &assigned.route.proxy),
+                    ..route(service.id, assigned, self.backends(router, assigned))
+                });
             }
         }
         for entry in &router.certificates {
@@ -94,9 +98,39 @@ impl Target {
         table
     }
 
+    /// Finds the route through which the router reaches an authentication service.
+    fn forward_auth(
+        &self,
+        router: &RouterAssignment,
+        proxy: &spec::ProxyOptions,
+    ) -> Option<ForwardAuth> {
+        let auth = proxy.forward_auth.as_ref()?;
+        let mut services = router.services.iter();
+        let service = services.find(|service| service.name.eq_ignore_ascii_case(&auth.service));
+        let service = service.and_then(|service| {
+            let assigned = service
+                .routes
+                .iter()
+                .find(|own| own.route.port == auth.port)?;
+            Some(Box::new(Route {
+                id: service.id.to_string(),
+                h2c: assigned.route.h2c,
+                timeout: assigned.route.timeout,
+                backends: self.backends(router, assigned),
+                ..Route::default()
+            }))
+        });
+
+        Some(ForwardAuth {
+            service,
+            path: auth.path.clone(),
+            headers: proxy.forward_auth_headers.clone(),
+        })
+    }
+
     /// Returns the reachable backends. If all are on unresponsive nodes, all are kept, because the fault may be on this node.
-    fn backends(&self, router: &RouterAssignment, assigned: &[RouteBackend]) -> Vec<Backend> {
-        let usable = assigned.iter().filter(|backend| {
+    fn backends(&self, router: &RouterAssignment, assigned: &RouteAssignment) -> Vec<Backend> {
+        let usable = assigned.backends.iter().filter(|backend| {
             router.addresses.contains_key(&backend.network)
                 && !self.gone.contains(&(backend.network, backend.addr))
         });
@@ -107,6 +141,7 @@ impl Target {
             .map(|backend| Backend {
                 id: backend.task.to_string(),
                 address: (backend.addr, backend.port).into(),
+                tls: backend.tls.then(|| assigned.route.host.clone()),
             })
             .collect()
     }
@@ -114,22 +149,33 @@ impl Target {
 
 fn route(service: ServiceId, assigned: &RouteAssignment, backends: Vec<Backend>) -> Route {
     let route = &assigned.route;
+    let proxy = &route.proxy;
     // Without its htpasswd file, a route with `auth` admits nobody.
     let users = || Secret(assigned.users.clone().unwrap_or_default().0);
     Route {
         id: service.to_string(),
         host: route.host.clone(),
         path: route.path.clone(),
-        https: route.https,
+        https: route.https && !proxy.allow_http,
         strip: route.strip,
         h2c: route.h2c,
         sticky: route.sticky,
         weight: route.weight,
         redirect: route.redirect.clone(),
-        auth: route.auth.is_some().then(users),
+        // A worker of an older release ignores `forward_auth`, so it must admit nobody.
+        auth: (route.auth.is_some() || proxy.forward_auth.is_some()).then(users),
         allow: cidrs(&route.allow),
         max_body: route.body,
         timeout: route.timeout,
+        compress: proxy.compress,
+        headers: proxy.headers.clone(),
+        hsts: proxy.hsts_header(),
+        hide_password: proxy.hide_password,
+        forward_auth: None,
+        rate: proxy.rate.map(|rate| Rate {
+            interval: rate.period / rate.requests.max(1),
+            burst: proxy.burst.unwrap_or(rate.requests),
+        }),
         backends,
     }
 }
@@ -169,6 +215,7 @@ mod tests {
             network: NetworkId::from_random([1; 17]),
             addr: Ipv4Addr::new(10, 0, 0, n),
             port: u16::from(n),
+            tls: false,
         }
     }
 
@@ -211,6 +258,19 @@ mod tests {
         assert_eq!(ports(&[], &[]), [1, 2, 3]);
         assert_eq!(ports(&[1], &[2]), [3]);
         assert_eq!(ports(&[1], &[2, 3]), [2, 3]);
+    }
+
+    #[test]
+    fn forward_auth_uses_the_named_service_and_closes_the_route_in_older_workers() {
+        for (address, backends) in [("web:80", Some(1)), ("web:81", None), ("other:80", None)] {
+            let route = spec::Route::parse("", &format!("a.test:80,forward-auth={address}"));
+            let router = assignment(route.unwrap(), vec![backend(1)]);
+            let route = Target::default().table(&router).routes.remove(0);
+
+            assert_eq!(route.auth, Some(Secret::default()));
+            let service = route.forward_auth.unwrap().service;
+            assert_eq!(service.map(|service| service.backends.len()), backends);
+        }
     }
 
     #[test]

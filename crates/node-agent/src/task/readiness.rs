@@ -151,7 +151,7 @@ async fn check(pid: u32, addr: Ipv4Addr, route: &TaskRoute) -> Result<(), NotRea
         let Some(path) = &route.ready else {
             return Ok(None);
         };
-        let status = shoal_router::probe(stream, &route.host, path, route.h2c).await?;
+        let status = shoal_router::probe(stream, &route.host, path, route.h2c, route.tls).await?;
         Ok((status >= 400).then(|| (path.clone(), status)))
     };
     let result = time::timeout(ATTEMPT_TIMEOUT, request).await;

@@ -48,6 +48,7 @@ impl Exchange {
         pool: Rc<Pool>,
         request: &Outgoing<'_>,
         body: Reader,
+        keep_alive: bool,
     ) -> Self {
         let parts = &request.head.parts;
         let output = &mut connection.output;
@@ -59,6 +60,7 @@ impl Exchange {
             output.extend_from_slice(query.as_bytes());
         }
         output.extend_from_slice(b" HTTP/1.1\r\n");
+        let first_header = output.len();
         put_header(output, "host", request.authority.as_bytes());
         request.headers(&mut |name, value| put_header(output, name, value));
         let length = body.length();
@@ -75,10 +77,11 @@ impl Exchange {
         let credentials = parts.headers.get(AUTHORIZATION);
         let private = starts_with(credentials, "ntlm") || starts_with(credentials, "negotiate");
         // A server that ignores the body of a GET would read it as the next request.
-        let reusable = !private && (expects_body || !has_body);
+        let reusable = keep_alive && !private && (expects_body || !has_body);
         if let Some(protocol) = upgrade {
-            put_header(output, "connection", b"upgrade");
+            put_header(output, "connection", b"Upgrade");
             put_header(output, "upgrade", protocol.as_bytes());
+            capitalize_names(&mut output[first_header..]);
         } else if !reusable {
             put_header(output, "connection", b"close");
         }
@@ -170,6 +173,8 @@ impl Exchange {
                 }
             }
             if output.is_empty() {
+                // TLS has its own buffer. After an error, the next read fails too.
+                let _ = Pin::new(&mut *stream).poll_flush(cx);
                 return Ok(());
             }
             match Pin::new(&mut *stream).poll_write(cx, output) {
@@ -222,6 +227,20 @@ impl Exchange {
     /// Returns the connection after a 101 response.
     pub(crate) fn into_tunnel(self) -> Option<Box<Connection>> {
         self.connection
+    }
+}
+
+/// Spells the names in header lines as RFC 6455 does. Some WebSocket servers accept nothing else.
+fn capitalize_names(lines: &mut [u8]) {
+    for line in lines.split_mut(|&byte| byte == b'\n') {
+        let end = line.iter().position(|&byte| byte == b':').unwrap_or(0);
+        for word in line[..end].split_mut(|&byte| byte == b'-') {
+            if *word == *b"websocket" {
+                word.copy_from_slice(b"WebSocket");
+            } else if let Some(first) = word.first_mut() {
+                first.make_ascii_uppercase();
+            }
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Requests to backends that speak HTTP/2 without TLS.
+//! Requests to backends that speak HTTP/2.
 
 use std::cell::RefCell;
 use std::error::Error;
@@ -14,13 +14,13 @@ use http::{Request, Response, Version};
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 use tokio::task::spawn_local;
 use tokio::time::Instant;
 
 use super::connection::connect;
 use super::pool::IDLE_TIMEOUT;
+use super::tls::Stream;
 use crate::client::request::Outgoing;
 use crate::client::upload::{Reader, Upload};
 use crate::failure::Failure;
@@ -70,7 +70,7 @@ impl Pool {
         if target.backoff(now).is_some() {
             return Err(Failure::Unreachable);
         }
-        let sender = handshake(connect(target).await?)
+        let sender = handshake(connect(target, true).await?)
             .await
             .or(Err(Failure::Unreachable))?;
         let channel = Rc::new(sender);
@@ -104,7 +104,7 @@ impl Pool {
 }
 
 /// Starts an HTTP/2 connection as a local task.
-pub(crate) async fn handshake(stream: TcpStream) -> hyper::Result<SendRequest<Reader>> {
+pub(crate) async fn handshake(stream: Stream) -> hyper::Result<SendRequest<Reader>> {
     // The connection's window covers all streams, so a slow client blocks only its own stream.
     let (sender, connection) = Builder::new(Executor)
         .initial_stream_window_size(STREAM_WINDOW)
@@ -120,13 +120,15 @@ pub(crate) async fn handshake(stream: TcpStream) -> hyper::Result<SendRequest<Re
 /// Sends a request and waits for the response head.
 pub(crate) async fn send(
     channel: &Channel,
+    tls: bool,
     outgoing: &Outgoing<'_>,
     body: Reader,
     upload: &Upload,
     timeout: Duration,
 ) -> Result<Response<Incoming>, Failure> {
     let parts = &outgoing.head.parts;
-    let mut uri = ["http://", outgoing.authority, outgoing.path].concat();
+    let scheme = if tls { "https://" } else { "http://" };
+    let mut uri = [scheme, outgoing.authority, outgoing.path].concat();
     if let Some(query) = parts.uri.query() {
         uri.extend(["?", query]);
     }

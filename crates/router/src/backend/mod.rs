@@ -5,3 +5,5 @@ pub(crate) mod framing;
 pub(crate) mod http1;
 pub(crate) mod http2;
 pub(crate) mod pool;
+pub(crate) mod reuse;
+pub(crate) mod tls;

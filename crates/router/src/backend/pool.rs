@@ -7,12 +7,13 @@ use foldhash::HashMap;
 use tokio::time::Instant;
 
 use super::connection::Connection;
+use crate::routing::target::Target;
 
 /// How long an unused connection stays open.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest idle time before a request that cannot be retried. Servers close idle connections
 /// after as little as two seconds, and a request that crosses the close is lost.
-const SAFE_IDLE: Duration = Duration::from_secs(1);
+pub(crate) const SAFE_IDLE: Duration = Duration::from_secs(1);
 
 pub(crate) struct Pool {
     /// The connections of each backend, the most recently used last.
@@ -32,18 +33,21 @@ impl Pool {
 
     pub(crate) fn take(
         &self,
-        serial: u64,
+        target: &Target,
         can_retry: bool,
         now: Instant,
     ) -> Option<Box<Connection>> {
         let mut idle = self.idle.borrow_mut();
-        let connections = idle.get_mut(&serial)?;
+        let connections = idle.get_mut(&target.serial)?;
         loop {
-            let connection =
+            let mut connection =
                 connections.pop_if(|last| can_retry || now < last.idle_since + SAFE_IDLE)?;
             self.room.update(|room| room + 1);
             if connection.is_usable() {
                 return Some(connection);
+            }
+            if connection.responses == 1 && now < connection.idle_since + SAFE_IDLE {
+                target.reuse.record_close(now);
             }
         }
     }
@@ -51,6 +55,7 @@ impl Pool {
     pub(crate) fn put(&self, mut connection: Box<Connection>) {
         if let Some(room) = self.room.get().checked_sub(1) {
             self.room.set(room);
+            connection.responses += 1;
             connection.shrink();
             connection.idle_since = Instant::now();
             let mut idle = self.idle.borrow_mut();
@@ -68,7 +73,7 @@ impl Pool {
     pub(crate) fn prune(&self, now: Instant) {
         self.idle.borrow_mut().retain(|_, connections| {
             let before = connections.len();
-            connections.retain(|idle| now < idle.idle_since + IDLE_TIMEOUT && idle.is_usable());
+            connections.retain_mut(|idle| now < idle.idle_since + IDLE_TIMEOUT && idle.is_usable());
             self.room.update(|room| room + before - connections.len());
             !connections.is_empty()
         });

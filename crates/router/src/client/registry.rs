@@ -36,6 +36,11 @@ pub(crate) struct Client {
     /// Set by a response body when it is polled: whether it returned a frame. If it did, and the
     /// task then yields, the response is waiting for the client to receive.
     pub(crate) returned_frame: Cell<Option<bool>>,
+    /// The longest `timeout` among the routes that the connection has used. The client may stop
+    /// sending or reading a body for that long.
+    pub(crate) pause: Cell<Duration>,
+    /// The HTTP/2 request bytes that were forwarded since the connection's task last ran.
+    pub(crate) uploaded: Cell<usize>,
     pub(crate) evicted: Cell<bool>,
     /// Wakes the connection's task.
     pub(crate) waker: Waker,
@@ -198,6 +203,8 @@ impl Registry {
             head: RefCell::default(),
             head_started: Cell::new(now),
             returned_frame: Cell::new(None),
+            pause: Cell::default(),
+            uploaded: Cell::new(0),
             evicted: Cell::new(false),
             waker,
             buffer_load: Cell::new(0),

@@ -1,7 +1,7 @@
 //! The validation of a request head, and the headers that a backend receives.
 
 use std::borrow::Cow;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
@@ -25,7 +25,8 @@ pub(crate) fn starts_with(value: Option<&HeaderValue>, prefix: &str) -> bool {
     start.is_some_and(|start| start.eq_ignore_ascii_case(prefix.as_bytes()))
 }
 
-fn lists(headers: &HeaderMap, name: &HeaderName, element: &str) -> bool {
+/// Returns whether a comma-separated header has `element`, in any case.
+pub(crate) fn lists(headers: &HeaderMap, name: &HeaderName, element: &str) -> bool {
     let lines = headers.get_all(name).into_iter();
     let mut all = lines.flat_map(|line| elements(line.as_bytes()));
     all.any(|listed| listed.eq_ignore_ascii_case(element.as_bytes()))
@@ -58,7 +59,8 @@ impl Head {
         let (mut client, mut secure) = (peer, tls);
         if trusted {
             if let Some(proto) = parts.headers.get(&X_FORWARDED_PROTO) {
-                secure = starts_with(Some(proto), "https");
+                // Traefik sends `wss` with a WebSocket.
+                secure = starts_with(Some(proto), "https") || starts_with(Some(proto), "wss");
             }
             // Each proxy appends its peer, so entries before the last untrusted one may be forged.
             let lines = parts.headers.get_all(&X_FORWARDED_FOR).into_iter();
@@ -74,6 +76,22 @@ impl Head {
             client,
             secure,
             trusted,
+        }
+    }
+
+    /// Returns a `GET` request of the same client with the same headers. It does not pass on the
+    /// forwarding headers of a trusted proxy, because the proxy may have them from the client.
+    pub(crate) fn subrequest(&self) -> Self {
+        let (mut parts, ()) = http::Request::new(()).into_parts();
+        parts.headers.clone_from(&self.parts.headers);
+        for name in [header::UPGRADE, header::CONTENT_LENGTH] {
+            parts.headers.remove(name);
+        }
+        Self {
+            parts,
+            client: self.client,
+            secure: self.secure,
+            trusted: false,
         }
     }
 
@@ -119,16 +137,19 @@ impl Head {
         {
             return Err(Failure::Host);
         }
-        if authority.starts_with('[') {
-            return Err(Failure::NoRoute);
-        }
-        let (name, port) = authority.split_once(':').unwrap_or((authority, ""));
+        let (name, port) = split_port(authority);
         let name = name.strip_suffix('.').unwrap_or(name);
         let is_valid =
             |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_');
+        let is_ipv6 = || {
+            let address = name
+                .strip_prefix('[')
+                .and_then(|rest| rest.strip_suffix(']'));
+            address.is_some_and(|address| address.parse::<Ipv6Addr>().is_ok())
+        };
         if !(1..=253).contains(&name.len())
             || name.starts_with('.')
-            || !name.bytes().all(is_valid)
+            || !(name.bytes().all(is_valid) || is_ipv6())
             || port.len() > 5
             || !port.bytes().all(|byte| byte.is_ascii_digit())
         {
@@ -173,6 +194,14 @@ impl Head {
     }
 }
 
+/// Splits an authority into its host and its port, which may be empty.
+fn split_port(authority: &str) -> (&str, &str) {
+    let parts = authority
+        .rsplit_once(':')
+        .filter(|_| !authority.ends_with(']'));
+    parts.unwrap_or((authority, ""))
+}
+
 /// Parses an entry of `X-Forwarded-For`. An invalid entry becomes the unspecified address.
 fn parse_address(entry: &[u8]) -> IpAddr {
     let text = str::from_utf8(entry).unwrap_or_default();
@@ -186,7 +215,25 @@ fn parse_address(entry: &[u8]) -> IpAddr {
     })
 }
 
+/// The changes that authentication makes to a request's headers.
+#[derive(Default)]
+pub(crate) struct Edits {
+    /// The client's headers with these names are dropped.
+    pub(crate) removed: Vec<HeaderName>,
+    pub(crate) added: Vec<(HeaderName, HeaderValue)>,
+}
+
+impl Edits {
+    /// CGI-style servers read `_` and `.` as `-`, so all punctuation counts as equal.
+    fn removes(&self, name: &str) -> bool {
+        let fold = |byte: u8| byte.is_ascii_alphanumeric().then_some(byte);
+        let mut removed = self.removed.iter();
+        removed.any(|other| other.as_str().bytes().map(fold).eq(name.bytes().map(fold)))
+    }
+}
+
 /// A request as a backend receives it.
+#[derive(Clone, Copy)]
 pub(crate) struct Outgoing<'a> {
     pub(crate) head: &'a Head,
     pub(crate) authority: &'a str,
@@ -195,6 +242,7 @@ pub(crate) struct Outgoing<'a> {
     pub(crate) stripped: &'a str,
     /// The address of the router's peer.
     pub(crate) peer: &'a str,
+    pub(crate) edits: &'a Edits,
 }
 
 impl Outgoing<'_> {
@@ -217,7 +265,7 @@ impl Outgoing<'_> {
             Vec::new()
         };
         let is_unusual = |c: char| !c.is_ascii_alphanumeric() && c != '-';
-        let (mut has_cookies, mut has_host) = (false, false);
+        let (mut has_cookies, mut has_port, mut host) = (false, false, None);
         for (name, value) in headers {
             let name = name.as_str();
             match name {
@@ -244,9 +292,13 @@ impl Outgoing<'_> {
                     .iter()
                     .any(|option| option.eq_ignore_ascii_case(name.as_bytes())) => {}
                 _ if is_forwarding_header(name) && (!trusted || name.contains(is_unusual)) => {}
+                _ if self.edits.removes(name) => {}
                 "cookie" => has_cookies = true,
                 _ => {
-                    has_host |= name == "x-forwarded-host";
+                    has_port |= name == "x-forwarded-port";
+                    if name == "x-forwarded-host" {
+                        host = Some(value.to_str().unwrap_or_default());
+                    }
                     emit(name, value.as_bytes());
                 }
             }
@@ -268,8 +320,19 @@ impl Outgoing<'_> {
         }
         let scheme = if self.head.secure { "https" } else { "http" };
         emit("x-forwarded-proto", scheme.as_bytes());
-        if !has_host {
+        if host.is_none() {
             emit("x-forwarded-host", self.authority.as_bytes());
+        }
+        if !has_port {
+            let port = match split_port(host.unwrap_or(self.authority)).1 {
+                port if port.parse::<u16>().is_ok() => port,
+                _ if self.head.secure => "443",
+                _ => "80",
+            };
+            emit("x-forwarded-port", port.as_bytes());
+        }
+        for (name, value) in &self.edits.added {
+            emit(name.as_str(), value.as_bytes());
         }
         if !self.stripped.is_empty() {
             emit("x-forwarded-prefix", self.stripped.as_bytes());

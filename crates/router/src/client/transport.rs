@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
 
 use super::proxy_protocol::{self, Parsed};
+use super::query::{Frames, Line};
 use super::registry::Client;
 use super::tls::{ALPN_ACME, ALPN_HTTP2};
 
@@ -27,6 +28,11 @@ pub(crate) struct Transport {
     stream: Box<dyn Stream>,
     /// Bytes that were read ahead, and that the next reads return.
     pub(crate) unread: BytesMut,
+    /// The length of the start of `unread` that [`Self::inspect`] has produced.
+    inspected: usize,
+    line: Line,
+    /// Set if the stream carries HTTP/2.
+    pub(crate) frames: Option<Frames>,
     /// If set, bytes that arrive between requests are copied to [`Client::head`].
     pub(crate) recorder: Option<Rc<Client>>,
 }
@@ -36,6 +42,9 @@ impl Transport {
         Self {
             stream,
             unread: BytesMut::new(),
+            inspected: 0,
+            line: Line::Done,
+            frames: None,
             recorder: None,
         }
     }
@@ -89,6 +98,32 @@ impl Transport {
         }
     }
 
+    /// Records an HTTP/1 request head. Returns a replacement for `received` if a query needs one.
+    fn inspect(&mut self, received: &[u8]) -> Option<Vec<u8>> {
+        if received.is_empty() {
+            return None;
+        }
+        if let Some(frames) = &mut self.frames {
+            return frames.escape(received);
+        }
+
+        let client = self.recorder.as_ref()?;
+        let mut head = client.head.borrow_mut();
+        let mut replacement = None;
+        if client.requests.get() == 0 {
+            if head.is_empty() {
+                client.head_started.set(Instant::now());
+                self.line = Line::Method;
+            }
+            head.extend_from_slice(received);
+            replacement = self.line.escape(received);
+        }
+        if head.len().max(received.len()) >= LARGE_INPUT {
+            client.reserve_buffers(2);
+        }
+        replacement
+    }
+
     async fn read_ahead(&mut self) -> Option<()> {
         self.unread.reserve(2048);
         let count = self.stream.read_buf(&mut self.unread).await.ok()?;
@@ -103,26 +138,32 @@ impl AsyncRead for Transport {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let start = buf.filled().len();
-        if self.unread.is_empty() {
-            ready!(Pin::new(&mut *self.stream).poll_read(cx, buf))?;
-        } else {
-            let count = self.unread.len().min(buf.remaining());
-            buf.put_slice(&self.unread[..count]);
-            self.unread = self.unread[count..].into();
-        }
-        if let Some(client) = &self.recorder {
-            let (mut head, received) = (client.head.borrow_mut(), &buf.filled()[start..]);
-            if client.requests.get() == 0 {
-                if head.is_empty() {
-                    client.head_started.set(Instant::now());
+        loop {
+            if self.unread.is_empty() {
+                ready!(Pin::new(&mut *self.stream).poll_read(cx, buf))?;
+            } else {
+                let is_inspected = self.inspected > 0;
+                let available = if is_inspected {
+                    self.inspected
+                } else {
+                    self.unread.len()
+                };
+                let count = available.min(buf.remaining());
+                buf.put_slice(&self.unread[..count]);
+                self.unread = self.unread[count..].into();
+                if is_inspected {
+                    self.inspected -= count;
+                    return Poll::Ready(Ok(()));
                 }
-                head.extend_from_slice(received);
             }
-            if head.len().max(received.len()) >= LARGE_INPUT {
-                client.reserve_buffers(2);
-            }
+
+            let Some(replacement) = self.inspect(&buf.filled()[start..]) else {
+                return Poll::Ready(Ok(()));
+            };
+            buf.set_filled(start);
+            self.inspected = replacement.len();
+            self.unread = [&replacement[..], &self.unread[..]].concat()[..].into();
         }
-        Poll::Ready(Ok(()))
     }
 }
 

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
-use hyper::body::Incoming;
 use tokio::time::Instant;
 
+use super::body::RequestBody;
 use super::registry::{Client, Stall};
 use super::request::Head;
 use crate::failure::Failure;
@@ -20,7 +20,7 @@ use crate::timer::Timer;
 
 struct State {
     /// `None` only during the drop.
-    body: Option<Incoming>,
+    body: Option<RequestBody>,
     client: Rc<Client>,
     http2: bool,
     /// The declared length.
@@ -44,9 +44,10 @@ impl State {
         let Some(body) = self.body.as_mut().filter(|_| !self.finished) else {
             return Poll::Ready(Ok(None));
         };
-        let Poll::Ready(frame) = Pin::new(&mut *body).poll_frame(cx) else {
+        let Poll::Ready(frame) = body.poll_frame(cx) else {
             let stall = self.stall.get_or_insert_with(|| Stall::new(&self.client));
-            return match self.stall_timeout {
+            let pause = self.client.pause.get();
+            return match self.stall_timeout.map(|timeout| timeout.max(pause)) {
                 Some(timeout) if self.timer.expired(cx, stall.since + timeout) => {
                     Poll::Ready(Err(Failure::BodyTimeout))
                 }
@@ -55,8 +56,8 @@ impl State {
         };
         self.stall = None;
         self.progress_at = Instant::now();
-        let frame = frame.transpose().or(Err(Failure::Body))?;
-        // hyper reports some resets of an HTTP/2 stream as the end of its body.
+        let frame = frame.transpose()?;
+        // The reset of an HTTP/2 stream must not pass as the end of its body.
         let reset = frame.is_none() && self.http2 && !body.is_end_stream();
         // Trailers end the body. They are dropped, so they cannot add headers that were filtered.
         let Some(data) = frame.and_then(|frame| frame.into_data().ok()) else {
@@ -87,22 +88,28 @@ impl Drop for State {
             .take_if(|body| self.http2 && !body.is_end_stream())
         {
             tokio::task::spawn_local(tokio::time::timeout(LINGER, async move {
-                while let Some(Ok(_)) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {}
+                while let Some(Ok(_)) = poll_fn(|cx| body.poll_frame(cx)).await {}
             }));
         }
     }
 }
 
 /// A request body. A request without a body allocates nothing.
+#[derive(Default)]
 pub(crate) struct Upload(Option<Rc<RefCell<State>>>);
 
 impl Upload {
-    pub(crate) fn new(body: Incoming, head: &Head, client: &Rc<Client>, stall: Duration) -> Self {
+    pub(crate) fn new(
+        body: RequestBody,
+        head: &Head,
+        client: &Rc<Client>,
+        stall: Duration,
+    ) -> Self {
         if body.is_end_stream() {
             return Self(None);
         }
         Self(Some(Rc::new(RefCell::new(State {
-            length: body.size_hint().exact(),
+            length: body.length(),
             body: Some(body),
             client: client.clone(),
             http2: head.parts.version == http::Version::HTTP_2,

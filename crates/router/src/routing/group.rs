@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::activity::Activity;
 use super::auth::Users;
+use super::options::{Authenticator, ResponseOptions};
 use super::path;
 use super::target::Target;
 use crate::limits::RESPONSE_TIMEOUT;
@@ -31,10 +32,13 @@ pub(crate) struct Endpoint {
 }
 
 /// One route of a group.
+#[derive(Default)]
 pub(crate) struct Member {
     /// The route's options. `users` and `endpoints` replace its `auth` and `backends`.
     pub(crate) route: Route,
     pub(crate) users: Option<Arc<Users>>,
+    pub(crate) authenticator: Option<Authenticator>,
+    pub(crate) response: Option<Arc<ResponseOptions>>,
     pub(crate) endpoints: Vec<Endpoint>,
     pub(crate) activity: Activity,
     pub(crate) counters: Arc<Counters>,
@@ -81,10 +85,19 @@ impl Group {
         }
     }
 
-    /// Returns whether a password, an address list or the need for HTTPS restricts a request.
+    /// Returns whether a login, an address list, a rate or the need for HTTPS restricts a request.
     pub(crate) fn is_restricted(&self, secure: bool) -> bool {
-        let restricts = |Member { users, route, .. }: &Member| {
-            users.is_some() || !route.allow.is_empty() || (route.https && !secure)
+        let restricts = |Member {
+                             users,
+                             authenticator,
+                             route,
+                             ..
+                         }: &Member| {
+            users.is_some()
+                || authenticator.is_some()
+                || route.rate.is_some()
+                || !route.allow.is_empty()
+                || (route.https && !secure)
         };
         self.members.iter().any(restricts)
     }
@@ -227,6 +240,7 @@ mod tests {
         let backend = Backend {
             id: String::new(),
             address: ([127, 0, 0, 1], 1).into(),
+            tls: None,
         };
         let endpoint = |_| Endpoint {
             target: Arc::new(Target::new(backend.clone(), Arc::default())),
@@ -237,10 +251,8 @@ mod tests {
                 weight: Some(weight),
                 ..Route::default()
             },
-            users: None,
-            activity: Activity::default(),
-            counters: Arc::default(),
             endpoints: (0..backends).map(endpoint).collect(),
+            ..Member::default()
         });
         Group::new(String::new(), String::new(), members.collect())
     }

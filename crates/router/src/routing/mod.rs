@@ -4,6 +4,8 @@ pub(crate) mod activity;
 pub(crate) mod auth;
 pub(crate) mod certificates;
 pub(crate) mod group;
+pub(crate) mod options;
 pub(crate) mod path;
+pub(crate) mod rate;
 pub(crate) mod snapshot;
 pub(crate) mod target;

@@ -13,10 +13,11 @@ use super::activity::Activity;
 use super::auth::Users;
 use super::certificates::Certificates;
 use super::group::{Endpoint, Group, Member};
+use super::options::{Authenticator, ResponseOptions};
 use super::path;
 use super::target::Target;
 use crate::failure::Failure;
-use crate::table::{Backend, Challenge, Cidr, Listener, Table};
+use crate::table::{Backend, Challenge, Cidr, ForwardAuth, Listener, Table};
 use crate::traffic::{Counters, RouteKey};
 
 /// The groups of each host, longest path first.
@@ -76,7 +77,11 @@ impl Snapshot {
             |id: &str| URL_SAFE_NO_PAD.encode(&hmac::sign(&key, id.as_bytes()).as_ref()[..15]);
         let mut groups = BTreeMap::<_, Vec<_>>::new();
         for mut route in table.routes {
-            let users = route.auth.take().map(|file| {
+            let authenticator = route.forward_auth.take();
+            let authenticator =
+                authenticator.map(|auth| snapshot.authenticator(auth, previous, target));
+            let file = route.auth.take().filter(|_| authenticator.is_none());
+            let users = file.map(|file| {
                 let entry = snapshot.users.entry(file.0).or_insert_with_key(|file| {
                     let cached = previous.users.get(file).cloned();
                     cached.unwrap_or_else(|| Arc::new(Users::parse(file)))
@@ -95,21 +100,15 @@ impl Snapshot {
                 .unwrap_or(&route.path)
                 .trim_end_matches('/');
             let members = groups.entry((route.host.clone(), prefix.to_owned()));
-            let inherited = previous
-                .activity
-                .get(&route.id)
-                .cloned()
-                .unwrap_or_default();
-            let activity = snapshot
-                .activity
-                .entry(route.id.clone())
-                .or_insert(inherited);
+            let activity = snapshot.inherit_activity(&route.id, previous);
             let counters = snapshot.counters.entry(RouteKey::of(&route));
             let counters = counters
                 .or_insert_with_key(|key| previous.counters.get(key).cloned().unwrap_or_default());
             members.or_default().push(Member {
                 counters: counters.clone(),
-                activity: activity.clone(),
+                activity,
+                authenticator,
+                response: ResponseOptions::of(&route),
                 route,
                 users,
                 endpoints,
@@ -127,8 +126,60 @@ impl Snapshot {
         snapshot
     }
 
+    fn inherit_activity(&mut self, id: &str, previous: &Self) -> Activity {
+        let inherited = previous.activity.get(id).cloned().unwrap_or_default();
+        self.activity
+            .entry(id.to_owned())
+            .or_insert(inherited)
+            .clone()
+    }
+
+    fn authenticator(
+        &mut self,
+        auth: ForwardAuth,
+        previous: &Self,
+        target: &mut dyn FnMut(Backend) -> Arc<Target>,
+    ) -> Authenticator {
+        let ForwardAuth {
+            service,
+            path,
+            headers,
+        } = auth;
+        let id = service.as_ref().map(|route| &route.id);
+        let port = service
+            .as_ref()
+            .and_then(|route| Some(route.backends.first()?.address.port()));
+        let key = format!("{id:?} {port:?} {path} {headers:?}");
+
+        let service = service.map(|mut route| {
+            let backends = std::mem::take(&mut route.backends).into_iter();
+            let endpoints = backends.map(|backend| Endpoint {
+                target: target(backend),
+                cookie: None,
+            });
+            let member = Member {
+                endpoints: endpoints.collect(),
+                activity: self.inherit_activity(&route.id, previous),
+                route: *route,
+                ..Member::default()
+            };
+            Group::new(key.clone(), String::new(), vec![member])
+        });
+        let headers = headers
+            .iter()
+            .filter_map(|name| name.parse().ok())
+            .collect();
+        Authenticator {
+            key,
+            service,
+            path,
+            headers,
+        }
+    }
+
     /// Returns the group for a lowercase host and a normalized path. The exact host is tried
-    /// first, and then the wildcards from the longest to the shortest.
+    /// first, and then the wildcards from the longest to the shortest. The catch-all host never
+    /// gets a host that has routes, because it would receive the cookies of another owner.
     ///
     /// A path is refused if a backend could read it as leaving its route's prefix, or as belonging
     /// to a restricted route that did not match. `//admin` must not bypass the login of `/admin`.
@@ -140,8 +191,11 @@ impl Snapshot {
     ) -> Result<&Arc<Group>, Failure> {
         let parents = host.match_indices('.').map(|(dot, _)| &host[dot + 1..]);
         let wildcards = parents.filter_map(|parent| self.wildcards.get(parent));
+        let mut hosts = self.exact.get(host).into_iter().chain(wildcards);
+        let first = hosts.next().or_else(|| self.exact.get("*"));
+
         let mut lenient = None;
-        for group in self.exact.get(host).into_iter().chain(wildcards).flatten() {
+        for group in first.into_iter().chain(hosts).flatten() {
             if path::has_prefix(path.as_bytes(), group.path.as_bytes()) {
                 if !group.path.is_empty() && path::hides_dot_segments(path) {
                     return Err(Failure::Path);

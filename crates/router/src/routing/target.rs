@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::backend::reuse::Reuse;
 use crate::table::Backend;
 
 /// A backend and its counters.
@@ -15,6 +16,7 @@ pub(crate) struct Target {
     pub(crate) backend: Backend,
     /// Unique within the process, unlike the address, which a later backend may reuse.
     pub(crate) serial: u64,
+    pub(crate) reuse: Reuse,
     open: AtomicUsize,
     removed: AtomicBool,
     failures: AtomicU32,
@@ -30,6 +32,7 @@ impl Target {
         Self {
             backend,
             serial: SERIAL.fetch_add(1, Relaxed),
+            reuse: Reuse::default(),
             open: AtomicUsize::new(0),
             removed: AtomicBool::new(false),
             failures: AtomicU32::new(0),

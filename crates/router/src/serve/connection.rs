@@ -4,13 +4,16 @@
 //! that stops reading. This module derives one deadline from the connection's state instead.
 
 use std::cell::Cell;
+use std::convert::Infallible;
 use std::future::poll_fn;
 use std::net::IpAddr;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
-use hyper::server::conn::{http1, http2};
+use futures_util::FutureExt;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -18,10 +21,11 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
 use super::local::{Local, Session};
-use super::{forward, tunnel};
+use super::{forward, http2, tunnel};
+use crate::client::body::RequestBody;
 use crate::client::registry::{Client, OpenRequest, Stall};
 use crate::client::transport::Transport;
-use crate::limits::{HEAD_SIZE, LINGER, RECEIVE_WINDOW, STREAMS};
+use crate::limits::{HEAD_SIZE, LINGER};
 use crate::timer::Timer;
 
 /// Serves a connection until it ends or is evicted.
@@ -45,7 +49,7 @@ pub(super) async fn serve(local: Rc<Local>, socket: TcpStream, peer: IpAddr, tls
             tunnel: Cell::new(None),
         });
         if is_http2 {
-            Box::pin(serve_http2(session, transport)).await;
+            Box::pin(http2::serve(session, transport)).await;
         } else {
             Box::pin(serve_http1(session, transport)).await;
         }
@@ -61,7 +65,13 @@ pub(super) async fn serve(local: Rc<Local>, socket: TcpStream, peer: IpAddr, tls
 
 async fn serve_http1(session: Rc<Session>, mut transport: Transport) {
     transport.recorder = Some(session.client.clone());
-    let service = service_fn(|request| forward::handle(session.clone(), request));
+    let service = service_fn(|request: http::Request<Incoming>| {
+        // The request opens before hyper reads on, so that its body never counts as a head.
+        let open = OpenRequest::new(&session.client);
+        let (parts, body) = request.into_parts();
+        forward::handle(session.clone(), open, parts, RequestBody::Http1(body))
+            .map(Ok::<_, Infallible>)
+    });
     let mut connection = http1::Builder::new()
         .header_read_timeout(None)
         .max_header_size(HEAD_SIZE)
@@ -104,27 +114,9 @@ async fn serve_http1(session: Rc<Session>, mut transport: Transport) {
     }
 }
 
-async fn serve_http2(session: Rc<Session>, transport: Transport) {
-    let service = service_fn(|request| forward::handle(session.clone(), request));
-    let mut connection = http2::Builder::new(Streams(session.clone()))
-        .max_concurrent_streams(STREAMS)
-        .max_header_list_size(u32::try_from(HEAD_SIZE).unwrap_or(u32::MAX))
-        .initial_stream_window_size(RECEIVE_WINDOW / 2)
-        .initial_connection_window_size(RECEIVE_WINDOW)
-        .max_send_buf_size(64 * 1024)
-        .serve_connection(TokioIo::new(transport), service);
-    drive(&session, true, &mut |cx, close| {
-        if close {
-            Pin::new(&mut connection).graceful_shutdown();
-        }
-        Pin::new(&mut connection).poll(cx).map(drop)
-    })
-    .await;
-}
-
 /// Polls a connection until it ends, and returns `false` if it misses its deadline instead.
 /// The second argument of `poll` asks for a graceful close.
-async fn drive(
+pub(super) async fn drive(
     session: &Session,
     is_http2: bool,
     poll: &mut dyn FnMut(&mut Context<'_>, bool) -> Poll<()>,
@@ -152,9 +144,12 @@ async fn drive(
                 let Some(stall) = &stall else {
                     return Poll::Pending;
                 };
-                (stall.last_read() + limits.stall, false)
+                (stall.last_read() + session.pause(), false)
             } else if client.unsent.get() > 0 {
-                (active_at.max(client.written_at.get()) + limits.stall, false)
+                (
+                    active_at.max(client.written_at.get()) + session.pause(),
+                    false,
+                )
             } else if !client.used.get() {
                 (active_at + limits.head, false)
             } else if let Some(since) = closing_since {
@@ -182,42 +177,8 @@ async fn drive(
 }
 
 /// Updates `stall` after the task that sends a response has yielded.
-fn track_stall(client: &Rc<Client>, stall: &mut Option<Stall>) {
+pub(super) fn track_stall(client: &Rc<Client>, stall: &mut Option<Stall>) {
     if let Some(returned_frame) = client.returned_frame.take() {
         *stall = returned_frame.then(|| Stall::new(client));
-    }
-}
-
-/// Runs each HTTP/2 stream as a task, and resets the stream if its client stops reading.
-#[derive(Clone)]
-struct Streams(Rc<Session>);
-
-impl<F: Future<Output = ()> + 'static> hyper::rt::Executor<F> for Streams {
-    fn execute(&self, stream: F) {
-        tokio::task::spawn_local(run_stream(self.0.clone(), Box::pin(stream)));
-    }
-}
-
-async fn run_stream(session: Rc<Session>, mut stream: Pin<Box<dyn Future<Output = ()>>>) {
-    let Session { local, client, .. } = &*session;
-    let (mut timer, mut stall) = (Timer::default(), None);
-    poll_fn(|cx| {
-        client.returned_frame.set(None);
-        if stream.as_mut().poll(cx).is_ready() {
-            return Poll::Ready(());
-        }
-        track_stall(client, &mut stall);
-        match &stall {
-            Some(stall) if timer.expired(cx, stall.last_read() + local.limits().stall) => {
-                Poll::Ready(())
-            }
-            _ => Poll::Pending,
-        }
-    })
-    .await;
-    drop(stream);
-    if client.requests.get() == 0 {
-        // The connection's idle timeout starts now.
-        client.waker.wake_by_ref();
     }
 }

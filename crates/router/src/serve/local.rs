@@ -3,10 +3,12 @@
 use std::cell::{Cell, Ref, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
+use super::encoder::Encoders;
 use crate::backend::connection::Connection;
 use crate::backend::http2;
 use crate::backend::pool::Pool;
@@ -22,6 +24,7 @@ pub(super) struct Local {
     pub(super) clients: Registry,
     pub(super) http1: Rc<Pool>,
     pub(super) http2: http2::Pool,
+    pub(super) encoders: Rc<Encoders>,
     pub(super) shutting_down: Cell<bool>,
     updates: RefCell<watch::Receiver<Arc<Snapshot>>>,
     snapshot: RefCell<Arc<Snapshot>>,
@@ -37,6 +40,7 @@ impl Local {
             clients: Registry::new(connections),
             http1: Rc::new(Pool::new(connections.div_ceil(4))),
             http2: http2::Pool::default(),
+            encoders: Rc::new(Encoders::new(connections)),
             shutting_down: Cell::new(false),
             updates: RefCell::new(updates),
             snapshot: RefCell::new(snapshot),
@@ -83,4 +87,11 @@ pub(super) struct Session {
     pub(super) tls: bool,
     /// The backend connection after a 101 response.
     pub(super) tunnel: Cell<Option<(Box<Connection>, InUse)>>,
+}
+
+impl Session {
+    /// Returns how long the client may stop reading a response.
+    pub(super) fn pause(&self) -> Duration {
+        self.local.limits().stall.max(self.client.pause.get())
+    }
 }

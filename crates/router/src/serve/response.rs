@@ -5,15 +5,18 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use http::header::{CONTENT_TYPE, HeaderValue};
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
 use tokio::time::Instant;
 
+use super::compress::Compressed;
 use crate::access_log::Entry;
 use crate::backend::framing::Decoder;
 use crate::backend::http1::Exchange;
 use crate::backend::http2::Channel;
 use crate::client::registry::{OpenRequest, Unsent};
+use crate::client::request::Head;
 use crate::failure::Failure;
 use crate::routing::activity::InUse;
 use crate::routing::target::Lease;
@@ -27,6 +30,45 @@ pub(super) enum Source {
         body: Incoming,
         _channel: Channel,
     },
+    Compressed(Box<Compressed>),
+}
+
+pub(super) type Polled = Poll<Option<Result<Frame<Bytes>, Failure>>>;
+
+impl Source {
+    pub(super) fn poll_frame(&mut self, cx: &mut Context<'_>) -> Polled {
+        match self {
+            Self::Text(text) if text.is_empty() => Poll::Ready(None),
+            Self::Text(text) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(text))))),
+            Self::Http1(exchange) => exchange.poll_frame(cx).map(Result::transpose),
+            Self::Http2 { body, .. } => Pin::new(body)
+                .poll_frame(cx)
+                .map_err(|_| Failure::BadResponse),
+            Self::Compressed(body) => body.poll_frame(cx),
+        }
+    }
+
+    pub(super) fn is_end_stream(&self) -> bool {
+        match self {
+            Self::Text(text) => text.is_empty(),
+            Self::Http1(exchange) => exchange.decoder == Decoder::Done,
+            Self::Http2 { body, .. } => body.is_end_stream(),
+            Self::Compressed(body) => body.is_end_stream(),
+        }
+    }
+
+    /// Returns the number of remaining bytes, if it is known.
+    pub(super) fn length(&self) -> Option<u64> {
+        match self {
+            Self::Text(text) => Some(text.len() as u64),
+            Self::Http1(exchange) => match exchange.decoder {
+                Decoder::Length(length) => Some(length),
+                _ => None,
+            },
+            Self::Http2 { body, .. } => body.size_hint().exact(),
+            Self::Compressed(_) => None,
+        }
+    }
 }
 
 /// A response, before it is attached to its request.
@@ -51,6 +93,19 @@ impl Reply {
             in_use: InUse::new(),
             timeout: None,
         }
+    }
+
+    /// Returns a response of the router itself.
+    pub(super) fn text(head: &Head, status: http::StatusCode, mut body: String) -> Self {
+        let mut headers = http::HeaderMap::new();
+        headers.insert(
+            CONTENT_TYPE,
+            HeaderValue::from_static("text/plain; charset=utf-8"),
+        );
+        if head.parts.method == http::Method::HEAD {
+            body.clear();
+        }
+        Self::new(status, headers, Source::Text(body.into()))
     }
 
     pub(super) fn into_response(
@@ -95,14 +150,7 @@ impl Body for ResponseBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Unsent>, Failure>>> {
         let this = self.get_mut();
-        let mut poll = match &mut this.source {
-            Source::Text(text) if text.is_empty() => Poll::Ready(None),
-            Source::Text(text) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(text))))),
-            Source::Http1(exchange) => exchange.poll_frame(cx).map(Result::transpose),
-            Source::Http2 { body, .. } => Pin::new(body)
-                .poll_frame(cx)
-                .map_err(|_| Failure::BadResponse),
-        };
+        let mut poll = this.source.poll_frame(cx);
         if poll.is_ready() {
             this.deadline = None;
         } else if let Some(timeout) = this.timeout {
@@ -125,22 +173,14 @@ impl Body for ResponseBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        match &self.source {
-            Source::Text(text) => text.is_empty(),
-            Source::Http1(exchange) => exchange.decoder == Decoder::Done,
-            Source::Http2 { body, .. } => body.is_end_stream(),
-        }
+        self.source.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
-        match &self.source {
-            Source::Text(text) => SizeHint::with_exact(text.len() as u64),
-            Source::Http1(exchange) => match exchange.decoder {
-                Decoder::Length(length) => SizeHint::with_exact(length),
-                _ => SizeHint::new(),
-            },
-            Source::Http2 { body, .. } => body.size_hint(),
-        }
+        self.source
+            .length()
+            .map(SizeHint::with_exact)
+            .unwrap_or_default()
     }
 }
 

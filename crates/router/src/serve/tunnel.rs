@@ -12,13 +12,11 @@ use crate::client::transport::Transport;
 
 /// Copies bytes in both directions. After one side has closed, the other has `grace` to finish.
 pub(super) async fn run(client: Transport, backend: Box<Connection>, grace: Duration) {
-    let Connection {
-        mut stream, input, ..
-    } = *backend;
+    let Connection { stream, input, .. } = *backend;
     let early = input.to_vec();
     drop(input);
     let (mut from_client, mut to_client) = tokio::io::split(client);
-    let (from_backend, mut to_backend) = stream.split();
+    let (from_backend, mut to_backend) = tokio::io::split(stream);
     let mut from_backend = early.as_slice().chain(from_backend);
     let up = pin!(copy(&mut from_client, &mut to_backend));
     let down = pin!(copy(&mut from_backend, &mut to_client));

@@ -59,7 +59,7 @@ async fn hop_by_hop_and_forged_headers_are_removed() {
     assert_eq!(
         proxy.get("/", headers).await.echoed().head,
         "GET /\nhost: a.test\naccept: */*\ncookie: a=1; b=2\nx-forwarded-for: 127.0.0.1\n\
-         x-real-ip: 127.0.0.1\nx-forwarded-proto: http\nx-forwarded-host: a.test"
+         x-real-ip: 127.0.0.1\nx-forwarded-proto: http\nx-forwarded-host: a.test\nx-forwarded-port: 80"
     );
 }
 

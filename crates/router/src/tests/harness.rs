@@ -210,7 +210,14 @@ impl Manual {
     pub(super) async fn new(id: &str) -> (Self, Backend) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (id, address) = (id.into(), listener.local_addr().unwrap());
-        (Self(listener), Backend { id, address })
+        (
+            Self(listener),
+            Backend {
+                id,
+                address,
+                tls: None,
+            },
+        )
     }
 
     pub(super) async fn accept(&self) -> Peer {
@@ -230,7 +237,14 @@ pub(super) fn refusing() -> (TcpSocket, Backend) {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
     let (id, address) = ("down".into(), socket.local_addr().unwrap());
-    (socket, Backend { id, address })
+    (
+        socket,
+        Backend {
+            id,
+            address,
+            tls: None,
+        },
+    )
 }
 
 /// Starts a backend that returns each request as text, over HTTP/1.1 or HTTP/2.

@@ -193,7 +193,7 @@ async fn a_websocket_outlives_its_route_and_a_shutdown() {
     );
     let mut client = proxy.send(&format!("{upgrade}early\n")).await;
     let mut server = server.accept().await;
-    assert_eq!(server.head().await.header("upgrade"), Some("websocket"));
+    assert_eq!(server.head().await.header("Upgrade"), Some("websocket"));
     server
         .send("HTTP/1.1 101 OK\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\nhello\n")
         .await;
@@ -241,7 +241,7 @@ async fn a_probe_returns_the_status() {
     let backend = echo("a").await;
     for h2c in [false, true] {
         let stream = TcpStream::connect(backend.address).await.unwrap();
-        let probe = tokio::spawn(crate::probe(stream, "a.test", "/up?full", h2c));
+        let probe = tokio::spawn(crate::probe(stream, "a.test", "/up?full", h2c, false));
         assert_eq!(soon(probe).await.unwrap().unwrap(), 200);
     }
 }

@@ -5,7 +5,7 @@ use std::{fmt, sync::Arc};
 use shoal_types::{
     ServiceId,
     object::{Kind, Network, Node, Service, kind},
-    spec::{Constraint, Protocol, PublishMode, Route, STACK_LABEL, ServiceSpec},
+    spec::{Constraint, ForwardAuth, Protocol, PublishMode, Route, STACK_LABEL, ServiceSpec},
 };
 
 use super::State;
@@ -25,6 +25,12 @@ impl State {
             let routes = service.spec.extensions.routes.iter();
             routes.map(move |route| (service, route))
         })
+    }
+
+    /// Returns the service that `auth` names, if routers reach it: it needs a route to the port.
+    pub fn auth_service(&self, auth: &ForwardAuth) -> Option<&Arc<Service>> {
+        self.service_named(&auth.service)
+            .filter(|service| auth.is_served_by(&service.spec))
     }
 
     pub fn has_routes(&self) -> bool {
@@ -203,7 +209,8 @@ fn check_claim(
 /// Returns whether `pattern` matches every name that `host` matches. Either may be a wildcard.
 fn covers(pattern: &str, host: &str) -> bool {
     match pattern.strip_prefix('*') {
-        Some(suffix) => host.ends_with(suffix),
-        None => pattern == host,
+        // The catch-all host gets only the names that nobody has claimed.
+        Some(suffix) if !suffix.is_empty() => host.ends_with(suffix),
+        _ => pattern == host,
     }
 }

@@ -36,7 +36,7 @@ pub use log::{
 };
 pub use name::{NameError, STACK_LABEL, check_name, stack_of};
 pub use network::{Ipam, Ipv4Net, NetworkSpec, ParseNetError};
-pub use route::{Route, RouteError, TaskRoute};
+pub use route::{ForwardAuth, ProxyOptions, Rate, Route, RouteError, TaskRoute};
 pub use schedule::{Cron, Overlap, Schedule, ScheduleError, Times, Zone};
 pub use service::{
     Availability, EndpointMode, EndpointSpec, FailureAction, GenericResource,

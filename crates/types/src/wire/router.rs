@@ -78,6 +78,9 @@ pub struct RouteBackend {
     pub addr: Ipv4Addr,
     /// A task of an earlier spec may have another port than the route.
     pub port: u16,
+    /// The port speaks TLS.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub tls: bool,
 }
 
 /// The certificate and the ACME challenge for one host name or wildcard.

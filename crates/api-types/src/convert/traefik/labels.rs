@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use shoal_types::spec::ProxyOptions;
+
+use super::middleware::{self, Fields};
 use crate::convert::{
     error::{Result, SpecError},
     options::{Labels, invalid},
@@ -24,7 +27,7 @@ impl<'a> Label<'a> {
     }
 
     /// Parses a boolean as Go does.
-    fn flag(self) -> Result<bool> {
+    pub(super) fn flag(self) -> Result<bool> {
         match self.value.to_ascii_lowercase().as_str() {
             "true" | "t" | "1" => Ok(true),
             "false" | "f" | "0" => Ok(false),
@@ -44,6 +47,7 @@ pub(super) struct Router<'a> {
     pub(super) rule: Option<Label<'a>>,
     pub(super) service: Option<Label<'a>>,
     pub(super) middlewares: Option<Label<'a>>,
+    pub(super) priority: Option<Label<'a>>,
     pub(super) is_https: bool,
 }
 
@@ -51,6 +55,7 @@ pub(super) struct Router<'a> {
 pub(super) struct Service {
     pub(super) port: Option<u16>,
     pub(super) h2c: bool,
+    pub(super) tls: bool,
     pub(super) sticky: bool,
 }
 
@@ -58,6 +63,8 @@ pub(super) enum Middleware<'a> {
     RedirectToHttps,
     StripPrefix(Label<'a>),
     AllowList(Label<'a>),
+    /// One of [`middleware::TYPES`].
+    Options(Fields<'a>),
 }
 
 /// The objects that the labels of one service define, by lowercase name.
@@ -102,6 +109,13 @@ impl<'a> Config<'a> {
                 }
             }
         }
+
+        // A middleware is checked even if no router uses it.
+        for defined in config.middlewares.values() {
+            if let Middleware::Options(fields) = defined {
+                middleware::apply(fields, &mut ProxyOptions::default())?;
+            }
+        }
         Ok(config)
     }
 
@@ -111,6 +125,7 @@ impl<'a> Config<'a> {
             "rule" => router.rule = Some(label),
             "service" => router.service = Some(label),
             "middlewares" => router.middlewares = Some(label),
+            "priority" => router.priority = Some(label),
             "tls" => router.is_https |= label.flag()?,
             "entrypoints" => {
                 for entry_point in label.items() {
@@ -146,13 +161,14 @@ impl<'a> Config<'a> {
                 service.port = Some(port.ok_or_else(error)?);
             }
             (Some("server.scheme"), scheme @ ("http" | "h2c")) => service.h2c = scheme == "h2c",
+            (Some("server.scheme"), "https") => service.tls = true,
             (Some("passhostheader"), _) if label.flag()? => {}
             (Some("sticky" | "sticky.cookie"), _) => service.sticky |= label.flag()?,
             (Some("sticky.cookie.name" | "sticky.cookie.secure" | "sticky.cookie.httponly"), _) => {
                 service.sticky = true;
             }
             _ => {
-                let reason = "a load balancer can have server.port, server.scheme (http or h2c), passhostheader=true and sticky.cookie";
+                let reason = "a load balancer can have server.port, server.scheme (http, https or h2c), passhostheader=true and sticky.cookie";
                 return Err(label.unsupported(reason));
             }
         }
@@ -160,7 +176,21 @@ impl<'a> Config<'a> {
     }
 
     fn middleware(&mut self, name: &str, field: &str, label: Label<'a>) -> Result<()> {
+        let kind = field.split('.').next().unwrap_or_default();
+        if let Some(Middleware::Options(fields)) = self.middlewares.get_mut(name)
+            && fields
+                .keys()
+                .next()
+                .is_some_and(|other| other.split('.').next() == Some(kind))
+        {
+            fields.insert(field.to_owned(), label);
+            return Ok(());
+        }
+
         let middleware = match (field, label.value) {
+            _ if middleware::TYPES.contains(&kind) => {
+                Middleware::Options([(field.to_owned(), label)].into())
+            }
             ("redirectscheme.scheme", "https")
             | ("redirectscheme.port", "443")
             | ("redirectscheme.permanent", _) => Middleware::RedirectToHttps,
@@ -177,7 +207,7 @@ impl<'a> Config<'a> {
                 return Err(label.unsupported(reason));
             }
             _ => {
-                let reason = "only redirectscheme to https, stripprefix.prefixes and ipallowlist.sourcerange are implemented";
+                let reason = "only redirectscheme to https, stripprefix.prefixes, ipallowlist.sourcerange, compress, headers, forwardauth and ratelimit are implemented";
                 return Err(label.unsupported(reason));
             }
         };

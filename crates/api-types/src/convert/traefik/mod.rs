@@ -3,6 +3,7 @@
 //! A label that is not implemented is an error, because a site must not be served without its login or its other middlewares.
 
 mod labels;
+mod middleware;
 mod rule;
 #[cfg(test)]
 mod tests;
@@ -98,6 +99,14 @@ impl Config<'_> {
         let text = format!("{}{}:{port}", target.host, target.path);
         let mut route = Route::parse(name, &text).map_err(|error| invalid(rule.key, error))?;
         (route.https, route.h2c, route.sticky) = (router.is_https, service.h2c, service.sticky);
+        route.proxy.tls = service.tls;
+        if let Some(priority) = router.priority
+            && (route.host != Route::CATCH_ALL || priority.value != "1")
+        {
+            return Err(priority.unsupported(
+                "the most specific route wins; only a catch-all router can have priority=1",
+            ));
+        }
         let Some(used) = router.middlewares else {
             return Ok(route);
         };
@@ -114,6 +123,7 @@ impl Config<'_> {
                         route.allow.push(range);
                     }
                 }
+                Some(Middleware::Options(fields)) => middleware::apply(fields, &mut route.proxy)?,
                 Some(_) => {
                     return Err(used.unsupported("a router can use each type of middleware once"));
                 }
@@ -125,6 +135,9 @@ impl Config<'_> {
                 }
             }
         }
+        route
+            .check_proxy_options()
+            .map_err(|error| invalid(used.key, error))?;
         Ok(route)
     }
 

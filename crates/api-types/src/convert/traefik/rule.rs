@@ -47,6 +47,16 @@ pub(super) fn parse(rule: &str) -> Targets<'_> {
     Ok(targets)
 }
 
+/// Returns whether a `HostRegexp` matches every host: `.+`, or `{name:.+}` in Traefik 2.
+fn matches_all(pattern: &str) -> bool {
+    let named = pattern
+        .strip_prefix('{')
+        .and_then(|rest| rest.strip_suffix('}')?.split_once(':'));
+    let named = named.filter(|(name, _)| !name.contains('}'));
+    let pattern = named.map_or(pattern, |(_, pattern)| pattern);
+    matches!(pattern, ".+" | ".*" | "^.+$" | "^.*$")
+}
+
 /// The rest of the rule.
 struct Parser<'a>(&'a str);
 
@@ -117,7 +127,8 @@ impl<'a> Parser<'a> {
         let (name, rest) = call.ok_or(RuleError::Syntax("a matcher"))?;
         let name = name.trim();
         let is_host = name.eq_ignore_ascii_case("Host");
-        if !is_host && !name.eq_ignore_ascii_case("PathPrefix") {
+        let is_regexp = name.eq_ignore_ascii_case("HostRegexp");
+        if !is_host && !is_regexp && !name.eq_ignore_ascii_case("PathPrefix") {
             return Err(RuleError::Matcher(name.to_owned()));
         }
         self.0 = rest;
@@ -129,7 +140,14 @@ impl<'a> Parser<'a> {
             self.0 = rest;
             // These characters have a meaning in a route. The route's parser checks the others.
             let mut target = Target::default();
-            if is_host && !value.is_empty() && !value.contains([',', ':', '/', '*']) {
+            if is_regexp {
+                if !matches_all(value) {
+                    return Err(RuleError::Matcher(
+                        "a HostRegexp other than `.+`".to_owned(),
+                    ));
+                }
+                target.host = Route::CATCH_ALL;
+            } else if is_host && !value.is_empty() && !value.contains([',', ':', '/', '*']) {
                 target.host = value;
             } else if !is_host && value.starts_with('/') && !value.contains([',', ':']) {
                 target.path = value.strip_suffix('/').unwrap_or(value);

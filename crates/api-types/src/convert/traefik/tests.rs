@@ -119,8 +119,11 @@ fn a_disabled_service_has_no_routes() {
 fn a_label_that_is_not_implemented_is_refused_by_name() {
     for label in [
         "middlewares.m.basicauth.users=ann:secret",
-        "middlewares.m.forwardauth.address=http://secret",
-        "middlewares.m.compress=true",
+        "middlewares.m.forwardauth.address=http://ann:secret@login",
+        "middlewares.m.forwardauth.authresponseheaders=User",
+        "middlewares.m.headers.customrequestheaders.a=b",
+        "middlewares.m.ratelimit.average=many",
+        "middlewares.m.compress.encodings=br",
         "middlewares.m.redirectscheme.scheme=http",
         "middlewares.m.ipallowlist.ipstrategy.depth=1",
         "middlewares.m.ipallowlist.sourcerange=",
@@ -130,7 +133,7 @@ fn a_label_that_is_not_implemented_is_refused_by_name() {
         "routers.app.tls=yes",
         "routers.app.priority=1",
         "routers.app.service=api@internal",
-        "services.app.loadbalancer.server.scheme=https",
+        "services.app.loadbalancer.server.scheme=ftp",
         "services.app.loadbalancer.server.port=0",
         "services.app.loadbalancer.passhostheader=false",
         "services.app.loadbalancer.healthcheck.path=/",
@@ -163,6 +166,7 @@ fn a_rule_that_is_not_implemented_is_refused() {
         ("Host(a.test)", "backticks"),
         ("Host(`a.test`", "expected )"),
         ("Host(`a.test`) Host(`b.test`)", "expected && or ||"),
+        ("HostRegexp(`.+.a.test`)", "HostRegexp other than"),
         ("", "a matcher"),
         (deep.as_str(), "at most"),
         (wide.as_str(), "at most"),
@@ -221,4 +225,30 @@ fn incomplete_or_inexact_configurations_are_refused() {
         let error = convert(labels).unwrap_err();
         assert!(error.to_string().contains(expected), "{labels:?}: {error}");
     }
+}
+
+#[test]
+fn proxy_middlewares_become_options() {
+    let labels = [
+        PORT,
+        "services.app.loadbalancer.server.scheme=https",
+        "routers.app.rule=HostRegexp(`{any:.+}`)",
+        "routers.app.priority=1",
+        "routers.app.middlewares=zip,safe,login,slow",
+        "middlewares.zip.compress=true",
+        "middlewares.safe.headers.frameDeny=true",
+        "middlewares.safe.headers.customFrameOptionsValue=SAMEORIGIN",
+        "middlewares.safe.headers.customResponseHeaders.Vary=A, B",
+        "middlewares.safe.headers.stsSeconds=60",
+        "middlewares.safe.headers.stsIncludeSubdomains=true",
+        "middlewares.login.forwardAuth.address=http://login:81/verify",
+        "middlewares.login.forwardAuth.trustForwardHeader=true",
+        "middlewares.login.forwardAuth.authResponseHeaders=User, Groups",
+        "middlewares.slow.rateLimit.average=6",
+        "middlewares.slow.rateLimit.period=60",
+    ];
+    let expected = "http://*:80,tls,compress,header=X-Frame-Options: SAMEORIGIN,\
+        header=\"Vary: A, B\",hsts=1m,hsts-subdomains,forward-auth=login:81/verify,\
+        forward-auth-header=User,forward-auth-header=Groups,rate=6/m,burst=1";
+    assert_routes(&labels, &[expected]);
 }

@@ -13,7 +13,7 @@ use shoal_api_types::{
         ServiceSpec, TaskSpec,
     },
 };
-use shoal_types::spec::ContainerOptions;
+use shoal_types::spec::{ContainerOptions, Route};
 
 use super::compose::{FileObject, FileUse, Network, Project, Service};
 use crate::{
@@ -245,15 +245,13 @@ impl<'a> Stack<'a> {
             }
             // Validated first, because the next error would quote a password that was given instead of a secret.
             text.parse::<RouteOption>()?;
-            let scoped = text
-                .split(',')
-                .map(|option| match route::secret_option(option) {
-                    Some((key, name)) => {
-                        let secret = defined("secret", name, &project.secrets)?;
-                        Ok(format!("{key}={}", self.name(&secret.name, name)))
-                    }
-                    None => Ok(option.to_owned()),
-                });
+            let scoped = Route::fields(text).map(|option| match route::secret_option(option) {
+                Some((key, name)) => {
+                    let secret = defined("secret", name, &project.secrets)?;
+                    Ok(format!("{key}={}", self.name(&secret.name, name)))
+                }
+                None => Ok(option.to_owned()),
+            });
             routes.push(scoped.collect::<Result<Vec<_>>>()?.join(",").parse()?);
         }
         route::add(labels, &routes)

@@ -10,7 +10,7 @@ use axum::{
 use shoal_api_types::convert::options;
 use shoal_types::{
     format::FeatureLevel,
-    spec::{ContainerOptions, is_plugin, size_quota},
+    spec::{ContainerOptions, Route, is_plugin, size_quota},
 };
 
 use super::route_labels;
@@ -130,7 +130,7 @@ pub(super) fn check_options(backend: &Backend, spec: &[u8]) -> ApiResult<()> {
     }
 }
 
-/// Requires [`FeatureLevel::ROUTES`] if the spec has route labels that its service does not have yet.
+/// Requires the level of the routes if the spec has route labels that its service does not have yet.
 pub(super) fn check_routes(backend: &Backend, spec: &wire::ServiceSpec) -> ApiResult<()> {
     if options::route_labels(&spec.labels).next().is_none() {
         return Ok(());
@@ -145,7 +145,9 @@ pub(super) fn check_routes(backend: &Backend, spec: &wire::ServiceSpec) -> ApiRe
     if current.is_some_and(|current| route_labels::are_inherited(current, &spec.labels)) {
         return Ok(());
     }
-    require(backend, FeatureLevel::ROUTES)
+    let routes = options::routes(&spec.labels).unwrap_or_default();
+    let level = routes.iter().map(Route::level).max();
+    require(backend, level.unwrap_or(FeatureLevel::ROUTES))
 }
 
 /// Requires [`FeatureLevel::OPERATIONS`] if the spec has the label for autoscaling or for the discover socket, and

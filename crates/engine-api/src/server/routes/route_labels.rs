@@ -1,7 +1,10 @@
 //! Derives the routes of a service from its labels.
 
 use shoal_manager::{DryRun, State};
-use shoal_types::{object::Service, spec::ServiceSpec};
+use shoal_types::{
+    object::Service,
+    spec::{ServiceSpec, stack_of},
+};
 
 use crate::{
     convert::{self, options, traefik},
@@ -27,6 +30,7 @@ pub(super) fn apply(
     }
     let Some(current) = current.filter(|current| are_inherited(current, &spec.labels)) else {
         spec.extensions.routes = options::routes(&spec.labels)?;
+        resolve_forward_auth(state, current, spec);
         let warning = "Traefik's labels and their middlewares have no effect, because the service has its own routes";
         let has_both = reads_traefik_labels(state) && traefik::has_any(&spec.labels);
         return Ok(has_both.then(|| warning.to_owned()));
@@ -34,6 +38,7 @@ pub(super) fn apply(
     // Inherited labels never block an update. They take effect as soon as the cluster accepts them.
     let mut try_routes = || -> ApiResult<()> {
         spec.extensions.routes = options::routes(&spec.labels)?;
+        resolve_forward_auth(state, Some(current), spec);
         Ok(DryRun::new(state).update_service(current.id, spec.clone())?)
     };
     Ok(Some(match try_routes() {
@@ -43,6 +48,32 @@ pub(super) fn apply(
             format!("the shoal.route labels have no effect: {}", error.message)
         }
     }))
+}
+
+/// Stores the full name of each authentication service. A service of the same stack takes
+/// precedence, and a name keeps its meaning after that service is removed.
+fn resolve_forward_auth(state: &State, current: Option<&Service>, spec: &mut ServiceSpec) {
+    let Some(stack) = stack_of(&spec.labels) else {
+        return;
+    };
+    let own_name = &spec.name;
+    let is_known = |name: &str| {
+        let stored = current
+            .iter()
+            .flat_map(|service| &service.spec.extensions.routes);
+        let mut stored = stored.filter_map(|route| route.proxy.forward_auth.as_ref());
+        name == own_name
+            || state.service_named(name).is_some()
+            || stored.any(|auth| auth.service == name)
+    };
+
+    let routes = spec.extensions.routes.iter_mut();
+    for auth in routes.filter_map(|route| route.proxy.forward_auth.as_mut()) {
+        let scoped = format!("{stack}_{}", auth.service);
+        if is_known(&scoped) || !is_known(&auth.service) {
+            auth.service = scoped;
+        }
+    }
 }
 
 pub(super) fn reads_traefik_labels(state: &State) -> bool {
@@ -57,11 +88,16 @@ fn apply_traefik(
 ) -> convert::Result<Option<String>> {
     if reads_traefik_labels(state) {
         spec.extensions.routes = traefik::routes(&spec.labels)?;
+        resolve_forward_auth(state, current, spec);
         let mut routes = spec.extensions.routes.iter();
-        let narrower = routes.find(|route| !route.allow.is_empty() && !route.path.is_empty());
+        let narrower = routes.find(|route| {
+            (!route.allow.is_empty() || route.proxy.forward_auth.is_some())
+                && !route.path.is_empty()
+        });
         return Ok(narrower.map(|route| {
             let path = &route.path;
-            format!("the allow list of {path} protects {path} and the paths below it; unlike in Traefik, it does not protect {path}.php")
+            let check = if route.allow.is_empty() { "login" } else { "allow list" };
+            format!("the {check} of {path} protects {path} and the paths below it; unlike in Traefik, it does not protect {path}.php")
         }));
     }
     let loses_routes = current.is_some_and(has_traefik_routes) && traefik::has_any(&spec.labels);

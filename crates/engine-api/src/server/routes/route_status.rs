@@ -45,6 +45,9 @@ pub(super) fn route(
     } else if lacks_tasks {
         reasons.push(task_problem(state, service, route));
     }
+    let auth_problem = auth_problem(state, route);
+    let lacks_auth = auth_problem.is_some();
+    reasons.extend(auth_problem);
     wire::Route {
         url: route.url(),
         host: route.host.clone(),
@@ -58,7 +61,7 @@ pub(super) fn route(
             .get(STACK_LABEL)
             .cloned()
             .unwrap_or_default(),
-        state: if !has_routers || !has_certificate || lacks_tasks {
+        state: if !has_routers || !has_certificate || lacks_tasks || lacks_auth {
             RouteState::Waiting
         } else if is_asleep {
             RouteState::Asleep
@@ -70,6 +73,20 @@ pub(super) fn route(
         certificate,
         reasons,
     }
+}
+
+/// Returns the reason why the service of `forward-auth=` cannot answer.
+fn auth_problem(state: &State, route: &Route) -> Option<String> {
+    let auth = route.proxy.forward_auth.as_ref()?;
+    let (name, port) = (&auth.service, auth.port);
+    let Some(service) = state.auth_service(auth) else {
+        return Some(format!(
+            "forward-auth= needs service {name} with a route to port {port}"
+        ));
+    };
+
+    let is_down = !service.extensions.asleep && services::status(state, service).running_tasks == 0;
+    is_down.then(|| format!("service {name} of forward-auth= has no ready task"))
 }
 
 /// Returns the reason why a router node serves no requests.

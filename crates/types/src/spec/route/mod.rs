@@ -1,16 +1,19 @@
 //! Routes, which send the HTTP requests for a host and path to the tasks of a service.
 
 mod parse;
+mod proxy;
 #[cfg(test)]
 mod tests;
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::cidr::Cidr;
+use crate::format::{self, FeatureLevel};
 
 pub use parse::RouteError;
+pub use proxy::{ForwardAuth, ProxyOptions, Rate};
 
 /// A parsed route label: `shoal.route[.NAME]=[http://]HOST[/PATH]:PORT[,OPTION…]`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,6 +23,7 @@ pub struct Route {
     /// The label's suffix, which is unique in the service. It is empty for the label `shoal.route`.
     pub name: String,
     /// A lowercase host name. `*.example.com` matches all names below `example.com`.
+    #[serde(serialize_with = "serialize_host")]
     pub host: String,
     /// A prefix of whole path segments, without a trailing slash. An empty path matches all paths.
     pub path: String,
@@ -55,6 +59,24 @@ pub struct Route {
     pub idle: Option<Duration>,
     /// The other stacks or services that may have routes for this host.
     pub share: Vec<String>,
+    #[serde(
+        skip_serializing_if = "ProxyOptions::is_empty",
+        serialize_with = "serialize_proxy"
+    )]
+    pub proxy: ProxyOptions,
+}
+
+fn serialize_host<S: Serializer>(host: &str, serializer: S) -> Result<S::Ok, S::Error> {
+    if host == Route::CATCH_ALL {
+        format::require_level(FeatureLevel::HOSTING);
+    }
+    serializer.serialize_str(host)
+}
+
+/// An older node would ignore these options, and serve the route without its login.
+fn serialize_proxy<S: Serializer>(proxy: &ProxyOptions, serializer: S) -> Result<S::Ok, S::Error> {
+    format::require_level(FeatureLevel::HOSTING);
+    proxy.serialize(serializer)
 }
 
 impl Route {
@@ -65,6 +87,17 @@ impl Route {
     pub const DRAIN: Duration = Duration::from_secs(30);
     /// The TCP ports that the router listens on.
     pub const PORTS: [u16; 2] = [80, 443];
+    /// The host that matches every name and address that has no route of its own.
+    pub const CATCH_ALL: &str = "*";
+
+    /// Returns the feature level that all nodes need for this route.
+    pub fn level(&self) -> FeatureLevel {
+        if self.proxy.is_empty() && self.host != Self::CATCH_ALL {
+            FeatureLevel::ROUTES
+        } else {
+            FeatureLevel::HOSTING
+        }
+    }
 
     /// Returns the route name in `label`, or `None` if the label is not a route.
     pub fn name_in(label: &str) -> Option<&str> {
@@ -102,6 +135,9 @@ pub struct TaskRoute {
     pub h2c: bool,
     /// How long open requests may delay the task's stop.
     pub drain: Duration,
+    /// The port speaks TLS.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub tls: bool,
 }
 
 impl TaskRoute {
@@ -115,6 +151,7 @@ impl TaskRoute {
             host: route.host.replacen('*', "ready", 1),
             h2c: route.h2c,
             drain: route.drain.unwrap_or(Route::DRAIN),
+            tls: route.proxy.tls,
         };
         forwarding.map(settings).collect()
     }

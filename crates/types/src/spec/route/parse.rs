@@ -11,8 +11,6 @@ const MAX_WEIGHT: u32 = 10_000;
 const MAX_SECONDS: u64 = 24 * 3600;
 /// Routers report activity once a second, so a shorter idle time could stop a service that is in use.
 const MIN_IDLE_SECONDS: u64 = 5;
-const OPTIONS: &str = "one of strip, h2c, sticky, weight=, redirect=, auth=, allow=, cert=, ready=, body=, \
-                       timeout=, drain=, idle= or share=";
 
 /// Why a route label is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -31,6 +29,8 @@ pub enum RouteError {
     Repeated(String),
     #[error("cert= needs HTTPS: remove http:// from the route")]
     CertificateWithoutHttps,
+    #[error("{0}")]
+    Conflict(&'static str),
 }
 
 impl Route {
@@ -44,7 +44,7 @@ impl Route {
             let expected = "at most 128 letters, digits, '-', '_' and '.'";
             return Err(invalid("the name", name, expected));
         }
-        let mut parts = text.split(',').map(str::trim);
+        let mut parts = Self::fields(text).map(str::trim);
         let target = parts.next().unwrap_or_default();
         let (https, rest) = split_scheme(target);
         if rest.contains("://") {
@@ -64,7 +64,9 @@ impl Route {
         for option in parts {
             let (key, value) = split(option, '=');
             route.set_option(key, value, option)?;
-            if seen.contains(&key) && !matches!(key, "allow" | "share") {
+            if seen.contains(&key)
+                && !matches!(key, "allow" | "share" | "header" | "forward-auth-header")
+            {
                 return Err(RouteError::Repeated(key.to_owned()));
             }
             seen.push(key);
@@ -77,7 +79,24 @@ impl Route {
         if route.cert.is_some() && !https {
             return Err(RouteError::CertificateWithoutHttps);
         }
+        route.check_proxy_options()?;
         Ok(route)
+    }
+
+    /// Splits a route at its commas, except those within the quotes of `header="…"`.
+    pub fn fields(text: &str) -> impl Iterator<Item = &str> {
+        let mut rest = Some(text);
+        std::iter::from_fn(move || {
+            let text = rest?;
+            let has_quotes = text.trim_start().starts_with("header=\"");
+            let mut is_quoted = false;
+            let parts = text.split_once(|c: char| {
+                is_quoted ^= has_quotes && c == '"';
+                c == ',' && !is_quoted
+            });
+            rest = parts.map(|(_, rest)| rest);
+            Some(parts.map_or(text, |(field, _)| field))
+        })
     }
 
     fn set_option(
@@ -104,11 +123,7 @@ impl Route {
                 self.allow.push(range);
             }
             ("ready", Some(text)) => {
-                let is_valid = |byte: u8| byte.is_ascii_graphic() && !b"\"#<>`".contains(&byte);
-                if !text.starts_with('/')
-                    || !text.bytes().all(is_valid)
-                    || text.len() > MAX_PATH_BYTES
-                {
+                if !is_request_path(text) {
                     return Err(invalid("ready", text, "a path such as /healthz"));
                 }
                 self.ready = Some(text.to_owned());
@@ -134,13 +149,13 @@ impl Route {
                 check_name(text).map_err(|_| invalid("share", text, expected))?;
                 self.share.push(text.to_owned());
             }
-            _ => return Err(invalid("the option", option, OPTIONS)),
+            _ => self.proxy.set(option)?,
         }
         Ok(())
     }
 }
 
-fn invalid(field: &'static str, value: &str, expected: &'static str) -> RouteError {
+pub(super) fn invalid(field: &'static str, value: &str, expected: &'static str) -> RouteError {
     RouteError::Invalid {
         field,
         value: value.chars().take(100).collect(),
@@ -148,7 +163,7 @@ fn invalid(field: &'static str, value: &str, expected: &'static str) -> RouteErr
     }
 }
 
-fn split(text: &str, separator: char) -> (&str, Option<&str>) {
+pub(super) fn split(text: &str, separator: char) -> (&str, Option<&str>) {
     let parts = text.split_once(separator);
     parts.map_or((text, None), |(first, rest)| (first, Some(rest)))
 }
@@ -161,8 +176,14 @@ fn split_scheme(text: &str) -> (bool, &str) {
     }
 }
 
-fn split_path(text: &str) -> (&str, &str) {
+pub(super) fn split_path(text: &str) -> (&str, &str) {
     text.split_at(text.find('/').unwrap_or(text.len()))
+}
+
+/// Returns whether `text` is a path, with an optional query, that the router can request.
+pub(super) fn is_request_path(text: &str) -> bool {
+    let is_valid = |byte: u8| byte.is_ascii_graphic() && !b"\"#<>`".contains(&byte);
+    text.starts_with('/') && text.bytes().all(is_valid) && text.len() <= MAX_PATH_BYTES
 }
 
 fn is_host_name(name: &str) -> bool {
@@ -172,8 +193,8 @@ fn is_host_name(name: &str) -> bool {
 
 fn parse_host(text: &str) -> Result<String, RouteError> {
     let name = text.strip_prefix("*.").unwrap_or(text);
-    if text.len() > 253 || !is_host_name(name) {
-        let expected = "a name such as shop.example.com or *.example.com, with international names in Punycode";
+    if text.len() > 253 || !(is_host_name(name) || text == Route::CATCH_ALL) {
+        let expected = "a name such as shop.example.com, *.example.com or *, with international names in Punycode";
         return Err(invalid("the host", text, expected));
     }
     Ok(text.to_ascii_lowercase())
@@ -192,7 +213,7 @@ fn parse_path(text: &str) -> Result<String, RouteError> {
     Ok(path.to_owned())
 }
 
-fn parse_port(text: &str) -> Result<u16, RouteError> {
+pub(super) fn parse_port(text: &str) -> Result<u16, RouteError> {
     let port = text.parse().ok().filter(|port| *port != 0);
     port.ok_or_else(|| {
         invalid(
@@ -243,7 +264,7 @@ fn parse_size(text: &str) -> Option<u64> {
     number.parse::<u64>().ok()?.checked_mul(1 << shift)
 }
 
-fn parse_duration(text: &str, min_seconds: u64) -> Option<Duration> {
+pub(super) fn parse_duration(text: &str, min_seconds: u64) -> Option<Duration> {
     let duration = Duration::try_from(text.parse::<jiff::SignedDuration>().ok()?).ok()?;
     let range = Duration::from_secs(min_seconds)..=Duration::from_secs(MAX_SECONDS);
     range.contains(&duration).then_some(duration)

@@ -26,6 +26,7 @@ fn every_option_is_parsed() {
         drain: Some(Duration::ZERO),
         idle: Some(Duration::from_mins(10)),
         share: vec!["blog".to_owned()],
+        proxy: ProxyOptions::default(),
     };
     assert_eq!(Route::parse("api", text), Ok(expected));
 }
@@ -45,7 +46,8 @@ fn errors_name_the_invalid_part() {
         ("ftp://a.test:21", "the URL"),
         ("a..test:80", "the host"),
         ("a.*.test:80", "the host"),
-        ("*:80", "the host"),
+        ("*.*:80", "the host"),
+        ("*:80,cert=pem", "the host * uses"),
         ("bücher.test:80", "the host"),
         ("a.test/a/../b:80", "the path"),
         ("a.test//:80", "the path"),
@@ -70,6 +72,75 @@ fn errors_name_the_invalid_part() {
         let error = Route::parse("", text).unwrap_err().to_string();
         assert!(error.starts_with(start), "{text}: {error}");
     }
+}
+
+#[test]
+fn proxy_options_are_parsed() {
+    let text = r#"*:80,compress,header="Link: <a>; rel=""b"", tls",header=Server:,hsts=2d,hsts-preload,
+        allow-http,forward-auth=login:81/a?b=c,forward-auth-header=User,rate=5/m,burst=2"#;
+    let headers = [("link", r#"<a>; rel="b", tls"#), ("server", "")];
+    let expected = ProxyOptions {
+        compress: true,
+        headers: headers
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .into(),
+        hsts: Some(172_800),
+        hsts_preload: true,
+        allow_http: true,
+        forward_auth: Some(ForwardAuth {
+            service: "login".to_owned(),
+            port: 81,
+            path: "/a?b=c".to_owned(),
+        }),
+        forward_auth_headers: vec!["user".to_owned()],
+        rate: Some(Rate {
+            requests: 5,
+            period: Duration::from_mins(1),
+        }),
+        burst: Some(2),
+        ..ProxyOptions::default()
+    };
+
+    assert_eq!(Route::parse("", text).unwrap().proxy, expected);
+    assert_eq!(expected.hsts_header().unwrap(), "max-age=172800; preload");
+}
+
+#[test]
+fn invalid_proxy_options_are_explained() {
+    for (options, expected) in [
+        ("compress=br", "one of"),
+        ("header=A", "NAME: VALUE"),
+        ("header=A: b\r\nC: d", "printable"),
+        ("header=A B: c", "a name"),
+        ("header=Content-Length: 1", "does not manage"),
+        ("header=Vary: A, B", "quote a header"),
+        ("header=\"A: b,auth=users", "closing quote"),
+        ("header=\"A: b,auth=users,header=\"C: d\"", "closing quote"),
+        ("hsts=-1s", "a duration"),
+        ("hsts=99999d", "a duration"),
+        ("hsts-preload", "need the option hsts"),
+        ("hide-password", "needs the option auth="),
+        ("forward-auth=https://login/a", "a service of this swarm"),
+        ("forward-auth=192.0.2.1:80", "a service of this swarm"),
+        ("forward-auth=login,auth=users", "not both"),
+        ("forward-auth-header=User", "needs the option forward-auth="),
+        ("rate=10", "such as 10/s"),
+        ("rate=0/s", "such as 10/s"),
+        ("rate=1/0s", "such as 10/s"),
+        ("rate=1/s,rate=2/s", "twice"),
+        ("burst=1", "needs the option rate="),
+        ("redirect=b.test,tls", "no effect"),
+    ] {
+        let error = Route::parse("", &format!("a.test:80,{options}")).unwrap_err();
+        assert!(error.to_string().contains(expected), "{options}: {error}");
+    }
+}
+
+#[test]
+fn a_route_without_proxy_options_keeps_its_stored_form() {
+    let routes = [Route::parse("", "a.test:80").unwrap()];
+    let json = serde_json::to_string(&(&routes, TaskRoute::of(&routes))).unwrap();
+    assert!(!json.contains("proxy") && !json.contains("tls"), "{json}");
 }
 
 #[test]

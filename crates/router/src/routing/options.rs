@@ -1,0 +1,56 @@
+//! The options of a route that are prepared once for all its requests.
+
+use std::sync::Arc;
+
+use http::header::{HeaderMap, HeaderName, HeaderValue, STRICT_TRANSPORT_SECURITY};
+
+use super::group::Group;
+use crate::table::Route;
+
+/// The changes that a route makes to its responses.
+pub(crate) struct ResponseOptions {
+    pub(crate) compress: bool,
+    headers: Vec<(HeaderName, HeaderValue)>,
+    hsts: Option<HeaderValue>,
+}
+
+impl ResponseOptions {
+    /// Returns `None` if the route changes nothing.
+    pub(crate) fn of(route: &Route) -> Option<Arc<Self>> {
+        if !route.compress && route.headers.is_empty() && route.hsts.is_none() {
+            return None;
+        }
+
+        let parse = |(name, value): &(String, String)| {
+            HeaderName::try_from(name)
+                .ok()
+                .zip(HeaderValue::try_from(value).ok())
+        };
+        Some(Arc::new(Self {
+            compress: route.compress,
+            headers: route.headers.iter().filter_map(parse).collect(),
+            hsts: route.hsts.as_ref().and_then(|value| value.parse().ok()),
+        }))
+    }
+
+    pub(crate) fn set_headers(&self, headers: &mut HeaderMap, secure: bool) {
+        for (name, _) in &self.headers {
+            headers.remove(name);
+        }
+        for (name, value) in self.headers.iter().filter(|(_, value)| !value.is_empty()) {
+            headers.append(name, value.clone());
+        }
+        if secure && let Some(hsts) = &self.hsts {
+            headers.insert(STRICT_TRANSPORT_SECURITY, hsts.clone());
+        }
+    }
+}
+
+/// A [`ForwardAuth`](crate::table::ForwardAuth) with the state of its backends.
+pub(crate) struct Authenticator {
+    /// Equal for authenticators that ask the same question, also in different tables.
+    pub(crate) key: String,
+    pub(crate) service: Option<Group>,
+    pub(crate) path: String,
+    pub(crate) headers: Vec<HeaderName>,
+}

@@ -53,7 +53,8 @@ struct Options {
     #[arg(long)]
     shoal: Option<PathBuf>,
     /// Compare with this other `shoal` binary instead of dockerd, or with both in the paired cases. Skips the network and usage cases.
-    #[arg(long, conflicts_with = "cluster")]
+    /// Among the multi-node cases, only `--case router` has a baseline.
+    #[arg(long)]
     baseline: Option<PathBuf>,
     /// Run only this group of cases.
     #[arg(long, value_enum)]
@@ -371,7 +372,12 @@ async fn network(options: &Options, report: &mut Report) {
 
 async fn several_nodes(options: &Options, report: &mut Report) -> Result<()> {
     let tools = options.tools();
+    anyhow::ensure!(
+        options.baseline.is_none() || options.case == [cluster::Case::Router],
+        "--cluster with --baseline needs --case router"
+    );
     let plan = cluster::Plan {
+        baseline: options.baseline.clone(),
         dir: options.work.clone(),
         shoal: options.shoal()?.to_owned(),
         image: image::busybox_tar(&tools.find("busybox")?)?,

@@ -15,6 +15,8 @@ pub(crate) enum Unit {
     PerSecond,
     #[serde(rename = "MiB")]
     Mebibytes,
+    #[serde(rename = "B")]
+    Bytes,
     #[serde(rename = "MiB/s")]
     MebibytesPerSecond,
     #[serde(rename = "µs")]
@@ -34,6 +36,7 @@ impl Unit {
             Self::Millis => "ms",
             Self::Seconds => "s",
             Self::PerSecond => "/s",
+            Self::Bytes => "B",
             Self::Mebibytes => "MiB",
             Self::MebibytesPerSecond => "MiB/s",
             Self::Micros => "µs",

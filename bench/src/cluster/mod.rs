@@ -61,6 +61,8 @@ pub(crate) enum Case {
     Volume,
     /// The router, compared with nginx, HAProxy, Caddy and Traefik.
     Router,
+    /// The router's uploads at a distance, its memory for stalled uploads, and its compression.
+    Bodies,
     /// The overview of 20,000 tasks.
     Overview,
     /// Hundreds of agents on three managers.
@@ -72,6 +74,8 @@ pub(crate) enum Case {
 pub(crate) struct Plan {
     pub(crate) dir: PathBuf,
     pub(crate) shoal: PathBuf,
+    /// Another `shoal` binary, which replaces the peers of the router case.
+    pub(crate) baseline: Option<PathBuf>,
     pub(crate) tools: Tools,
     pub(crate) cgroup: String,
     pub(crate) image: Vec<u8>,
@@ -141,6 +145,12 @@ pub(crate) async fn measure(plan: &Plan, report: &mut Report) {
         eprintln!("bench: {:?}", Case::Router);
         if let Err(error) = router::measure(plan, &ours, report).await {
             report.note(format!("{:?}: {error:#}", Case::Router));
+        }
+    }
+    if plan.wants(Case::Bodies) {
+        eprintln!("bench: {:?}", Case::Bodies);
+        if let Err(error) = router::measure_bodies(plan, &ours, report).await {
+            report.note(format!("{:?}: {error:#}", Case::Bodies));
         }
     }
     let mut many = Vec::new();
@@ -299,7 +309,7 @@ async fn one_swarm(
                 (stored, Vec::new())
             }
             // These cases create their own swarms.
-            Case::Agents | Case::Creates | Case::Overview | Case::Router => continue,
+            Case::Agents | Case::Creates | Case::Overview | Case::Router | Case::Bodies => continue,
             Case::Traffic => {
                 let (rounds, span) = if plan.quick { (5, 500) } else { (20, 500) };
                 let span = Duration::from_millis(span);

@@ -2,8 +2,10 @@
 //!
 //! Every proxy runs on one CPU. It receives requests over loopback, and reaches the same backend through the same overlay network.
 
+mod compression;
 mod peers;
 mod updates;
+mod uploads;
 
 use std::{fs, net::SocketAddr, process::Command, time::Duration};
 
@@ -21,10 +23,10 @@ use crate::{
     http::Engine,
     process,
     report::Report,
-    stats::{Series, Unit},
+    stats::{Series, Unit, order},
     swarm::daemon::text,
 };
-use peers::Launcher;
+use peers::{Launcher, Server, complete};
 
 const HTTP_HOST: &str = "plain.bench.test";
 const HTTPS_HOST: &str = "secure.bench.test";
@@ -112,17 +114,8 @@ impl Proxy {
             format!("http://{HTTP_HOST}:{port}/")
         };
         let before = process::thread_time(&self.pids);
-        let output = launcher
-            .command("h2load", self.namespace, LOAD_CPU)?
-            .args(["--groups=X25519", "--tls13-ciphers=TLS_AES_128_GCM_SHA256"])
-            .args(["--connection-inactivity-timeout=30", &url])
-            .arg(format!("--connect-to=127.0.0.1:{port}"))
-            .arg(format!("--requests={}", load.requests))
-            .args(load.arguments)
-            .output()?;
-        let summary = String::from_utf8_lossy(&output.stdout);
-        let is_complete = summary.contains(&format!(" {} 2xx", load.requests));
-        ensure!(is_complete, "{}: requests failed: {summary}", self.name);
+        let mut command = launcher.h2load(self.namespace, port, &url, load.requests)?;
+        complete(command.args(load.arguments), load.requests).context(self.name)?;
         // Closing the connections is part of the work.
         std::thread::sleep(Duration::from_millis(50));
         let used = process::thread_time(&self.pids).saturating_sub(before);
@@ -130,46 +123,85 @@ impl Proxy {
     }
 }
 
+/// A swarm whose first node runs the measured router and the backend.
+struct Site<'a> {
+    _backend: Server,
+    machines: Machines,
+    launcher: Launcher<'a>,
+    /// A process in the backend's network namespace.
+    backend_namespace: u32,
+    backend_address: SocketAddr,
+    /// A process in the network namespace of the other proxies.
+    peer_namespace: u32,
+}
+
+impl<'a> Site<'a> {
+    async fn start(plan: &'a Plan, side: &Side, name: &str, nodes: usize) -> Result<Self> {
+        let mut machines =
+            Machines::form(side, &plan.dir.join(name), nodes, 0, &plan.image).await?;
+        let launcher = Launcher {
+            tools: &plan.tools,
+            dir: plan.dir.join(format!("{name}-proxies")),
+        };
+        fs::create_dir(&launcher.dir)?;
+        let secret =
+            json!({ "Name": "bench", "Data": BASE64_STANDARD.encode(launcher.certificate()?) });
+        machines.engine(0).post("/secrets/create", &secret).await?;
+
+        let (backend_namespace, backend_address) = idle_task(&mut machines, "backend").await?;
+        let (peer_namespace, _) = idle_task(&mut machines, "proxies").await?;
+        Ok(Self {
+            _backend: launcher.backend(backend_namespace, LOAD_CPU)?,
+            machines,
+            launcher,
+            backend_namespace,
+            backend_address,
+            peer_namespace,
+        })
+    }
+
+    /// Adds the routes to the backend and the `extra` ones. Returns the router once it is idle.
+    async fn route(&mut self, name: &'static str, extra: &[String]) -> Result<Proxy> {
+        // The router inherits the daemon's CPUs, and starts one thread for each.
+        let sandbox = self.machines.nodes[0].sandbox()?;
+        let (daemon, host) = (sandbox.daemon()?.to_string(), sandbox.init());
+        set_cpus(&daemon, &PROXY_CPU.to_string())?;
+
+        let mut engine = self.machines.engine(0);
+        let routes = [
+            format!("{HTTPS_HOST}:{BACKEND_PORT},cert=bench"),
+            format!("http://{HTTP_HOST}:{BACKEND_PORT}"),
+        ];
+        for (index, route) in extra.iter().chain(&routes).enumerate() {
+            let (path, spec) = with_route(&mut engine, &index.to_string(), route).await?;
+            engine.post(&path, &spec).await?;
+        }
+        updates::wait_until_live(&self.machines, HTTP_HOST)?;
+        set_cpus(&daemon, &format!("{PROXY_CPU},{LOAD_CPU}"))?;
+        tokio::time::sleep(Duration::from_secs(5)).await;
+
+        let router = process::with_argument(host, "router");
+        ensure!(!router.is_empty(), "the router is not running");
+        Ok(Proxy::new(name, router, host, [80, 443]))
+    }
+}
+
 pub(super) async fn measure(plan: &Plan, side: &Side, report: &mut Report) -> Result<()> {
-    let mut machines = Machines::form(side, &plan.dir.join("router"), 3, 0, &plan.image).await?;
-    let launcher = Launcher {
-        tools: &plan.tools,
-        dir: plan.dir.join("proxies"),
-    };
-    fs::create_dir(&launcher.dir)?;
-    let mut engine = machines.engine(0);
-    let secret =
-        json!({ "Name": "bench", "Data": BASE64_STANDARD.encode(launcher.certificate()?) });
-    engine.post("/secrets/create", &secret).await?;
-    let (backend_namespace, address) = idle_task(&mut machines, "backend").await?;
-    let (namespace, _) = idle_task(&mut machines, "proxies").await?;
-    let _backend = launcher.backend(backend_namespace, LOAD_CPU)?;
+    if let Some(program) = plan.baseline.clone() {
+        report.peers.push(program.display().to_string());
+        return two_builds(plan, side, &Side::Shoal { program }, report).await;
+    }
 
-    let mut servers = Vec::new();
+    let mut site = Site::start(plan, side, "router", 3).await?;
+    let (namespace, mut servers) = (site.peer_namespace, Vec::new());
     for (name, port) in peers::NAMES.into_iter().zip((8000..).step_by(10)) {
-        let server = launcher.proxy(name, (namespace, PROXY_CPU), port, address)?;
+        let server =
+            site.launcher
+                .proxy(name, (namespace, PROXY_CPU), port, site.backend_address)?;
         servers.push((name, server, port));
-        report.peers.push(launcher.version(name)?);
+        report.peers.push(site.launcher.version(name)?);
     }
-    // The router inherits the daemon's CPUs, and starts one thread for each.
-    let sandbox = machines.nodes[0].sandbox()?;
-    let (daemon, host) = (sandbox.daemon()?.to_string(), sandbox.init());
-    set_cpus(&daemon, &PROXY_CPU.to_string())?;
-    let routes = [
-        ("plain", format!("http://{HTTP_HOST}:{BACKEND_PORT}")),
-        ("secure", format!("{HTTPS_HOST}:{BACKEND_PORT},cert=bench")),
-    ];
-    for (name, route) in routes {
-        let (path, spec) = with_route(&mut engine, name, &route).await?;
-        engine.post(&path, &spec).await?;
-    }
-    updates::wait_until_live(&machines, HTTP_HOST)?;
-    set_cpus(&daemon, &format!("{PROXY_CPU},{LOAD_CPU}"))?;
-    tokio::time::sleep(Duration::from_secs(5)).await;
-
-    let router = process::with_argument(host, "router");
-    ensure!(!router.is_empty(), "the router is not running");
-    let mut proxies = vec![Proxy::new("shoal", router, host, [80, 443])];
+    let mut proxies = vec![site.route("shoal", &[]).await?];
     for (name, server, port) in &servers {
         proxies.push(Proxy::new(
             name,
@@ -178,24 +210,62 @@ pub(super) async fn measure(plan: &Plan, side: &Side, report: &mut Report) -> Re
             [*port, port + 1],
         ));
     }
-    // The first round warms up the connection pools and is not recorded.
-    for round in 0..=if plan.quick { 3 } else { 9 } {
+
+    take_turns(&site.launcher, &mut proxies, if plan.quick { 3 } else { 9 })?;
+    for peer in &proxies[1..] {
+        report.compare(peer.name, &proxies[0].series, &peer.series);
+    }
+    drop(servers);
+
+    let trials = if plan.quick { 5 } else { 20 };
+    report.compare(
+        "",
+        &updates::measure(&mut site.machines, trials).await?,
+        &[],
+    );
+    Ok(())
+}
+
+/// Compares the routers of two builds, which run at the same time on one node each.
+async fn two_builds(plan: &Plan, ours: &Side, baseline: &Side, report: &mut Report) -> Result<()> {
+    let mut own = Site::start(plan, ours, "router", 1).await?;
+    let mut other = Site::start(plan, baseline, "baseline", 1).await?;
+    let mut proxies = [
+        own.route("shoal", &[]).await?,
+        other.route("baseline", &[]).await?,
+    ];
+
+    take_turns(&own.launcher, &mut proxies, if plan.quick { 3 } else { 30 })?;
+    report.compare_paired("baseline", &proxies[0].series, &proxies[1].series);
+    Ok(())
+}
+
+/// Sends each load to each proxy. An extra first round warms up the connection pools.
+fn take_turns(launcher: &Launcher<'_>, proxies: &mut [Proxy], rounds: usize) -> Result<()> {
+    for round in 0..=rounds {
         for (index, load) in LOADS.iter().enumerate() {
-            for proxy in &mut proxies {
-                let sample = proxy.sample(&launcher, load)?;
+            for turn in order(round, proxies.len()) {
+                let proxy = &mut proxies[turn];
+                let sample = proxy.sample(launcher, load)?;
                 proxy.series[index]
                     .samples
                     .extend((round > 0).then_some(sample));
             }
         }
     }
-    for peer in &proxies[1..] {
-        report.compare(peer.name, &proxies[0].series, &peer.series);
-    }
-    drop(servers);
-    let trials = if plan.quick { 5 } else { 20 };
-    report.compare("", &updates::measure(&mut machines, trials).await?, &[]);
     Ok(())
+}
+
+/// Measures compression and uploads.
+pub(super) async fn measure_bodies(plan: &Plan, side: &Side, report: &mut Report) -> Result<()> {
+    let mut site = Site::start(plan, side, "bodies", 1).await?;
+    let router = site
+        .route("shoal", &[compression::route(), uploads::route()])
+        .await?;
+
+    let rounds = if plan.quick { 3 } else { 9 };
+    compression::measure(&site, &router, rounds, report)?;
+    uploads::measure(&site, &router, rounds, report)
 }
 
 /// Starts a task that only holds a network namespace on the first node. Returns its PID and the backend's address in it.

@@ -12,7 +12,7 @@ use std::{
 use anyhow::{Context, Result, anyhow, ensure};
 use serde_json::json;
 
-use super::{BACKEND_PORT, HTTP_HOST, HTTPS_HOST};
+use super::{BACKEND_PORT, HTTP_HOST, HTTPS_HOST, LOAD_CPU};
 use crate::{cluster::hub::within, deadline::Deadline, swarm::daemon::Tools};
 
 pub(super) const NAMES: [&str; 4] = ["nginx", "haproxy", "caddy", "traefik"];
@@ -26,7 +26,7 @@ pub(super) struct Launcher<'a> {
 
 /// A server that is killed when this value is dropped.
 #[derive(Debug)]
-pub(super) struct Server(Child);
+pub(super) struct Server(pub(super) Child);
 
 impl Server {
     pub(super) fn pid(&self) -> u32 {
@@ -58,6 +58,23 @@ impl Launcher<'_> {
         Ok(command)
     }
 
+    /// Returns the command that requests `url` from a loopback port of the process `namespace`.
+    pub(super) fn h2load(
+        &self,
+        namespace: u32,
+        port: u16,
+        url: &str,
+        requests: u32,
+    ) -> Result<Command> {
+        let mut command = self.command("h2load", namespace, LOAD_CPU)?;
+        command
+            .args(["--groups=X25519", "--tls13-ciphers=TLS_AES_128_GCM_SHA256"])
+            .args(["--connection-inactivity-timeout=120", url])
+            .arg(format!("--connect-to=127.0.0.1:{port}"))
+            .arg(format!("--requests={requests}"));
+        Ok(command)
+    }
+
     /// Creates a self-signed P-256 certificate. Returns it and its key as PEM.
     pub(super) fn certificate(&self) -> Result<String> {
         let created = Command::new("openssl")
@@ -81,10 +98,21 @@ impl Launcher<'_> {
     pub(super) fn backend(&self, namespace: u32, cpu: usize) -> Result<Server> {
         let body = "x".repeat(1024);
         let server = format!("server {{ listen {BACKEND_PORT}; return 200 {body}; }}");
+        self.nginx("backend", (namespace, cpu), BACKEND_PORT, &server)
+    }
+
+    /// Starts an nginx with the directives `http`, which must listen on `port`.
+    pub(super) fn nginx(
+        &self,
+        name: &str,
+        (namespace, cpu): (u32, usize),
+        port: u16,
+        http: &str,
+    ) -> Result<Server> {
         let mut command = self.command("nginx", namespace, cpu)?;
         command.args(["-e", "stderr", "-c"]);
-        let config = nginx(&self.dir, "backend", &server);
-        self.start("backend", command, &config, namespace, BACKEND_PORT)
+        let config = nginx(&self.dir, name, http);
+        self.start(name, command, &config, namespace, port)
     }
 
     /// Starts the proxy `name`, with HTTP on `port` and HTTPS on the next port.
@@ -194,6 +222,16 @@ impl Launcher<'_> {
         let version = numbers.find(|word| word.contains('.'));
         Ok(format!("{name} {}", version.unwrap_or_default()))
     }
+}
+
+/// Runs h2load, checks that all `requests` succeeded, and returns its summary.
+pub(super) fn complete(h2load: &mut Command, requests: u32) -> Result<String> {
+    let summary = String::from_utf8(h2load.output()?.stdout)?;
+    ensure!(
+        summary.contains(&format!(" {requests} 2xx")),
+        "requests failed: {summary}"
+    );
+    Ok(summary)
 }
 
 fn nginx(dir: &Path, name: &str, http: &str) -> String {

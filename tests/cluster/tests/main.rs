@@ -106,6 +106,7 @@ mod root_rotation;
 mod route_clients_slow;
 mod route_commands;
 mod route_lifecycle;
+mod route_options;
 mod router_load;
 mod router_load_slow;
 mod routing;

@@ -179,7 +179,7 @@ secrets:
         &["service shop_web gets its routes at its next update"],
     );
     let login = "traefik.http.middlewares.login.forwardauth.address";
-    write(&format!("- {login}=http://login"));
+    write(&format!("- {login}=https://login.test"));
     refused(&try_shoal(&host, &format!("{deploy} shop")), login);
     write("");
     shoal(&host, &format!("{deploy} shop"));

@@ -3,6 +3,7 @@
 mod deployments;
 mod project_data;
 mod projects_slow;
+mod route_options;
 
 use std::{
     collections::BTreeSet,

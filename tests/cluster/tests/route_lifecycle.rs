@@ -102,7 +102,7 @@ fn an_idle_service_keeps_its_host_and_a_request_wakes_it() {
 
     let second = host
         .network()
-        .curl_via(Ipv4Addr::LOCALHOST, WEB)
+        .curl_via(Ipv4Addr::LOCALHOST, &["--max-time", "60", WEB[0]])
         .success("the request that wakes the service");
     assert_ne!(
         field(&first, "task").unwrap(),

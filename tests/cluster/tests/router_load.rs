@@ -43,11 +43,9 @@ impl Site {
         let (mut loads, mut websockets) = (Vec::new(), Vec::new());
         for i in 0..cluster.len() {
             let (client, router) = (cluster.client(), SocketAddr::from((cluster.addr(i), 80)));
-            wait_for(
-                "the router to listen",
-                || client.connect(router, 1).err(),
-                Option::is_none,
-            );
+            for url in ["http://chat.test/", "http://web.test/"] {
+                client.wait_routed(router.ip(), &[url]);
+            }
             // The router may retry a GET request, but not a POST request that it has sent.
             for request in ["GET /", "POST /", "POST /slow"] {
                 for connections in [Connections::New, Connections::Kept] {

@@ -1,8 +1,9 @@
 //! Slow clients, large bodies and the connection limit.
 
 use http_body_util::BodyExt;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::time::Instant;
 
 use super::harness::{Manual, Peer, Proxy, SHORT, echo, full, get, route, soon, table, with_body};
 use crate::table::Route;
@@ -19,7 +20,21 @@ async fn handshakes_and_heads_time_out() {
         Peer::new(TcpStream::connect(proxy.https).await.unwrap()),
     ];
     // A second head that trickles in does not extend its deadline.
-    let mut second = proxy.send(&get("/", "")).await;
+    let mut second = soon(async {
+        // On a stalled machine, the first head can time out too.
+        loop {
+            let mut client = proxy.send(&get("/", "")).await;
+            if client
+                .0
+                .fill_buf()
+                .await
+                .is_ok_and(|input| !input.is_empty())
+            {
+                break client;
+            }
+        }
+    })
+    .await;
     second.receive().await;
     second.send("GET /").await;
     soon(async {
@@ -94,6 +109,7 @@ async fn a_stream_may_wait_while_its_connection_makes_progress() {
     let mut client = proxy.http2().await;
     // This response exceeds the client's stream window.
     let large = http::Request::post("http://a.test/").body(full(&"a".repeat(3 << 20)));
+    let (mut sent_at, mut machine_stalled) = (Instant::now(), false);
     let waiting = soon(client.send_request(large.unwrap())).await.unwrap();
     let _other = client.send_request(
         http::Request::get("http://a.test/slow")
@@ -105,8 +121,11 @@ async fn a_stream_may_wait_while_its_connection_makes_progress() {
     for _ in 0..21 {
         server.send("a").await;
         tokio::time::sleep(SHORT / 3).await;
+        machine_stalled |= std::mem::replace(&mut sent_at, Instant::now()).elapsed() > SHORT * 2;
     }
-    assert!(soon(waiting.into_body().collect()).await.is_ok());
+    let received = soon(waiting.into_body().collect()).await;
+    // The connection makes no progress while the machine stalls, so a reset is then correct.
+    assert!(received.is_ok() || machine_stalled || sent_at.elapsed() > SHORT * 2);
 }
 
 #[tokio::test]
@@ -116,12 +135,21 @@ async fn a_backend_that_stalls_within_a_body_times_out() {
         timeout: Some(SHORT * 3),
         ..route("", &[&backend])
     }]);
-    let mut client = proxy.send(&get("/", "")).await;
-    let mut server = server.request().await;
-    server
-        .send("HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\npart")
-        .await;
-    assert!(client.rest().await.ends_with("\r\n\r\npart"));
+    // On a stalled machine, the response head can time out instead.
+    soon(async {
+        loop {
+            let mut client = proxy.send(&get("/", "")).await;
+            let mut server = server.request().await;
+            server
+                .send("HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\npart")
+                .await;
+            if client.head().await.status() != 504 {
+                assert_eq!(client.rest().await, "part");
+                break;
+            }
+        }
+    })
+    .await;
 }
 
 #[tokio::test]

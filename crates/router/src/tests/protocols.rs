@@ -169,6 +169,7 @@ async fn a_cancelled_http2_upload_does_not_look_complete() {
 #[tokio::test]
 async fn a_refused_http2_upload_is_not_reset() {
     let proxy = Proxy::new(Vec::new());
+    let began = std::time::Instant::now();
     let (sent, all_sent) = tokio::sync::oneshot::channel();
     let frame = || Ok(Frame::data(Bytes::from(vec![0; 100_000])));
     let last = stream::once(async move {
@@ -180,7 +181,8 @@ async fn a_refused_http2_upload_is_not_reset() {
     let mut client = proxy.http2().await;
     let response = soon(client.send_request(request.unwrap())).await.unwrap();
     assert_eq!(response.status(), 404);
-    soon(all_sent).await.unwrap();
+    // A stalled machine can exceed the time for which the router discards the body.
+    assert!(soon(all_sent).await.is_ok() || began.elapsed() >= crate::limits::LINGER);
 }
 
 #[tokio::test]

@@ -32,7 +32,8 @@ impl Network {
             IpAddr::V6(addr) => format!("::[{addr}]:"),
         };
         let mut curl = self.command("curl");
-        curl.args(["-sS", "--fail", "--noproxy", "*", "--max-time", "10"]);
+        curl.args(["-sS", "--fail", "--noproxy", "*", "--max-time", "30"]);
+        curl.args(["--connect-timeout", "10"]);
         run(curl.args(["--connect-to", &target]).args(arguments))
     }
 

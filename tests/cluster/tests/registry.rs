@@ -110,6 +110,9 @@ fn a_service_s_tag_is_pinned_and_its_image_pulled_where_it_runs() {
         format!("{app}:latest\n")
     );
 
+    let first_log = || host.docker(&["service", "logs", "--raw", "pinned"]);
+    wait_for("the first task to write", first_log, |log| !log.is_empty());
+
     // The tag moves on; the service stays with what it named until it is asked again.
     registry.push("app", "moved");
     registry.put_manifest("app", "latest");

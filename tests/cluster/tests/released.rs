@@ -92,7 +92,12 @@ fn the_data_root_of_every_release_opens_whole_and_its_service_runs_again() {
         assert_eq!(inside("/run/secrets/key").unwrap(), "top secret");
         assert_eq!(inside("/etc/web.conf").unwrap(), "listen 80\n");
         assert_eq!(inside("/data/rows").unwrap(), "row\n");
-        assert!(host.get("http://127.0.0.1:8080/").is_ok());
+        wait_for(
+            "the published port",
+            || host.get("http://127.0.0.1:8080/"),
+            Result::is_ok,
+        )
+        .unwrap();
         // 0.1.0 had no standalone containers and no builds.
         if !release.ends_with("0.1.0") {
             containers_and_built_images_are_intact(&host);

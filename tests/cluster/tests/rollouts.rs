@@ -2,7 +2,8 @@
 
 use std::{fs, process::Command, time::Instant};
 
-use cluster_tests::{Host, Output, binary, docker_archive, line::contains_all, wait_for};
+use cluster_tests::{Host, Output, binary, docker_archive, line::contains_all, send, wait_for};
+use nix::sys::signal::Signal;
 
 use crate::build::Child;
 
@@ -80,7 +81,13 @@ fn a_wait_for_a_health_check_says_so_and_ctrl_c_is_no_success() {
     let line = "service create --no-resolve-image --name slow --stop-signal KILL --health-interval 200ms --health-retries 1000";
     let mut command = host.in_network("timeout");
     command
-        .args(["--preserve-status", "--signal", "INT", "6"])
+        .args([
+            "--foreground",
+            "--preserve-status",
+            "--signal",
+            "INT",
+            "100",
+        ])
         .arg(binary())
         .args(["--host", &host.socket()])
         .args(line.split(' '))
@@ -91,14 +98,24 @@ fn a_wait_for_a_health_check_says_so_and_ctrl_c_is_no_success() {
             "sleep",
             "1000",
         ]);
-    let ended = crate::build::run(&mut command);
-    assert_eq!(ended.status.code(), Some(130), "{ended:?}");
-    let told = [
+    let file = host.path("output");
+    let mut child = Child(
+        command
+            .stdout(fs::File::create(&file).unwrap())
+            .spawn()
+            .unwrap(),
+    );
+    let printed = || fs::read_to_string(&file).unwrap();
+    for part in [
         "1/1: the health check has not passed yet: no database",
         "waiting for their first successful health check",
-        "continuing in background",
-    ];
-    contains_all(&ended.stdout, &told);
+    ] {
+        wait_for(part, printed, |text| text.contains(part));
+    }
+
+    send(child.0.id(), Signal::SIGINT);
+    assert_eq!(child.0.wait().unwrap().code(), Some(130));
+    contains_all(&printed(), &["continuing in background"]);
 }
 
 #[test]

@@ -220,6 +220,11 @@ fn a_port_that_is_taken_is_refused_with_who_has_it() {
         .args(["nc", "-l", "-p", "8081"])
         .spawn()
         .unwrap();
+    // A container that started first would take the port from the program.
+    let sockets = || crate::build::run(host.in_network("ss").arg("-ltn")).stdout;
+    wait_for("the program to listen", sockets, |text| {
+        text.contains(":8081 ")
+    });
     wait_for(
         "the program's port to be refused",
         || {

@@ -185,6 +185,8 @@ fn upgrade_under_load(version: &str) {
     let before = identities(&cluster, 0);
     let loads = [0, 2].map(|i| {
         let published = SocketAddr::from((cluster.addr(i), 8080));
+        let url = format!("http://{published}/");
+        wait_for(&url, || cluster.client().get(&url), Result::is_ok).unwrap();
         Load::start(cluster.client(), published)
     });
     let answered = || loads.iter().map(Load::answered).min();

@@ -4,6 +4,7 @@ mod deployments;
 mod project_data;
 mod projects_slow;
 mod route_options;
+mod router_settings;
 
 use std::{
     collections::BTreeSet,

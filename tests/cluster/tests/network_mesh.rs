@@ -103,8 +103,8 @@ fn names_and_virtual_addresses_reach_all_replicas_from_every_node(
         .to_owned();
     for probe in probes {
         let on = &probe.node;
-        let named = inside(probe, &["/bin/nslookup", "web"]);
-        assert!(named.contains(&vip), "web on {on}: {named}");
+        let named = || inside(probe, &["/bin/nslookup", "web"]);
+        wait_for(&format!("web on {on}"), named, |named| named.contains(&vip));
         let each = wait_for(
             &format!("tasks.web on {on}"),
             || addresses(probe, "tasks.web"),

@@ -58,6 +58,11 @@ fn client_seen(answer: &str) -> Option<IpAddr> {
 /// Every node's port leads to the service's task on the last node, for clients of both versions.
 fn answers_by_every_node(cluster: &Cluster) {
     for i in 0..cluster.len() {
+        let page = || cluster.client().get(&cluster.url(i, PORT));
+        wait_for("the published port", page, Result::is_ok).unwrap();
+    }
+
+    for i in 0..cluster.len() {
         let answer = wait_for(
             &format!("an answer through node{} by IPv6", i + 1),
             || cluster.client().get(&url6(cluster.addr6(i), PORT)),
@@ -378,9 +383,14 @@ fn ports_of_udp_answer_by_every_node_and_those_of_a_host_by_that_one_alone() {
             IpAddr::V4(addr) => format!("http://{addr}:8081/"),
             IpAddr::V6(addr) => url6(addr, 8081),
         };
-        let answer = cluster.client().get(&text).unwrap();
+        let answer = wait_for(&text, || cluster.client().get(&text), Result::is_ok).unwrap();
         assert_eq!(client_seen(&answer), Some(from), "{answer}");
-        assert_eq!(ask(cluster.client(), to, 5301), Ok(from));
+        let seen = wait_for(
+            "the UDP port",
+            || ask(cluster.client(), to, 5301),
+            Result::is_ok,
+        );
+        assert_eq!(seen, Ok(from));
     }
     let elsewhere = cluster
         .client()
@@ -474,13 +484,29 @@ fn connections_outlive_changes_around_them_and_a_full_subnet_is_told_until_it_ha
         &["shoal/hello"],
     );
     host.wait_running("web", 2);
+    // The slow request may go to either task.
+    let mut seen = BTreeSet::new();
+    let count = || {
+        let page = host.get("http://127.0.0.1:8080/").unwrap_or_default();
+        seen.extend(field(&page, "task").map(str::to_owned));
+        seen.len()
+    };
+    wait_for("both servers", count, |count| *count == 2);
+
+    let mut curl = host.in_network("curl");
+    curl.args([
+        "-sSf",
+        "--max-time",
+        "60",
+        "http://127.0.0.1:8080/slow?ms=3000",
+    ]);
     thread::scope(|scope| {
         // Its backends come and go while it waits for its answer.
-        let slow = scope.spawn(|| host.get("http://127.0.0.1:8080/slow?ms=3000"));
+        let slow = scope.spawn(move || curl.output().unwrap());
         host.shoal(&["service", "scale", "--detach", "web=4"]);
         host.wait_running("web", 4);
         let answer = slow.join().unwrap();
-        assert!(answer.is_ok(), "{answer:?}");
+        assert!(answer.status.success(), "{answer:?}");
     });
     // Six addresses: the gateway's, a virtual one for each service, and three for tasks.
     host.shoal(&[

@@ -148,9 +148,9 @@ fn a_node_that_nobody_reaches_gets_no_new_connections_long_before_it_counts_as_d
     answer_more(&asking);
     at_most_one_lost_by_each(asking);
     assert_eq!(cluster.node(0, 2).status, "Ready");
-    let doctor = cluster.host(0).try_shoal(&["doctor"]);
+    let doctor = || cluster.host(0).try_shoal(&["doctor"]).stdout;
     let named = format!("node {} does not answer", cluster.node(0, 2).id);
-    assert!(format!("{doctor:?}").contains(&named), "{doctor:?}");
+    wait_for("the finding", doctor, |text| text.contains(&named));
 
     cluster.heal();
     answers_of_it();

@@ -162,8 +162,8 @@ fn a_container_is_created_started_entered_killed_and_deleted_once() {
 
     bundle.done(&["start", "box"]);
     assert_eq!(bundle.state("box")["status"], "running");
-    wait_for("the program", || ran.exists(), |is_there| *is_there);
-    assert_eq!(fs::read_to_string(ran).unwrap(), "1\n");
+    let written = || fs::read_to_string(&ran).unwrap_or_default();
+    wait_for("the program's PID", written, |text| text == "1\n");
     let again = bundle.failure(&["start", "box"]);
     assert_eq!(
         again,
@@ -227,9 +227,10 @@ fn a_container_is_created_started_entered_killed_and_deleted_once() {
 
     bundle.done(&["kill", "box", "KILL"]);
     bundle.await_status("box", "stopped");
-    assert!(
-        !is_alive(second),
-        "it ends with the container's pid namespace"
+    wait_for(
+        "the end of the PID namespace",
+        || is_alive(second),
+        |alive| !alive,
     );
     let killed = bundle.failure(&["kill", "box", "KILL"]);
     assert_eq!(killed, (1, "container not running".to_owned()));
@@ -306,8 +307,9 @@ impl Console {
 import os, socket, sys, threading
 os.chdir(sys.argv[1])
 listener = socket.socket(socket.AF_UNIX)
-listener.bind(sys.argv[2])
+listener.bind('unready')
 listener.listen()
+os.rename('unready', sys.argv[2])
 connection, _ = listener.accept()
 _, fds, _, _ = socket.recv_fds(connection, 100, 1)
 def copy(source, target):

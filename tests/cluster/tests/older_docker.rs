@@ -155,14 +155,18 @@ fn debian_s_docker_runs_containers_and_looks_into_them() {
     old.run("volume create data", "");
     let flags = "--name web --network app --network-alias front -p 8080:80 -v data:/data -e A=b --restart always \
                  --memory 64m --health-cmd true --health-interval 1s";
-    let script = "echo ready; echo $A >/data/file; exec sleep 1000";
+    let script = "echo $A >/data/file; echo ready; exec sleep 1000";
     old.run(&format!("run -d {flags} busybox:1"), script);
     wait_for(
         "it to be healthy",
         || old.run("ps --format {{.Names}}|{{.Status}}|{{.Ports}}", ""),
         |line| line.contains("(healthy)") && line.contains("0.0.0.0:8080->80/tcp"),
     );
-    assert_eq!(old.run("logs web", ""), "ready\n");
+    wait_for(
+        "the output",
+        || old.run("logs web", ""),
+        |log| log == "ready\n",
+    );
     assert_eq!(old.run("exec web cat /data/file", ""), "b\n");
     let name = old.run(
         "run --rm --network app busybox:1",

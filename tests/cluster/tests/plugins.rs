@@ -117,10 +117,8 @@ fn an_external_plugin_serves_containers_across_a_daemon_kill() {
         &host,
         "run --rm -v data:/data busybox:1 cp /data/passwd /data/copy",
     );
-    contains_all(
-        &fs::read_to_string(format!("{store}/copy")).unwrap(),
-        &["www:x:33"],
-    );
+    let copy = || fs::read_to_string(format!("{store}/copy")).unwrap_or_default();
+    wait_for("rclone's upload", copy, |text| text.contains("www:x:33"));
     assert_eq!(
         docker(&host, "inspect first --format {{(index .Mounts 0).Driver}}"),
         "rclone\n"

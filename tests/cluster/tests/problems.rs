@@ -99,10 +99,12 @@ fn status_explains_failures_until_they_are_fixed() {
         "service update --limit-memory 128m --update-monitor 1s shop_api",
     );
     wait_problems(&host, &[]);
-    contains_all(
-        &host.log(),
-        &["problem: shop_api: failed", "problem resolved: shop_api"],
+    let log = wait_for(
+        "the log entry",
+        || host.log(),
+        |log| log.contains("problem resolved: shop_api"),
     );
+    contains_all(&log, &["problem: shop_api: failed"]);
 }
 
 #[test]

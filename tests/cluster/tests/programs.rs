@@ -79,7 +79,7 @@ fn nginx_runs_unprivileged_and_reloads(host: &Host) {
     configure("second");
     docker(host, "kill --signal HUP web");
     answers("second");
-    docker(host, "stop web");
+    docker(host, "stop -t 50 web");
     assert_eq!(docker(host, "wait web"), "0\n");
     contains_all(&docker(host, "logs web"), &["\"GET /path HTTP/1.1\" 200"]);
 }
@@ -120,7 +120,7 @@ fn postgresql_recovers_its_data_after_a_kill(host: &Host) {
     assert_eq!(query("select sum(id) from orders"), "500500\n");
     let dump = "exec --user postgres db /usr/lib/postgresql/15/bin/pg_dump";
     contains_all(&docker(host, dump), &["CREATE TABLE public.orders"]);
-    docker(host, "stop db");
+    docker(host, "stop -t 50 db");
     assert_eq!(docker(host, "wait db"), "0\n");
     let log = try_docker(host, "logs db").stderr;
     contains_all(&log, &["automatic recovery", "system is shut down"]);

@@ -156,7 +156,7 @@ fn an_image_volume_survives_updates_crashes_and_drains_and_its_loss_is_reported(
     let deploy = |version: u32, is_compose: bool| {
         let service = json!({
             "build": ".",
-            "command": ["sh", "-c", format!("printf {version} >>/db/log; trap 'sleep 0.3; printf . >>/db/log; exit' TERM; sleep 1000 & wait")],
+            "command": ["sh", "-c", format!("trap 'sleep 0.3; printf . >>/db/log; exit' TERM; printf {version} >>/db/log; sleep 1000 & wait")],
             "deploy": {
                 "labels": {"shoal.compose": is_compose.to_string()},
                 "placement": {"constraints": ["node.role==worker"]},
@@ -183,6 +183,7 @@ fn an_image_volume_survives_updates_crashes_and_drains_and_its_loss_is_reported(
 
     // The first task has its own volume, like a task of release 0.3.0.
     deploy(1, false);
+    has_log("1");
     contains_all(&deploy(2, true), &["Anonymous volumes of shop_db (/db)"]);
     has_log("1.2");
 

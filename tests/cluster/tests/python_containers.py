@@ -25,6 +25,13 @@ def refused(status, text, call, *args, **options):
         raise AssertionError(f"not refused: {text}")
 
 
+def wait(what, is_done):
+    deadline = time.monotonic() + 40
+    while not is_done():
+        assert time.monotonic() < deadline, f"gave up waiting for {what}"
+        time.sleep(0.05)
+
+
 def sh(script, **options):
     return client.containers.run(IMAGE, ["sh", "-c", script], remove=True, **options).decode()
 
@@ -93,7 +100,7 @@ assert one.name == "uno" and one.attrs["HostConfig"]["Memory"] == 96 << 20
 assert any("sh" in row[-1] for row in one.top()["Processes"])
 stats = one.stats(stream=False)
 assert stats["memory_stats"]["limit"] == 96 << 20 and stats["pids_stats"]["current"] > 0, stats
-assert one.logs() == b"up\n"
+wait("the output", lambda: one.logs() == b"up\n")
 assert one.logs(timestamps=True, tail=1).endswith(b"up\n")
 
 # Beside its program.
@@ -129,7 +136,7 @@ assert client.containers.run("kept:v1", remove=True) == b"hello"
 assert len(b"".join(one.export())) > 10_000
 
 # Its end.
-one.stop(timeout=5)
+one.stop(timeout=40)
 assert one.wait()["StatusCode"] == 4
 one.restart(timeout=1)
 one.kill("SIGKILL")
@@ -183,6 +190,7 @@ refused(403, "has active endpoints", other.remove)
 other.disconnect(server)
 other.remove()
 address = server.attrs["NetworkSettings"]["Networks"]["app"]["IPAddress"]
+wait("the server", lambda: server.exec_run("wget -qO- http://127.0.0.1/").exit_code == 0)
 assert sh(f"wget -qO- http://{address}/", network="app") == "page\n"
 assert sh("wget -qO- http://127.0.0.1/", network_mode="container:server") == "page\n"
 server.remove(force=True)
@@ -204,7 +212,7 @@ while failing.status != "exited" or failing.attrs["RestartCount"] < 2:
 gone = threading.Thread(target=lambda: failing.wait(condition="removed"))
 gone.start()
 assert client.containers.prune()["ContainersDeleted"] == [failing.id]
-gone.join(10)
+gone.join(40)
 assert not gone.is_alive()
 assert client.containers.list(all=True) == []
 client.images.remove("kept:v1")

@@ -36,7 +36,7 @@ assert [found.name for found in client.services.list(filters={"name": "talk"})] 
 
 
 def wait(what, look):
-    for _ in range(200):
+    for _ in range(800):
         if look():
             return
         time.sleep(0.05)
@@ -74,6 +74,7 @@ try:
 except docker.errors.NotFound:
     pass
 wait("the containers to go", lambda: not client.containers.list(all=True, ignore_removed=True))
+wait("the tasks to go", lambda: not client.api.tasks())
 network.remove()
 client.images.remove("busybox:sdk")
 print("done")

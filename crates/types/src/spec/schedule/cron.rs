@@ -31,7 +31,7 @@ pub enum ScheduleError {
     },
     #[error("none of the months has such a day")]
     NoDate,
-    #[error("@every needs whole seconds from 1s to 8760h, as in \"@every 1h30m\"")]
+    #[error("@every needs whole seconds from 1s to 365d, as in \"@every 1h30m\"")]
     Interval,
 }
 
@@ -83,12 +83,31 @@ impl Cron {
     pub(super) fn next_after(&self, after: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         let start = zone.to_datetime(after);
         let dates = std::iter::successors(Some(start.date()), |date| date.tomorrow().ok());
-        dates
+        let first = dates
             .take(SEARCH_DAYS)
             .filter(|date| self.includes(*date))
             .flat_map(|date| self.times_on(date))
             .filter(|local| *local > start)
             .filter_map(|local| instant(local, zone))
+            .find(|time| *time > after);
+        first
+            .into_iter()
+            .chain(self.next_repeated(after, zone))
+            .min()
+    }
+
+    /// Returns the next time in the second pass of an hour that daylight saving repeats. A job for
+    /// a time of day runs only in the first pass, but a frequent job must not pause.
+    fn next_repeated(&self, after: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
+        let is_frequent = self.hours.count_ones() == 24 || self.minutes.count_ones() > 2;
+        let start = zone.to_datetime(after);
+        let is_repeated = zone.to_ambiguous_timestamp(start).is_ambiguous();
+        if !(is_frequent && is_repeated && self.includes(start.date())) {
+            return None;
+        }
+
+        self.times_on(start.date())
+            .filter_map(|local| zone.to_ambiguous_timestamp(local).later().ok())
             .find(|time| *time > after)
     }
 

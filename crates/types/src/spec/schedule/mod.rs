@@ -6,7 +6,7 @@ mod tests;
 
 use std::{str::FromStr, time::Duration};
 
-use jiff::{SignedDuration, tz::TimeZone};
+use jiff::{Span, SpanRelativeTo, tz::TimeZone};
 use serde::{Deserialize, Serialize};
 
 pub use self::cron::{Cron, ScheduleError};
@@ -66,8 +66,9 @@ impl FromStr for Times {
         let Some(interval) = text.trim().strip_prefix("@every") else {
             return text.parse().map(Self::Cron);
         };
-        let interval = interval.trim().parse::<SignedDuration>().ok();
+        let interval = interval.trim().parse::<Span>().ok();
         interval
+            .and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()).ok())
             .filter(|interval| interval.subsec_nanos() == 0)
             .and_then(|interval| u32::try_from(interval.as_secs()).ok())
             .filter(|seconds| (1..=MAX_SECONDS).contains(seconds))

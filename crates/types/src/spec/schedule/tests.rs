@@ -89,6 +89,24 @@ fn a_time_that_daylight_saving_repeats_runs_once() {
 }
 
 #[test]
+fn frequent_jobs_continue_in_the_repeated_hour() {
+    let expected = "2027-10-31T00:20 2027-10-31T00:40 2027-10-31T01:00 2027-10-31T01:20 \
+                    2027-10-31T01:40 2027-10-31T02:00";
+    assert_times("*/20 * * * *", BERLIN, expected);
+    assert_times("*/20 1-3 * * *", BERLIN, expected);
+    let expected = "2027-10-30T23:00 2027-10-31T00:00 2027-10-31T01:00 2027-10-31T02:00";
+    assert_times("@hourly", BERLIN, expected);
+}
+
+#[test]
+fn intervals_accept_days_and_weeks() {
+    for (text, minutes) in [("1d", 1440), ("1d12h", 2160), ("1w", 10_080), ("1.5h", 90)] {
+        let times = format!("@every {text}").parse::<Times>();
+        assert_eq!(times, Ok(Times::Every(minutes * 60)), "{text}");
+    }
+}
+
+#[test]
 fn invalid_schedules_are_refused() {
     let error = |text: &str| text.parse::<Times>().unwrap_err();
     for text in ["", "* * * *", "* * * * * *", "@reboot"] {
@@ -114,6 +132,7 @@ fn invalid_schedules_are_refused() {
         "@every 1500ms",
         "@every -1h",
         "@every 9000h",
+        "@every 1mo",
     ] {
         assert_eq!(error(text), ScheduleError::Interval, "{text}");
     }

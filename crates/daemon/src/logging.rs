@@ -52,7 +52,8 @@ pub fn log_warnings_as_json() {
 fn filter(config: &LogConfig) -> Result<EnvFilter> {
     let level = match config.level.as_str() {
         _ if config.debug => "debug",
-        "fatal" => "error",
+        "warning" => "warn",
+        "fatal" | "panic" => "error",
         level => level,
     };
     // Limit the logs of libraries unless `SHOAL_LOG` overrides the filter. openraft is limited to errors, because it warns

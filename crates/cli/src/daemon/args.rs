@@ -117,7 +117,7 @@ pub(super) struct DaemonArgs {
     #[arg(long, value_name = "string", default_value = "text", value_parser = ["text", "json"], hide_possible_values = true)]
     pub(super) log_format: String,
     /// Set the logging level ("debug"|"info"|"warn"|"error"|"fatal")
-    #[arg(short, long, value_name = "string", default_value = "info", value_parser = ["trace", "debug", "info", "warn", "error", "fatal"], hide_possible_values = true)]
+    #[arg(short, long, value_name = "string", default_value = "info", value_parser = ["trace", "debug", "info", "warn", "warning", "error", "fatal", "panic"], ignore_case = true, hide_possible_values = true)]
     pub(super) log_level: String,
     /// Address and port for /metrics and /health, which are served without authentication
     #[arg(long, value_name = "string")]

@@ -304,6 +304,14 @@ mod tests {
     }
 
     #[test]
+    fn log_levels_are_accepted_as_in_dockerd() {
+        for level in ["INFO", "Warning", "panic"] {
+            let file = format!(r#"{{"log-level": "{level}"}}"#);
+            assert_eq!(config("", &file).err(), None, "{level}");
+        }
+    }
+
+    #[test]
     fn settings_without_effect_are_named() {
         let file = r#"{"live-restore": true, "storage-driver": "overlay2", "tlsverify": false, "userns-remap": "",
             "authorization-plugins": [], "exec-opts": ["native.cgroupdriver=systemd"]}"#;

@@ -67,7 +67,7 @@ pub(super) fn resolve(merged: &Merged) -> Result<Config> {
         userland_proxy: args.userland_proxy.unwrap_or(true),
         vxlan_nodes_only: args.vxlan_nodes_only,
         logging: LogConfig {
-            level: args.log_level.clone(),
+            level: args.log_level.to_lowercase(),
             debug: args.debug,
             json: args.log_format == "json",
         },

@@ -3,12 +3,14 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
+    path::Path,
 };
 
 use super::{
     check::Warnings,
     fault::Faults,
     node::{Data, Node},
+    service_parts::{Element, Mount},
 };
 use crate::error::{CliError, Result};
 
@@ -121,6 +123,68 @@ impl Report {
 
     /// Records an error about the value at `path`, unless part of that value already failed to parse.
     pub(crate) fn problem(&mut self, path: &[&str], message: impl fmt::Display) {
+        self.problem_in(self.locate(path), path, message);
+    }
+
+    /// Records an error about the mount of `service` at `target`, after the files were merged.
+    pub(crate) fn mount_problem(
+        &mut self,
+        service: &str,
+        target: &str,
+        message: impl fmt::Display,
+    ) {
+        let (location, entry) = self.locate_mount(service, target);
+        self.problem_in(location, &["services", service, "volumes", &entry], message);
+    }
+
+    /// Like [`Self::mount_problem`], for a warning.
+    pub(crate) fn mount_warning(&mut self, service: &str, target: &str, message: &str) {
+        let (location, entry) = self.locate_mount(service, target);
+        let (file, line) = location.unwrap_or_default();
+        self.warning(
+            &file,
+            &format!("services.{service}.volumes.{entry}"),
+            message,
+            line,
+        );
+    }
+
+    /// Returns the location of a mount and its index in that file. A merge reorders the mounts, so
+    /// they are found by their target. A mount from another service is also named by its target.
+    fn locate_mount(&self, service: &str, target: &str) -> (Option<(String, usize)>, String) {
+        let has_target = |item: &Node| {
+            let mounts = match item.data {
+                Data::Map(_) => <Mount as Element>::long(item),
+                _ => <Mount as Element>::short(item),
+            };
+            let mut mounts = mounts.iter().flatten();
+            mounts.any(|mount| Path::new(&mount.target) == Path::new(target))
+        };
+        let found = self.sources.iter().rev().find_map(|source| {
+            let volumes = source.root.get("services")?.get(service)?.get("volumes")?;
+            let Data::List(items) = &volumes.data else {
+                return None;
+            };
+            let index = items.iter().rposition(has_target)?;
+            Some((
+                Some((source.name.clone(), items[index].line)),
+                index.to_string(),
+            ))
+        });
+        found.unwrap_or_else(|| {
+            (
+                self.locate(&["services", service, "extends"]),
+                target.to_owned(),
+            )
+        })
+    }
+
+    fn problem_in(
+        &mut self,
+        location: Option<(String, usize)>,
+        path: &[&str],
+        message: impl fmt::Display,
+    ) {
         let follows = |unparsed: &Vec<String>| {
             !unparsed.is_empty() && unparsed.iter().zip(path).all(|(a, b)| a == b)
         };
@@ -128,7 +192,7 @@ impl Report {
             return;
         }
         self.problems.push(Problem {
-            location: self.locate(path),
+            location,
             field: Some(path.join(".")),
             message: message.to_string(),
         });
@@ -247,6 +311,34 @@ mod tests {
         assert_eq!(
             report.check().unwrap_err().to_string(),
             "services.b: quotes: services.a.env_file: here"
+        );
+    }
+
+    #[test]
+    fn mounts_are_located_in_the_file_that_defines_them() {
+        let mut report = Report::default();
+        for (name, mounts) in [
+            ("a.yml", "./z:/zz,\n      ./m:/mm,\n      ./b:/bb"),
+            (
+                "b.yml",
+                "./a:/aa,\n      {type: bind, source: ./n, target: /mm}",
+            ),
+        ] {
+            let text = format!("services:\n  web:\n    volumes: [{mounts}]\n");
+            let root = Node::parse(&text).unwrap();
+            report.file(name, root, Faults::default(), Warnings::default());
+        }
+
+        report.mount_problem("web", "/zz", "is missing");
+        report.mount_problem("web", "/mm", "is missing");
+        report.mount_warning("web", "/bb", "is large");
+        assert_eq!(
+            report.check().unwrap_err().to_string(),
+            "a.yml:3: services.web.volumes.0: is missing\nb.yml:4: services.web.volumes.1: is missing"
+        );
+        assert_eq!(
+            report.warnings(),
+            ["a.yml:5: services.web.volumes.2 is large"]
         );
     }
 }

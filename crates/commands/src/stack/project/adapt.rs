@@ -45,10 +45,7 @@ pub(super) fn services(loaded: &mut Loaded) {
 pub(super) fn mounts(loaded: &mut Loaded, local_node: Option<&str>) {
     let (project, report) = (&mut loaded.project, &mut loaded.report);
     for (name, service) in &mut project.services.0 {
-        for (index, mut mount) in std::mem::take(&mut service.volumes.0)
-            .into_iter()
-            .enumerate()
-        {
+        for mut mount in std::mem::take(&mut service.volumes.0) {
             let is_own = mount.kind == "bind" && report.relative_sources.contains(&mount.source);
             if report.pwd_sources.contains_key(&mount.source) && local_node.is_none() {
                 report.plan_notes.push(format!(
@@ -69,17 +66,17 @@ pub(super) fn mounts(loaded: &mut Loaded, local_node: Option<&str>) {
                 service.volumes.0.push(mount);
                 continue;
             }
-            let path = ["services", name.as_str(), "volumes", &index.to_string()];
             let file = match file_use(name, &mount) {
                 Ok(file) => file,
                 Err(why) => {
-                    report.problem(&path, why);
+                    report.mount_problem(name, &mount.target, why);
                     continue;
                 }
             };
             if !mount.read_only {
-                report.warning_at(
-                    &path,
+                report.mount_warning(
+                    name,
+                    &mount.target,
                     "is copied to the cluster and mounted read-only; add :ro to confirm that",
                 );
             }

@@ -98,20 +98,23 @@ fn convert(loaded: &mut Loaded, stack: &Stack<'_>, earlier: &Earlier) -> Uploads
             owner,
         };
         let report = &mut loaded.report;
-        let field = ["services", &first.key, "volumes", &first.index.to_string()];
         match read(source, kind, earlier, &options) {
             Ok(content) => {
                 report
                     .plan_notes
                     .push(plan_line(source, kind, &content, earlier));
                 if let Some(warning) = warning(source, kind, earlier) {
-                    report.warning_at(&field, &warning);
+                    report.mount_warning(&first.key, &first.target, &warning);
                 }
                 if !content.is_missing() {
                     uploads.0.push((source.path.clone(), content));
                 }
             }
-            Err(problem) => report.problem(&field, format!("{} {problem}", source.path)),
+            Err(problem) => report.mount_problem(
+                &first.key,
+                &first.target,
+                format!("{} {problem}", source.path),
+            ),
         }
     }
 

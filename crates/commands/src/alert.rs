@@ -1,5 +1,7 @@
 //! `shoal alert`: webhooks that are notified of the cluster's problems.
 
+use std::collections::BTreeMap;
+
 use clap::{Args, Subcommand};
 use shoal_api_types::{
     client::{Client, ClientError, Filters},
@@ -44,9 +46,12 @@ pub(crate) enum AlertCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct AddArgs {
-    /// Format of the messages: "json", "slack", "text" or "alertmanager" (default "json")
+    /// Format of the messages: "json", "slack", "discord", "teams", "text" or "alertmanager" (default "json")
     #[arg(long, value_name = "string")]
     format: Option<String>,
+    /// Add a request header ("NAME: VALUE"), or one for each line of a file ("@FILE", or "@-" for standard input)
+    #[arg(long, value_name = "list")]
+    header: Vec<String>,
     /// Send no problems, and request the URL periodically while the cluster has a leader
     #[arg(long)]
     heartbeat: bool,
@@ -119,12 +124,57 @@ async fn add(api: &Client, args: AddArgs) -> Result {
         format,
         stack: args.stack.unwrap_or_default(),
         interval: args.interval.unwrap_or_default().0,
+        headers: headers(&args.header)?,
     };
-    api.create_alert(&spec).await.map_err(explain)?;
+
+    let created = api.create_alert(&spec).await.map_err(explain)?;
+    if !spec.headers.is_empty() {
+        confirm_headers(api, &created.id).await?;
+    }
     if !spec.stack.is_empty() {
         warn_of_missing_stack(api, &spec.stack).await;
     }
     output::line(spec.name)
+}
+
+/// Parses the values of `--header`. No error quotes a header, because it may be a credential.
+fn headers(flags: &[String]) -> Result<BTreeMap<String, Sensitive>> {
+    let invalid = |problem: &str| CliError::message(format!("invalid --header: {problem}"));
+    let mut headers = BTreeMap::new();
+    for flag in flags {
+        let text = match flag.strip_prefix('@') {
+            Some(path) => input_files::read(path)?,
+            None => flag.clone(),
+        };
+
+        if text.trim().is_empty() {
+            return Err(invalid("the value or its file is empty"));
+        }
+        for line in text.lines().filter(|line| !line.trim().is_empty()) {
+            let parts = line.split_once(':');
+            let (name, value) = parts.ok_or_else(|| invalid("expected \"NAME: VALUE\""))?;
+            let value = Sensitive(value.trim().to_owned());
+            if headers.insert(name.to_owned(), value).is_some() {
+                return Err(invalid("give each header only once"));
+            }
+        }
+    }
+    Ok(headers)
+}
+
+/// Removes the new alert if the daemon has ignored its headers, as release 0.3.0 does.
+async fn confirm_headers(api: &Client, id: &str) -> Result {
+    let alerts = api.alerts().await?;
+    if alerts
+        .iter()
+        .any(|alert| alert.id == id && alert.header_names.is_empty())
+    {
+        api.remove_alert(id).await?;
+        return Err(CliError::message(
+            "the daemon does not support --header: upgrade it to the release of this client",
+        ));
+    }
+    Ok(())
 }
 
 /// A missing stack is not an error, because an alert may be added before the first deployment.

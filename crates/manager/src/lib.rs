@@ -44,7 +44,7 @@ mod transfer;
 mod usage;
 mod volumes;
 
-pub use alerts::{DeliveryError, alert_receiver, test_alert};
+pub use alerts::{DeliveryError, alert_headers, alert_receiver, test_alert};
 pub use certify::{
     check_token, default_certificate, end_backoff, issued_certificate, own_certificate_expiry,
 };

@@ -230,6 +230,8 @@ extensions! {
         21 => selected_at: Option<crate::Timestamp>, level PROJECTS;
         /// The CA last validated this certificate by DNS-01, so a renewal tries that first.
         37 => prefers_dns: bool, level EXTENSIONS;
+        /// The headers of an alert's requests. Like its URL, the values never leave the managers.
+        53 => alert_headers: BTreeMap<String, crate::object::Sensitive>, level HOSTING;
     }
 
     /// Extension fields of an [`Assignments`](crate::wire::Assignments) set.

@@ -15,9 +15,11 @@ fn each_format_is_delivered_and_a_failing_alert_is_reported_without_its_url() {
     let hook = Webhook::start(host.network()).unwrap();
     let origin = format!("http://127.0.0.1:{}", hook.port());
     for (name, flags) in [
-        ("json", ""),
+        ("json", "--header X-Key:hunter2"),
         ("slack", "--format slack"),
         ("text", "--format text"),
+        ("discord", "--format discord"),
+        ("teams", "--format teams"),
         ("shop", "--stack shop"),
         ("pulse", "--interval 1s --heartbeat"),
     ] {
@@ -36,7 +38,10 @@ fn each_format_is_delivered_and_a_failing_alert_is_reported_without_its_url() {
     contains_all(&head, &["GET ", "authorization: Basic dXNlcjpodW50ZXIy"]);
 
     let request = hook.wait("/json", "alert_failing");
-    contains_all(&request.head, &["POST ", "content-type: application/json"]);
+    contains_all(
+        &request.head,
+        &["POST ", "content-type: application/json", "x-key: hunter2"],
+    );
     let body: Value = serde_json::from_str(&request.body).unwrap();
     let problem = &body["problems"][0];
     assert_eq!(
@@ -45,6 +50,8 @@ fn each_format_is_delivered_and_a_failing_alert_is_reported_without_its_url() {
     );
     hook.wait("/slack", r#"{"text":"Shoal alert slack: "#);
     hook.wait("/text", "\n    shoal alert test broken");
+    hook.wait("/discord", "allowed_mentions");
+    hook.wait("/teams", "AdaptiveCard");
     let beats = || hook.requests("/pulse").len();
     wait_for("two heartbeats", beats, |beats| *beats >= 2);
     assert!(hook.requests("/shop").is_empty());
@@ -61,6 +68,8 @@ fn each_format_is_delivered_and_a_failing_alert_is_reported_without_its_url() {
         ("a/b URL", "invalid name"),
         ("new 127.0.0.1/hook", "invalid alert URL"),
         ("new URL --format xml", "invalid alert Format"),
+        ("new URL --header token", "invalid --header"),
+        ("new URL --header Host:a", "invalid alert Headers"),
         ("new URL --stack a/b", "invalid alert Stack"),
         ("new URL --heartbeat --stack a", "invalid alert Stack"),
         ("new URL --heartbeat --format text", "cannot be combined"),
@@ -70,7 +79,7 @@ fn each_format_is_delivered_and_a_failing_alert_is_reported_without_its_url() {
         let line = format!("alert add {}", flags.replace("URL", &origin));
         refused(&try_shoal(host, &line), message);
     }
-    let removed = try_shoal(host, "alert rm broken nope slack text");
+    let removed = try_shoal(host, "alert rm broken nope slack text discord teams");
     refused(&removed, "nope not found");
     assert_eq!(shoal(host, "alert ls -q"), "json\npulse\nshop\n");
 

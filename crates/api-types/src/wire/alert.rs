@@ -1,5 +1,7 @@
 //! Alerts. Docker lacks these objects.
 
+use std::collections::BTreeMap;
+
 use shoal_types::object::Sensitive;
 
 use super::{common::object, time::Time};
@@ -9,12 +11,14 @@ object! {
     AlertSpec {
         name: String = "Name";
         url: Sensitive = "URL";
-        /// `json` (the default), `slack`, `text`, `alertmanager` or `heartbeat`.
+        /// `json` (the default), `slack`, `discord`, `teams`, `text`, `alertmanager` or `heartbeat`.
         format: String = "Format" omitempty;
         /// Limits the alert to the problems of this stack.
         stack: String = "Stack" omitempty;
         /// The time between heartbeats, or between repeated messages to Alertmanager. The default is a minute.
         interval: i64 = "Interval" omitempty;
+        /// Additional request headers, by name.
+        headers: BTreeMap<String, Sensitive> = "Headers" omitempty;
     }
 
     Alert {
@@ -26,6 +30,8 @@ object! {
         format: String = "Format";
         stack: String = "Stack" omitempty;
         interval: i64 = "Interval" omitempty;
+        /// The names of the additional request headers. Their values are never returned.
+        header_names: Vec<String> = "HeaderNames" omitempty;
         /// The number of current problems that the alert reports.
         firing: usize = "Firing";
         /// The number of notices that the receiver has not accepted yet.

@@ -1,26 +1,49 @@
 //! Sends one request to an alert's receiver. No error contains more of the URL than its origin.
 
-use std::{error::Error, iter, time::Duration};
+use std::{collections::BTreeMap, error::Error, iter, time::Duration};
 
 use futures_util::future::BoxFuture;
-use reqwest::{Client, StatusCode, Url, header::CONTENT_TYPE, redirect};
+use jiff::fmt::rfc2822::DateTimeParser;
+use reqwest::{
+    Client, Response, StatusCode, Url,
+    header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER},
+    redirect,
+};
 use shoal_raft_store::State;
 use shoal_transport::clock;
 use shoal_types::{
-    object::{Alert, AlertFormat, Notice},
+    Timestamp,
+    object::{Alert, AlertFormat, Notice, Sensitive},
     text::without_error_numbers,
 };
 
-use super::payload::Message;
+use super::{chat, payload::Message};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_URL: usize = 2048;
+const MAX_HEADERS: usize = 16;
+const MAX_HEADER_BYTES: usize = 4096;
+/// The headers that the HTTP client controls.
+const RESERVED_HEADERS: [&str; 5] = [
+    "connection",
+    "content-length",
+    "host",
+    "transfer-encoding",
+    "upgrade",
+];
 
 /// Why a receiver did not accept a request.
 #[derive(Debug, thiserror::Error)]
 pub enum DeliveryError {
     #[error("expected an http:// or https:// URL of at most {MAX_URL} bytes, without spaces")]
     InvalidUrl,
+    #[error(
+        "expected at most {MAX_HEADERS} different headers of at most {MAX_HEADER_BYTES} bytes, each with a \
+         name such as X-Api-Key and a value without control characters"
+    )]
+    InvalidHeaders,
+    #[error("the header {0} is set automatically: remove it")]
+    ReservedHeader(HeaderName),
     #[error("failed to encode the message")]
     Encode(#[from] serde_json::Error),
     #[error("failed to reach {receiver}: {cause}")]
@@ -29,7 +52,40 @@ pub enum DeliveryError {
     Refused {
         receiver: String,
         status: StatusCode,
+        retry_after: Duration,
     },
+}
+
+impl DeliveryError {
+    /// Returns the delay that the receiver has requested, or zero.
+    pub(super) fn retry_after(&self) -> Duration {
+        match self {
+            Self::Refused { retry_after, .. } => *retry_after,
+            _ => Duration::ZERO,
+        }
+    }
+}
+
+/// Validates the additional headers of an alert. No error quotes a value.
+pub fn alert_headers(given: &BTreeMap<String, Sensitive>) -> Result<HeaderMap, DeliveryError> {
+    let mut headers = HeaderMap::new();
+    for (name, Sensitive(value)) in given {
+        let fits = headers.len() < MAX_HEADERS && name.len() + value.len() <= MAX_HEADER_BYTES;
+        let (Ok(name), Ok(mut value)) = (name.parse::<HeaderName>(), value.parse::<HeaderValue>())
+        else {
+            return Err(DeliveryError::InvalidHeaders);
+        };
+        if !fits || value.is_empty() || headers.contains_key(&name) {
+            return Err(DeliveryError::InvalidHeaders);
+        }
+        if RESERVED_HEADERS.contains(&name.as_str()) {
+            return Err(DeliveryError::ReservedHeader(name));
+        }
+
+        value.set_sensitive(true);
+        headers.insert(name, value);
+    }
+    Ok(headers)
 }
 
 /// Validates an alert's URL, and returns the part that may be shown: the scheme, host and port.
@@ -79,25 +135,58 @@ pub(super) async fn deliver(
     if alert.body.format == AlertFormat::Alertmanager && url.path() == "/" {
         url.set_path("/api/v2/alerts");
     }
-    let message = Message {
+    let headers = alert_headers(&alert.extensions.alert_headers)?;
+
+    let mut pending = vec![Message {
         alert,
         cluster,
         notices,
         now: clock::now(),
-    };
-    match send(url, message.body()?).await {
-        Ok(status) if status.is_success() => Ok(()),
-        // The response body is not quoted, because it may repeat the URL.
-        Ok(status) => Err(DeliveryError::Refused { receiver, status }),
-        Err(error) => {
-            let cause = root_cause(&error.without_url());
-            Err(DeliveryError::Unreachable { receiver, cause })
+        max_text: chat::max_bytes(alert.body.format),
+    }];
+    while let Some(message) = pending.pop() {
+        let body = message.body()?;
+        let response = match send(url.clone(), headers.clone(), body).await {
+            Ok(response) if response.status().is_success() => continue,
+            Ok(response) => response,
+            Err(error) => {
+                let cause = root_cause(&error.without_url());
+                return Err(DeliveryError::Unreachable { receiver, cause });
+            }
+        };
+
+        let status = response.status();
+        let smaller = message.reduced(status);
+        if smaller.is_empty() {
+            // The response body is not quoted, because it may repeat the URL.
+            let retry_after = retry_after(response.headers(), clock::now()).unwrap_or_default();
+            return Err(DeliveryError::Refused {
+                receiver,
+                status,
+                retry_after,
+            });
         }
+        pending.extend(smaller.into_iter().rev());
     }
+    Ok(())
+}
+
+/// Reads `Retry-After`, which is a date or a number of seconds. Some receivers send fractions.
+fn retry_after(headers: &HeaderMap, now: Timestamp) -> Option<Duration> {
+    let text = headers.get(RETRY_AFTER)?.to_str().ok()?;
+    if let Ok(seconds) = text.parse() {
+        return Duration::try_from_secs_f64(seconds).ok();
+    }
+    let date = DateTimeParser::new().parse_timestamp(text).ok()?;
+    Some(Timestamp::from_unix(date.as_second(), 0).since(now))
 }
 
 /// Requests are rare, so each has its own client, and no connection or root store stays in memory.
-async fn send(url: Url, body: Option<(&'static str, String)>) -> reqwest::Result<StatusCode> {
+async fn send(
+    url: Url,
+    headers: HeaderMap,
+    body: Option<(&'static str, String)>,
+) -> reqwest::Result<Response> {
     let mut client = Client::builder()
         .user_agent(concat!("shoal/", env!("CARGO_PKG_VERSION")))
         .redirect(redirect::Policy::none())
@@ -111,7 +200,7 @@ async fn send(url: Url, body: Option<(&'static str, String)>) -> reqwest::Result
         Some((media_type, body)) => client.post(url).header(CONTENT_TYPE, media_type).body(body),
         None => client.get(url),
     };
-    Ok(request.send().await?.status())
+    request.headers(headers).send().await
 }
 
 /// The outer errors only say that a request failed.
@@ -138,6 +227,38 @@ mod tests {
             &long,
         ] {
             assert!(alert_receiver(url).is_err(), "{url}");
+        }
+    }
+
+    #[test]
+    fn retry_after_is_a_delay_or_a_date() {
+        for (text, millis) in [
+            ("7", Some(7000)),
+            ("0.5", Some(500)),
+            ("Thu, 01 Jan 1970 00:01:00 GMT", Some(50_000)),
+            ("-1", None),
+            ("soon", None),
+        ] {
+            let mut headers = HeaderMap::new();
+            headers.insert(RETRY_AFTER, HeaderValue::from_static(text));
+            let delay = retry_after(&headers, Timestamp::from_unix(10, 0));
+            assert_eq!(delay, millis.map(Duration::from_millis), "{text}");
+        }
+    }
+
+    #[test]
+    fn invalid_headers_are_refused_without_quoting_them() {
+        let long = "hunter2".repeat(600);
+        for (name, value) in [
+            ("Bearer hunter2", "a"),
+            ("X-Key", "hunter2\r\nB: c"),
+            ("X-Key", ""),
+            ("X-Key", long.as_str()),
+            ("Content-Length", "hunter2"),
+        ] {
+            let given = BTreeMap::from([(name.to_owned(), Sensitive(value.to_owned()))]);
+            let error = alert_headers(&given).unwrap_err().to_string();
+            assert!(!error.contains("hunter2"), "{error}");
         }
     }
 }

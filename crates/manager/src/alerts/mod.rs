@@ -1,5 +1,6 @@
 //! Sends the list of problems to webhooks, at least once. `notifier` decides, `payload` formats, and the rest does the IO.
 
+mod chat;
 mod deliver;
 mod notifier;
 mod payload;
@@ -7,5 +8,5 @@ mod run;
 #[cfg(test)]
 mod simulation;
 
-pub use self::deliver::{DeliveryError, alert_receiver, test_alert};
+pub use self::deliver::{DeliveryError, alert_headers, alert_receiver, test_alert};
 pub(crate) use self::run::run;

@@ -22,6 +22,8 @@ const GATHER_TICKS: u32 = 2;
 /// The least number of ticks between two groups of changes.
 const GROUP_TICKS: u32 = 10;
 const MAX_BACKOFF_TICKS: u32 = 60;
+/// Limits how long a receiver can delay an alert.
+const MAX_RETRY_AFTER: Duration = Duration::from_mins(15);
 /// The number of consecutive failed deliveries after which the alert counts as failing.
 const FAILURE_THRESHOLD: u32 = 3;
 
@@ -93,9 +95,11 @@ impl Notifier {
             AlertFormat::Alertmanager => {
                 (has_pending || (repeats && !notices.is_empty())).then(|| notices.clone())
             }
-            AlertFormat::Json | AlertFormat::Slack | AlertFormat::Text => {
-                has_pending.then(|| pending.cloned().collect())
-            }
+            AlertFormat::Json
+            | AlertFormat::Slack
+            | AlertFormat::Text
+            | AlertFormat::Discord
+            | AlertFormat::Teams => has_pending.then(|| pending.cloned().collect()),
         }
     }
 
@@ -117,6 +121,12 @@ impl Notifier {
         if self.failures >= FAILURE_THRESHOLD {
             self.state.failure = Some(AlertFailure { since, message });
         }
+    }
+
+    /// Delays the next attempt as the receiver has requested. Call it after [`Self::failed`].
+    pub(super) fn postpone(&mut self, delay: Duration, now: Now) {
+        let requested = now.elapsed + delay.min(MAX_RETRY_AFTER);
+        self.next_attempt = self.next_attempt.max(requested);
     }
 
     /// Moves the changes of the problems into the outbox, in groups.

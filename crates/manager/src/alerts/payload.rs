@@ -2,24 +2,29 @@
 
 use std::collections::BTreeMap;
 
+use reqwest::StatusCode;
 use serde::Serialize;
+use serde_json::{Value, json};
 use shoal_types::{
     Timestamp,
     object::{Alert, AlertFormat, Notice},
 };
 
-/// Chat services limit the length of a message.
-const MAX_LISTED: usize = 20;
+use super::chat;
+
 /// Alertmanager resolves an alert that has not been repeated for this many intervals.
 const VALID_INTERVALS: u32 = 4;
 
 /// One request to an alert's receiver.
+#[derive(Clone, Copy)]
 pub(super) struct Message<'a> {
     pub(super) alert: &'a Alert,
     /// The cluster's ID.
     pub(super) cluster: &'a str,
     pub(super) notices: &'a [Notice],
     pub(super) now: Timestamp,
+    /// The size limit of the text, if the format has one.
+    pub(super) max_text: Option<usize>,
 }
 
 #[derive(Serialize)]
@@ -64,14 +69,16 @@ impl Message<'_> {
         let json = match self.alert.body.format {
             AlertFormat::Heartbeat => return Ok(None),
             AlertFormat::Text => return Ok(Some(("text/plain; charset=utf-8", self.text()))),
-            AlertFormat::Slack => {
-                // Slack reads `<...>` as a link or a mention.
-                let text = self.text().replace('&', "&amp;");
-                serde_json::to_string(&SlackBody {
-                    text: text.replace('<', "&lt;").replace('>', "&gt;"),
-                    mrkdwn: false,
-                })
-            }
+            AlertFormat::Slack => serde_json::to_string(&SlackBody {
+                text: self.text(),
+                mrkdwn: false,
+            }),
+            // In a code block, the output of a container is not read as Markdown.
+            AlertFormat::Discord => serde_json::to_string(&json!({
+                "content": format!("```\n{}\n```", self.text()),
+                "allowed_mentions": {"parse": []},
+            })),
+            AlertFormat::Teams => serde_json::to_string(&teams_card(&self.text())),
             AlertFormat::Json => serde_json::to_string(&JsonBody {
                 alert: &self.alert.name,
                 cluster: self.cluster,
@@ -85,25 +92,27 @@ impl Message<'_> {
         Ok(Some(("application/json", json?)))
     }
 
-    fn text(&self) -> String {
-        let (firing, resolved): (Vec<_>, Vec<_>) =
-            (self.notices.iter()).partition(|notice| notice.ended.is_none());
-        let counts = [(firing.len(), "firing"), (resolved.len(), "resolved")];
-        let counts = counts.iter().filter(|(count, _)| *count > 0);
-        let counts: Vec<_> = counts.map(|(n, word)| format!("{n} {word}")).collect();
-        let name = &self.alert.name;
-        let mut lines = vec![format!("Shoal alert {name}: {}", counts.join(", "))];
-        for notice in firing.into_iter().chain(resolved).take(MAX_LISTED) {
-            let tag = notice.ended.map_or(&*notice.severity, |_| "resolved");
-            lines.push(format!("[{tag}] {}: {}", notice.object, notice.message));
-            if notice.ended.is_none() && !notice.command.is_empty() {
-                lines.push(format!("    {}", notice.command));
+    /// Returns the smaller messages that replace this one after a refusal with `status`, if any.
+    pub(super) fn reduced(self, status: StatusCode) -> Vec<Self> {
+        let is_too_large = status == StatusCode::PAYLOAD_TOO_LARGE;
+        if self.max_text.is_some() {
+            // Chat services also refuse a long text as a bad request.
+            let is_long = is_too_large || status == StatusCode::BAD_REQUEST;
+            let length = self.text().len();
+            if is_long && length > chat::MIN_BYTES {
+                let max_text = Some((length / 2).max(chat::MIN_BYTES));
+                return vec![Self { max_text, ..self }];
             }
+        } else if is_too_large && self.notices.len() > 1 {
+            let halves = self.notices.chunks(self.notices.len().div_ceil(2));
+            return halves.map(|notices| Self { notices, ..self }).collect();
         }
-        if let rest @ 1.. = self.notices.len().saturating_sub(MAX_LISTED) {
-            lines.push(format!("and {rest} more: see shoal status"));
-        }
-        lines.join("\n")
+        Vec::new()
+    }
+
+    fn text(&self) -> String {
+        let (alert, limit) = (self.alert, self.max_text.unwrap_or(usize::MAX));
+        chat::text(&alert.name, alert.body.format, self.notices, limit)
     }
 
     fn alertmanager<'a>(&'a self, notice: &'a Notice) -> AlertmanagerAlert<'a> {
@@ -132,6 +141,35 @@ impl Message<'_> {
     }
 }
 
+/// Returns an Adaptive Card. Unlike a `TextBlock`, a `TextRun` is not read as Markdown.
+fn teams_card(text: &str) -> Value {
+    let block = |(index, line): (usize, &str)| {
+        let weight = if index == 0 { "Bolder" } else { "Default" };
+        let font = if line.starts_with(' ') {
+            "Monospace"
+        } else {
+            "Default"
+        };
+        json!({
+            "type": "RichTextBlock",
+            "inlines": [{"type": "TextRun", "text": line.trim(), "weight": weight, "fontType": font}],
+        })
+    };
+    let body: Vec<Value> = text.lines().enumerate().map(block).collect();
+    json!({
+        "type": "message",
+        "attachments": [{
+            "contentType": "application/vnd.microsoft.card.adaptive",
+            "content": {
+                "$schema": "http://adaptivecards.io/schemas/adaptive-card.json",
+                "type": "AdaptiveCard",
+                "version": "1.2",
+                "body": body,
+            },
+        }],
+    })
+}
+
 fn json_problem(notice: &Notice) -> JsonProblem<'_> {
     JsonProblem {
         status: notice.ended.map_or("firing", |_| "resolved"),
@@ -155,7 +193,6 @@ fn rfc3339(at: Timestamp) -> String {
 mod tests {
     use std::time::Duration;
 
-    use serde_json::{Value, json};
     use shoal_types::{
         Id,
         object::{AlertState, Sensitive},
@@ -164,6 +201,16 @@ mod tests {
     use super::*;
 
     fn body(format: AlertFormat, notices: &[Notice]) -> String {
+        with_message(format, notices, |message| {
+            message.body().unwrap().unwrap().1
+        })
+    }
+
+    fn with_message<T>(
+        format: AlertFormat,
+        notices: &[Notice],
+        read: impl FnOnce(Message<'_>) -> T,
+    ) -> T {
         let state = AlertState {
             url: Sensitive::default(),
             format,
@@ -177,8 +224,9 @@ mod tests {
             cluster: "c1",
             notices,
             now: Timestamp::from_unix(5, 0),
+            max_text: chat::max_bytes(format),
         };
-        message.body().unwrap().unwrap().1
+        read(message)
     }
 
     fn notices() -> [Notice; 2] {
@@ -244,5 +292,55 @@ mod tests {
             "startsAt": "1970-01-01T00:00:05.000Z", "endsAt": "1970-01-01T00:00:45.000Z",
         });
         assert_eq!(body[1], expected);
+    }
+
+    fn incident() -> Vec<Notice> {
+        let notice = Notice {
+            message: "```\"@everyone ".repeat(30),
+            ..notices()[1].clone()
+        };
+        vec![notice; 25]
+    }
+
+    #[test]
+    fn discord_gets_one_code_block_within_its_limit() {
+        let body: Value = serde_json::from_str(&body(AlertFormat::Discord, &incident())).unwrap();
+        let content = body["content"].as_str().unwrap();
+        assert!(content.len() <= 2000);
+        assert_eq!(content.matches("```").count(), 2);
+        assert_eq!(body["allowed_mentions"], json!({"parse": []}));
+    }
+
+    #[test]
+    fn teams_gets_an_adaptive_card_within_its_limit() {
+        let card = &parsed(AlertFormat::Teams)["attachments"][0]["content"];
+        assert_eq!(card["type"], "AdaptiveCard");
+        assert_eq!(card["body"][2]["inlines"][0]["text"], "shoal node ls");
+        assert!(body(AlertFormat::Teams, &incident()).len() < 28_000);
+    }
+
+    #[test]
+    fn refused_text_is_shortened_down_to_a_minimum() {
+        with_message(AlertFormat::Slack, &incident(), |mut message| {
+            assert!(message.reduced(StatusCode::TOO_MANY_REQUESTS).is_empty());
+            for _ in 0..5 {
+                message = message
+                    .reduced(StatusCode::BAD_REQUEST)
+                    .pop()
+                    .unwrap_or(message);
+            }
+            assert!(message.text().len() <= chat::MIN_BYTES);
+            assert!(message.reduced(StatusCode::BAD_REQUEST).is_empty());
+        });
+    }
+
+    #[test]
+    fn json_that_is_too_large_is_split() {
+        with_message(AlertFormat::Json, &incident(), |message| {
+            assert!(message.reduced(StatusCode::BAD_REQUEST).is_empty());
+            let parts = message.reduced(StatusCode::PAYLOAD_TOO_LARGE);
+            let counts: Vec<_> = parts.iter().map(|part| part.notices.len()).collect();
+            assert_eq!(counts, [13, 12]);
+        });
     }
 }

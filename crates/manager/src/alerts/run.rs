@@ -150,9 +150,11 @@ impl Sender<'_> {
         match Box::pin(deliver(&cluster, self.alert, notices)).await {
             Ok(()) => notifier.delivered(self.now()),
             Err(error) => {
+                let delay = error.retry_after();
                 let (alert, error) = (&self.alert.name, error.to_string());
                 tracing::warn!(alert, error, "failed to deliver an alert");
                 notifier.failed(error, self.now());
+                notifier.postpone(delay, self.now());
             }
         }
     }

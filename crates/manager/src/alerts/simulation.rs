@@ -217,3 +217,14 @@ fn out_of_memory_is_resolved_with_the_crash_loop_that_follows_it() {
     );
     assert_eq!(requests(&mut notifier, 40..60, &[], true), [(42, 2)]);
 }
+
+#[test]
+fn retry_after_delays_the_next_attempt_up_to_a_limit() {
+    let problems = [problem("a", "")];
+    for (requested, next) in [(0, 3), (90, 92), (u64::MAX, 902)] {
+        let notifier = &mut notifier(AlertFormat::Discord, "");
+        assert_eq!(requests(notifier, 0..3, &problems, false), [(2, 1)]);
+        notifier.postpone(Duration::from_secs(requested), view(&problems, 2).now);
+        assert_eq!(requests(notifier, 3..999, &problems, true), [(next, 1)]);
+    }
+}

@@ -5,13 +5,17 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::certificate::Sensitive;
-use crate::Timestamp;
+use crate::{
+    Timestamp,
+    format::{self, FeatureLevel},
+};
 
 /// The body of an [`Alert`](super::Alert).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AlertState {
     /// The URL usually contains a credential, so it never leaves the managers.
     pub url: Sensitive,
+    #[serde(serialize_with = "serialize_format")]
     pub format: AlertFormat,
     /// Limits the alert to the problems of one stack. Empty selects all problems.
     pub stack: String,
@@ -32,16 +36,40 @@ pub enum AlertFormat {
     Alertmanager,
     /// A periodic request without a body, which shows that the cluster has a leader.
     Heartbeat,
+    Discord,
+    Teams,
+}
+
+#[allow(
+    clippy::trivially_copy_pass_by_ref,
+    reason = "serde passes a reference"
+)]
+fn serialize_format<S: serde::Serializer>(
+    value: &AlertFormat,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    format::require_level(value.level());
+    value.serialize(serializer)
 }
 
 impl AlertFormat {
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 7] = [
         Self::Json,
         Self::Slack,
         Self::Text,
         Self::Alertmanager,
         Self::Heartbeat,
+        Self::Discord,
+        Self::Teams,
     ];
+
+    /// Returns the level that all nodes must support before an alert has this format.
+    pub fn level(self) -> FeatureLevel {
+        match self {
+            Self::Discord | Self::Teams => FeatureLevel::HOSTING,
+            _ => FeatureLevel::OPERATIONS,
+        }
+    }
 
     pub fn as_str(self) -> &'static str {
         match self {
@@ -50,6 +78,8 @@ impl AlertFormat {
             Self::Text => "text",
             Self::Alertmanager => "alertmanager",
             Self::Heartbeat => "heartbeat",
+            Self::Discord => "discord",
+            Self::Teams => "teams",
         }
     }
 

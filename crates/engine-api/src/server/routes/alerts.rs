@@ -2,21 +2,23 @@
 
 use std::{ops::RangeInclusive, time::Duration};
 
-use axum::extract::Path;
+use axum::{Extension, extract::Path, response::Response};
 use http::StatusCode;
-use shoal_manager::{alert_receiver, test_alert};
+use shoal_manager::{alert_headers, alert_receiver, test_alert};
 use shoal_types::{
     Id,
+    format::FeatureLevel,
     object::{Alert, AlertFormat, AlertState, kind},
 };
 
-use super::named;
+use super::{feature_gate, named};
 use crate::{
     server::{
         backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},
         find,
+        leader_proxy::LeaderRequest,
     },
     wire,
 };
@@ -32,13 +34,32 @@ pub(crate) async fn list(backend: Backend) -> ApiResult<Json<Vec<wire::Alert>>> 
     Ok(Json(alerts.collect()))
 }
 
+/// Forwards a new alert if all nodes support its options. An older leader would ignore headers.
+pub(crate) async fn gate(
+    backend: Backend,
+    Extension(leader): Extension<LeaderRequest>,
+) -> ApiResult<Response> {
+    let spec = wire::json::from_slice::<wire::AlertSpec>(leader.body()).unwrap_or_default();
+    let level = if spec.headers.is_empty() {
+        parse_format(&spec.format).map_or(FeatureLevel::OPERATIONS, AlertFormat::level)
+    } else {
+        FeatureLevel::HOSTING
+    };
+    feature_gate::require(&backend, level)?;
+    leader.send().await
+}
+
 pub(crate) async fn create(
     backend: Backend,
     Json(spec): Json<wire::AlertSpec>,
 ) -> ApiResult<(StatusCode, Json<wire::Created>)> {
     let manager = backend.manager()?;
     let id = Id::from_random(rand::random());
-    let alert = named::validated(Alert::new(id, spec.name.clone(), body(spec)?))?;
+    let headers = spec.headers.clone();
+    let mut alert = Alert::new(id, spec.name.clone(), body(spec)?);
+    alert.extensions.alert_headers = headers;
+    let alert = named::validated(alert)?;
+
     if manager.basis().await?.list::<kind::Alert>().count() >= MAX_ALERTS {
         return Err(ApiError::bad_request(format!(
             "a cluster can have at most {MAX_ALERTS} alerts: remove one with \"shoal alert rm\""
@@ -73,12 +94,9 @@ fn body(spec: wire::AlertSpec) -> ApiResult<AlertState> {
         ApiError::bad_request(format!("invalid alert {field}: {problem}")).with_field(field)
     };
     alert_receiver(&spec.url.0).map_err(|error| invalid("URL", &error.to_string()))?;
-    let format = match spec.format.as_str() {
-        "" => Some(AlertFormat::Json),
-        name => AlertFormat::ALL.into_iter().find(|f| f.as_str() == name),
-    };
-    let formats = "expected json, slack, text, alertmanager or heartbeat";
-    let format = format.ok_or_else(|| invalid("Format", formats))?;
+    alert_headers(&spec.headers).map_err(|error| invalid("Headers", &error.to_string()))?;
+    let formats = "expected json, slack, discord, teams, text, alertmanager or heartbeat";
+    let format = parse_format(&spec.format).ok_or_else(|| invalid("Format", formats))?;
     let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     if spec.stack.len() > MAX_STACK || !spec.stack.bytes().all(is_name) {
         return Err(invalid("Stack", "expected the name of a stack"));
@@ -107,6 +125,13 @@ fn body(spec: wire::AlertSpec) -> ApiResult<AlertState> {
     })
 }
 
+fn parse_format(name: &str) -> Option<AlertFormat> {
+    match name {
+        "" => Some(AlertFormat::Json),
+        name => AlertFormat::ALL.into_iter().find(|f| f.as_str() == name),
+    }
+}
+
 fn describe(alert: &Alert) -> wire::Alert {
     let body = &alert.body;
     let (notices, failure) = (body.notices.iter(), body.failure.as_ref());
@@ -119,6 +144,7 @@ fn describe(alert: &Alert) -> wire::Alert {
         format: body.format.as_str().to_owned(),
         stack: body.stack.clone(),
         interval: interval.filter(|_| body.format.is_periodic()).unwrap_or(0),
+        header_names: alert.extensions.alert_headers.keys().cloned().collect(),
         firing: notices.clone().filter(|n| n.ended.is_none()).count(),
         pending: notices.filter(|n| !n.is_delivered).count(),
         failing_since: failure.map(|failure| failure.since.into()),

@@ -175,7 +175,7 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         GET    "/swarm/router/logs"   SelectedNode,               Read    => swarm_router::logs;
 
         GET    "/swarm/alerts"           both(feature_gate::operations), Read  => alerts::list;
-        POST   "/swarm/alerts/create"    both(feature_gate::operations), Admin => alerts::create;
+        POST   "/swarm/alerts/create"    both(alerts::gate),             Admin => alerts::create;
         DELETE "/swarm/alerts/{id}"      both(feature_gate::operations), Admin => alerts::remove;
         POST   "/swarm/alerts/{id}/test" both(feature_gate::operations), Admin => alerts::test;
 

@@ -41,6 +41,8 @@ pub(crate) enum SwarmCommand {
         #[arg(short, long)]
         force: bool,
     },
+    /// Set the cluster's time back to the leader's clock, after a clock was ahead
+    ResetClock,
     /// Unlock this manager with the swarm's unlock key
     Unlock,
     /// Manage the unlock key
@@ -194,12 +196,23 @@ pub(crate) async fn run(session: &Session, command: SwarmCommand) -> Result {
         SwarmCommand::Join(args) => join(session, &args).await,
         SwarmCommand::JoinToken(args) => join_token(session, &args).await,
         SwarmCommand::Leave { force } => leave(session, force).await,
+        SwarmCommand::ResetClock => reset_clock(session).await,
         SwarmCommand::Unlock => unlock(session).await,
         SwarmCommand::UnlockKey(args) => unlock_key(session, &args).await,
         SwarmCommand::Update {
             settings,
             volume_policy,
         } => update(session, &settings, volume_policy).await,
+    }
+}
+
+async fn reset_clock(session: &Session) -> Result {
+    match session.api.reset_swarm_clock().await {
+        Ok(()) => output::line("The cluster's time matches the leader's clock."),
+        Err(error) if error.status() == Some(404) => Err(CliError::message(
+            "the daemon cannot reset the cluster's time: upgrade it to the release of this client",
+        )),
+        Err(error) => Err(error.into()),
     }
 }
 

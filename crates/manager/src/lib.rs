@@ -40,6 +40,7 @@ mod routing;
 mod schedule;
 #[cfg(test)]
 mod testing;
+pub mod time_zone;
 mod transfer;
 mod usage;
 mod volumes;

@@ -3,10 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use rand::rng;
-use shoal_raft_store::{
-    Commit, Commits, Leadership, ObjectChange, ProposeError, RecvError, State, Store,
-};
-use shoal_transport::clock;
+use shoal_raft_store::{Commit, Commits, Leadership, ObjectChange, ProposeError, RecvError, Store};
 use shoal_types::{TaskState, Timestamp};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -62,7 +59,7 @@ async fn lead(store: &Store, hub: &Hub) {
     let mut brain = Brain::new(&state);
     let mut resync_at = hub.clock.steady().after(RESYNC);
     let mut gathered = Instant::now();
-    let mut pace = Pace::new(clock::now(), hub.clock.steady());
+    let mut resets = hub.time.resets.subscribe();
     let mut hurry = true;
     loop {
         if !drain(&mut feed, &mut brain, store, &mut hurry) {
@@ -72,7 +69,11 @@ async fn lead(store: &Store, hub: &Hub) {
             tokio::time::sleep_until(gathered).await;
             continue;
         }
+        let planning = hub.time.planning.lock().await;
         state = store.state();
+        if resets.borrow_and_update().has_changed() {
+            brain = Brain::new(&state);
+        }
         if hub.clock.steady() >= resync_at {
             brain.resync(&state);
             resync_at = hub.clock.steady().after(RESYNC);
@@ -80,8 +81,8 @@ async fn lead(store: &Store, hub: &Hub) {
         let (mut first, alive_at) = hub.sessions.decide_liveness(&state);
         let (sleep_changes, sleep_at) = hub.idle.lock().decide(&state, hub.clock.steady());
         first.extend(sleep_changes);
-        let now = pace.now(hub, &state);
-        if pace.take_jump() {
+        let now = hub.time.now(hub.clock, store);
+        if hub.time.take_jump() {
             brain.forget_time();
         }
         let plan = brain.decide(&state, first, now, &mut rng());
@@ -104,13 +105,15 @@ async fn lead(store: &Store, hub: &Hub) {
                 }
             }
         }
+        drop(planning);
         if !idle {
             gathered = Instant::now() + GATHER;
             hurry = plan.wake_at.is_some_and(|at| at <= now);
             continue;
         }
         let pause = [
-            plan.wake_at.map(|at| at.since(pace.now(hub, &state))),
+            plan.wake_at
+                .map(|at| at.since(hub.time.now(hub.clock, store))),
             alive_at.map(|at| until(hub, at)),
             sleep_at.map(|at| until(hub, at)),
             Some(until(hub, resync_at)),
@@ -149,10 +152,6 @@ impl Pace {
             steady,
             jumped: false,
         }
-    }
-
-    fn now(&mut self, hub: &Hub, state: &State) -> Timestamp {
-        self.advance(hub.clock.steady(), clock::now().max(state.clock()))
     }
 
     /// Returns the time for decisions at the monotonic time `steady`. The result is no earlier than `at_least`.

@@ -252,6 +252,9 @@ pub enum Change {
         version: Version,
         auth: String,
     },
+
+    /// Sets the state's clock and all later timestamps back to this time.
+    ResetClock(#[serde(serialize_with = "shoal_types::format::variant_since_hosting")] Timestamp),
 }
 
 impl Change {

@@ -43,6 +43,7 @@ impl Task {
         }
 
         let prefix = self.anonymous_prefix();
+        let generation = self.extensions.anonymous_generation;
         let mut claims = self.extensions.volumes.iter();
         Some(
             match (
@@ -50,7 +51,10 @@ impl Task {
                 &self.slot,
             ) {
                 (Some(claim), _) => claim.name.clone(),
-                (None, TaskSlot::Slot(_)) => format!("{prefix}{:016x}", self.meta.created_at.0),
+                (None, TaskSlot::Slot(_)) => format!(
+                    "{prefix}{:016x}",
+                    generation.unwrap_or(self.meta.created_at).0
+                ),
                 // A global task never changes its node.
                 (None, TaskSlot::Node(_)) => format!("{prefix}0"),
             },

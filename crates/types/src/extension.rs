@@ -100,6 +100,8 @@ extensions! {
         /// Every network is encrypted between nodes, regardless of its own options.
         33 => encrypt_traffic: bool, level HOSTING;
         37 => router_listener: crate::object::ListenerSettings, level HOSTING;
+        /// The sum of the times by which the cluster's clock was set back.
+        53 => clock_set_back: std::time::Duration, level HOSTING;
     }
 
     /// Extension fields of a [`Node`](crate::object::Node).
@@ -200,6 +202,9 @@ extensions! {
         8 => compose: bool, level PROJECTS;
         /// The task's [anonymous volumes](crate::anonymous) pass to the next task of its slot.
         18 => keeps_anonymous: bool, level PROJECTS;
+        /// Replaces the creation time in the name of the task's anonymous volumes. Those names must
+        /// stay the same and keep ascending when the cluster's clock is set back.
+        53 => anonymous_generation: Option<crate::Timestamp>, level HOSTING;
     }
 
     /// Extension fields of a [`TaskSpec`](crate::spec::TaskSpec). Changing one replaces the service's tasks.

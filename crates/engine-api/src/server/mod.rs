@@ -39,7 +39,6 @@ mod stack_events;
 mod stream;
 mod subject;
 mod swarm_events;
-mod time_zone;
 mod token_client;
 mod upgrade;
 mod version;

@@ -63,6 +63,9 @@ pub trait Control: Send + Sync + 'static {
         true
     }
 
+    /// Sets the cluster's time back to the leader's clock.
+    fn reset_clock(&self) -> BoxFuture<'_, ControlResult<()>>;
+
     /// Returns the certificate of the CA of `--api-addr` in PEM. Creates the CA if the cluster has none.
     fn api_authority(&self) -> BoxFuture<'_, ControlResult<String>>;
     /// Returns the metrics of this manager's Raft log, if it has one.

@@ -89,6 +89,10 @@ impl Control for Manager {
         Self::is_caught_up(self)
     }
 
+    fn reset_clock(&self) -> BoxFuture<'_, ControlResult<()>> {
+        Box::pin(Self::reset_clock(self))
+    }
+
     fn api_authority(&self) -> BoxFuture<'_, ControlResult<String>> {
         Box::pin(Self::api_authority(self))
     }

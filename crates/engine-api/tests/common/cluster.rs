@@ -349,6 +349,10 @@ impl Control for MemoryCluster {
         Arc::new(self.now())
     }
 
+    fn reset_clock(&self) -> BoxFuture<'_, ControlResult<()>> {
+        async { Ok(()) }.boxed()
+    }
+
     fn api_authority(&self) -> BoxFuture<'_, ControlResult<String>> {
         let pem = "-----BEGIN CERTIFICATE-----\nAQID\n-----END CERTIFICATE-----\n";
         async { Ok(pem.to_owned()) }.boxed()

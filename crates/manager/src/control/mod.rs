@@ -6,6 +6,7 @@
 mod api_authority;
 mod autoscale;
 mod claims;
+mod clock;
 mod cluster;
 mod dry_run;
 mod error;

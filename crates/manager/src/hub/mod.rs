@@ -5,6 +5,7 @@ mod reports;
 mod session;
 mod sessions;
 mod tickets;
+mod time;
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use shoal_types::{
 };
 use tokio::sync::watch;
 
-use self::{reports::Reports, sessions::Sessions, tickets::Tickets};
+use self::{reports::Reports, sessions::Sessions, tickets::Tickets, time::ClusterTime};
 use crate::{
     clock::Clock,
     dispatch::assignments::{SharedParts, assignments_with},
@@ -31,6 +32,7 @@ pub(crate) use self::{reports::Report, session::Session};
 
 pub(crate) struct Hub {
     pub(crate) clock: Clock,
+    pub(crate) time: ClusterTime,
     pub(crate) sessions: Sessions,
     pub(crate) reports: Reports,
     pub(crate) tickets: Tickets,
@@ -46,6 +48,7 @@ impl Hub {
     pub(crate) fn new(clock: Clock, config: LivenessConfig) -> Self {
         Self {
             clock,
+            time: ClusterTime::default(),
             sessions: Sessions::new(clock, config),
             reports: Reports::default(),
             tickets: Tickets::default(),
@@ -65,6 +68,7 @@ impl Hub {
     pub(crate) fn end_term(&self) {
         self.sessions.stop();
         self.reports.clear();
+        self.time.restart();
         *self.idle.lock() = IdleServices::default();
         *self.shared.lock() = SharedParts::default();
         self.usage.send_replace(ClusterUsage::default());

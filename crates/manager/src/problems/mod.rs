@@ -19,6 +19,7 @@ mod services;
 mod tasks;
 #[cfg(test)]
 mod tests;
+mod time;
 mod tracker;
 mod volumes;
 
@@ -26,4 +27,8 @@ pub use self::{
     problem::{Problem, ProblemKind, Problems},
     tasks::abandoned_tasks,
 };
-pub(crate) use self::{run::run, tracker::Tracker};
+pub(crate) use self::{
+    run::run,
+    time::{MAX_TIME_AHEAD, manager_ahead},
+    tracker::Tracker,
+};

@@ -52,6 +52,7 @@ kinds! {
     QuorumAtRisk: "quorum_at_risk", "swarm", critical false;
     DiskFull: "disk_full", "node", critical false;
     ClockSkew: "clock_skew", "node", critical false;
+    ClusterTimeAhead: "cluster_time_ahead", "swarm", critical false;
     DrainUnfinished: "drain_unfinished", "node", critical false;
     SubnetOverlap: "subnet_overlap", "network", critical false;
     VolumeCopyUnused: "volume_copy_unused", "volume", critical false;
@@ -65,6 +66,7 @@ kinds! {
     UpdatePaused: "update_paused", "service", critical false;
     RolledBack: "rolled_back", "service", critical false;
     RunMissed: "run_missed", "service", critical false;
+    TimeZoneChanged: "time_zone_changed", "service", critical false;
     CertificateExpiring: "certificate_expiring", "certificate", critical false;
     AlertFailing: "alert_failing", "alert", critical false;
 }

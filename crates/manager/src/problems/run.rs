@@ -1,17 +1,19 @@
 //! The leader's loop that publishes and logs the problems. It holds no policy, and may be dropped at any await.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use shoal_raft_store::{Commit, Commits, RecvError, Store};
+use shoal_raft_store::{Commit, Commits, RecvError, State, Store};
 use shoal_transport::clock;
+use shoal_types::Timestamp;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::{
     problem::{Problem, Problems},
+    time::{TimeFacts, zone_of},
     tracker::Tracker,
 };
-use crate::{hub::Hub, reconcile::Pace};
+use crate::{hub::Hub, time_zone};
 
 /// The delay before a pass, which reads all tasks. Commits that arrive meanwhile share the pass.
 const COMMIT_DELAY: Duration = Duration::from_millis(250);
@@ -21,11 +23,13 @@ const USAGE_DELAY: Duration = Duration::from_secs(2);
 /// Keeps `hub.problems` up to date until `stop` is cancelled.
 pub(crate) async fn run(store: Store, hub: Arc<Hub>, stop: CancellationToken) {
     let mut leadership = store.leadership();
+    let mut resets = hub.time.resets.subscribe();
     loop {
         let is_leader = leadership.borrow_and_update().is_leader();
         let is_over = tokio::select! {
             () = lead(&store, &hub), if is_leader => true,
             changed = leadership.changed() => changed.is_err(),
+            _ = resets.changed() => false,
             () = stop.cancelled() => true,
         };
         hub.problems.send_if_modified(|list| list.take().is_some());
@@ -39,8 +43,6 @@ pub(crate) async fn run(store: Store, hub: Arc<Hub>, stop: CancellationToken) {
 async fn lead(store: &Store, hub: &Hub) {
     let state = store.state();
     let mut feed = store.changes_after(state.version());
-    let started_at = clock::now().max(state.clock());
-    let mut pace = Pace::new(started_at, hub.clock.steady());
     let mut usage = hub.usage.subscribe();
     let mut tracker = Tracker::new(&state);
     // The loop must not keep an old state in memory.
@@ -49,7 +51,8 @@ async fn lead(store: &Store, hub: &Hub) {
         let pause = {
             usage.mark_unchanged();
             let state = store.state();
-            let now = pace.advance(hub.clock.steady(), clock::now().max(state.clock()));
+            let now = hub.time.now(hub.clock, store);
+            tracker.time = time_facts(&state, now);
             let (problems, wake_at) = tracker.update(&state, &hub.recent_usage(), now);
             publish(hub, problems);
             wake_at.map(|at| at.since(now))
@@ -68,6 +71,19 @@ async fn lead(store: &Store, hub: &Hub) {
             () = measured => {}
             () = sleep(pause.unwrap_or_default().max(COMMIT_DELAY)), if pause.is_some() => {}
         }
+    }
+}
+
+fn time_facts(state: &State, now: Timestamp) -> TimeFacts {
+    let ahead = now.since(clock::now());
+    let used = state.services().filter_map(|service| zone_of(service));
+    let names: BTreeSet<&String> = used.map(|(name, _)| name).collect();
+    let zones = names
+        .into_iter()
+        .filter_map(|name| Some((name.clone(), time_zone::find(name)?)));
+    TimeFacts {
+        ahead,
+        zones: zones.collect(),
     }
 }
 

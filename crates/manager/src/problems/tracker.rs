@@ -12,6 +12,7 @@ use super::{
     groups,
     problem::Problems,
     routes, services,
+    time::{self, TimeFacts},
 };
 use crate::usage::ClusterUsage;
 
@@ -24,6 +25,8 @@ pub(crate) struct Tracker {
     /// The time of the first pass.
     started_at: Option<Timestamp>,
     failures: Failures,
+    /// The caller sets these before each pass.
+    pub(super) time: TimeFacts,
     found: BTreeMap<Key, Finding>,
 }
 
@@ -31,6 +34,7 @@ impl Tracker {
     pub(crate) fn new(state: &State) -> Self {
         Self {
             started_at: None,
+            time: TimeFacts::default(),
             failures: Failures::new(state),
             found: BTreeMap::new(),
         }
@@ -65,6 +69,7 @@ impl Tracker {
             found: BTreeMap::new(),
             wake_at: None,
         };
+        time::check(&mut findings, &self.time);
         cluster::check(&mut findings);
         groups::check(&mut findings);
         deployments::check(&mut findings);

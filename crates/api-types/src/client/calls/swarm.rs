@@ -25,6 +25,11 @@ impl Client {
         self.post(&["swarm", "leave"]).flag("force", force)
     }
 
+    /// Sets the cluster's time back to the leader's clock. Docker lacks this endpoint.
+    pub fn reset_swarm_clock(&self) -> Call<()> {
+        self.post(&["swarm", "reset-clock"])
+    }
+
     pub fn swarm(&self) -> Call<wire::Swarm> {
         self.get(&["swarm"]).decode()
     }

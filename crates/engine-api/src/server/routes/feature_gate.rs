@@ -71,6 +71,15 @@ pub(crate) async fn router_settings(
     leader.send().await
 }
 
+/// Forwards a request that always needs [`FeatureLevel::HOSTING`].
+pub(crate) async fn hosting(
+    backend: Backend,
+    Extension(leader): Extension<LeaderRequest>,
+) -> ApiResult<Response> {
+    require(&backend, FeatureLevel::HOSTING)?;
+    leader.send().await
+}
+
 /// Forwards the request for the list of routes. While a node lacks routes, the list is empty.
 pub(crate) async fn route_list(
     backend: Backend,

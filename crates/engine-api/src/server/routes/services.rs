@@ -30,7 +30,7 @@ use crate::{
         error::{ApiError, ApiResult},
         find, names,
         query::Query,
-        redact, time_zone,
+        redact,
     },
     wire,
 };
@@ -52,7 +52,7 @@ impl convert::Resolve for Resolve<'_> {
     }
 
     fn time_zone(&self, name: &str) -> Option<Zone> {
-        time_zone::find(name)
+        shoal_manager::time_zone::find(name)
     }
 }
 

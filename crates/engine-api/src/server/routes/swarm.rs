@@ -140,6 +140,11 @@ pub(crate) async fn update(
     })
 }
 
+pub(crate) async fn reset_clock(backend: Backend) -> ApiResult<()> {
+    let control = backend.manager()?;
+    Ok(control.reset_clock().await?)
+}
+
 /// The key is empty if autolock is disabled.
 pub(crate) async fn unlock_key(backend: Backend) -> ApiResult<Json<wire::UnlockKey>> {
     let state = backend.manager()?.state().await?;

@@ -150,6 +150,7 @@ pub(in crate::server) fn routes() -> Vec<Route> {
         GET    "/swarm"                           Cluster,     Admin   => swarm::inspect;
         GET    "/swarm/unlockkey"                 Cluster,     Admin   => swarm::unlock_key;
         POST   "/swarm/update"             both(feature_gate::options), Admin   => swarm::update;
+        POST   "/swarm/reset-clock"        both(feature_gate::hosting), Admin   => swarm::reset_clock;
         POST   "/swarm/check"                     Cluster,     Deploy(Filtered) => dry_run::check;
         POST   "/host-paths/check"                Node,        Admin   => host_paths::check;
 

@@ -2,4 +2,5 @@ mod deployments;
 mod kinds;
 mod properties;
 mod recovery;
+mod time;
 mod world;

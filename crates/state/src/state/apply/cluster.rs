@@ -35,6 +35,7 @@ pub(super) fn update(
     // Keep the stored revocations and feature level. They change without a new version, so the update may contain stale copies.
     after.trust.revoked.clone_from(&before.trust.revoked);
     after.extensions.feature_level = before.extensions.feature_level;
+    after.extensions.clock_set_back = before.extensions.clock_set_back;
     tx.set(ObjectChange::cluster(Some(before), Some(Arc::new(after))));
     Ok(())
 }
@@ -63,7 +64,7 @@ pub(super) fn revoke(tx: &mut Transaction<'_>, node: NodeId) {
 
 /// Updates fields that users do not set. The cluster's version is left unchanged, so that a user's concurrent update does not
 /// fail.
-fn update_status(tx: &mut Transaction<'_>, edit: impl FnOnce(&mut Cluster)) {
+pub(super) fn update_status(tx: &mut Transaction<'_>, edit: impl FnOnce(&mut Cluster)) {
     if let Some(before) = tx.cluster().cloned() {
         let mut after = (*before).clone();
         edit(&mut after);

@@ -1,5 +1,6 @@
 //! Applies commands to the state. Each kind of object has a file with its preconditions and effects.
 
+mod clock;
 mod cluster;
 mod named;
 mod network;
@@ -25,7 +26,7 @@ impl State {
         command: &Command,
     ) -> Result<(Applied, Vec<ObjectChange>), Rejection> {
         self.version = version;
-        // Leaders' clocks differ and can jump. Stored timestamps only move forward.
+        // Leaders' clocks differ and can jump. Stored timestamps move forward, except in a reset.
         self.clock = self.clock.max(command.at);
         let mut transaction = Transaction::new(self, command.changes.len());
         for change in &command.changes {
@@ -48,6 +49,7 @@ fn apply_change(tx: &mut Transaction<'_>, change: &Change) -> Result<(), Rejecti
         Change::CreateCluster(cluster) => cluster::create(tx, cluster)?,
         Change::UpdateCluster { version, cluster } => cluster::update(tx, *version, cluster)?,
         Change::RaiseFeatureLevel(level) => cluster::raise_feature_level(tx, *level)?,
+        Change::ResetClock(to) => clock::reset(tx, *to),
 
         Change::CreateNode(node) => node::create(tx, node)?,
         Change::UpdateNodeSpec { id, version, spec } => node::update_spec(tx, *id, *version, spec)?,

@@ -18,6 +18,7 @@ pub(super) fn create(tx: &mut Transaction<'_>, task: &Task) -> Result<(), Reject
     tx.accepts(task)?;
     let mut task = task.clone();
     task.meta = tx.created();
+    task.extensions.anonymous_generation = super::clock::new_generation(tx, &task);
     tx.share_spec(&mut task);
     volume::add_user(tx, &task, &task.extensions.volumes);
     tx.set(ObjectChange::task(None, Some(Arc::new(task))));

@@ -8,6 +8,7 @@ use crate::{ObjectChange, State};
 pub(super) struct Transaction<'a> {
     state: &'a mut State,
     changes: Vec<ObjectChange>,
+    started_at: Timestamp,
 }
 
 impl std::ops::Deref for Transaction<'_> {
@@ -22,7 +23,12 @@ impl<'a> Transaction<'a> {
     /// Starts a command. `state` already has the command's version and time.
     pub(super) fn new(state: &'a mut State, capacity: usize) -> Self {
         let changes = Vec::with_capacity(capacity);
-        Self { state, changes }
+        let started_at = state.clock;
+        Self {
+            state,
+            changes,
+            started_at,
+        }
     }
 
     pub(super) fn set(&mut self, change: ObjectChange) {
@@ -35,9 +41,14 @@ impl<'a> Transaction<'a> {
     }
 
     pub(super) fn roll_back(self) {
+        self.state.clock = self.started_at;
         for change in self.changes.into_iter().rev() {
             self.state.set(&change.inverse());
         }
+    }
+
+    pub(super) fn set_clock(&mut self, now: Timestamp) {
+        self.state.clock = now;
     }
 
     /// Returns the time of the command.

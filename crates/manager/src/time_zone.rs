@@ -7,7 +7,7 @@ use shoal_types::spec::Zone;
 const DATABASE: &str = "/usr/share/zoneinfo";
 
 /// Returns the current rule of the zone `name`, which is the last line of its file (RFC 8536, section 3.3).
-pub(crate) fn find(name: &str) -> Option<Zone> {
+pub fn find(name: &str) -> Option<Zone> {
     find_in(Path::new(DATABASE), name)
 }
 

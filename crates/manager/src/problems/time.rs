@@ -1,0 +1,88 @@
+//! The problems that the leader finds with its own clock and time zone database.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use shoal_raft_store::State;
+use shoal_types::{object::Service, spec::Zone};
+
+use super::{
+    findings::{Findings, node_name, quoted},
+    problem::{Problem, ProblemKind},
+};
+use crate::usage::ClusterUsage;
+
+/// The cluster's time is reported if it is further ahead of the leader's clock.
+pub(crate) const MAX_TIME_AHEAD: Duration = Duration::from_secs(30);
+const ZONE_LABEL: &str = "shoal.schedule.zone";
+
+/// The inputs that come from the leader's host.
+#[derive(Debug, Default)]
+pub(super) struct TimeFacts {
+    /// How far the cluster's time is ahead of the wall clock.
+    pub(super) ahead: Duration,
+    /// The current rules of the zones that jobs use, by name.
+    pub(super) zones: BTreeMap<String, Zone>,
+}
+
+pub(super) fn check(findings: &mut Findings<'_>, facts: &TimeFacts) {
+    if facts.ahead > MAX_TIME_AHEAD {
+        let message = format!(
+            "its time is {} ahead of the leader's clock, so scheduled jobs may run at the wrong time. \
+             If the leader's clock is behind, correct it. Otherwise, reset the cluster's time",
+            rounded(facts.ahead)
+        );
+        let command = "shoal swarm reset-clock".to_owned();
+        findings.add(
+            ProblemKind::ClusterTimeAhead,
+            Problem::SWARM,
+            &message,
+            command,
+        );
+    }
+
+    let state = findings.state;
+    for service in state.services() {
+        if let Some((name, stored)) = zone_of(service)
+            && facts
+                .zones
+                .get(name)
+                .is_some_and(|current| current != stored)
+        {
+            let message = format!(
+                "uses another rule for {name} than the leader's tzdata. Update tzdata on all managers, \
+                 and update the job when the new rule takes effect"
+            );
+            let command = format!(
+                "shoal service update --detach --schedule-zone {} {}",
+                quoted(name),
+                quoted(&service.spec.name)
+            );
+            findings.add_service(ProblemKind::TimeZoneChanged, service, &message, command);
+        }
+    }
+}
+
+/// Returns the name and the stored rule of a job's time zone, unless that is UTC.
+pub(super) fn zone_of(service: &Service) -> Option<(&String, &Zone)> {
+    let zone = &service.spec.extensions.schedule.as_ref()?.zone;
+    let name = service.spec.labels.get(ZONE_LABEL)?;
+    (*zone != Zone::default()).then_some((name, zone))
+}
+
+/// Returns the name of a manager that would move the cluster's time ahead as the next leader.
+pub(crate) fn manager_ahead(state: &State, usage: &ClusterUsage) -> Option<String> {
+    let mut managers = state.nodes().filter(|node| node.manager.is_some());
+    let ahead = managers.find(|node| {
+        let report = usage.node(node.id);
+        report.is_some_and(|report| report.usage.at.since(report.received_at) > MAX_TIME_AHEAD)
+    });
+    ahead.map(|node| node_name(state, node))
+}
+
+fn rounded(duration: Duration) -> String {
+    let seconds = duration.as_secs();
+    let units = [(86_400, "days"), (3600, "hours"), (60, "minutes")];
+    let unit = units.into_iter().find(|(unit, _)| seconds >= 2 * unit);
+    let (unit, name) = unit.unwrap_or((1, "seconds"));
+    format!("{} {name}", (seconds + unit / 2) / unit)
+}

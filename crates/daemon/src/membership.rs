@@ -110,7 +110,7 @@ impl Membership for SwarmMembership {
             rotating_roots: cluster.map_or_else(BTreeMap::new, |c| swarm::rotating_roots(c)),
             tokens,
             reachability: manager.reachability(),
-            trouble,
+            trouble: trouble.or_else(|| member.certificate_problem()),
             lost_addr: member.record().lost_addr(),
         }))
     }
@@ -166,7 +166,10 @@ impl Membership for SwarmMembership {
             match member.leader_api().await {
                 Ok(None) => Ok(Forward::Here),
                 Ok(Some(stream)) => Ok(Forward::To(Box::new(stream))),
-                Err(MemberError::NoLeader) => Err(no_leader()),
+                Err(MemberError::NoLeader) => {
+                    let cause = member.certificate_problem();
+                    Err(cause.map_or_else(no_leader, SwarmError::Unavailable))
+                }
                 Err(error) => Err(SwarmError::Unavailable(error_chain(&error))),
             }
         })

@@ -132,6 +132,10 @@ impl Manager {
             tasks.spawn(problems::run(
                 port.store.clone(),
                 port.hub.clone(),
+                port.tls
+                    .as_ref()
+                    .map(ClusterTls::outdated_peers)
+                    .unwrap_or_default(),
                 stop.clone(),
             ));
             tasks.spawn(cluster::keep_roles(port.clone(), stop.clone()));

@@ -390,6 +390,12 @@ impl Agent {
         self.inner.describe(|node| &mut node.data_addr, addr);
     }
 
+    /// Reports the advertised address that this machine no longer has.
+    pub fn set_lost_addr(&self, addr: Option<IpAddr>) {
+        self.inner
+            .describe(|node| &mut node.extensions.lost_addr, addr);
+    }
+
     /// Reports the fingerprints of the root certificates that this node has saved.
     pub fn set_trusted_roots(&self, fingerprints: Vec<String>) {
         self.inner

@@ -20,6 +20,7 @@ use crate::identity::certificate::{self, BACKDATE, Identity, Validity};
 const ROOT_NAME: &str = "swarm-ca";
 /// 20 years.
 const ROOT_LIFE: Duration = Duration::from_hours(24 * 365 * 20);
+const INTERIM_LIFE: Duration = Duration::from_hours(24);
 /// The size of an uncompressed point on P-256: a tag byte and two coordinates.
 const POINT_BYTES: usize = 65;
 
@@ -96,7 +97,33 @@ impl Authority {
         now: Timestamp,
         life: Duration,
     ) -> Result<Vec<u8>, AuthorityError> {
-        if !self.validity.contains(now) {
+        self.sign(signing_request, identity, now, validity(now, life))
+    }
+
+    /// Issues the certificate with which a manager reaches the others until a leader renews its
+    /// own. It is recognized by its date; see [`is_interim`].
+    pub fn issue_interim(
+        &self,
+        signing_request: &[u8],
+        identity: &Identity,
+        now: Timestamp,
+    ) -> Result<Vec<u8>, AuthorityError> {
+        let validity = Validity {
+            not_before: Timestamp::EPOCH,
+            not_after: now.after(INTERIM_LIFE),
+        };
+        self.sign(signing_request, identity, now, validity)
+    }
+
+    fn sign(
+        &self,
+        signing_request: &[u8],
+        identity: &Identity,
+        now: Timestamp,
+        mut validity: Validity,
+    ) -> Result<Vec<u8>, AuthorityError> {
+        // A root from the future is usable, because a wrong clock may have created it.
+        if now > self.validity.not_after {
             return Err(AuthorityError::RootExpired {
                 validity: self.validity,
                 now,
@@ -131,7 +158,6 @@ impl Authority {
         ];
         params.use_authority_key_identifier_extension = true;
         params.serial_number = Some(serial());
-        let mut validity = validity(now, life);
         validity.not_after = validity.not_after.min(self.validity.not_after);
         set_validity(&mut params, validity);
         let signed = params.signed_by(&key, &self.issuer);
@@ -149,6 +175,11 @@ impl std::fmt::Debug for Authority {
             .field("validity", &self.validity)
             .finish_non_exhaustive()
     }
+}
+
+/// Returns whether a certificate with this time of issue came from [`Authority::issue_interim`].
+pub fn is_interim(issued: Timestamp) -> bool {
+    issued == Timestamp::EPOCH.after(BACKDATE)
 }
 
 /// Returns the SHA-256 of the root certificate (DER), which join tokens contain.

@@ -20,12 +20,14 @@ use crate::{
 mod admission;
 mod error;
 mod listener;
+mod outdated;
 mod tcp;
 pub(crate) mod tls;
 
 use admission::{Admission, FRAME_BYTES};
 pub use error::ConnectError;
 pub use listener::{ClusterListener, Incoming};
+pub use outdated::OutdatedPeers;
 
 pub use crate::call::{AskError, answer, ask};
 
@@ -36,12 +38,20 @@ const HANDSHAKE_LIMIT: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone)]
 pub struct ClusterTls {
     credentials: watch::Receiver<Credentials>,
+    outdated: OutdatedPeers,
 }
 
 impl ClusterTls {
     /// Each handshake uses the current value of `credentials`.
     pub fn new(credentials: watch::Receiver<Credentials>) -> Self {
-        Self { credentials }
+        Self {
+            credentials,
+            outdated: OutdatedPeers::default(),
+        }
+    }
+
+    pub fn outdated_peers(&self) -> OutdatedPeers {
+        self.outdated.clone()
     }
 
     pub fn credentials(&self) -> Credentials {

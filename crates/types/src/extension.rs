@@ -140,6 +140,8 @@ extensions! {
         29 => taken_ports: BTreeMap<String, String>, level BASE;
         /// The limits that the node's kernel cannot enforce: `memory`, `CPU` or `PID`.
         34 => ignored_limits: Vec<String>, level BASE;
+        /// The address that the node advertises, if its machine no longer has it.
+        53 => lost_addr: Option<std::net::IpAddr>, level BASE;
         /// The private images that the node has, with the services that they were granted to.
         57 => private_images: std::collections::BTreeSet<crate::image::ImageUse>, level BASE;
         /// The names of the node's CDI devices, such as `nvidia.com/gpu=0`.

@@ -23,6 +23,7 @@ mod build_crashes;
 mod build_lent;
 mod build_steps;
 mod certificates;
+mod clocks_slow;
 mod cluster_images;
 mod comparison;
 mod confinement;

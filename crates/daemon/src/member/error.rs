@@ -25,6 +25,8 @@ pub(crate) enum MemberError {
     #[error(transparent)]
     Credentials(#[from] shoal_transport::identity::CredentialsError),
     #[error(transparent)]
+    Authority(#[from] shoal_transport::ca::AuthorityError),
+    #[error(transparent)]
     Connect(#[from] shoal_transport::cluster::ConnectError),
     #[error(transparent)]
     Dial(#[from] dial::DialError),

@@ -6,6 +6,7 @@ mod autolock;
 mod connector;
 mod error;
 mod images;
+mod interim;
 mod leave;
 mod local_manager;
 mod reconcile;

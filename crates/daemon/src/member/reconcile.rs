@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use shoal_engine::clock;
 use shoal_membership::role::{Assignment, Outcome, Step, View, decide};
+use shoal_transport::identity::Validity;
 use shoal_types::{RaftId, Timestamp, text::error_chain, wire::MemberRequest};
 use tokio::time::{self, Instant};
 use tracing::{Instrument, info, info_span, warn};
@@ -18,6 +19,8 @@ use super::{
 /// The interval between reconciliation rounds. It is short, so that agents learn a leader's new address before they are marked
 /// as down.
 const INTERVAL: Duration = Duration::from_secs(2);
+/// The pause after a replacement of the certificate has not helped, because the clocks disagree.
+const RENEWAL_PAUSE: Duration = Duration::from_secs(20);
 
 impl Member {
     /// Keeps the certificate, the manager and the node's address up to date, until [`Member::shutdown`].
@@ -57,7 +60,11 @@ struct Reconciler<'a> {
     connector: &'a Connector,
     started: Instant,
     assignment: Assignment,
+    /// The dates of the certificate for which `renew_at` was chosen.
+    validity: Validity,
     renew_at: Timestamp,
+    /// Until then, the certificate's dates cause no replacement.
+    paused_until: Instant,
     /// A manager that was created but not started yet, and its request to join the Raft group.
     created: Option<(LocalManager, MemberRequest)>,
 }
@@ -70,6 +77,8 @@ impl<'a> Reconciler<'a> {
             started: Instant::now(),
             assignment: Assignment::default(),
             renew_at: connector.credentials().renew_at(&mut rand::rng()),
+            validity: connector.credentials().validity(),
+            paused_until: Instant::now(),
             created: None,
         }
     }
@@ -83,6 +92,11 @@ impl<'a> Reconciler<'a> {
             if let Ok(addr) = member.record().data_addr() {
                 member.parts.agent.set_data_addr(Some(addr));
             }
+            member
+                .parts
+                .agent
+                .set_lost_addr(member.record().lost_addr());
+            self.follow_certificate();
             if let Err(error) = self.round(false).await {
                 let error = error_chain(&error);
                 warn!(
@@ -117,7 +131,7 @@ impl<'a> Reconciler<'a> {
             let step = decide(&View {
                 is_joining,
                 certificate_role: self.connector.credentials().identity().role,
-                is_renewal_due: clock::now() >= self.renew_at || self.has_outdated_roots(),
+                is_renewal_due: self.is_renewal_time() || self.has_outdated_roots(),
                 has_raft_id: member.record().raft.is_some(),
                 manager: member.manager_state(),
                 assignment: self.assignment,
@@ -142,6 +156,32 @@ impl<'a> Reconciler<'a> {
             previous = Some((step, outcome.unwrap_or(Outcome::Done)));
             failure = result.and(failure);
         }
+    }
+
+    /// Gives a manager an interim certificate if it needs one, and schedules the renewal.
+    fn follow_certificate(&mut self) {
+        if Instant::now() >= self.paused_until
+            && let Err(error) = self.member.ensure_valid_certificate(self.connector)
+        {
+            let error = error_chain(&error);
+            warn!(
+                error,
+                "failed to replace this manager's invalid certificate"
+            );
+            self.paused_until = Instant::now() + RENEWAL_PAUSE;
+        }
+
+        let credentials = self.connector.credentials();
+        if credentials.validity() != self.validity {
+            self.validity = credentials.validity();
+            self.renew_at = credentials.renew_at(&mut rand::rng());
+        }
+    }
+
+    fn is_renewal_time(&self) -> bool {
+        let now = clock::now();
+        Instant::now() >= self.paused_until
+            && (now >= self.renew_at || self.validity.is_premature(now))
     }
 
     /// Returns whether a root rotation requires other roots. Stale assignments only cause a needless renewal, because the
@@ -170,7 +210,10 @@ impl<'a> Reconciler<'a> {
             Step::RenewCertificate => {
                 let issued = connector.request_certificate(member.manager()).await?;
                 member.install_certificate(connector, issued)?;
-                self.renew_at = connector.credentials().renew_at(&mut rand::rng());
+                if !connector.credentials().validity().contains(clock::now()) {
+                    self.paused_until = Instant::now() + RENEWAL_PAUSE;
+                }
+                self.follow_certificate();
             }
             Step::SyncAutolock => member.sync_autolock().await?,
             Step::ResumeManager => drop(member.resume_manager().await?),

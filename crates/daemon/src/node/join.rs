@@ -32,10 +32,14 @@ impl Node {
         let _operation = self.operation.lock().await;
         self.cancel_pending_join()?;
         if let Some(member) = self.member() {
-            return match member.switch_managers(&params.remotes, &params.token).await {
+            return match member
+                .rejoin(params.addresses, &params.remotes, &params.token)
+                .await
+            {
                 Ok(true) => Ok(()),
                 Ok(false) => Err(JoinError::AlreadyMember),
                 Err(MemberError::Refused(reason)) => Err(JoinError::Refused(reason)),
+                Err(MemberError::Address(error)) => Err(JoinError::Address(error)),
                 Err(error) => Err(JoinError::Unreachable(error_chain(&error))),
             };
         }

@@ -165,6 +165,42 @@ fn role_of(trust: &Trust, secret: &[u8; 16]) -> Option<Role> {
     }
 }
 
+/// Renews a member's certificate regardless of its dates, if the member has a join token.
+pub(super) async fn rejoin(
+    port: &Port,
+    caller: &Identity,
+    stream: Stream,
+) -> Result<(), CallError> {
+    let respond = async |request: JoinRequest| answer_rejoin(port, caller.node, request).await;
+    Ok(cluster::answer(stream, REQUEST_TIMEOUT, respond).await?)
+}
+
+async fn answer_rejoin(port: &Port, caller: NodeId, request: JoinRequest) -> JoinAnswer {
+    if !port.leads() {
+        return elsewhere(port);
+    }
+    let state = port.store.state();
+    let Some(granted) = state
+        .cluster()
+        .and_then(|c| role_of(&c.trust, &request.secret))
+    else {
+        return refused(JoinError::Token.to_string());
+    };
+
+    let signing_request = request.signing_request;
+    match answer_renewal(port, caller, RenewRequest { signing_request }).await {
+        JoinAnswer::Accepted(issued)
+            if issued.role == Role::Manager && granted != Role::Manager =>
+        {
+            refused(
+                "this node is a manager: use the token from \"shoal swarm join-token manager\""
+                    .to_owned(),
+            )
+        }
+        answer => answer,
+    }
+}
+
 pub(super) async fn renew(port: &Port, caller: &Identity, stream: Stream) -> Result<(), CallError> {
     let respond = async |request| answer_renewal(port, caller.node, request).await;
     Ok(cluster::answer(stream, REQUEST_TIMEOUT, respond).await?)

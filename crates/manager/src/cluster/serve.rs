@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use shoal_raft_store::State;
-use shoal_transport::cluster::Incoming;
+use shoal_transport::{ca, cluster::Incoming};
 use shoal_types::{NodeId, Timestamp, wire::Purpose};
 
 use super::{
@@ -43,7 +43,8 @@ impl Port {
             stream,
         } = incoming;
         let result = match (purpose, identity) {
-            (Purpose::Join, _) => join::join(self, remote, stream).await,
+            (Purpose::Join, None) => join::join(self, remote, stream).await,
+            (Purpose::Join, Some(caller)) => join::rejoin(self, &caller, stream).await,
             (Purpose::Renew, Some(caller)) => join::renew(self, &caller, stream).await,
             (Purpose::Session, Some(caller)) => {
                 let from = Caller {
@@ -95,6 +96,13 @@ pub(crate) fn check_revoked(state: &State, incoming: &Incoming) -> Result<(), Ca
         return Ok(());
     };
     let revoked = state.cluster().is_some_and(|cluster| {
+        // No leader has approved an interim certificate, and its node's revocation may have expired.
+        if ca::is_interim(issued) {
+            return state
+                .node(&identity.node)
+                .is_none_or(|node| node.manager.is_none());
+        }
+
         let revoked = cluster.trust.revoked.iter();
         // Round the revocation time down, because certificate timestamps have a resolution of one second.
         let is_before = |at: Timestamp| issued.0 < at.0 - at.0.rem_euclid(1_000_000_000);
@@ -170,6 +178,7 @@ mod tests {
             check_revoked(state, &incoming(id, purpose, at(seconds))).is_ok()
         };
         assert!(judge(&state, raft, 10));
+        assert!(judge(&state, raft, 3600), "an interim certificate");
 
         let known = state.node(&id).unwrap().clone();
         let spec = NodeSpec {
@@ -185,6 +194,7 @@ mod tests {
         assert!(judge(&state, raft, 10), "it is still in the raft group");
         apply(&mut state, 20, Change::SetNodeManager { id, manager: None });
         assert!(!judge(&state, raft, 10));
+        assert!(!judge(&state, raft, 3600), "an interim certificate");
         assert!(!judge(&state, Purpose::Api, 10));
         assert!(judge(&state, Purpose::Session, 10), "it still is a worker");
         assert!(judge(&state, raft, 21), "promoted again");

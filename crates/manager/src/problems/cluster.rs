@@ -32,6 +32,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
             check_down(findings, node);
         } else {
             check_ahead(findings, node);
+            check_address(findings, node);
             check_router(findings, node);
             check_ports(findings, node);
             super::hosts::check(findings, node);
@@ -86,6 +87,20 @@ fn check_down(findings: &mut Findings<'_>, node: &Node) {
     findings
         .add(ProblemKind::NodeDown, &name, &message, command)
         .since(node.status.since);
+}
+
+fn check_address(findings: &mut Findings<'_>, node: &Node) {
+    if let Some(addr) = node.description.extensions.lost_addr {
+        let message = format!(
+            "no longer has its advertised address {addr}. Restore the address, or run \"shoal swarm join \
+             --token TOKEN --advertise-addr NEW-ADDRESS MANAGER:2377\" on that node, without leaving first"
+        );
+        let name = node_name(findings.state, node);
+        let command = format!("shoal swarm join-token --quiet {}", node.spec.role.as_str());
+        findings
+            .add(ProblemKind::AddressLost, &name, &message, command)
+            .delay(BRIEFLY);
+    }
 }
 
 fn check_router(findings: &mut Findings<'_>, node: &Node) {
@@ -222,7 +237,7 @@ fn check_overlay(findings: &mut Findings<'_>) {
         let port = port.saturating_add(state.encrypts_traffic().into());
         let message = format!(
             "containers on {} cannot reach it at {addr}, UDP port {port}. Open that port between the nodes. If a node's address \
-             has changed, restore the address, or let that node leave and join again",
+             has changed, restore the address, or run the join command there with the new --advertise-addr",
             node_name(state, observer)
         );
         findings

@@ -33,6 +33,7 @@ macro_rules! kinds {
 // Problems are listed in this order: critical ones first, and causes before their symptoms.
 kinds! {
     QuorumLost: "quorum_lost", "swarm", critical true;
+    NodeCertificateInvalid: "node_certificate_invalid", "node", critical true;
     NodeDown: "node_down", "node", critical true;
     NodeAhead: "node_ahead", "node", critical true;
     OverlayBroken: "overlay_broken", "node", critical true;
@@ -50,6 +51,7 @@ kinds! {
     RouteUnavailable: "route_unavailable", "route", critical true;
     CertificateMissing: "certificate_missing", "certificate", critical true;
     QuorumAtRisk: "quorum_at_risk", "swarm", critical false;
+    AddressLost: "address_lost", "node", critical false;
     DiskFull: "disk_full", "node", critical false;
     ClockSkew: "clock_skew", "node", critical false;
     ClusterTimeAhead: "cluster_time_ahead", "swarm", critical false;

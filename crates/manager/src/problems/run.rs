@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use shoal_raft_store::{Commit, Commits, RecvError, State, Store};
-use shoal_transport::clock;
+use shoal_transport::{clock, cluster::OutdatedPeers};
 use shoal_types::Timestamp;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -21,13 +21,18 @@ const COMMIT_DELAY: Duration = Duration::from_millis(250);
 const USAGE_DELAY: Duration = Duration::from_secs(2);
 
 /// Keeps `hub.problems` up to date until `stop` is cancelled.
-pub(crate) async fn run(store: Store, hub: Arc<Hub>, stop: CancellationToken) {
+pub(crate) async fn run(
+    store: Store,
+    hub: Arc<Hub>,
+    outdated: OutdatedPeers,
+    stop: CancellationToken,
+) {
     let mut leadership = store.leadership();
     let mut resets = hub.time.resets.subscribe();
     loop {
         let is_leader = leadership.borrow_and_update().is_leader();
         let is_over = tokio::select! {
-            () = lead(&store, &hub), if is_leader => true,
+            () = lead(&store, &hub, &outdated), if is_leader => true,
             changed = leadership.changed() => changed.is_err(),
             _ = resets.changed() => false,
             () = stop.cancelled() => true,
@@ -40,7 +45,7 @@ pub(crate) async fn run(store: Store, hub: Arc<Hub>, stop: CancellationToken) {
 }
 
 /// Runs one term. Returns when the store is closed.
-async fn lead(store: &Store, hub: &Hub) {
+async fn lead(store: &Store, hub: &Hub, outdated: &OutdatedPeers) {
     let state = store.state();
     let mut feed = store.changes_after(state.version());
     let mut usage = hub.usage.subscribe();
@@ -52,7 +57,7 @@ async fn lead(store: &Store, hub: &Hub) {
             usage.mark_unchanged();
             let state = store.state();
             let now = hub.time.now(hub.clock, store);
-            tracker.time = time_facts(&state, now);
+            tracker.time = time_facts(&state, now, outdated);
             let (problems, wake_at) = tracker.update(&state, &hub.recent_usage(), now);
             publish(hub, problems);
             wake_at.map(|at| at.since(now))
@@ -74,7 +79,7 @@ async fn lead(store: &Store, hub: &Hub) {
     }
 }
 
-fn time_facts(state: &State, now: Timestamp) -> TimeFacts {
+fn time_facts(state: &State, now: Timestamp, outdated: &OutdatedPeers) -> TimeFacts {
     let ahead = now.since(clock::now());
     let used = state.services().filter_map(|service| zone_of(service));
     let names: BTreeSet<&String> = used.map(|(name, _)| name).collect();
@@ -84,6 +89,7 @@ fn time_facts(state: &State, now: Timestamp) -> TimeFacts {
     TimeFacts {
         ahead,
         zones: zones.collect(),
+        outdated: outdated.list(),
     }
 }
 

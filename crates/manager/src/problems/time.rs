@@ -3,7 +3,12 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use shoal_raft_store::State;
-use shoal_types::{object::Service, spec::Zone};
+use shoal_transport::identity::Validity;
+use shoal_types::{
+    NodeId,
+    object::{NodeState, Service},
+    spec::Zone,
+};
 
 use super::{
     findings::{Findings, node_name, quoted},
@@ -22,6 +27,8 @@ pub(super) struct TimeFacts {
     pub(super) ahead: Duration,
     /// The current rules of the zones that jobs use, by name.
     pub(super) zones: BTreeMap<String, Zone>,
+    /// The nodes whose certificates the leader refuses because of their dates.
+    pub(super) outdated: BTreeMap<NodeId, Validity>,
 }
 
 pub(super) fn check(findings: &mut Findings<'_>, facts: &TimeFacts) {
@@ -41,6 +48,26 @@ pub(super) fn check(findings: &mut Findings<'_>, facts: &TimeFacts) {
     }
 
     let state = findings.state;
+    for (id, validity) in &facts.outdated {
+        if let Some(node) = state
+            .node(id)
+            .filter(|node| node.status.state != NodeState::Ready)
+        {
+            let message = format!(
+                "cannot connect, because its certificate is valid only from {validity}. If the leader's \
+                 clock is right, run the join command on that node, without leaving first"
+            );
+            let name = node_name(state, node);
+            let command = format!("shoal swarm join-token {}", node.spec.role.as_str());
+            findings.add(
+                ProblemKind::NodeCertificateInvalid,
+                &name,
+                &message,
+                command,
+            );
+        }
+    }
+
     for service in state.services() {
         if let Some((name, stored)) = zone_of(service)
             && facts

@@ -78,7 +78,14 @@ pub(super) fn admit(
             ours,
         });
     }
-    if !validity.contains(now) {
+    let is_timely = match purpose {
+        // The join token authorizes the request, and the certificate only identifies the node.
+        Purpose::Join => true,
+        // A leader whose clock was ahead has issued certificates that are not valid yet.
+        Purpose::Renew => now <= validity.not_after,
+        _ => validity.contains(now),
+    };
+    if !is_timely {
         return Err(Refusal::Clock {
             validity: *validity,
             now,
@@ -99,4 +106,53 @@ pub(super) fn admit(
         });
     }
     Ok(Some(*identity))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn day(number: i64) -> Timestamp {
+        Timestamp::from_unix(number * 86_400, 0)
+    }
+
+    fn validity() -> Validity {
+        Validity {
+            not_before: day(100),
+            not_after: day(190),
+        }
+    }
+
+    #[test]
+    fn a_certificate_with_wrong_dates_can_only_be_replaced() {
+        let cluster = ClusterId::from_random([1; 17]);
+        let certificate = Certificate {
+            identity: Identity {
+                node: NodeId::from_random([2; 17]),
+                role: Role::Manager,
+                cluster,
+            },
+            validity: validity(),
+            public_key: Vec::new(),
+        };
+        for (purpose, early, expired) in [
+            (Purpose::Join, true, true),
+            (Purpose::Renew, true, false),
+            (Purpose::Session, false, false),
+            (Purpose::Api, false, false),
+        ] {
+            let admits = |now| admit(Some(&certificate), purpose, cluster, now).is_ok();
+            assert_eq!(
+                (admits(day(99)), admits(day(191))),
+                (early, expired),
+                "{purpose:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_clock_that_is_far_behind_causes_no_renewal() {
+        let due = [0, 20, 99, 101].map(|number| validity().is_premature(day(number)));
+        assert_eq!(due, [false, true, true, false]);
+    }
 }

@@ -194,8 +194,10 @@ impl ConnectError {
 
 fn advice(validity: &Validity, here: Timestamp) -> &'static str {
     if here > validity.not_after {
-        "Swarm certificates have expired. To replace them, leave the swarm and join again."
+        "Swarm certificates have expired. To replace them, run the command from \"shoal swarm \
+         join-token\" on this node. If that fails, leave the swarm and join again."
     } else {
-        "Synchronise the clocks: compare `date -u` on both machines."
+        "Synchronise the clocks: compare `date -u` on both machines. If both are right, run the \
+         command from \"shoal swarm join-token\" on this node."
     }
 }

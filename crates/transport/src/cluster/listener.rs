@@ -119,6 +119,8 @@ impl ClusterListener {
 /// Why a connection was not established.
 #[derive(Debug, thiserror::Error)]
 enum Rejection {
+    #[error("the certificate's dates were refused again")]
+    Repeated,
     #[error("the handshake timed out after {} s", .0.as_secs_f32())]
     Slow(Duration),
     #[error("the peer closed the connection without sending data")]
@@ -146,6 +148,8 @@ enum Rejection {
 impl Rejection {
     fn log(&self, remote: SocketAddr) {
         match self {
+            // The node calls several times a second, and its first refusal was logged.
+            Self::Repeated => {}
             // Load balancers and monitors do this routinely to check the port.
             Self::Silent => {
                 tracing::debug!(peer.addr = %remote, "cluster connection closed without data, probably by a port check");
@@ -209,6 +213,9 @@ async fn receive(
     let ours = own.identity().cluster;
     match admission::admit(certificate.as_ref(), purpose, ours, clock::now()) {
         Ok(identity) => {
+            if let (Some(peer), Purpose::Session) = (identity, purpose) {
+                tls.outdated.forget(peer.node);
+            }
             let answered = stream::write_frame(&mut stream, &Admission::Welcome).await;
             answered.map_err(Rejection::Gone)?;
             let issued = certificate.map(|c| c.validity.not_before.after(BACKDATE));
@@ -222,6 +229,11 @@ async fn receive(
         }
         Err(refusal) => {
             refuse(stream, &refusal).await;
+            if let (Refusal::Clock { .. }, Some(peer)) = (&refusal, &certificate)
+                && tls.outdated.record(peer.identity.node, peer.validity)
+            {
+                return Err(Rejection::Repeated);
+            }
             Err(Rejection::Refused {
                 refusal,
                 purpose,

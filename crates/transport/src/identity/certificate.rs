@@ -46,6 +46,13 @@ impl Validity {
     pub fn contains(&self, now: Timestamp) -> bool {
         self.not_before <= now && now <= self.not_after
     }
+
+    /// Returns whether the certificate is not valid yet, and can be replaced safely. If `now` is
+    /// the wrong time, the replacement must still be valid after the clocks are corrected.
+    pub fn is_premature(&self, now: Timestamp) -> bool {
+        let life = self.not_after.since(self.not_before.after(BACKDATE));
+        now < self.not_before && self.not_before.after(BACKDATE).since(now) < life.mul_f64(0.9)
+    }
 }
 
 impl fmt::Display for Validity {

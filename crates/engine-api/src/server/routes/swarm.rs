@@ -50,12 +50,16 @@ pub(crate) async fn join(
     backend: Backend,
     Json(request): Json<wire::JoinRequest>,
 ) -> ApiResult<()> {
-    // A worker may join again to learn new manager addresses, so the membership decides the remaining cases.
-    match backend.membership.swarm() {
-        SwarmState::Active(swarm) if swarm.control.is_some() => return Err(already_member()),
+    // A member may join again to repair its addresses or its certificate.
+    let is_manager = match backend.membership.swarm() {
+        SwarmState::Active(swarm) => swarm.control.is_some(),
         SwarmState::Locked => return Err(already_member()),
-        _ => {}
+        _ => false,
+    };
+    if is_manager && request.advertise_addr.is_empty() && request.data_path_addr.is_empty() {
+        return Err(already_member());
     }
+
     backend.membership.join(join_request(request)?).await?;
     backend.journal.catch_up().await;
     Ok(())

@@ -325,7 +325,7 @@ fn active(swarm: ActiveSwarm, warnings: Vec<String>) -> wire::SwarmInfo {
         let fix = if info.managers == 1 {
             "run \"shoal swarm init --force-new-cluster --advertise-addr INTERFACE\", which keeps the services"
         } else {
-            "demote this node, and let it leave and join again"
+            "run \"shoal swarm join\" on this node again, with the new --advertise-addr"
         };
         info.warnings.push(format!(
             "{} {addr}. Restore that address, or {fix}",

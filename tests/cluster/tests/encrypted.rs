@@ -146,7 +146,8 @@ fn without_wireguard_an_encrypted_network_stays_on_its_node() {
         "service create --detach --network sealed --name web --publish 8080:80 shoal/hello",
     );
     cluster.wait_running(0, "web", 1);
-    assert!(cluster.host(0).get("http://127.0.0.1:8080/").is_ok());
+    let get = || cluster.host(0).get("http://127.0.0.1:8080/");
+    wait_for("a response", get, Result::is_ok).unwrap();
     cluster.join(1, Role::Worker, 0);
     cluster.wait_ready(0, 2);
     shoal(cluster.host(0), "service scale --detach web=2");

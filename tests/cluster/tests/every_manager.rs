@@ -100,7 +100,7 @@ fn the_docker_cli_drives_the_swarm_through_every_manager() {
         docker(host, "service update --detach --quiet --env-add B=2 web");
         let env = "service inspect --format {{len_.Spec.TaskTemplate.ContainerSpec.Env}} web";
         all_say(&cluster, env, "2");
-        let update = "service inspect --format {{.UpdateStatus.State}} web";
+        let update = "service inspect --format {{with_.UpdateStatus}}{{.State}}{{end}} web";
         all_say(&cluster, update, "completed");
         docker(host, "service rollback --detach --quiet web");
         all_say(&cluster, env, "1");

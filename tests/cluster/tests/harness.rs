@@ -14,6 +14,8 @@ fn serve(host: &Host) {
     let publish = ["--name", "hello", "--publish", "8080:80", hostname];
     host.shoal(&[&["service", "create", "--detach"], &publish[..]].concat());
     host.wait_running("hello", 1);
+    let get = || host.get("http://127.0.0.1:8080/");
+    wait_for("a response", get, Result::is_ok).unwrap();
 }
 
 /// Runs `act` on a thread inside of a network.
@@ -153,7 +155,7 @@ fn a_frozen_daemon_is_silent_until_it_goes_on() {
     assert!(!ping().success());
     assert!(host.get("http://127.0.0.1:8080/").is_ok());
     host.resume();
-    assert!(ping().success());
+    wait_for("a response", ping, std::process::ExitStatus::success);
     assert_eq!(host.wait_running("hello", 1), pids);
 }
 

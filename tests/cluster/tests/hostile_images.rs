@@ -132,13 +132,12 @@ fn devices_of_an_image_open_nothing() {
     host.shoal(&[&head[..], &["sh", "-c", script]].concat());
     let log = wait_for(
         "the thief to have tried",
-        || host.shoal(&["service", "logs", "--raw", "thief"]),
-        |log| log.contains("END"),
+        || {
+            let output = host.try_shoal(&["service", "logs", "--raw", "thief"]);
+            output.stdout + &output.stderr
+        },
+        |log| log.contains("END") && log.matches("head: ").count() == 2,
     );
-    let log = log
-        + &host
-            .try_shoal(&["service", "logs", "--raw", "thief"])
-            .stderr;
     assert_eq!(log.matches("peration not permitted").count(), 2, "{log}");
     assert!(!log.contains("read\n"), "{log}");
 }

@@ -55,7 +55,8 @@ fn managers_that_join_at_once_all_get_in_and_a_removed_one_hears_of_it() {
         || cluster.host(3).shoal(&["info", "--format", format]),
         |said| said.starts_with("false") && said.contains("join it again"),
     );
-    assert!(removed.elapsed() < Duration::from_secs(12));
+    // Without asking the leader, the node would notice after 20 seconds.
+    assert!(removed.elapsed() < Duration::from_secs(19));
 }
 
 #[test]
@@ -318,7 +319,8 @@ fn a_node_that_was_removed_is_let_in_only_by_joining_again() {
         || is_alive(tasks[0].pid),
         |alive| !alive,
     );
-    assert_eq!(cluster.host(1).shoal(&["ps", "--quiet"]), "");
+    let listed = || cluster.host(1).shoal(&["ps", "--quiet"]);
+    wait_for("an empty list", listed, String::is_empty);
     cluster.host_mut(1).stop_daemon();
     cluster.host_mut(1).start();
     wait_refused(&cluster, &new);

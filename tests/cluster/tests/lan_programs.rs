@@ -123,7 +123,7 @@ fn run_programs(driver: &str) {
     .unwrap();
 
     // The second instance has outlasted its timeout by now, so it hears the first.
-    assert_eq!(masters(), [true, false]);
+    wait_for("a single master", masters, |all| *all == [true, false]);
     let ping = format!("exec client ping -c 1 -W 10 {VIRTUAL_IP}");
     shoal(&host, &ping);
     shoal(&host, "rm -f one");

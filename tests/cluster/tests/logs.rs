@@ -143,11 +143,13 @@ fn lines_are_cut_by_time_and_number_and_followed_by_both_clients() {
     }
     // Whoever follows a container is done when it ends.
     let mut follower = talk.command("docker", &["logs", "--follow", "--tail", "1", id]);
-    let follower = follower
+    let mut follower = follower
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
+    let output = BufReader::new(follower.stdout.as_mut().unwrap());
+    output.lines().next().unwrap().unwrap();
     talk.host.shoal(&["service", "scale", "--detach", "talk=0"]);
     let ended = follower.wait_with_output().unwrap();
     assert!(ended.status.success(), "{ended:?}");
@@ -323,7 +325,7 @@ fn a_service_with_a_terminal_writes_as_to_one_and_keeps_it() {
     host.warm_up();
     let before = host.inventory();
     let script = "trap 'echo bye; exit 0' TERM; busybox tty; echo $TERM; \
-                  while :; do [ -e /tmp/say ] && cat /tmp/say && rm /tmp/say; sleep 0.02; done";
+                  while :; do [ -s /tmp/say ] && cat /tmp/say && rm /tmp/say; sleep 0.02; done";
     let flags = ["--tty", "--detach", "--name", "screen", "busybox"];
     host.docker(&[&["service", "create"], &flags[..], &["sh", "-c", script]].concat());
     let pid = host.wait_running("screen", 1)[0];

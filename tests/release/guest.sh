@@ -14,7 +14,7 @@ check() {
     fi
 }
 eventually() {
-    for _ in $(seq 60); do
+    for _ in $(seq 30); do
         if "$@" 2>/dev/null; then return; fi
         sleep 2
     done
@@ -34,6 +34,7 @@ chroot /tools /usr/sbin/dnsmasq --no-daemon --no-resolv --no-hosts --bind-interf
 
 echo "$(shoal --version) on $(uname -mr)"
 shoal daemon --group shoal --host unix:///run/shoal/shoal.sock --host tcp://127.0.0.1:2375 2>/var/shoal.log &
+while [ ! -S /run/shoal/shoal.sock ] && kill -0 $!; do sleep 1; done
 eventually shoal info >/dev/null || exit 1
 check "the socket's group comes from /etc/group" 987 stat -c %g /run/shoal/shoal.sock
 for host in in-file.test in-dns.test in-dns; do
@@ -56,11 +57,15 @@ check "an image builds" sha256: shoal build --quiet --tag built /tmp/project
 check "the built image runs" "$(uname -m)" shoal run --rm built cat /linked
 
 check "a swarm starts" "is now a manager" shoal swarm init --advertise-addr 192.0.2.2
-timeout 600 shoal service create --quiet --name web --replicas 3 --publish 8080:80 --route web.test:80 shoal/hello >/dev/null
+shoal network create --driver overlay --attachable app >/dev/null
+timeout 600 shoal service create --quiet --name web --network app --replicas 3 --publish 8080:80 --route web.test:80 shoal/hello >/dev/null
 check "three replicas run" 3/3 shoal service ls
 check "the published port answers" "200 OK" eventually curl --include http://192.0.2.2:8080/
 eventually shoal router ca >/tools/ca.pem
 check "the route answers over HTTPS" "HTTP/2 200" eventually curl --include --cacert /ca.pem --resolve web.test:443:192.0.2.2 https://web.test/
+for host in tasks.web in-dns.test; do
+    check "a container resolves $host" "Name:" eventually shoal run --rm --network app busybox nslookup -type=a $host.
+done
 shoal swarm leave --force >/dev/null
 
 for tests in /var/job/deps/*; do

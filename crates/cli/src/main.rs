@@ -15,6 +15,8 @@ mod node_probe;
 mod oci;
 #[cfg(target_os = "linux")]
 mod router;
+#[cfg(all(target_os = "linux", target_env = "gnu", target_feature = "crt-static"))]
+mod static_symbols;
 #[cfg(all(test, target_os = "linux"))]
 mod tests;
 

@@ -49,7 +49,8 @@ static_cargo() (
     if [ "$machine" = aarch64 ]; then
         # jemalloc aborts if the kernel's pages are larger than its own. ARM kernels use up to 64 KiB.
         export JEMALLOC_SYS_WITH_LG_PAGE=16
-        export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=$PWD/deploy/release/link-static-pie.sh
+        SHOAL_LLD=$("${RUSTC:-rustc}" --print target-libdir)/../bin/gcc-ld
+        export SHOAL_LLD CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=$PWD/deploy/release/link-static-pie.sh
     elif [ "$SHOAL_CC" != cc ]; then
         export CARGO_TARGET_X86_64_UNKNOWN_LINUX_GNU_LINKER=$SHOAL_CC
     fi

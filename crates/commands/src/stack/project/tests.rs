@@ -357,3 +357,19 @@ fn kept_and_ignored_values_get_a_warning() {
         }
     }
 }
+
+#[test]
+fn the_url_check_skips_only_routes_for_loopback_clients() {
+    for (options, skipped) in [
+        ("", 0),
+        (",allow=127.0.0.1", 1),
+        (",allow=::1,allow=192.0.2.1", 0),
+    ] {
+        let labels = [("shoal.route".to_owned(), format!("a.test:80{options}"))];
+        assert_eq!(
+            urls::private_urls(&labels.into()).len(),
+            skipped,
+            "{options}"
+        );
+    }
+}

@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use shoal_api_types::{
     client::{Client, Filters},
     convert::options,
-    wire::{CertificateState, Route, RouteState, Router, RouterNode},
+    wire::{CertificateState, Map, Route, RouteState, Router, RouterNode},
 };
 use tokio::time::{Instant, sleep};
 
@@ -54,7 +54,9 @@ pub(super) async fn dns(desired: &Desired) -> Vec<String> {
 
 /// Prints the published ports and the URLs. With `checks`, waits for certificates, and fails if a URL does not work.
 pub(super) async fn report(api: &Client, stack: &Stack<'_>, checks: bool, quiet: bool) -> Result {
+    let mut private = BTreeSet::new();
     for service in api.services(&stack.filters(), false).await? {
+        private.extend(private_urls(&service.spec.labels));
         for port in service
             .endpoint
             .ports
@@ -73,11 +75,12 @@ pub(super) async fn report(api: &Client, stack: &Stack<'_>, checks: bool, quiet:
         return Ok(());
     }
     let router = &api.router().await?;
+    let private = &private;
     let mut works = true;
     // In batches, to limit the open connections.
     for routes in routes.chunks(8) {
         let visits = routes.iter().map(|route| async move {
-            if checks {
+            if checks && !private.contains(&route.url) {
                 visit(route, router).await
             } else {
                 None
@@ -108,6 +111,16 @@ pub(super) async fn report(api: &Client, stack: &Stack<'_>, checks: bool, quiet:
          If the new version is at fault, return to the previous one with: shoal deploy --rollback\n\
          If the URLs are not meant to work from this machine, pass --no-check.",
     ))
+}
+
+/// Returns the URLs that admit only loopback addresses, such as that of a service that exists only
+/// for `forward-auth=`. They need no DNS records.
+pub(super) fn private_urls(labels: &Map) -> Vec<String> {
+    let mut routes = options::routes(labels).unwrap_or_default();
+    routes.retain(|route| {
+        !route.allow.is_empty() && route.allow.iter().all(|range| range.addr.is_loopback())
+    });
+    routes.iter().map(shoal_types::spec::Route::url).collect()
 }
 
 async fn wait_for_routes(

@@ -182,6 +182,10 @@ fn main() -> Result<ExitCode> {
     }
     let options = Options::parse();
     ensure!(
+        !options.cluster || options.baseline.is_none() || options.case == [cluster::Case::Router],
+        "--cluster with --baseline needs --case router"
+    );
+    ensure!(
         nix::unistd::geteuid().is_root(),
         "the bench makes containers, so it needs root: sudo bench/run.sh"
     );
@@ -372,10 +376,6 @@ async fn network(options: &Options, report: &mut Report) {
 
 async fn several_nodes(options: &Options, report: &mut Report) -> Result<()> {
     let tools = options.tools();
-    anyhow::ensure!(
-        options.baseline.is_none() || options.case == [cluster::Case::Router],
-        "--cluster with --baseline needs --case router"
-    );
     let plan = cluster::Plan {
         baseline: options.baseline.clone(),
         dir: options.work.clone(),

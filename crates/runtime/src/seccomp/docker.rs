@@ -195,10 +195,10 @@ mod tests {
     const PROFILE: &str = r#"{
         "defaultAction": "SCMP_ACT_ALLOW",
         "syscalls": [
-            {"names": ["mkdir", "no_such_call"], "action": "SCMP_ACT_ERRNO", "errnoRet": 5},
-            {"name": "chmod", "action": "SCMP_ACT_ERRNO", "includes": {"caps": ["CAP_SYS_ADMIN"]}},
-            {"name": "chown", "action": "SCMP_ACT_ERRNO", "includes": {"minKernel": "999.0"}},
-            {"name": "rmdir", "action": "SCMP_ACT_ERRNO", "excludes": {"caps": ["CAP_CHOWN"]}}
+            {"names": ["mkdirat", "no_such_call"], "action": "SCMP_ACT_ERRNO", "errnoRet": 5},
+            {"name": "fchmod", "action": "SCMP_ACT_ERRNO", "includes": {"caps": ["CAP_SYS_ADMIN"]}},
+            {"name": "fchown", "action": "SCMP_ACT_ERRNO", "includes": {"minKernel": "999.0"}},
+            {"name": "unlinkat", "action": "SCMP_ACT_ERRNO", "excludes": {"caps": ["CAP_CHOWN"]}}
         ]}"#;
 
     #[test]

@@ -38,6 +38,8 @@ pub(super) enum Answer {
     Status(u16),
     /// Another server than a router of this cluster answered, with this status.
     OtherServer(u16),
+    /// A proxy asks for a login, so what is behind it is unknown.
+    Login,
     /// A router answered, but it has no route for the host and path that it received.
     NoRoute,
     /// A router answered, but it has not received the host's certificate.
@@ -122,6 +124,15 @@ impl Response {
         (300..400).contains(&self.status) && urls.contains(&self.location)
     }
 
+    /// A redirect to a login page has a query, which says where to return.
+    fn asks_for_login(&self) -> bool {
+        match self.status {
+            401 | 403 => true,
+            302 | 303 | 307 => self.location.contains('?'),
+            _ => false,
+        }
+    }
+
     /// Interprets the response to the request for a page.
     fn answer(&self, request: Request<'_>) -> Answer {
         // The error pages of nginx, Go, Apache and Tomcat.
@@ -180,6 +191,7 @@ async fn visit(ip: IpAddr, request: &mut Request<'_>) -> Result<Answer, Answer> 
             response = fetch(ip, secure).await?;
         }
         match response.check.as_str() {
+            "" if response.asks_for_login() => return Err(Answer::Login),
             "" => return Err(Answer::OtherServer(response.status)),
             "no-route" => return Err(Answer::NoRoute),
             "no-certificate" => return Err(Answer::NoCertificate),
@@ -300,6 +312,21 @@ impl ServerCertVerifier for AnyCertificate {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_login_is_told_from_another_site() {
+        for (head, expected) in [
+            ("401 A", true),
+            ("403 A", true),
+            ("302 A\r\nLocation: https://login.test/?rd=a.test", true),
+            ("302 A\r\nLocation: https://parked.test/", false),
+            ("404 A", false),
+        ] {
+            let text = format!("HTTP/1.1 {head}\r\n\r\n");
+            let response = Response::parse(text.as_bytes()).unwrap().unwrap();
+            assert_eq!(response.asks_for_login(), expected, "{text}");
+        }
+    }
 
     #[test]
     fn a_page_is_judged_by_its_status_location_and_body() {

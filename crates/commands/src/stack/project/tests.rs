@@ -307,6 +307,7 @@ fn each_problem_of_a_url_has_a_next_step() {
         ),
     ];
     assert_eq!(problems(without_ipv6), "");
+    assert_eq!(problems(vec![("192.0.2.9:443", Answer::Login)]), "");
 }
 
 #[test]

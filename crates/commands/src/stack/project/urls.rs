@@ -205,6 +205,15 @@ fn hint(route: &Route, answers: &[(SocketAddr, Answer)]) -> Option<String> {
     {
         return Some("To order the certificate again now, run: shoal router update".to_owned());
     }
+    if let Some((address, _)) = answers.iter().find(|(_, a)| matches!(a, Answer::Login)) {
+        return Some(format!(
+            "Not verified: {} denies access or asks for a login, and is not a router of this \
+             cluster. If it is not your proxy, correct the DNS records of {}.",
+            address.ip(),
+            route.host
+        ));
+    }
+
     let is_refused = answers
         .iter()
         .any(|(_, answer)| matches!(answer, Answer::Status(400)));
@@ -311,7 +320,7 @@ pub(super) fn problems(
             |node| format!("{} ({ip})", node.hostname),
         );
         let cause = match answer {
-            Answer::Connected | Answer::Status(..500) => return None,
+            Answer::Connected | Answer::Login | Answer::Status(..500) => return None,
             // This machine has no IPv6.
             Answer::NoConnection(error)
                 if ip.is_ipv6()

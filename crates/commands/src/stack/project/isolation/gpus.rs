@@ -100,10 +100,12 @@ impl Translator<'_> {
             return;
         }
 
+        // Without CDI, a default runtime may provide the GPUs, as with earlier releases.
+        let lacks_cdi = self.facts.cdi_devices.as_ref().is_some_and(Vec::is_empty);
         match take(self.service).and_then(|names| self.check_present(names)) {
             Ok(names) => self.service.devices.0.extend(names),
-            // An earlier release has deployed the service without the devices.
-            Err(why) if self.facts.runs_without(&self.stack.scope(self.name), KEY) => {
+            // An earlier release may have deployed the service without the devices.
+            Err(why) if lacks_cdi || self.facts.runs_without(&self.stack.scope(self.name), KEY) => {
                 self.mark_unapplied(KEY);
                 self.report
                     .warning_at(&path, &format!("has no effect: it {why}"));

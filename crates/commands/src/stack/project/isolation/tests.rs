@@ -271,6 +271,17 @@ fn gpu_requests_become_cdi_devices() {
 }
 
 #[test]
+fn a_gpu_request_is_a_warning_if_no_node_has_a_cdi_file() {
+    let facts = Facts {
+        cdi_devices: Some(Vec::new()),
+        ..Facts::assumed()
+    };
+
+    let (_, printed) = translate("gpus: all", &facts).unwrap();
+    assert!(printed.contains("gpus has no effect"), "{printed}");
+}
+
+#[test]
 fn invalid_gpu_requests_are_errors() {
     for (keys, expected) in [
         ("gpus: some".to_owned(), "use all, or 0 to 64"),

@@ -27,7 +27,13 @@ impl Confinement<'_> {
                 && stored.extensions.confined.is_some()
                 && stored.task.reservations.generic == *reserved
         });
-        let gives_devices = state.supports(FeatureLevel::HOSTING)
+
+        // GPUs that nodes declare without CDI give a task only a variable, as in that release.
+        let are_declared = state
+            .nodes()
+            .flat_map(|node| &node.description.resources.generic)
+            .any(GenericResource::is_gpu);
+        let gives_devices = (state.supports(FeatureLevel::HOSTING) && !are_declared)
             || state
                 .nodes()
                 .any(|node| !node.description.extensions.cdi_devices.is_empty());

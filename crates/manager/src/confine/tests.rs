@@ -443,6 +443,26 @@ fn a_mark_survives_another_spelling_of_its_image() {
 }
 
 #[test]
+fn a_gpu_that_a_node_declares_without_cdi_needs_no_exception() {
+    let (kind, count) = ("gpu".to_owned(), 1);
+    let gpu = shoal_types::spec::GenericResource::Discrete { kind, count };
+    let mut web = spec("shop", "shop_web");
+    web.task.reservations.generic.push(gpu.clone());
+
+    for device in [None, Some("nvidia.com/gpu=0")] {
+        let (mut state, mut node) = (state(), testing::node(9));
+        node.description.resources.generic.push(gpu.clone());
+        let extensions = &mut node.description.extensions;
+        extensions.feature_level = shoal_types::format::FeatureLevel::CURRENT;
+        extensions.cdi_devices.extend(device.map(str::to_owned));
+        let (at, changes) = (Timestamp::EPOCH, vec![Change::CreateNode(Box::new(node))]);
+        state.apply(Version(2), &Command { at, changes }).unwrap();
+
+        assert_eq!(shop(&[]).service(&state, &web).is_ok(), device.is_none());
+    }
+}
+
+#[test]
 fn a_gpu_needs_an_exception_unless_a_token_has_reserved_it_for_that_service() {
     let reserve: Edit = |s| {
         let (kind, count) = ("NVIDIA-GPU".to_owned(), 1);

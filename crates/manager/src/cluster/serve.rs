@@ -103,12 +103,18 @@ pub(crate) fn check_revoked(state: &State, incoming: &Incoming) -> Result<(), Ca
                 .is_none_or(|node| node.manager.is_none());
         }
 
+        // After a clock reset, a revoked certificate can have a later date than its revocation.
+        let covers_all = !cluster.extensions.clock_set_back.is_zero()
+            && state.node(&identity.node).is_none_or(|node| {
+                node.spec.role != shoal_types::spec::Role::Manager && node.manager.is_none()
+            });
+
         let revoked = cluster.trust.revoked.iter();
         // Round the revocation time down, because certificate timestamps have a resolution of one second.
         let is_before = |at: Timestamp| issued.0 < at.0 - at.0.rem_euclid(1_000_000_000);
         revoked
             .filter(|revoked| revoked.node == identity.node)
-            .any(|revoked| is_before(revoked.at))
+            .any(|revoked| covers_all || is_before(revoked.at))
     });
     if revoked {
         return Err(CallError::Revoked {
@@ -201,5 +207,8 @@ mod tests {
 
         apply(&mut state, 30, Change::RemoveNode { id });
         assert!(!judge(&state, raft, 21));
+
+        apply(&mut state, 40, Change::ResetClock(at(5)));
+        assert!(!judge(&state, raft, 21), "after a clock reset");
     }
 }

@@ -55,7 +55,11 @@ pub(super) fn raise_feature_level(
 pub(super) fn revoke(tx: &mut Transaction<'_>, node: NodeId) {
     let now = tx.now();
     update_status(tx, |cluster| {
-        let life = cluster.trust.certificate_life;
+        // A certificate from a clock that was ahead expires that much later.
+        let life = cluster
+            .trust
+            .certificate_life
+            .saturating_add(cluster.extensions.clock_set_back);
         let revoked = &mut cluster.trust.revoked;
         revoked.retain(|old| old.node != node && now.since(old.at) <= life);
         revoked.push(Revocation { node, at: now });

@@ -67,6 +67,25 @@ fn options_reach_the_router_and_a_removed_login_service_closes_its_routes() {
 }
 
 #[test]
+fn a_stack_with_a_longer_name_does_not_become_the_login_service() {
+    let host = Host::local();
+    for (stack, name, route) in [
+        ("sso", "sso_login", "a.test:80"),
+        ("shop_sso", "shop_sso_login", "b.test:80"),
+        ("shop", "shop_app", "c.test:80,forward-auth=sso_login"),
+    ] {
+        let flags = format!("--label com.docker.stack.namespace={stack} --route http://{route}");
+        shoal(
+            &host,
+            &format!("service create -d --name {name} {flags} shoal/hello"),
+        );
+    }
+
+    shoal(&host, "service rm sso_login");
+    contains_all(&shoal(&host, "route ls"), &["needs service sso_login"]);
+}
+
+#[test]
 fn adding_a_route_leaves_the_task_template_unchanged() {
     let host = Host::local();
     let unsorted =

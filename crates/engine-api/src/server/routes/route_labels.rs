@@ -70,7 +70,11 @@ fn resolve_forward_auth(state: &State, current: Option<&Service>, spec: &mut Ser
     let routes = spec.extensions.routes.iter_mut();
     for auth in routes.filter_map(|route| route.proxy.forward_auth.as_mut()) {
         let scoped = format!("{stack}_{}", auth.service);
-        if is_known(&scoped) || !is_known(&auth.service) {
+        // The stacks `shop` and `shop_sso` can both have a service named `shop_sso_login`.
+        let is_foreign = state
+            .service_named(&scoped)
+            .is_some_and(|other| stack_of(&other.spec.labels) != Some(stack));
+        if !is_foreign && (is_known(&scoped) || !is_known(&auth.service)) {
             auth.service = scoped;
         }
     }

@@ -22,6 +22,7 @@ use crate::paths::ContainerPaths;
 use crate::plan::SessionPlan;
 use crate::process_info;
 use crate::protocol::{Failure, SessionId};
+use crate::sys::file::replace_volatile;
 use crate::sys::process::Cloned;
 
 /// The descriptor that an event came from.
@@ -54,9 +55,12 @@ pub(super) struct Session {
 }
 
 impl Session {
+    /// Replaces the record atomically, because the supervisor may be killed during the write.
     pub(super) fn save(&self) -> io::Result<()> {
-        let text = serde_json::to_vec(&self.record)?;
-        fs::write(self.paths.session(self.record.session.pid), text)
+        let path = self.paths.session(self.record.session.pid);
+        // The next supervisor must not read this file as a second record of the session.
+        let temporary = self.paths.bundle.join("new-session");
+        replace_volatile(&path, &temporary, &serde_json::to_vec(&self.record)?)
     }
 
     pub(super) fn save_or_log(&self) {

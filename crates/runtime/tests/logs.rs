@@ -16,13 +16,34 @@ const BOTH: LogOptions = LogOptions {
     stderr: true,
 };
 
+/// Creates `/tmp/go` in a container that waits for this file.
+async fn open_gate(node: &Node, id: &str) {
+    let state = node.runtime.state(id).await.expect("an answer");
+    let shoal_runtime::Phase::Running(started) = state.expect("it exists").phase else {
+        panic!("the container is not running");
+    };
+    std::fs::write(format!("/proc/{}/root/tmp/go", started.pid), "").expect("the gate opens");
+}
+
 #[tokio::test]
 async fn streams_tail_and_times_select_lines() {
     let node = Node::start().await;
-    let id = node
-        .run(node.shell("seq 1 5; usleep 20000; echo err >&2; printf partial"))
-        .await;
+    let script =
+        "seq 1 5; until test -e /tmp/go; do usleep 1000; done; echo err >&2; printf partial";
+    let id = node.run(node.shell(script)).await;
+
+    // The two streams have no common order, so the container waits until the first lines are logged.
+    let follow = LogOptions {
+        follow: true,
+        ..BOTH
+    };
+    assert_eq!(
+        within(node.runtime.logs(&id, follow).take(5).count()).await,
+        5
+    );
+    open_gate(&node, &id).await;
     within(node.runtime.wait(&id)).await.expect("ends");
+
     let texts = |lines: Vec<shoal_runtime::LogLine>| -> Vec<String> {
         lines
             .into_iter()
@@ -174,17 +195,7 @@ async fn a_follower_sees_lines_as_they_come_and_ends_with_the_container() {
         .expect("a line")
         .expect("readable");
     assert_eq!(first.bytes, b"one\n");
-    let shoal_runtime::Phase::Running(started) = node
-        .runtime
-        .state(&id)
-        .await
-        .expect("an answer")
-        .expect("it exists")
-        .phase
-    else {
-        panic!("it runs");
-    };
-    std::fs::write(format!("/proc/{}/root/tmp/go", started.pid), "").expect("the gate opens");
+    open_gate(&node, &id).await;
     let second = within(stream.next())
         .await
         .expect("a line")
@@ -343,11 +354,7 @@ async fn a_container_ends_though_somebody_else_writes_to_its_output_without_end(
         // Until nobody can read it any more.
         while fifo.write_all(&lines).is_ok() {}
     });
-    let state = node.runtime.state(&id).await.expect("an answer");
-    let shoal_runtime::Phase::Running(started) = state.expect("it exists").phase else {
-        panic!("it runs");
-    };
-    std::fs::write(format!("/proc/{}/root/tmp/go", started.pid), "").expect("the gate opens");
+    open_gate(&node, &id).await;
     assert_eq!(within(node.runtime.wait(&id)).await.expect("ends").code, 3);
     writer.join().expect("ends");
     node.finish().await;

@@ -248,9 +248,9 @@ async fn a_terminal_takes_what_is_typed_and_its_size() {
         .resize(&id, size)
         .await
         .expect("has a terminal");
-    keys.write_all(b"busybox stty size; exit 4\n")
-        .await
-        .expect("writes");
+    // The size and the input travel separately, so the input can arrive first.
+    let command = b"until busybox stty size | busybox grep ^50; do usleep 1000; done; exit 4\n";
+    keys.write_all(command).await.expect("writes");
     assert!(
         read_until(&mut screen, "50 99\r\n")
             .await

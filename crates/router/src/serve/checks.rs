@@ -12,8 +12,9 @@ use crate::routing::snapshot::Snapshot;
 /// The result of a check.
 #[derive(Clone, Copy)]
 pub(super) enum Check {
-    Passed,
+    Healthy,
     NoKeys,
+    Passed,
     NoRoute,
     NoCertificate,
 }
@@ -25,7 +26,7 @@ pub(super) fn find(snapshot: &Snapshot, head: &Head) -> Option<Check> {
         return Some(if listener.lacks_keys {
             Check::NoKeys
         } else {
-            Check::Passed
+            Check::Healthy
         });
     }
     if listener.check_token.is_empty() || !path.ends_with(&listener.check_token) {
@@ -51,7 +52,7 @@ impl Check {
     pub(super) fn reply(self, head: &Head) -> Reply {
         // A CDN may replace an error response with its own page, so a URL check always gets 200.
         let (status, result) = match self {
-            Self::Passed => (StatusCode::OK, "ok"),
+            Self::Healthy | Self::Passed => (StatusCode::OK, "ok"),
             Self::NoKeys => (StatusCode::SERVICE_UNAVAILABLE, "no-keys"),
             Self::NoRoute => (StatusCode::OK, "no-route"),
             Self::NoCertificate => (StatusCode::OK, "no-certificate"),
@@ -63,8 +64,11 @@ impl Check {
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
         let body = if head.parts.method == Method::HEAD {
             Bytes::new()
-        } else {
+        } else if matches!(self, Self::Healthy | Self::NoKeys) {
             Bytes::from(format!("{result}\n"))
+        } else {
+            // A proxy may remove the header, and any server may answer with a plain "ok".
+            Bytes::from(format!("shoal-check: {result}\n"))
         };
         Reply::new(status, headers, Source::Text(body))
     }

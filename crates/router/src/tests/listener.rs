@@ -52,7 +52,12 @@ async fn a_url_check_reports_the_route_without_waking_its_service() {
         ("/wild/1-token", Some("no-route")),
         ("/1-other", None),
     ] {
-        assert_eq!(proxy.get(path, "").await.header("shoal-check"), result);
+        let response = proxy.get(path, "").await;
+        assert_eq!(response.header("shoal-check"), result);
+        assert_eq!(
+            response.body.trim_end().strip_prefix("shoal-check: "),
+            result
+        );
     }
     assert!(proxy.router.take_active().is_empty());
 }

@@ -68,11 +68,11 @@ pub(super) struct Request<'a> {
 #[derive(Debug, Default)]
 struct Response {
     status: u16,
-    /// The header `Shoal-Check`.
+    /// A router's result, from the header `Shoal-Check` or from the body.
     check: String,
     location: String,
     sets_cookie: bool,
-    /// The start of the body, in lowercase. It is read only for the status 400.
+    /// The start of the body, in lowercase. It is read only while [`Self::needs_body`].
     body: String,
 }
 
@@ -100,12 +100,17 @@ impl Response {
                     .find(|h| h.name.eq_ignore_ascii_case(name));
                 found.map(|header| String::from_utf8_lossy(header.value).into_owned())
             };
+            let body = String::from_utf8_lossy(bytes).to_ascii_lowercase();
+            let in_body = ["ok", "no-route", "no-certificate"]
+                .into_iter()
+                .find(|result| body.contains(&format!("shoal-check: {result}\n")));
+            let check = value("shoal-check").or_else(|| in_body.map(str::to_owned));
             return Ok(Some(Self {
                 status,
-                check: value("shoal-check").unwrap_or_default(),
+                check: check.unwrap_or_default(),
                 location: value("location").unwrap_or_default(),
                 sets_cookie: value("set-cookie").is_some(),
-                body: String::from_utf8_lossy(bytes).to_ascii_lowercase(),
+                body,
             }));
         }
     }
@@ -124,11 +129,30 @@ impl Response {
         (300..400).contains(&self.status) && urls.contains(&self.location)
     }
 
-    /// A redirect to a login page has a query, which says where to return.
-    fn asks_for_login(&self) -> bool {
+    /// A page may be an endless stream, so its body is read only if it explains an error.
+    fn needs_body(&self, request: Request<'_>) -> bool {
+        if request.wants_page {
+            self.status == 400
+        } else {
+            self.status == 200 && self.check.is_empty()
+        }
+    }
+
+    /// Any temporary redirect may lead to a login page. A permanent one usually means that a site
+    /// has moved, so its target must look like a login.
+    fn asks_for_login(&self, request: Request<'_>) -> bool {
+        if self.redirects_to(request) {
+            return self.sets_cookie;
+        }
+
         match self.status {
             401 | 403 => true,
-            302 | 303 | 307 => self.location.contains('?'),
+            302 | 303 | 307 => !self.location.is_empty(),
+            301 | 308 => self
+                .location
+                .to_ascii_lowercase()
+                .split(|c: char| !c.is_ascii_alphabetic())
+                .any(|word| matches!(word, "login" | "signin" | "auth" | "oauth" | "sso")),
             _ => false,
         }
     }
@@ -175,8 +199,9 @@ async fn visit(ip: IpAddr, request: &mut Request<'_>) -> Result<Answer, Answer> 
         // A proxy may forward only the route's path, and the random part bypasses its cache.
         let (prefix, nonce) = (request.path.trim_end_matches('/'), rand::random::<u64>());
         let path = format!("{prefix}/shoal-check-{nonce:x}-{}", request.token);
-        let check = Request {
+        let mut check = Request {
             path: &path,
+            wants_page: false,
             ..*request
         };
         let mut response = fetch(ip, check).await?;
@@ -188,10 +213,11 @@ async fn visit(ip: IpAddr, request: &mut Request<'_>) -> Result<Answer, Answer> 
         };
         if !request.https && response.redirects_to(secure) {
             request.https = true;
-            response = fetch(ip, secure).await?;
+            check = secure;
+            response = fetch(ip, check).await?;
         }
         match response.check.as_str() {
-            "" if response.asks_for_login() => return Err(Answer::Login),
+            "" if response.asks_for_login(check) => return Err(Answer::Login),
             "" => return Err(Answer::OtherServer(response.status)),
             "no-route" => return Err(Answer::NoRoute),
             "no-certificate" => return Err(Answer::NoCertificate),
@@ -246,8 +272,9 @@ async fn get(stream: TcpStream, request: Request<'_>) -> io::Result<Response> {
 
 async fn exchange(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
-    Request { host, path, .. }: Request<'_>,
+    request: Request<'_>,
 ) -> io::Result<Response> {
+    let Request { host, path, .. } = request;
     let head = format!(
         "GET {path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: shoal-deploy\r\nConnection: close\r\n\r\n"
     );
@@ -257,10 +284,15 @@ async fn exchange(
     let (mut stream, mut bytes) = (stream.take(MAX_RESPONSE), Vec::with_capacity(4096));
     loop {
         let read = stream.read_buf(&mut bytes).await;
+        let is_open = matches!(read, Ok(1..));
         match (Response::parse(&bytes)?, read) {
-            (None | Some(Response { status: 400, .. }), Ok(1..)) => {}
-            (Some(response), _) => return Ok(response),
-            (None, Ok(_)) => return Err(io::ErrorKind::UnexpectedEof.into()),
+            (Some(response), _) => {
+                if !is_open || !response.needs_body(request) {
+                    return Ok(response);
+                }
+            }
+            (None, Ok(0)) => return Err(io::ErrorKind::UnexpectedEof.into()),
+            (None, Ok(_)) => {}
             (None, Err(error)) => return Err(error),
         }
     }
@@ -313,18 +345,60 @@ impl ServerCertVerifier for AnyCertificate {
 mod tests {
     use super::*;
 
+    const CHECK: Request<'static> = Request {
+        host: "a.test",
+        path: "/check",
+        https: true,
+        token: "token",
+        wants_page: false,
+    };
+
+    #[tokio::test]
+    async fn a_router_is_recognised_by_its_header_or_its_body() {
+        for (header, body, expected) in [
+            ("Shoal-Check: ok", "", "ok"),
+            ("Via: proxy", "shoal-check: ok\n", "ok"),
+            ("Via: proxy", "shoal-check: no-route\n", "no-route"),
+            (
+                "Via: proxy",
+                "shoal-check: no-certificate\n",
+                "no-certificate",
+            ),
+            (
+                "Transfer-Encoding: chunked",
+                "10\r\nshoal-check: ok\n\r\n0\r\n\r\n",
+                "ok",
+            ),
+            ("Server: other", "ok\n", ""),
+            ("Server: echo", "GET /shoal-check-1-token\n", ""),
+        ] {
+            // The body arrives in a later read than the head.
+            let head = format!("HTTP/1.1 200 OK\r\n{header}\r\n\r\n");
+            let reader = AsyncReadExt::chain(head.as_bytes(), body.as_bytes());
+            let stream = tokio::io::join(reader, tokio::io::sink());
+
+            let response = exchange(stream, CHECK).await.unwrap();
+            assert_eq!(response.check, expected, "{head}{body}");
+        }
+    }
+
     #[test]
     fn a_login_is_told_from_another_site() {
         for (head, expected) in [
             ("401 A", true),
             ("403 A", true),
             ("302 A\r\nLocation: https://login.test/?rd=a.test", true),
-            ("302 A\r\nLocation: https://parked.test/", false),
+            ("302 A\r\nLocation: https://id.test/", true),
+            ("303 A\r\nLocation: /start", true),
+            ("301 A\r\nLocation: /Login", true),
+            ("301 A\r\nLocation: https://espresso.test/", false),
+            ("302 A\r\nLocation: https://a.test/check", false),
+            ("302 A", false),
             ("404 A", false),
         ] {
             let text = format!("HTTP/1.1 {head}\r\n\r\n");
             let response = Response::parse(text.as_bytes()).unwrap().unwrap();
-            assert_eq!(response.asks_for_login(), expected, "{text}");
+            assert_eq!(response.asks_for_login(CHECK), expected, "{text}");
         }
     }
 

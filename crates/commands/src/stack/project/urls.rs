@@ -207,8 +207,8 @@ fn hint(route: &Route, answers: &[(SocketAddr, Answer)]) -> Option<String> {
     }
     if let Some((address, _)) = answers.iter().find(|(_, a)| matches!(a, Answer::Login)) {
         return Some(format!(
-            "Not verified: {} denies access or asks for a login, and is not a router of this \
-             cluster. If it is not your proxy, correct the DNS records of {}.",
+            "Not verified: {} denies access or redirects, as a login proxy does, and is not a \
+             router of this cluster. If it is not your proxy, correct the DNS records of {}.",
             address.ip(),
             route.host
         ));

@@ -22,9 +22,9 @@ use shoal_api_types::{
 };
 use tokio::{io::AsyncReadExt, time::timeout};
 
+pub(crate) use self::report::Report;
 use self::{
     plan::{Answers, Batch, Round},
-    report::Report,
     setup::Setup,
 };
 use crate::{
@@ -41,21 +41,22 @@ const MAX_OUTPUT_BYTES: u64 = 1 << 20;
 
 pub(crate) async fn doctor(session: &Session, format: &str) -> Result {
     inspect::parse(format)?;
-    let report = run(&session.api).boxed_local().await?;
+    let report = run(&session.api, &[]).boxed_local().await?;
     if format.is_empty() {
         output::line(report.text())?;
     } else {
         inspect::print_formatted(&to_bytes(&report), format, json!({}))?;
     }
 
-    if report.has_failed() || !report.has_passed() {
+    if !report.is_success() {
         return Err(CliError::SAID);
     }
     Ok(())
 }
 
-/// Checks every node of the swarm that `api` manages.
-pub(crate) async fn run(api: &Client) -> Result<Report> {
+/// Checks every node of the swarm that `api` manages. `listed` has the IDs of the nodes that
+/// `node add` was given.
+pub(crate) async fn run(api: &Client, listed: &[String]) -> Result<Report> {
     let setup = Setup::read(api).await?;
     if let Some(reason) = setup.obstacle() {
         return Ok(Report::skipped(&reason));
@@ -63,7 +64,7 @@ pub(crate) async fn run(api: &Client) -> Result<Report> {
 
     let mut signals = Signals::catch(platform::INTERRUPT_SIGNALS);
     let result = tokio::select! {
-        result = probe(api, &setup).boxed_local() => result,
+        result = probe(api, &setup, listed).boxed_local() => result,
         signal = signals.next() => Err(ended_by(signal)),
     };
     tokio::select! {
@@ -72,7 +73,7 @@ pub(crate) async fn run(api: &Client) -> Result<Report> {
     }
 }
 
-async fn probe(api: &Client, setup: &Setup) -> Result<Report> {
+async fn probe(api: &Client, setup: &Setup, listed: &[String]) -> Result<Report> {
     let layout = setup.start().await?;
 
     let mut answers = Answers::default();
@@ -87,7 +88,7 @@ async fn probe(api: &Client, setup: &Setup) -> Result<Report> {
             answers.record(&batch, &output);
         }
     }
-    Ok(Report::new(&layout, &answers))
+    Ok(Report::new(&layout, &answers, listed))
 }
 
 /// Returns the output of the probes. `image/hello/check.rs` is the other side.

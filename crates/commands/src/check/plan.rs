@@ -12,6 +12,8 @@ pub(super) enum Outcome {
     Passed,
     Failed(String),
     Skipped(String),
+    /// The test itself has failed, so the result is unknown.
+    Unfinished(String),
 }
 
 /// The ID of a running container, or the reason why there is none.
@@ -19,6 +21,7 @@ pub(super) type Container = Result<String, Outcome>;
 
 /// A node and its containers.
 pub(super) struct Site {
+    pub(super) id: String,
     pub(super) name: String,
     pub(super) address: Option<IpAddr>,
     /// The cluster port, if the node is a manager.
@@ -34,6 +37,10 @@ pub(super) struct Layout {
     pub(super) service: String,
     /// The published port. It is `None` without an ingress network.
     pub(super) port: Option<u16>,
+    /// The WireGuard port, if only the test's own network uses it.
+    pub(super) unused_port: Option<u32>,
+    /// The WireGuard port, if the swarm uses it but the test cannot.
+    pub(super) untested_port: Option<u32>,
     pub(super) sites: Vec<Site>,
 }
 
@@ -97,7 +104,7 @@ impl Answers {
                 Some(error) => Outcome::Failed(error.to_owned()),
                 None => {
                     let last = output.lines().last().unwrap_or("no output");
-                    Outcome::Skipped(format!("the test did not finish: {last}"))
+                    Outcome::Unfinished(format!("the test did not finish: {last}"))
                 }
             };
             self.0
@@ -108,7 +115,7 @@ impl Answers {
     pub(super) fn get(&self, container: &Container, probe: Probe) -> Outcome {
         let found = match container {
             Ok(id) => self.0.get(&(id.clone(), probe)).cloned(),
-            Err(Outcome::Failed(why) | Outcome::Skipped(why)) => {
+            Err(Outcome::Failed(why) | Outcome::Skipped(why) | Outcome::Unfinished(why)) => {
                 Some(Outcome::Skipped(why.clone()))
             }
             Err(Outcome::Passed) => None,

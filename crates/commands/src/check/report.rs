@@ -6,8 +6,8 @@ use serde::Serialize;
 
 use super::plan::{
     Answers, Layout,
-    Outcome::{self, Failed, Passed, Skipped},
-    Probe,
+    Outcome::{self, Failed, Passed, Skipped, Unfinished},
+    Probe, Site,
 };
 use crate::output::printable::one_line;
 
@@ -35,25 +35,53 @@ struct Check {
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct Report {
     checks: Vec<Check>,
+    #[serde(skip)]
+    is_unfinished: bool,
+    /// Whether a check has failed because of a listed node.
+    #[serde(skip)]
+    blames_listed: bool,
+    /// The WireGuard port, if it does not work and no network needs it yet.
+    #[serde(skip)]
+    broken_unused_port: Option<u32>,
+    /// The listed nodes that ran no container.
+    #[serde(skip)]
+    untested: Vec<String>,
 }
 
 impl Report {
-    pub(super) fn new(layout: &Layout, answers: &Answers) -> Self {
+    /// `listed` has the IDs of the nodes that `node add` was given.
+    pub(super) fn new(layout: &Layout, answers: &Answers, listed: &[String]) -> Self {
         let mut report = Self::default();
         for (index, site) in layout.sites.iter().enumerate() {
+            let is_listed = listed.contains(&site.id);
             if let Err(outcome) = &site.task {
+                if is_listed {
+                    report.blames_listed |= matches!(outcome, Failed(_));
+                    report.untested.push(site.name.clone());
+                }
                 report.add(&site.name, "start", outcome.clone());
                 continue;
             }
-            for (name, outcome) in [
-                ("start", Passed),
-                ("names", names(layout, index, answers)),
-                ("outbound", outbound(layout, index, answers)),
-                ("overlay", overlay(layout, index, answers)),
-                ("published port", published(layout, index, answers)),
-                ("inbound", inbound(layout, index, answers)),
+
+            let overlay_counts = is_cut_off(layout, index, answers, listed);
+            for (name, outcome, counts) in [
+                ("start", site.host.clone().err().unwrap_or(Passed), true),
+                ("names", names(layout, index, answers), true),
+                ("outbound", outbound(layout, index, answers), true),
+                ("overlay", overlay(layout, index, answers), overlay_counts),
+                ("published port", published(layout, index, answers), true),
+                ("inbound", inbound(layout, index, answers), true),
             ] {
+                report.blames_listed |= is_listed && counts && matches!(outcome, Failed(_));
                 report.add(&site.name, name, outcome);
+            }
+
+            if let Some(port) = layout.unused_port
+                && layout
+                    .peers(index)
+                    .any(|peer| is_broken(answers, site, peer, port))
+            {
+                report.broken_unused_port = Some(port);
             }
         }
         report
@@ -62,15 +90,16 @@ impl Report {
     /// Returns the report for a swarm in which nothing can be checked.
     pub(super) fn skipped(reason: &str) -> Self {
         let mut report = Self::default();
-        report.add("all nodes", "start", Skipped(reason.to_owned()));
+        report.add("all nodes", "start", Unfinished(reason.to_owned()));
         report
     }
 
     fn add(&mut self, node: &str, name: &'static str, outcome: Outcome) {
+        self.is_unfinished |= matches!(outcome, Unfinished(_));
         let (status, message) = match outcome {
             Passed => (Status::Passed, String::new()),
             Failed(message) => (Status::Failed, message),
-            Skipped(message) => (Status::Skipped, message),
+            Skipped(message) | Unfinished(message) => (Status::Skipped, message),
         };
         self.checks.push(Check {
             node: node.to_owned(),
@@ -87,7 +116,7 @@ impl Report {
             .count()
     }
 
-    pub(crate) fn has_failed(&self) -> bool {
+    pub(super) fn has_failed(&self) -> bool {
         self.count(Status::Failed) > 0
     }
 
@@ -96,6 +125,45 @@ impl Report {
         self.checks
             .iter()
             .any(|check| check.status == Status::Passed && check.name != "start")
+    }
+
+    /// Returns whether `doctor` succeeds.
+    pub(super) fn is_success(&self) -> bool {
+        self.has_passed() && !self.has_failed() && !self.is_unfinished
+    }
+
+    /// Returns whether `node add` fails.
+    pub(crate) fn blames_listed(&self) -> bool {
+        self.blames_listed
+    }
+
+    /// Returns the problems that `node add` reports if it does not fail.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if self.has_failed() {
+            warnings.push(
+                "the test with containers FAILED, on a node that this command did not list or on \
+                 a port that is not in use yet. The lines above name the fix"
+                    .to_owned(),
+            );
+        }
+        if let Some(port) = self.broken_unused_port {
+            warnings.push(format!(
+                "{port}/udp does not work between all nodes. No network uses it yet, but \
+                 \"shoal deploy\" creates encrypted networks, which need it"
+            ));
+        }
+
+        if !self.untested.is_empty() {
+            let names = self.untested.join(", ");
+            warnings.push(format!("not tested with containers: {}", one_line(&names)));
+        }
+        if self.is_unfinished {
+            warnings.push(
+                "the test with containers is incomplete, so the nodes are not verified".to_owned(),
+            );
+        }
+        warnings
     }
 
     /// Returns one line for the checks of a node that have the same result, and a summary.
@@ -169,6 +237,40 @@ fn outbound(layout: &Layout, index: usize, answers: &Answers) -> Outcome {
     }
 }
 
+/// Returns whether `from` receives full-size packets from `to` over a UDP port.
+fn transfer(answers: &Answers, from: &Site, to: &Site, port: u32) -> Option<Outcome> {
+    let server = to.servers.get(&port)?;
+    Some(answers.get(&from.task, Probe::Large(*server)))
+}
+
+fn is_broken(answers: &Answers, from: &Site, to: &Site, port: u32) -> bool {
+    matches!(transfer(answers, from, to, port), Some(Failed(_)))
+}
+
+/// Returns whether the node at `index` lacks a path that the swarm uses.
+///
+/// A broken path fails at both ends. An unlisted peer is the cause if another unlisted node, which
+/// this node reaches, does not reach that peer either.
+fn is_cut_off(layout: &Layout, index: usize, answers: &Answers, listed: &[String]) -> bool {
+    let site = &layout.sites[index];
+    let is_cause = |peer: &Site, port: u32| {
+        !listed.contains(&peer.id)
+            && layout.peers(index).any(|other| {
+                !listed.contains(&other.id)
+                    && transfer(answers, site, other, port) == Some(Passed)
+                    && is_broken(answers, other, peer, port)
+            })
+    };
+
+    layout.peers(index).any(|peer| {
+        peer.servers.keys().any(|&port| {
+            layout.unused_port != Some(port)
+                && is_broken(answers, site, peer, port)
+                && !is_cause(peer, port)
+        })
+    })
+}
+
 fn overlay(layout: &Layout, index: usize, answers: &Answers) -> Outcome {
     let task = &layout.sites[index].task;
     // The unreachable peers, by UDP port and by whether small packets pass.
@@ -178,7 +280,7 @@ fn overlay(layout: &Layout, index: usize, answers: &Answers) -> Outcome {
         for (port, server) in &peer.servers {
             match answers.get(task, Probe::Large(*server)) {
                 Passed => has_passed = true,
-                Skipped(why) => unknown = Some(why),
+                other @ (Skipped(_) | Unfinished(_)) => unknown = Some(other),
                 Failed(_) => {
                     let small = answers.get(task, Probe::Small(*server)) == Passed;
                     broken.entry((*port, small)).or_default().push(&peer.name);
@@ -203,11 +305,15 @@ fn overlay(layout: &Layout, index: usize, answers: &Answers) -> Outcome {
         }
     });
     let failures: Vec<String> = failures.collect();
-    match unknown {
+    match (unknown, layout.untested_port) {
         _ if !failures.is_empty() => Failed(failures.join("; ")),
-        Some(why) => Skipped(why),
-        None if has_passed => Passed,
-        None => Skipped(ALONE.to_owned()),
+        (Some(outcome), _) => outcome,
+        _ if !has_passed => Skipped(ALONE.to_owned()),
+        (None, Some(port)) => Skipped(format!(
+            "unencrypted networks work, but encrypted ones ({port}/udp) were not tested, because \
+             a node has no WireGuard"
+        )),
+        (None, None) => Passed,
     }
 }
 

@@ -1,6 +1,6 @@
 //! Creates and removes the temporary services and networks of a check.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{cell::Cell, net::SocketAddr, time::Duration};
 
 use serde_json::{Value, json};
 use shoal_api_types::{
@@ -40,6 +40,10 @@ pub(super) struct Setup {
     nodes: Vec<Node>,
     ingress: Option<NetworkInspect>,
     is_supported: bool,
+    unused_port: Option<u32>,
+    untested_port: Option<u32>,
+    /// Whether the first object was refused, so that there is nothing to remove.
+    is_refused: Cell<bool>,
 }
 
 impl Setup {
@@ -69,6 +73,11 @@ impl Setup {
             }
         });
 
+        let is_used = swarm.spec.encryption_config.encrypt_traffic == Some(true)
+            || existing.iter().any(needs_wireguard);
+        let is_tested = kinds.contains(&true);
+        let wireguard = swarm.data_path_port + 1;
+
         Ok(Self {
             api: api.clone(),
             networks: networks.collect(),
@@ -76,6 +85,9 @@ impl Setup {
             nodes,
             ingress: existing.into_iter().find(|network| network.ingress),
             is_supported: verdict.supports_checks,
+            unused_port: (is_tested && !is_used).then_some(wireguard),
+            untested_port: (is_used && !is_tested).then_some(wireguard),
+            is_refused: Cell::new(false),
         })
     }
 
@@ -154,8 +166,17 @@ impl Setup {
 
     /// Creates the objects, and waits until each container runs or has failed.
     pub(super) async fn start(&self) -> Result<Layout> {
-        for network in &self.networks {
-            self.create_network(network).await?;
+        for (index, network) in self.networks.iter().enumerate() {
+            let created = self.create_network(network).await;
+            let is_refused = matches!(
+                created,
+                Err(CliError::Refused {
+                    status: 400..500,
+                    ..
+                })
+            );
+            self.is_refused.set(is_refused && index == 0);
+            created?;
         }
         let (mut ids, mut filters) = (Vec::new(), Filters::default());
         for spec in self.specs() {
@@ -191,6 +212,8 @@ impl Setup {
             port: ports
                 .first()
                 .and_then(|port| u16::try_from(port.published_port).ok()),
+            unused_port: self.unused_port,
+            untested_port: self.untested_port,
             sites: sites.collect(),
         })
     }
@@ -208,6 +231,7 @@ impl Setup {
             .any(|other| other.id != node.id && other.name() == node.name());
 
         Site {
+            id: node.id.clone(),
             name: if is_ambiguous {
                 node.id.clone()
             } else {
@@ -226,6 +250,10 @@ impl Setup {
 
     /// Removes whatever [`Self::start`] has created.
     pub(super) async fn remove(&self) {
+        if self.is_refused.get() {
+            return;
+        }
+
         let removal = async {
             // A network is in use until its tasks have ended.
             while self.try_remove().await.is_err() {
@@ -260,6 +288,14 @@ impl Setup {
     }
 }
 
+/// Returns whether a network is encrypted, and is not left over from another check.
+pub(super) fn needs_wireguard(network: &NetworkInspect) -> bool {
+    let options = network.options.as_ref();
+    let value = options.and_then(|options| options.get(NetworkSpec::ENCRYPTED));
+    !network.name.starts_with(check::PREFIX)
+        && value.is_some_and(|text| !matches!(text.to_lowercase().as_str(), "false" | "f" | "0"))
+}
+
 fn find<'a>(tasks: &'a [Task], service: &str, node: &Node) -> Option<&'a Task> {
     tasks
         .iter()
@@ -285,13 +321,16 @@ fn container(node: &Node, task: Option<&Task>) -> Container {
         )));
     }
 
-    let reason = match task.map(|task| &task.status) {
-        Some(status) => match &status.container_status {
-            Some(own) if status.state == "running" => return Ok(own.container_id.clone()),
-            _ if status.err.is_empty() => format!("its state is {}", status.state),
-            _ => status.err.clone(),
-        },
-        None => "the node got no task; the ingress network may be out of addresses".to_owned(),
+    let Some(Task { status, .. }) = task else {
+        return Err(Outcome::Unfinished(
+            "the node got no task; the ingress network may be out of addresses".to_owned(),
+        ));
+    };
+
+    let reason = match &status.container_status {
+        Some(own) if status.state == "running" => return Ok(own.container_id.clone()),
+        _ if status.err.is_empty() => format!("its state is {}", status.state),
+        _ => status.err.clone(),
     };
     Err(Outcome::Failed(format!(
         "a container did not start ({reason}). For the cause, run \"shoal doctor\" and \

@@ -13,9 +13,60 @@ use crate::{
 
 /// The time in which a node applies its networks and hears from its new peers.
 const SETTLE: Duration = Duration::from_secs(2);
+const AGAIN: &str =
+    "The servers are in the swarm. To repeat the test, run: shoal doctor --containers";
 
+/// The servers have joined, so only a failed check of one of them is an error.
 pub(super) async fn run(api: &Client, servers: &[Server], with_containers: bool) -> Result {
-    let swarm = Swarm::read(api).await?;
+    match Swarm::read(api).await {
+        Ok(swarm) => report_swarm(&swarm),
+        Err(error) => output::note(format!("WARNING: failed to read the swarm: {error}")),
+    }
+    futures_util::future::join_all(servers.iter().map(report_host)).await;
+    if !with_containers {
+        return Ok(());
+    }
+
+    output::note("Testing each node with containers");
+    let warnings = conclude(test_nodes(api, servers).await)?;
+    for warning in &warnings {
+        output::note(format!("WARNING: {warning}"));
+    }
+    if !warnings.is_empty() {
+        output::note(AGAIN);
+    }
+    Ok(())
+}
+
+async fn test_nodes(api: &Client, servers: &[Server]) -> Result<check::Report> {
+    let mut listed = Vec::new();
+    for server in servers {
+        let info = server.api.info().await;
+        listed.push(
+            info.map_err(server.failed("reach the daemon"))?
+                .swarm
+                .node_id,
+        );
+    }
+
+    let report = check::run(api, &listed).await?;
+    output::note(report.text());
+    Ok(report)
+}
+
+/// Returns the warnings about the test, or the error that ends the command.
+fn conclude(result: Result<check::Report>) -> Result<Vec<String>> {
+    match result {
+        Ok(report) if report.blames_listed() => Err(CliError::message(AGAIN)),
+        Ok(report) => Ok(report.warnings()),
+        Err(error) if error.is_silent() => Err(error),
+        Err(error) => Ok(vec![format!(
+            "the nodes were not tested, because the test could not be set up: {error}"
+        )]),
+    }
+}
+
+fn report_swarm(swarm: &Swarm) {
     if swarm.is_encrypted() {
         output::note("All traffic between nodes is encrypted.");
     }
@@ -25,23 +76,6 @@ pub(super) async fn run(api: &Client, servers: &[Server], with_containers: bool)
              \"hostnamectl set-hostname NAME\" and restart its daemon, or remove an old node with \"shoal node rm ID\""
         ));
     }
-    futures_util::future::join_all(servers.iter().map(report_host)).await;
-    if !with_containers {
-        return Ok(());
-    }
-
-    output::note("Testing each node with containers");
-    let again = "The servers are in the swarm. To repeat the test, run: shoal doctor --containers";
-    let report = match check::run(api).await {
-        Err(error) if error.is_silent() => return Err(error),
-        result => result
-            .map_err(|error| error.wrap("failed to test the nodes: ", format!("\n{again}")))?,
-    };
-    output::note(report.text());
-    if report.has_failed() {
-        return Err(CliError::message(again));
-    }
-    Ok(())
 }
 
 async fn report_host(server: &Server) {
@@ -77,4 +111,16 @@ fn repeated_names(nodes: &[Node]) -> Vec<&str> {
     }
     counts.retain(|_, count| *count > 1);
     counts.into_keys().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_setup_is_a_warning_but_an_interruption_is_an_error() {
+        let warnings = conclude(Err(CliError::message("no free subnet"))).unwrap();
+        assert!(warnings[0].contains("not tested") && warnings[0].ends_with("no free subnet"));
+        assert!(conclude(Err(CliError::INTERRUPTED)).is_err());
+    }
 }

@@ -9,7 +9,11 @@ use shoal_api_types::{
 };
 
 use super::defaults::Cluster;
-use crate::stack::compose::{Loaded, Service};
+use crate::stack::{
+    compose::{Loaded, Service},
+    convert::Stack,
+    plan::Existing,
+};
 
 pub(super) fn apply(loaded: &mut Loaded, cluster: Cluster) {
     let services = &mut loaded.project.services.0;
@@ -27,6 +31,41 @@ pub(super) fn apply(loaded: &mut Loaded, cluster: Cluster) {
             loaded.report.plan_notes.push(note);
         }
     }
+}
+
+/// Refuses invalid Traefik labels that would remove the routes of a deployed service. Other
+/// services get only a note from [`apply`], because release 0.3.0 deploys their files.
+pub(super) fn protect_routes(
+    loaded: &mut Loaded,
+    stack: &Stack<'_>,
+    existing: &Existing,
+    cluster: Cluster,
+) {
+    let services = &loaded.project.services.0;
+    if !cluster.reads_traefik_labels || services.values().any(is_traefik) {
+        return;
+    }
+
+    for (name, service) in services {
+        let full_name = stack.scope(name);
+        if let Some(current) = existing.service(&full_name)
+            && let Some(error) = error_that_removes_routes(service, &current.spec.labels)
+        {
+            loaded
+                .report
+                .problem(&["services", name.as_str(), "labels"], error);
+        }
+    }
+}
+
+fn error_that_removes_routes(service: &Service, deployed: &Map) -> Option<String> {
+    let is_served = traefik::routes(deployed).is_ok_and(|routes| !routes.is_empty());
+    if !is_served || has_routes(service) || traefik::has_any(&service.deploy.labels) {
+        return None;
+    }
+
+    let error = traefik::routes(&service.labels).err()?;
+    Some(error.to_string())
 }
 
 /// Copies Shoal's options. A value under `deploy.labels` wins, and so does `x-routes`.
@@ -142,6 +181,22 @@ mod tests {
             let notes = loaded.report.plan_notes.concat();
             assert_eq!(notes.is_empty(), note.is_empty(), "{notes}");
             assert!(notes.contains(note), "{notes}");
+        }
+    }
+
+    #[test]
+    fn an_invalid_traefik_label_is_an_error_if_the_service_has_routes() {
+        let web = |services: &str| applied(services, true).project.services.0["web"].clone();
+        let deployed = web(SITE).deploy.labels;
+        let invalid = format!("{SITE}      traefik.http.routers.web.middlewares: login\n");
+
+        let error = error_that_removes_routes(&web(&invalid), &deployed).unwrap();
+        assert!(error.contains("login"), "{error}");
+        assert_eq!(error_that_removes_routes(&web(&invalid), &Map::new()), None);
+
+        let replaced = format!("{invalid}    x-routes: ['web.test:80']\n");
+        for services in [SITE, replaced.as_str(), " {web: {image: x}}"] {
+            assert_eq!(error_that_removes_routes(&web(services), &deployed), None);
         }
     }
 

@@ -88,6 +88,7 @@ pub(super) async fn run<'a>(
         desired,
     };
     let mut existing = deployment.existing().await?;
+    labels::protect_routes(&mut loaded, &deployment.stack, &existing, cluster);
     route_order::apply(&mut deployment.desired.services, &existing.services);
     let service_notes = file_modes::apply(
         &loaded,

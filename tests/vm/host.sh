@@ -501,7 +501,9 @@ if [ ! -e rebooted ]; then
     done
     grep -qsx node_add only || installation
     if [ -e only ]; then
-        for part in $(cat only); do "$part"; done
+        for part in $(cat only); do
+            if declare -F "$part" >/dev/null; then "$part"; else fail "there is no part named $part"; fi
+        done
         say "$passed passed, $failed failed"
         exit $((failed > 0))
     fi
@@ -525,15 +527,13 @@ if [ ! -e rebooted ]; then
     compose_project
     network_managers
     firewalls
-    if [ "$failed" = 0 ]; then
-        touch reboot
-        date +%s >rebooted
-        echo "$passed" >passed
-        exit 0
-    fi
-    journalctl -u shoal --no-pager -o cat | tail -n 60
+    [ "$failed" = 0 ] || journalctl -u shoal --no-pager -o cat | tail -n 60
+    touch reboot
+    date +%s >rebooted
+    echo "$passed $failed" >counts
+    exit 0
 else
-    passed=$(cat passed)
+    read -r passed failed <counts
     say "going down took $(($(date +%s) - $(cat rebooted) - began)) s, with the boot loader's"
     after_reboot
     docker_names

@@ -120,7 +120,7 @@ async fn what_the_host_must_not_allow_is_refused() {
         ("echo 1 > /proc/sys/kernel/panic", "Read-only file system"),
         ("echo h > /proc/sysrq-trigger", ""),
         ("echo 1 > /sys/kernel/profiling", ""),
-        ("mkdir /sys/fs/cgroup/memory/x", "Read-only file system"),
+        ("mkdir -p /sys/fs/cgroup/memory/x", "Read-only file system"),
         ("hostname other", "Operation not permitted"),
         (
             "mknod /tmp/disk b 254 0 && dd if=/tmp/disk of=/dev/null bs=1 count=1",

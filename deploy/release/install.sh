@@ -29,6 +29,7 @@ TEXT
 die() { echo "install: $*" >&2; exit 1; }
 say() { echo "install: $*"; }
 has() { command -v "$1" >/dev/null; }
+without_password() { sed 's|://[^/]*@|://|'; }
 
 parse_arguments() {
     release='' client=no flags=''
@@ -53,8 +54,7 @@ parse_arguments() {
     release=${release:-$OWN_RELEASE}
     [ -n "$release" ] || die "pass the URL or directory of a release with --release"
     release=${release%/}
-    # Messages omit the password of a URL.
-    shown=$(printf '%s\n' "$release" | sed 's|://[^/]*@|://|')
+    shown=$(printf '%s\n' "$release" | without_password)
 }
 
 detect_platform() {
@@ -78,8 +78,12 @@ fetch() {
             # Only TLS authenticates the checksums, so a redirect must not lead from HTTPS to HTTP.
             curl --fail --silent --show-error --location --proto-redir "=https,${release%%:*}" --retry 2 \
                 --connect-timeout 30 --speed-time 30 --speed-limit 1 --output "$work/$1" "$release/$1"
+        elif wget --version >/dev/null 2>&1; then
+            wget -nv -T 30 -t 3 -O "$work/$1" "$release/$1" 2>"$work/errors" ||
+                { without_password <"$work/errors" >&2; false; }
         elif has wget; then
-            wget -q -T 30 -t 3 -O "$work/$1" "$release/$1"
+            # This is BusyBox's wget. Debian's build of it crashes on -T.
+            wget -q -O "$work/$1" "$release/$1"
         else
             die "downloading needs curl or wget"
         fi
@@ -111,11 +115,15 @@ create_stage() {
 
 install_client() {
     [ -z "$flags" ] || die "these options are for the daemon, not the client:$flags"
-    [ ! -e "$bin/shoal-docker-compat" ] || die "$bin/shoal is this machine's daemon; upgrade it without --client"
+    if grep -qsF "ExecStart=${bin#"${DESTDIR:-}"}/shoal " "${DESTDIR:-}/etc/systemd/system/shoal.service" ||
+        [ -e "$bin/shoal-docker-compat" ]; then
+        die "$bin/shoal is this machine's daemon; upgrade it without --client"
+    fi
     fetch_verified ''
 
     create_stage
-    install -m 755 "$work/$name" "$stage/shoal"
+    cp "$work/$name" "$stage/shoal" || die "failed to write to $bin. Nothing was changed"
+    chmod 755 "$stage/shoal"
     version=$("$stage/shoal" --version) || die "$name does not run on this machine. Nothing was changed"
     mv -f "$stage/shoal" "$bin/shoal"
 
@@ -137,9 +145,11 @@ install_daemon() {
     fetch_verified '\.tar\.gz'
 
     create_stage
-    tar -xzf "$work/$name" -C "$stage"
+    tar -xzf "$work/$name" -C "$stage" 2>"$work/errors" ||
+        die "failed to unpack $name in $bin: $(head -n 2 "$work/errors"). Nothing was changed"
     # shellcheck disable=SC2086 # one argument per flag
     bash "$stage/${name%.tar.gz}/install.sh" $flags </dev/null
+    case $flags in *--check*) say "this machine can run the daemon" ;; esac
 }
 
 main() {

@@ -45,6 +45,12 @@ fn the_installer_takes_a_release_from_a_url_or_its_own_directory() {
     let output = server.sh(&piped);
     assert!(output.contains("installing with --no-start"), "{output}");
 
+    server.sh(&format!(
+        "mkdir /tmp/applets && busybox --install -s /tmp/applets &&
+        PATH=/tmp/applets /tmp/applets/sh /var/www/install.sh --client --release {url} &&
+        rm /usr/local/bin/shoal"
+    ));
+
     server.sh("sh /var/www/install.sh --client");
     assert_eq!(server.sh("shoal"), "shoal stand-in\n");
     assert_eq!(installed_files(server), "/usr/local/bin/shoal\n");

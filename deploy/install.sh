@@ -85,10 +85,16 @@ run_binary --version >/dev/null || die "$binary does not run on this machine. A 
 
 [ -n "$docker" ] || [ -e "$DESTDIR$PREFIX/bin/shoal" ] || docker=yes
 
-# place MODE FILE TARGET: installs FILE if it differs from TARGET. A running binary is replaced, not overwritten.
+pages=$(mktemp -d) partial=
+trap 'rm -rf "$pages" ${partial:+"$partial"}' EXIT
+
+# place MODE FILE TARGET: installs FILE if it differs from TARGET. It renames a complete copy, so
+# a full disk or an interruption leaves the old file in place.
 place() {
     cmp -s "$2" "$DESTDIR$3" && return
-    install -D -m "$1" "$2" "$DESTDIR$3"
+    partial=$DESTDIR$3.partial
+    install -D -m "$1" "$2" "$partial" || die "failed to install $DESTDIR$3; the file was not changed"
+    mv -f "$partial" "$DESTDIR$3"
     say "installed $DESTDIR$3"
     changed=yes
 }
@@ -111,8 +117,6 @@ rm -f "$unit"
 restart=$changed changed=no
 
 # Install man pages, shell completions and the manual. An older binary may not generate man pages.
-pages=$(mktemp -d)
-trap 'rm -rf "$pages"' EXIT
 share=$PREFIX/share
 # The manual is next to this script in an archive, and one directory up in a checkout.
 manual=$here

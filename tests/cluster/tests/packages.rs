@@ -4,7 +4,7 @@ use std::{
     fs,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
-    process::Command,
+    process::{Command, Output},
 };
 
 use cluster_tests::binary;
@@ -19,6 +19,13 @@ fn run(command: &mut Command) -> String {
     let output = command.output().unwrap();
     assert!(output.status.success(), "{command:?}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
+}
+
+#[track_caller]
+fn refused(output: &Output, message: &str) {
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(stderr.contains(message), "{stderr}");
 }
 
 #[test]
@@ -106,6 +113,48 @@ fn all_packages_hold_program_unit_completions_pages_and_manual() {
     assert!(target.join("usr/local/bin/shoal-uninstall").exists());
     let link = fs::read_link(target.join("usr/local/bin/docker")).unwrap();
     assert_eq!(link, Path::new("shoal"));
+}
+
+#[test]
+fn an_upgrade_that_fails_to_write_keeps_the_installed_program() {
+    let directory = tempfile::tempdir().unwrap();
+    let bin = directory.path().join("usr/local/bin");
+    fs::create_dir_all(&bin).unwrap();
+    fs::write(bin.join("shoal"), "old").unwrap();
+
+    // The file size limit stands in for a full disk.
+    let output = Command::new("bash")
+        .args(["-c", "trap '' XFSZ; ulimit -f 64; exec \"$@\"", "bash"])
+        .arg(root().join("deploy/install.sh"))
+        .arg("--binary")
+        .arg(binary())
+        .env("DESTDIR", directory.path())
+        .output()
+        .unwrap();
+
+    refused(&output, "the file was not changed");
+    assert_eq!(fs::read_to_string(bin.join("shoal")).unwrap(), "old");
+    assert_eq!(fs::read_dir(bin).unwrap().count(), 1);
+}
+
+#[test]
+fn installing_the_client_never_replaces_a_daemons_program() {
+    let directory = tempfile::tempdir().unwrap();
+    let units = directory.path().join("etc/systemd/system");
+    fs::create_dir_all(&units).unwrap();
+    let unit = root().join("deploy/shoal.service");
+    fs::copy(unit, units.join("shoal.service")).unwrap();
+
+    let output = Command::new("sh")
+        .arg(root().join("deploy/release/install.sh"))
+        .args(["--client", "--release"])
+        .arg(directory.path())
+        .env("DESTDIR", directory.path())
+        .env("PREFIX", "/usr/local")
+        .output()
+        .unwrap();
+
+    refused(&output, "is this machine's daemon");
 }
 
 #[test]

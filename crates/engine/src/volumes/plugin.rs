@@ -79,11 +79,11 @@ impl Volumes {
         if !wanted.options.is_empty() {
             plugin.options.clone_from(&wanted.options);
         }
-        if !self
-            .drivers
-            .find(&plugin.driver)?
-            .ensure(name, &plugin.options)?
-        {
+
+        // A plugin also refuses `Get` while its storage is unreachable, so its list must agree.
+        let driver = self.drivers.find(&plugin.driver)?;
+        let is_deleted = !driver.has(name, QUERY_TIMEOUT)? && driver.lacks(name, QUERY_TIMEOUT);
+        if !is_deleted || !driver.ensure(name, &plugin.options)? {
             return Ok(false);
         }
 

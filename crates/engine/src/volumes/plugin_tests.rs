@@ -23,6 +23,7 @@ struct Plugin {
     /// The plugin performs the next call with this name, and closes the connection without an answer.
     loses_answer_to: Option<&'static str>,
     is_busy: bool,
+    refuses_get: bool,
     /// Text that follows the JSON value of each answer.
     trailer: &'static str,
 }
@@ -34,7 +35,7 @@ impl Plugin {
         let is_mounted = self.mounts.iter().any(|(volume, _)| *volume == name);
         let succeeded = match call {
             "Create" => self.volumes.insert(name.clone()),
-            "Get" => self.volumes.contains(&name),
+            "Get" => !self.refuses_get && self.volumes.contains(&name),
             "Remove" => !is_mounted && self.volumes.remove(&name),
             "Mount" => {
                 !self.is_busy
@@ -232,6 +233,20 @@ fn inspect_follows_a_volume_that_is_deleted_and_created_again() {
     assert_eq!(volume.options, request.options);
     assert_eq!(volume.mountpoint, Path::new("/mnt/volume"));
     assert_eq!(status, Some(json!({"size": 1})));
+}
+
+#[test]
+fn a_refused_get_does_not_replace_an_existing_volume() {
+    let directory = tempfile::tempdir().unwrap();
+    let plugin = start(directory.path());
+    let volumes = open(directory.path());
+    let mut request = wanted("data", "strict");
+    volumes.create(&request, None).unwrap();
+
+    plugin.lock().refuses_get = true;
+    request.options.insert("size".to_owned(), "1".to_owned());
+    let found = volumes.create(&request, None).unwrap();
+    assert!(!found.is_new && found.options.is_empty());
 }
 
 #[test]

@@ -53,3 +53,37 @@ pub enum NetworkError {
     #[error(transparent)]
     Record(#[from] RecordError),
 }
+
+impl NetworkError {
+    /// Names the network and the remedy if the managers no longer have the swarm network `id`.
+    /// Their refusals are only text. `name` is empty if this node never resolved the network.
+    pub(crate) fn explain_removal(self, id: &str, name: &str, container: &str) -> Self {
+        let missing = format!("network {id} not found");
+        if name.is_empty() || !matches!(&self, Self::Refused(text) if *text == missing) {
+            return self;
+        }
+
+        Self::Removed {
+            network: name.to_owned(),
+            container: container.to_owned(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::NetworkError;
+
+    #[test]
+    fn only_a_removed_swarm_network_gets_the_disconnect_hint() {
+        for (refusal, name, has_hint) in [
+            ("network 9adl not found", "front", true),
+            ("network 9adl not found", "", false),
+            ("no free address", "front", false),
+        ] {
+            let error = NetworkError::Refused(refusal.to_owned());
+            let text = error.explain_removal("9adl", name, "app").to_string();
+            assert_eq!(text.contains("network disconnect"), has_hint, "{text}");
+        }
+    }
+}

@@ -33,7 +33,8 @@ impl Worker {
                 Ok(given) => given,
                 Err(error) => {
                     networks.withdraw_requests(self.entry.id, Some(&membership.network));
-                    return Err(error);
+                    let (id, name) = (&membership.network, &membership.name);
+                    return Err(error.explain_removal(id, name, &desired.blueprint.name));
                 }
             };
             let known = networks.known(network.as_str());

@@ -222,8 +222,10 @@ fn is_selected(backend: &Backend, filters: &Filters, container: &Snapshot) -> bo
         && filters.any("volume", |volume| {
             let mut mounts = container.desired.blueprint.mounts.iter();
             mounts.any(|mount| {
-                mount.volume_name() == Some(volume) || mount.target.as_os_str() == volume
-|| matches!(&mount.source, MountSource::Bind(bind) if bind.source == Path::new(volume))
+                let path = Path::new(volume);
+                mount.volume_name() == Some(volume)
+                    || mount.target.as_os_str() == volume
+                    || matches!(&mount.source, MountSource::Bind(bind) if bind.source == path)
             })
         })
         && filters.any("network", |network| {

@@ -121,6 +121,31 @@ fn only_general_output_rules_block_the_uplink_pool() {
 }
 
 #[test]
+fn an_earlier_accept_rule_unblocks_the_uplink_pool() {
+    in_world(|world| async move {
+        let (datapath, desired) = (world.open().await, [network("a", "10.0.1.0/24")]);
+
+        for (earlier, expected_faults) in [
+            ("accept", 0),
+            ("ip daddr 169.254.0.0/16 accept", 0),
+            ("ip daddr 169.254.0.2 accept", 1),
+            ("ip daddr 169.254.0.0/16 udp dport 53 accept", 1),
+            ("ip daddr 10.0.0.0/8 accept", 1),
+        ] {
+            sh(&format!(
+                "nft 'table inet mine {{ chain provider {{ ip daddr 169.254.0.0/16 drop; }}; \
+                 chain out {{ type filter hook output priority 0; {earlier}; jump provider; }}; }}'"
+            ));
+            apply(&datapath, &desired).await;
+
+            let faults = datapath.host_faults().await;
+            assert_eq!(faults.len(), expected_faults, "{earlier}: {faults:?}");
+            sh("nft delete table inet mine");
+        }
+    });
+}
+
+#[test]
 fn a_reply_needs_a_hop_limit_of_two_to_reach_a_routed_container() {
     in_world(|world| async move {
         let datapath = world.open().await;

@@ -1,7 +1,7 @@
 //! Address ranges that the host's firewall blocks. The host's own requests to a published port go
 //! to an uplink address, and the replies come from it, so the uplink pool must avoid these ranges.
 
-use std::net::Ipv4Addr;
+use std::{cmp::max_by_key, net::Ipv4Addr};
 
 use shoal_types::spec::Ipv4Net;
 
@@ -15,8 +15,29 @@ use crate::netlink::{
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Blocked {
     pub range: Ipv4Net,
+    /// The ranges that an earlier rule accepts.
+    exceptions: Vec<Ipv4Net>,
     /// The start of a sentence that names the firewall chain or program, and ends with the range.
     by: String,
+}
+
+impl Blocked {
+    fn whole(range: Ipv4Net, by: String) -> Self {
+        Self {
+            range,
+            exceptions: Vec::new(),
+            by,
+        }
+    }
+
+    fn affects(&self, pool: Ipv4Net) -> bool {
+        // Of two overlapping ranges, the smaller one is their intersection.
+        let common = max_by_key(self.range, pool, |range| range.prefix());
+        let is_accepted = |exception: &Ipv4Net| {
+            exception.prefix() <= common.prefix() && exception.overlaps(common)
+        };
+        self.range.overlaps(pool) && !self.exceptions.iter().any(is_accepted)
+    }
 }
 
 /// Returns the blocked ranges in the calling thread's network namespace.
@@ -37,7 +58,7 @@ fn find(nft: &mut Socket, route: &mut Socket) -> Result<Vec<Blocked>, KernelErro
             && let (Some(range), None) = (summary.source, summary.destination)
         {
             let by = format!("chain {chain} drops packets from");
-            found.push(Blocked { range, by });
+            found.push(Blocked::whole(range, by));
         }
     }
 
@@ -45,7 +66,7 @@ fn find(nft: &mut Socket, route: &mut Socket) -> Result<Vec<Blocked>, KernelErro
     if route.link("tailscale0")?.is_some() {
         let range = Ipv4Net::containing(Ipv4Addr::new(100, 64, 0, 0), 10);
         let by = "Tailscale drops packets from".to_owned();
-        found.extend(range.map(|range| Blocked { range, by }));
+        found.extend(range.map(|range| Blocked::whole(range, by)));
     }
     Ok(found)
 }
@@ -54,14 +75,16 @@ fn find(nft: &mut Socket, route: &mut Socket) -> Result<Vec<Blocked>, KernelErro
 pub(super) fn blocked_destinations(chains: &[ForeignChain], rules: &[ForeignRule]) -> Vec<Blocked> {
     let output = chains.iter().filter(|chain| chain.is_at(Hook::Output));
     output
-        .flat_map(|chain| refused_in(&chain.name, None, rules, MAX_JUMPS))
+        .flat_map(|chain| refused_in(&chain.name, None, Vec::new(), rules, MAX_JUMPS))
         .collect()
 }
 
 /// `outer` is the destination of the packets that enter the chain, if a jump has restricted it.
+/// `accepted` has the destinations that earlier rules let through.
 fn refused_in(
     chain: &ChainName,
     outer: Option<Ipv4Net>,
+    mut accepted: Vec<Ipv4Net>,
     rules: &[ForeignRule],
     jumps: u8,
 ) -> Vec<Blocked> {
@@ -75,11 +98,20 @@ fn refused_in(
         let range = ranges.max_by_key(|range| range.prefix());
         match &summary.verdict {
             Verdict::Refuse => {
-                let by = format!("chain {chain} drops packets to");
-                found.extend(range.map(|range| Blocked { range, by }));
+                found.extend(range.map(|range| Blocked {
+                    range,
+                    exceptions: accepted.clone(),
+                    by: format!("chain {chain} drops packets to"),
+                }));
+            }
+            Verdict::Pass if summary.is_unconditional() => break,
+            // In an `inet` table, every rule with an address also tests the IP version.
+            Verdict::Pass if summary.condition <= Condition::Broad => {
+                accepted.extend(summary.destination);
             }
             Verdict::Jump(target) if jumps > 0 => {
-                found.extend(refused_in(&chain.sibling(target), range, rules, jumps - 1));
+                let (target, accepted) = (chain.sibling(target), accepted.clone());
+                found.extend(refused_in(&target, range, accepted, rules, jumps - 1));
             }
             _ => {}
         }
@@ -89,7 +121,7 @@ fn refused_in(
 
 /// Describes the first of the `blocked` ranges that overlaps the uplink pool.
 pub(super) fn describe_overlap(blocked: &[Blocked], pool: Ipv4Net) -> Option<String> {
-    let Blocked { range, by } = blocked.iter().find(|one| one.range.overlaps(pool))?;
+    let Blocked { range, by, .. } = blocked.iter().find(|one| one.affects(pool))?;
     Some(format!(
         "{by} {range}, which overlaps the uplink pool {pool}: the host may get no answer from \
          published ports. Restart the daemon to let it choose another pool, or set --uplink-pool"

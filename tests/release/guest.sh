@@ -56,6 +56,11 @@ printf '%s\n' 'FROM busybox' 'COPY Dockerfile /' 'RUN uname -m >/built && ln /bu
 check "an image builds" sha256: shoal build --quiet --tag built /tmp/project
 check "the built image runs" "$(uname -m)" shoal run --rm built cat /linked
 
+# The names of these layers do not fit into one option of fsconfig(2).
+{ echo 'FROM scratch' && seq 110 | sed 's|^|COPY Dockerfile /|'; } >/tmp/project/Dockerfile
+shoal build --quiet --tag layered /tmp/project >/dev/null
+check "an image with 110 layers is mounted" /x/110 shoal run --rm --mount type=image,source=layered,target=/x busybox ls /x/1 /x/110
+
 check "a swarm starts" "is now a manager" shoal swarm init --advertise-addr 192.0.2.2
 shoal network create --driver overlay --attachable app >/dev/null
 timeout 600 shoal service create --quiet --name web --network app --replicas 3 --publish 8080:80 --route web.test:80 shoal/hello >/dev/null

@@ -1,20 +1,21 @@
 //! Mounts another image in a container. The mount is read-only, because layers are shared.
 
+use std::ffi::CString;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 
 use rustix::fs::CWD;
-use rustix::mount::{self as rmount, FsOpenFlags, MountAttrFlags, OpenTreeFlags, UnmountFlags};
+use rustix::mount::{
+    self as rmount, FsOpenFlags, MountAttrFlags, MountFlags, OpenTreeFlags, UnmountFlags,
+};
 
 use super::directories::RootDirectories;
 use super::failure::{ChildFailure, Context};
 use super::in_root::{self, attach};
+use super::overlay::OPTION_PAGE;
 use super::vfs;
 use crate::plan::{MountPlan, StorageDriver};
 use crate::sys::mount::{CLONE, create_mount};
-
-/// The kernel's length limit for one option.
-const LONGEST_OPTION: usize = 255;
 
 /// Returns a mount of `path` in an image with these layers, top first. An empty path means the whole image. Call it after the
 /// root is mounted, and before anything is mounted in it.
@@ -34,11 +35,8 @@ pub(super) fn source(
         _ if view.storage == StorageDriver::Vfs => {
             vfs::copy_image(lower, view).and_then(|image| cloned(&image, path))
         }
-        _ => overlay(lower, view).and_then(|image| {
-            // Before Linux 6.15, only attached mounts can be cloned. This mount over the root is private to this
-            // namespace.
-            attach(image.as_fd(), CWD, &view.root)?;
-            let tree = cloned(&image, path);
+        _ => mount_over_root(lower, view).and_then(|()| {
+            let tree = in_root::open_directory(&view.root).and_then(|image| cloned(&image, path));
             rmount::unmount(&view.root, UnmountFlags::DETACH)?;
             tree
         }),
@@ -59,17 +57,24 @@ fn cloned(image: &OwnedFd, path: &str) -> io::Result<OwnedFd> {
     Ok(rmount::open_tree(&found, "", flags)?)
 }
 
-fn overlay(lower: &[String], view: &RootDirectories) -> io::Result<OwnedFd> {
+/// Mounts the image over the container's root, because before Linux 6.15 only attached mounts can be cloned. The mount is
+/// private to this namespace.
+fn mount_over_root(lower: &[String], view: &RootDirectories) -> io::Result<()> {
     // Layer names are relative to this directory.
     rustix::process::chdir(&view.layers)?;
-    let context = rmount::fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC)?;
-    let all = lower.join(":");
-    if all.len() <= LONGEST_OPTION {
-        rmount::fsconfig_set_string(&context, "lowerdir", all)?;
-    } else {
-        for name in lower {
-            rmount::fsconfig_set_string(&context, "lowerdir+", name)?;
-        }
+
+    // `fsconfig(2)` limits an option to 255 bytes, and `lowerdir+` needs Linux 6.8.
+    let options = CString::new(format!("lowerdir={}", lower.join(":")))?;
+    if options.count_bytes() < OPTION_PAGE {
+        let flags = MountFlags::RDONLY;
+        rmount::mount("overlay", &view.root, "overlay", flags, options.as_c_str())?;
+        return Ok(());
     }
-    create_mount(&context, MountAttrFlags::MOUNT_ATTR_RDONLY)
+
+    let context = rmount::fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC)?;
+    for name in lower {
+        rmount::fsconfig_set_string(&context, "lowerdir+", name)?;
+    }
+    let image = create_mount(&context, MountAttrFlags::MOUNT_ATTR_RDONLY)?;
+    attach(image.as_fd(), CWD, &view.root)
 }

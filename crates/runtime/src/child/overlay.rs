@@ -19,6 +19,9 @@ use crate::errors::ignore;
 use crate::plan::Layer;
 use crate::sys::mount::create_mount;
 
+/// The kernel's length limit for the options of `mount(2)`.
+pub(super) const OPTION_PAGE: usize = 4096;
+
 /// How long a layer may take to be unmounted: a slow disk may have much to write.
 const RELEASE_TIMEOUT: Duration = Duration::from_mins(2);
 
@@ -84,7 +87,6 @@ pub(super) fn mount(
     view: &RootDirectories,
     layer: Layer,
 ) -> Result<(), ChildFailure> {
-    const OPTION_PAGE: usize = 4096;
     let what = format_args!("mount overlay of {} layers", lower.len());
     if view.trial.exists() {
         await_release(view)?;

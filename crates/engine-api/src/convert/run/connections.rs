@@ -19,6 +19,11 @@ pub(super) fn network(mode: &str, config: wire::NetworkingConfig) -> Result<Netw
         return Ok(NetworkChoice::Of(other.to_owned()));
     }
     let mut endpoints = config.endpoints_config;
+    let mode = if mode.is_empty() && !endpoints.contains_key("") {
+        "default"
+    } else {
+        mode
+    };
     let first = match mode {
         "host" => return Ok(NetworkChoice::Host),
         "none" => return Ok(NetworkChoice::None),
@@ -275,6 +280,21 @@ fn host_port(text: &str, field: &str) -> Result<(u16, u16)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_endpoint_named_default_is_on_the_default_bridge() {
+        for mode in ["", "default"] {
+            let config = serde_json::json!({"EndpointsConfig": {"default": {"GwPriority": 7}}});
+            let choice = network(mode, wire::json::from_value(config).unwrap()).unwrap();
+
+            let NetworkChoice::Own(requests) = choice else {
+                panic!("mode {mode:?} has no networks");
+            };
+            assert_eq!(requests.len(), 1);
+            assert_eq!(requests[0].network, "bridge");
+            assert_eq!(requests[0].priority, 7);
+        }
+    }
 
     #[test]
     fn links_are_understood_as_typed_and_as_shown() {

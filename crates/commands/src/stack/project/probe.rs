@@ -146,6 +146,9 @@ impl Response {
         }
 
         match self.status {
+            200 => ["type=\"password\"", "type='password'", "type=password"]
+                .iter()
+                .any(|field| self.body.contains(field)),
             401 | 403 => true,
             302 | 303 | 307 => !self.location.is_empty(),
             301 | 308 => self
@@ -395,6 +398,8 @@ mod tests {
             ("302 A\r\nLocation: https://a.test/check", false),
             ("302 A", false),
             ("404 A", false),
+            ("200 A\r\n\r\n<input TYPE=\"password\">", true),
+            ("200 A\r\n\r\n<h1>Welcome</h1>", false),
         ] {
             let text = format!("HTTP/1.1 {head}\r\n\r\n");
             let response = Response::parse(text.as_bytes()).unwrap().unwrap();

@@ -1,6 +1,9 @@
 //! The problems of the nodes' hosts: their firewalls and their own networks.
 
-use shoal_types::{object::Node, spec::Ipv4Net};
+use shoal_types::{
+    object::Node,
+    spec::{Ipv4Net, NetworkSpec},
+};
 
 use super::{
     cluster::BRIEFLY,
@@ -39,21 +42,59 @@ fn check_overlap(findings: &mut Findings<'_>, node: &Node) {
             continue;
         };
 
-        let (effect, flag) = if network.spec.ingress {
-            (
-                "clients there get no answer from published ports",
-                " --ingress",
-            )
+        let effect = if network.spec.ingress {
+            "clients there get no answer from published ports"
         } else {
-            ("its containers cannot reach the hosts there", "")
+            "its containers cannot reach the hosts there"
         };
         let message = format!(
             "its subnet {subnet} overlaps {own}, a network of {}: {effect}. Remove the network, \
-             and create it again with \"shoal network create --driver overlay{flag} {}\"",
+             and create it again with \"{}\"",
             node_name(state, node),
-            quoted(name)
+            create_command(&network.spec)
         );
         let command = format!("shoal network inspect {}", quoted(name));
         findings.add(ProblemKind::SubnetOverlap, name, &message, command);
+    }
+}
+
+/// Returns the command that creates the same network with another subnet. Without the options, the
+/// new network could lose its encryption or isolation.
+fn create_command(spec: &NetworkSpec) -> String {
+    let mut words = vec!["shoal network create --driver overlay".to_owned()];
+    for (is_set, flag) in [
+        (spec.ingress, "--ingress"),
+        (spec.internal, "--internal"),
+        (spec.attachable, "--attachable"),
+    ] {
+        words.extend(is_set.then(|| flag.to_owned()));
+    }
+    for (flag, pairs) in [("--opt", &spec.driver_options), ("--label", &spec.labels)] {
+        for (key, value) in pairs {
+            words.push(format!("{flag} {}", quoted(&format!("{key}={value}"))));
+        }
+    }
+
+    format!("{} {}", words.join(" "), quoted(&spec.name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_suggested_command_keeps_encryption_and_isolation() {
+        let spec = NetworkSpec {
+            name: "vault".to_owned(),
+            internal: true,
+            driver_options: [("encrypted".to_owned(), "true".to_owned())].into(),
+            labels: [("team".to_owned(), "a b".to_owned())].into(),
+            ..NetworkSpec::default()
+        };
+
+        assert_eq!(
+            create_command(&spec),
+            "shoal network create --driver overlay --internal --opt 'encrypted=true' --label 'team=a b' vault"
+        );
     }
 }

@@ -83,9 +83,9 @@ unpack() {
 }
 # For the empty servers of tests/cluster/src/servers.rs.
 unpack server openssh-server sudo
-# For tests/cluster/tests/plugins.rs.
+# For tests/cluster/tests/volumes/plugins.rs.
 unpack rclone rclone fuse3
-# For tests/cluster/tests/lan_programs.rs.
+# For tests/cluster/tests/networks/lan_programs.rs.
 unpack lan keepalived avahi-daemon
 # For tests/cluster/src/prometheus.rs. Newer releases have promtool in a separate package.
 [ -d "${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/prometheus" ] || {
@@ -95,7 +95,7 @@ unpack lan keepalived avahi-daemon
 }
 # For tests/cluster/src/webhook.rs.
 unpack alertmanager prometheus-alertmanager
-# For tests/cluster/tests/web_server.rs.
+# For tests/cluster/tests/monitoring/web_server.rs.
 unpack typescript node-typescript
 # For the loop devices of tests/cluster/src/file_system.rs.
 unpack file-systems xfsprogs btrfs-progs
@@ -119,13 +119,13 @@ done
 # The distribution's docker, whatever other one is installed.
 [ -x "$python/bin/older-docker" ] || extract docker "$python/bin/older-docker" docker-cli docker.io
 
-# A gRPC client and server from conda-forge, for tests/cluster/tests/route_clients_slow.rs.
+# A gRPC client and server from conda-forge, for tests/cluster/tests/routing/clients_slow.rs.
 grpc_programs() {
     local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/grpc
     [ -x "$prefix/bin/grpcurl" ] || micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge grpcurl etcd
 }
 
-# For tests/cluster/tests/discover_slow.rs.
+# For tests/cluster/tests/access/discover_slow.rs.
 traefik_program() {
     local prefix=${XDG_CACHE_HOME:-$HOME/.cache}/shoal-tests/traefik
     [ -x "$prefix/bin/traefik" ] || micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge traefik

@@ -56,7 +56,7 @@ impl GuardedRegistry {
         let mut front = host.in_network("python3");
         front.arg(concat!(
             env!("CARGO_MANIFEST_DIR"),
-            "/tests/registry_front.py"
+            "/src/registry_front.py"
         ));
         front.arg(address.to_string()).arg(&dir);
         let start = |mut command: Command| {

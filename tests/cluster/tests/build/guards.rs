@@ -8,8 +8,8 @@ use cluster_tests::{
 };
 
 use crate::{
+    build::inputs_and_outputs::agent,
     build::{build, directory, host, run, try_build},
-    build_lent::agent,
 };
 
 fn context(host: &Host, dockerfile: &str) -> String {

@@ -19,7 +19,7 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 
 use super::Project;
-use crate::deploy_tokens::{Holder, manager, spec};
+use crate::access::deploy_tokens::{Holder, manager, spec};
 
 const IDLE: &str = "image: 'busybox:1', command: sleep 1000, stop_grace_period: 0s";
 const FAST: &str = "deploy: {update_config: {monitor: 200ms}}";

@@ -1,0 +1,13 @@
+//! Tokens, remote access, the audit log and the swarm's keys.
+
+mod audit;
+mod autolock;
+pub(crate) mod deploy_tokens;
+mod dial_stdio;
+mod discover;
+mod discover_slow;
+mod node_certificates;
+mod remote;
+mod root_rotation;
+mod tokens;
+mod workers;

@@ -1,0 +1,12 @@
+//! The Engine API as Docker's clients and other tools use it.
+
+mod api_versions;
+mod cli_parity;
+mod docker_api;
+pub(crate) mod docker_cli;
+mod error_hints;
+mod every_manager;
+mod older_docker;
+pub(crate) mod python_sdk;
+mod round_trips;
+mod tools;

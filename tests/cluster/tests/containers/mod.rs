@@ -1,0 +1,16 @@
+//! Standalone containers and the runtime.
+
+mod environment;
+mod files;
+mod isolation;
+mod nested_slow;
+mod node_roles;
+mod oci;
+mod other_runtimes;
+pub(crate) mod programs;
+mod run_options;
+mod security_options;
+mod sessions;
+mod settings;
+mod standalone;
+mod user_namespaces;

@@ -1,0 +1,211 @@
+//! `shoal deploy` ships a project's files, and keeps its data.
+
+use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
+
+use cluster_tests::{
+    Cluster, Host,
+    line::{contains_all, load_busybox, shoal, try_shoal},
+    wait_for,
+};
+use serde_json::json;
+
+use crate::access::deploy_tokens::{Holder, manager, spec};
+
+const COMPOSE: &str = r"
+services:
+  web:
+    image: busybox:1
+    command: sleep 1000
+    user: '33'
+    restart: always
+    stop_grace_period: 0s
+    volumes: [./conf:/etc/web, ./key:/etc/web/tls/key:ro, ./data:/data, ./data/new:/new, /own]
+    deploy:
+      update_config: {monitor: 100ms}
+      placement: {constraints: [node.role==worker]}
+";
+
+fn write(host: &Host, name: &str, text: &str, mode: u32) {
+    let path = host.path(&format!("shop/{name}"));
+    fs::create_dir_all(Path::new(&path).parent().unwrap()).unwrap();
+    fs::write(&path, text).unwrap();
+    fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+}
+
+fn deploy_line(host: &Host) -> String {
+    format!("deploy --yes -f {}", host.path("shop/compose.yaml"))
+}
+
+fn inside(host: &Host, task: &str, script: &str) -> String {
+    host.shoal(&["exec", task, "sh", "-c", script])
+}
+
+#[test]
+fn shipped_files_roll_back_and_data_is_filled_once() {
+    let mut cluster = Cluster::formed(1, 1);
+    let host = cluster.host(0);
+    let run = |script| inside(host, "shop_web", script);
+    load_busybox(host);
+    write(host, "compose.yaml", COMPOSE, 0o644);
+    write(host, "key", &"k".repeat(600_000), 0o600);
+    write(host, "conf/.wh.empty", "", 0o755);
+    let deploy = |version: &str| {
+        write(host, "conf/version", version, 0o644);
+        write(host, "data/rows", version, 0o644);
+        shoal(host, &deploy_line(host))
+    };
+
+    contains_all(&deploy("1"), &["Ship ./key", "600kB", "filled once"]);
+    assert_eq!(
+        run(
+            "cd /etc/web; stat -c '%a %u %s' tls/key .wh.empty; touch x 2>&1; find version -mtime -1"
+        ),
+        "600 33 600000\n755 0 0\ntouch: x: Read-only file system\nversion\n"
+    );
+    run("printf a >>/data/rows && printf b >/new/row");
+    contains_all(&deploy("1"), &["No changes"]);
+
+    deploy("2");
+    deploy("3");
+    let read = "cat /etc/web/version /data/rows /data/new/row";
+    assert_eq!(run(read), "31ab");
+
+    // Only the record refers to the first version now.
+    for host in cluster.hosts() {
+        shoal(host, "image prune --all --force");
+    }
+    shoal(host, &format!("{} --rollback 1", deploy_line(host)));
+    assert_eq!(run(read), "11ab");
+
+    host.shoal(&[
+        "exec",
+        "--user",
+        "0",
+        "shop_web",
+        "sh",
+        "-c",
+        "printf c >/own/row",
+    ]);
+    cluster.host_mut(1).cut_power();
+    cluster.host_mut(1).boot();
+    let files = || try_shoal(cluster.host(0), &format!("exec shop_web {read} /own/row")).stdout;
+    wait_for("the files after a reboot", files, |text| text == "11abc");
+}
+
+#[test]
+fn a_deploy_token_ships_files_and_cannot_use_those_of_another_stack() {
+    let host = manager();
+    load_busybox(&host);
+    let holder = Holder::new(&host, "ci", &["image=busybox"]);
+    let compose = COMPOSE.replace("==worker", "==manager");
+    write(
+        &host,
+        "compose.yaml",
+        &format!("{compose}x-shoal-mounts: {{./key: files}}"),
+        0o644,
+    );
+    write(&host, "key", "secret", 0o600);
+    write(&host, "conf/a", "", 0o644);
+
+    holder.shoal(&deploy_line(&host)).success("shoal deploy");
+    assert_eq!(
+        inside(&host, "shop_web", "touch /data/a && cat /etc/web/tls/key"),
+        "secret"
+    );
+    let upload = holder.post("/project-files?stack=blog", &json!({}));
+    assert!(upload.ends_with(" 403"), "{upload}");
+
+    shoal(
+        &host,
+        &format!("{} --project-name blog", deploy_line(&host)),
+    );
+    let blog = host.api("GET", "/services/blog_web", None);
+    let mounts = blog["Spec"]["TaskTemplate"]["ContainerSpec"]["Mounts"]
+        .as_array()
+        .unwrap();
+    let id = mounts
+        .iter()
+        .find_map(|mount| mount["VolumeOptions"]["Labels"]["shoal.files"].as_str())
+        .unwrap();
+    let labels = json!({"shoal.path": "./key", "shoal.files": id});
+    let mount = json!({"Type": "volume", "Target": "/key", "VolumeOptions": {"Labels": labels}});
+    for (name, container) in [
+        (
+            "shop_mount",
+            json!({"Image": "busybox:1", "Mounts": [mount]}),
+        ),
+        ("shop_run", json!({"Image": format!("busybox@{id}")})),
+    ] {
+        let changes = json!({"Mode": {"Replicated": {"Replicas": 1}}, "TaskTemplate": {"ContainerSpec": container}});
+        let created = holder.post("/services/create", &spec(name, &changes));
+        assert!(created.ends_with(" 201"), "{created}");
+        let tasks = || try_shoal(&host, &format!("service ps --no-trunc {name}")).stdout;
+        wait_for("the task to be rejected", tasks, |text| {
+            text.contains("access denied")
+        });
+    }
+}
+
+#[test]
+fn an_image_volume_survives_updates_crashes_and_drains_and_its_loss_is_reported() {
+    let mut cluster = Cluster::formed(1, 2);
+    let host = cluster.host(0);
+    load_busybox(host);
+    write(host, "Dockerfile", "FROM busybox:1\nVOLUME /db\n", 0o644);
+    // A task logs its version when it starts, and a dot when it has stopped.
+    let deploy = |version: u32, is_compose: bool| {
+        let service = json!({
+            "build": ".",
+            "command": ["sh", "-c", format!("trap 'sleep 0.3; printf . >>/db/log; exit' TERM; printf {version} >>/db/log; sleep 1000 & wait")],
+            "deploy": {
+                "labels": {"shoal.compose": is_compose.to_string()},
+                "placement": {"constraints": ["node.role==worker"]},
+                "restart_policy": {"condition": "any", "delay": "0s"},
+                "update_config": {"monitor": "100ms"},
+            },
+        });
+        write(
+            host,
+            "compose.yaml",
+            &json!({"services": {"db": service}}).to_string(),
+            0o644,
+        );
+        shoal(host, &deploy_line(host))
+    };
+    let has_log = |expected: &str| {
+        let log = || try_shoal(host, "exec shop_db cat /db/log").stdout;
+        wait_for(expected, log, |log| log == expected);
+    };
+    let node = || {
+        let name = cluster.wait_running(0, "shop_db", 1).remove(0).node;
+        (1..3).find(|i| Cluster::hostname(*i) == name).unwrap()
+    };
+
+    // The first task has its own volume, like a task of release 0.3.0.
+    deploy(1, false);
+    has_log("1");
+    contains_all(&deploy(2, true), &["Anonymous volumes of shop_db (/db)"]);
+    has_log("1.2");
+
+    let first = node();
+    let container = shoal(cluster.host(first), "ps --quiet");
+    shoal(cluster.host(first), &format!("kill {}", container.trim()));
+    has_log("1.22");
+    shoal(
+        cluster.host(first),
+        &format!("cp {}:/db/log {}", container.trim(), host.path("log")),
+    );
+
+    let id = cluster.node_id(first);
+    shoal(host, &format!("node update --availability drain {id}"));
+    has_log("1.22.2");
+    shoal(host, &format!("node update --availability active {id}"));
+
+    let second = node();
+    cluster.host_mut(second).cut_power();
+    let status = || try_shoal(cluster.host(0), "status").stdout;
+    wait_for("the loss to be reported", status, |text| {
+        text.contains("shop_db.anonymous-")
+    });
+    cluster.host_mut(second).boot();
+}

@@ -1,0 +1,17 @@
+//! Crashes, partitions, exhausted resources and recovery.
+
+mod clocks_slow;
+pub(crate) mod container_crashes;
+mod durability;
+mod durability_slow;
+mod exhaustion;
+mod failover;
+mod failover_slow;
+mod harness;
+mod node_loss;
+mod recovery;
+mod recovery_slow;
+mod service_crashes;
+mod slow_disk;
+mod soak_slow;
+mod under_load;

@@ -1,0 +1,6 @@
+//! Runs the commands in the manual, and checks its claims.
+
+mod comparison;
+mod operations;
+mod pages;
+mod tutorial;

@@ -1,0 +1,446 @@
+//! The manual does what it says: every `sh` block of its pages is run here, as it stands there, in its order. What else the
+//! pages mention, commands, flags, scripts and other pages, exists.
+use std::{env, fs};
+
+use cluster_tests::{
+    Cluster, Host, Manual, Registry, Role, Runbook, busybox_tar, docker_archive, wait_for,
+};
+
+/// A block: how its first line begins, and what its output shows.
+type Step<'a> = (&'a str, &'a [&'a str]);
+
+const TOUR: &[Step] = &[
+    (
+        "start the daemon and create the cluster",
+        &["is now a manager.", "Ready     Active         Leader"],
+    ),
+    (
+        "run three replicas behind one port",
+        &[
+            "overall progress: 3 out of 3 tasks",
+            "3/3",
+            "*:8080->80/tcp",
+            "web.3",
+            "hostname: ",
+        ],
+    ),
+    (
+        "add a replica",
+        &["web scaled to 4\n", "overall progress: 4 out of 4 tasks"],
+    ),
+    (
+        "pull an image from a registry",
+        &[
+            "Status: Downloaded newer image for localhost:5000/team/app:1\n",
+            "shoal/hello",
+        ],
+    ),
+    ("create a network and two services", &["till.1.", "    | "]),
+    (
+        "remove the services and the network",
+        &["till\nstock\n", "shop\n"],
+    ),
+    (
+        "write the Compose file",
+        &[
+            "    image: localhost:5000/team/app:1\n",
+            "      - CMD-SHELL\n",
+            "        published: 8090\n",
+        ],
+    ),
+    (
+        "deploy the stack and wait until it runs",
+        &[
+            "Creating network shop_default\n",
+            "Creating secret shop_password\n",
+            "Creating service shop_api\n",
+            "NAME      SERVICES\nshop      3\n",
+            "*:8090->80/tcp",
+            "hostname: ",
+        ],
+    ),
+    (
+        "deploy the same stack with the Docker CLI",
+        &[
+            "Updating service shop_api (id: ",
+            "shop_page",
+            "2/2",
+            "shop_watch.1",
+        ],
+    ),
+    (
+        "update the service to a broken version",
+        &["rollback: rollback completed\n", "unhealthy container"],
+    ),
+    ("create a service with a secret", &[]),
+    ("replace the secret", &["password-1\n", "password-2"]),
+    (
+        "show recent logs and events",
+        &[
+            "    | it is second\n",
+            " service create ",
+            " service update ",
+            "(name=vault",
+        ],
+    ),
+    (
+        "drain the node",
+        &["vault.1", "Pending", "no suitable node"],
+    ),
+    ("make the node available again", &[]),
+    (
+        "remove everything that the tour created",
+        &[
+            "Removing service shop_api\n",
+            "Removing network shop_default\n",
+            "password-2\n",
+            "Total reclaimed space: ",
+            "Node left the swarm.\n",
+        ],
+    ),
+];
+
+/// A page that somebody follows from its top to its end.
+struct Reading {
+    page: &'static str,
+    blocks: Vec<String>,
+}
+
+impl Reading {
+    fn open(page: &'static str) -> Self {
+        let runbook = Runbook::read(page).unwrap();
+        let mut blocks: Vec<String> = runbook.scripts().map(str::to_owned).collect();
+        blocks.reverse();
+        Self { page, blocks }
+    }
+
+    /// The next block, whose first line is a comment that begins with `place`.
+    #[track_caller]
+    fn block(&mut self, place: &str) -> String {
+        let block = self.blocks.pop().unwrap_or_default();
+        let begins = block.starts_with(&format!("# {place}"));
+        assert!(begins, "{}: not the block {place:?}: {block}", self.page);
+        block
+    }
+
+    /// Types the next blocks on this host.
+    #[track_caller]
+    fn follow(&mut self, host: &mut Host, variables: &[(&str, &str)], steps: &[Step]) {
+        for (place, shown) in steps {
+            let block = self.block(place);
+            let printed = host.operate(&block, variables);
+            for part in *shown {
+                assert!(
+                    printed.contains(part),
+                    "{}: {part:?} is not in what {place:?} printed:\n{printed}",
+                    self.page
+                );
+            }
+        }
+    }
+
+    #[track_caller]
+    fn close(self) {
+        let left = &self.blocks;
+        assert!(left.is_empty(), "{}: not run: {left:#?}", self.page);
+    }
+}
+
+#[test]
+fn every_command_of_the_manual_does_what_its_page_says() {
+    let mut cluster = Cluster::new(2);
+    let registry = Registry::start(cluster.host(0), false);
+    registry.push("team/app", "1");
+    // What an operator finds beside shoal.
+    let path = env::var_os("PATH").unwrap();
+    let docker = env::split_paths(&path).map(|dir| dir.join("docker"));
+    let docker = docker.into_iter().find(|docker| docker.exists()).unwrap();
+    cluster.host_mut(0).operate("true", &[]);
+    fs::copy(docker, cluster.host(0).dir().join("bin-of-shoal/docker")).unwrap();
+
+    readme(&mut cluster);
+    cluster.host(0).shoal(&["swarm", "init"]);
+    cluster.wait_ready(0, 1);
+    compose(cluster.host_mut(0));
+    schedules(cluster.host_mut(0));
+    services(cluster.host_mut(0));
+    monitoring(cluster.host_mut(0));
+    containers(cluster.host_mut(0));
+    offline(cluster.host_mut(0));
+    from_swarm(&mut cluster);
+    troubleshooting(cluster.host_mut(0));
+    cluster.host(0).shoal(&["swarm", "leave", "--force"]);
+    tour(cluster.host_mut(0));
+}
+
+fn readme(cluster: &mut Cluster) {
+    let mut page = Reading::open("README.md");
+    let first: &[Step] = &[
+        (
+            "on the first machine",
+            &[
+                "is now a manager.",
+                "3 out of 3 tasks",
+                "web.3",
+                "hostname: ",
+            ],
+        ),
+        (
+            "on the first machine, in any directory",
+            &["Creating service shop_page\n", "2/2", "*:8090->80/tcp"],
+        ),
+        (
+            "on the first machine: print the join command",
+            &["shoal swarm join --token SWMTKN-1-", ":2377"],
+        ),
+    ];
+    page.follow(cluster.host_mut(0), &[], first);
+    let (token, manager) = (cluster.token(0, Role::Worker), cluster.addr(0).to_string());
+    let joining = [("TOKEN", token.as_str()), ("MANAGER", manager.as_str())];
+    let second: &[Step] = &[(
+        "on the second machine",
+        &["This node joined a swarm as a worker."],
+    )];
+    page.follow(cluster.host_mut(1), &joining, second);
+    cluster.wait_ready(0, 2);
+
+    let node = [("NODE", "node2")];
+    let both: &[Step] = &[
+        (
+            "on the first machine: check that both nodes are Ready",
+            &["node1", "node2"],
+        ),
+        ("on the first machine: drain the node", &["node2"]),
+    ];
+    page.follow(cluster.host_mut(0), &node, both);
+    let leaves: &[Step] = &[("on the node to remove", &["Node left the swarm."])];
+    page.follow(cluster.host_mut(1), &[], leaves);
+    page.follow(
+        cluster.host_mut(0),
+        &node,
+        &[("on the first machine: remove the node", &["node2"])],
+    );
+    assert_eq!(cluster.nodes(0).len(), 1);
+    let everything: &[Step] = &[("on the last machine", &["web\n", "Node left the swarm."])];
+    page.follow(cluster.host_mut(0), &[], everything);
+    page.close();
+}
+
+fn compose(host: &mut Host) {
+    let mut page = Reading::open("docs/compose.md");
+    let steps: &[Step] = &[(
+        "on a manager, in any directory",
+        &[
+            "GREETING: good day\n",
+            "Create service site_page\n",
+            "Service site_page converged\n",
+            "Removing service site_page\n",
+        ],
+    )];
+    page.follow(host, &[], steps);
+    page.close();
+}
+
+fn schedules(host: &mut Host) {
+    let mut page = Reading::open("docs/schedules.md");
+    let steps: &[Step] = &[("on a manager: create a job", &["Next run:", "\trunning"])];
+    page.follow(host, &[], steps);
+    page.close();
+}
+
+fn services(host: &mut Host) {
+    let mut page = Reading::open("docs/services.md");
+    let steps: &[Step] = &[
+        (
+            "on the node: create volumes",
+            &["media\nshare\nfiles\nscratch\n"],
+        ),
+        (
+            "on a manager: publish a port on each task's own node",
+            &["direct.1"],
+        ),
+        ("on a manager: limit each task to 64 MB", &[]),
+        ("on a manager: create a network that encrypts", &[]),
+        ("on a manager: run a task in the host network", &[]),
+        ("on a manager: create a config that is expanded", &[]),
+    ];
+    page.follow(host, &[], steps);
+    page.close();
+    let answer = || host.get("http://127.0.0.1:9100/");
+    drop(wait_for(
+        "an answer at the node's own port",
+        answer,
+        Result::is_ok,
+    ));
+}
+
+fn monitoring(host: &mut Host) {
+    let mut page = Reading::open("docs/monitoring.md");
+    let steps: &[Step] = &[
+        (
+            "on a manager: for scripts",
+            &[
+                "\"Name\":\"direct\"",
+                "node1 Ready Leader\n",
+                "\"Findings\":",
+                "OK",
+            ],
+        ),
+        (
+            "on a manager: show the events",
+            &["service create", "\"Type\":\"service\""],
+        ),
+        ("on a manager: keep three 10 MB log files", &[]),
+        ("on a manager: send a service's logs", &[]),
+    ];
+    page.follow(host, &[], steps);
+    host.wait_running("chatty", 1);
+    let inside: &[Step] = &[(
+        "on the task's node",
+        &["127.0.0.1/8", "task: chatty.1.", "hello\n", "cpu.stat <=="],
+    )];
+    page.follow(host, &[], inside);
+    page.close();
+}
+
+fn containers(host: &mut Host) {
+    let mut page = Reading::open("docs/containers.md");
+    let steps: &[Step] = &[
+        (
+            "on any node: run a container in the background",
+            &["hostname: ", "0.0.0.0:8085->80/tcp", "GET / 200"],
+        ),
+        ("on any node: connect two containers", &["64MiB", "page"]),
+        (
+            "on any node: remove the containers",
+            &["page\napi\n", "app\n"],
+        ),
+    ];
+    page.follow(host, &[], steps);
+    page.close();
+}
+
+fn offline(host: &mut Host) {
+    let app = docker_archive(host.dir(), "localhost:5000/team/app:1").unwrap();
+    fs::copy(app, host.desk().join("app.tar")).unwrap();
+    let files = busybox_tar(host.dir()).unwrap();
+    fs::copy(files, host.desk().join("rootfs.tar")).unwrap();
+    let mut page = Reading::open("docs/offline.md");
+    let steps: &[Step] = &[
+        (
+            "on a manager: load the image",
+            &[
+                "Loaded image: localhost:5000/team/app:1\n",
+                "localhost:5000/team/app ",
+            ],
+        ),
+        ("on a manager", &[]),
+        (
+            "on a manager: create an image from a tar archive",
+            &["sha256:"],
+        ),
+    ];
+    page.follow(host, &[], steps);
+    page.close();
+}
+
+fn from_swarm(cluster: &mut Cluster) {
+    // The old swarm is one as far as docker can tell.
+    cluster.host(1).shoal(&["swarm", "init"]);
+    let made = "printf 'colour = blue\\n' | shoal config create site.conf -";
+    cluster.host_mut(1).operate(made, &[]);
+    let old = cluster.host(1).socket();
+
+    let host = cluster.host_mut(0);
+    let mut page = Reading::open("docs/from-swarm.md");
+    let same: &[Step] = &[
+        (
+            "on a manager: use the Docker CLI with Shoal",
+            &["Leader", "chatty"],
+        ),
+        ("on a manager of the new cluster", &["node1\n"]),
+    ];
+    page.follow(host, &[("NODE", "node1")], same);
+    let new = "unix:///run/shoal/shoal.sock";
+    let both = [("DOCKER_HOST", old.as_str()), ("SHOAL_HOST", new)];
+    page.follow(
+        host,
+        &both,
+        &[("on a machine where docker connects to the old swarm", &[])],
+    );
+    let config = host.json(&["config", "inspect", "site.conf"]);
+    assert_eq!(config[0]["Spec"]["Data"], "Y29sb3VyID0gYmx1ZQo=");
+
+    let volume = "/var/lib/docker/volumes/data/_data";
+    let block = page.block("on the node");
+    host.operate(
+        &format!("mkdir -p {volume}; echo kept >{volume}/file\n{block}"),
+        &[],
+    );
+    let moved = format!("{}/volumes/data/_data/file", host.data_root());
+    assert_eq!(fs::read_to_string(moved).unwrap(), "kept\n");
+
+    let stack = "services: {page: {image: shoal/hello}}\n";
+    fs::write(host.desk().join("stack.yml"), stack).unwrap();
+    let place = "on a manager of the new cluster, in the file's directory";
+    page.follow(
+        host,
+        &[],
+        &[(
+            place,
+            &["image: shoal/hello\n", "Creating service shop_page\n"],
+        )],
+    );
+    page.close();
+}
+
+fn troubleshooting(host: &mut Host) {
+    let mut page = Reading::open("docs/troubleshooting.md");
+    let steps: &[Step] = &[
+        (
+            "on a manager: show why tasks are not running",
+            &["chatty.1"],
+        ),
+        (
+            "on a node: compare its kernel configuration",
+            &["The kernel state matches the cluster state."],
+        ),
+        ("on the node", &["Images", "Total reclaimed space: "]),
+    ];
+    page.follow(host, &[("SERVICE", "chatty")], steps);
+    page.close();
+}
+
+fn tour(host: &mut Host) {
+    let mut page = Reading::open("docs/tour.md");
+    page.follow(host, &[], TOUR);
+    page.close();
+}
+
+#[test]
+fn what_the_manual_mentions_exists() {
+    let manual = Manual::read().unwrap();
+    let run = [
+        "README.md",
+        "docs/compose.md",
+        "docs/containers.md",
+        "docs/from-swarm.md",
+        "docs/monitoring.md",
+        "docs/offline.md",
+        // By `operations`, which has the cluster for it.
+        "docs/operations.md",
+        "docs/schedules.md",
+        "docs/services.md",
+        // By `volumes::databases`.
+        "docs/state.md",
+        "docs/tour.md",
+        "docs/troubleshooting.md",
+        // By `tutorial`.
+        "docs/tutorial.md",
+        // By `operations`, too.
+        "docs/upgrade.md",
+    ];
+    assert_eq!(manual.with_commands(), run, "pages whose blocks are run");
+    let wrong = manual.errors();
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}

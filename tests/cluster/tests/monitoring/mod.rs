@@ -1,0 +1,14 @@
+//! Logs, events, metrics, alerts, diagnostics and the web page.
+
+mod alerts;
+mod alerts_slow;
+mod doctor;
+mod doctor_containers_slow;
+mod log_drivers;
+mod logs;
+mod metrics;
+mod problems;
+mod task_events;
+mod usage;
+mod web_browser_slow;
+mod web_server;

@@ -1,0 +1,13 @@
+//! Container networks, published ports and DNS.
+
+pub(crate) mod address_families;
+mod attachable;
+mod bridges;
+mod dns;
+mod dns_slow;
+mod encrypted;
+mod lan;
+mod lan_programs;
+mod mesh;
+mod options;
+mod ports;

@@ -1,0 +1,15 @@
+//! Installing, configuring, joining and upgrading nodes.
+
+mod add;
+mod add_slow;
+mod address_changes;
+mod daemon_settings;
+mod directories;
+mod joining;
+mod joining_slow;
+mod many_agents_slow;
+mod packages;
+mod refusals;
+mod release_downloads;
+mod released;
+mod swarm_options;

@@ -1,0 +1,35 @@
+//! The router's settings and the URL check while a node runs release 0.3.0.
+
+use cluster_tests::{
+    Cluster,
+    line::{refused, shoal, try_shoal},
+};
+
+use super::release;
+
+#[test]
+#[ignore = "needs SHOAL_RELEASES"]
+fn settings_for_load_balancers_are_refused_beside_an_older_router() {
+    let programs = tempfile::tempdir().unwrap();
+    let released = release("0.3.0", programs.path());
+    let cluster = Cluster::with_hosts(2, |i, mut host| {
+        if i == 1 {
+            host.set_binary(&released);
+        }
+        Ok(host)
+    });
+    cluster.form(1);
+    let manager = cluster.host(0);
+
+    refused(
+        &try_shoal(manager, "router update --health-path /up"),
+        "node2",
+    );
+    assert!(!shoal(manager, "router inspect").contains("CheckToken"));
+
+    shoal(manager, "router update --access-log");
+    crate::routing::acme::create_web(manager, "web.test:80");
+    cluster
+        .client()
+        .wait_routed(cluster.addr(1), &["--insecure", "https://web.test/"]);
+}

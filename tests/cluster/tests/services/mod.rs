@@ -1,0 +1,14 @@
+//! Services and their tasks.
+
+mod gpus;
+mod health;
+mod lifecycle;
+mod mounts;
+mod options;
+mod orchestration;
+mod remote_tasks;
+mod rollouts;
+mod rollouts_slow;
+mod safe_updates;
+mod schedules;
+mod task_containers;

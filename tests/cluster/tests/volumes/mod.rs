@@ -1,0 +1,11 @@
+//! Volumes, databases and storage drivers.
+
+mod archives;
+mod archives_slow;
+pub(crate) mod databases;
+mod databases_slow;
+mod moves;
+mod moves_slow;
+mod plugins;
+mod policies;
+pub(crate) mod storage_drivers;

@@ -28,7 +28,7 @@ use crate::{
     network::{error::NetworkError, scope::Scope},
     spawn::blocking,
     standalone::{Desired, Goal, GoalState, Lookup, Membership, Run, entry::Entry},
-    volume_commands::volume_error,
+    volumes::commands::volume_error,
 };
 
 pub use self::mounts::clean_path;

@@ -48,8 +48,6 @@ mod table;
 mod tools;
 mod top;
 mod usage;
-mod volume_commands;
-mod volume_moves;
 pub mod volumes;
 
 pub use self::{

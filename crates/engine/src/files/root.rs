@@ -21,7 +21,7 @@ use shoal_runtime::{ContainerRoot, IdMap};
 const LINKS_MAX: u32 = 40;
 
 /// A path relative to the root that contains no symbolic links. The empty path is the root.
-pub(super) type RealPath = Vec<u8>;
+pub(crate) type RealPath = Vec<u8>;
 
 /// One of the container's mounts.
 pub(super) struct Mount {
@@ -254,7 +254,7 @@ fn open_beneath(directory: &OwnedFd, real: &[u8]) -> Result<OwnedFd, Errno> {
 }
 
 /// Like [`open_beneath`], but a parent that is not a directory counts as missing.
-pub(super) fn open_below(directory: &OwnedFd, real: &[u8]) -> Result<OwnedFd, Errno> {
+pub(crate) fn open_below(directory: &OwnedFd, real: &[u8]) -> Result<OwnedFd, Errno> {
     match open_beneath(directory, real) {
         Err(Errno::NOTDIR) => Err(Errno::NOENT),
         other => other,
@@ -262,7 +262,7 @@ pub(super) fn open_below(directory: &OwnedFd, real: &[u8]) -> Result<OwnedFd, Er
 }
 
 /// Reopens a descriptor with other flags. The result is the same file even if it was renamed.
-pub(super) fn reopen(found: &OwnedFd, flags: OFlags) -> Result<OwnedFd, Errno> {
+pub(crate) fn reopen(found: &OwnedFd, flags: OFlags) -> Result<OwnedFd, Errno> {
     fs::openat(
         CWD,
         by_number(found),
@@ -272,12 +272,12 @@ pub(super) fn reopen(found: &OwnedFd, flags: OFlags) -> Result<OwnedFd, Errno> {
 }
 
 /// Returns a path to a descriptor, for system calls that do not accept `O_PATH` descriptors. It does not work for symbolic links.
-pub(super) fn by_number(found: &OwnedFd) -> String {
+pub(crate) fn by_number(found: &OwnedFd) -> String {
     format!("/proc/self/fd/{}", found.as_fd().as_raw_fd())
 }
 
 /// Returns the sorted entries of a directory.
-pub(super) fn names(directory: &OwnedFd) -> Result<Vec<Vec<u8>>, Errno> {
+pub(crate) fn names(directory: &OwnedFd) -> Result<Vec<Vec<u8>>, Errno> {
     let mut names = Vec::new();
     for entry in fs::Dir::new(reopen(directory, OFlags::RDONLY | OFlags::DIRECTORY)?)? {
         let entry = entry?;
@@ -300,7 +300,7 @@ pub(super) fn kind(stat: &Stat) -> FileType {
     FileType::from_raw_mode(stat.st_mode)
 }
 
-pub(super) fn join(directory: &[u8], name: &[u8]) -> RealPath {
+pub(crate) fn join(directory: &[u8], name: &[u8]) -> RealPath {
     let mut path = directory.to_vec();
     if !path.is_empty() {
         path.push(b'/');
@@ -321,7 +321,7 @@ fn below<'a>(path: &'a [u8], directory: &[u8]) -> Option<&'a [u8]> {
     }
 }
 
-pub(super) fn open(path: &Path) -> Result<OwnedFd, Errno> {
+pub(crate) fn open(path: &Path) -> Result<OwnedFd, Errno> {
     fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())
 }
 

@@ -5,6 +5,7 @@
 //! volume with options has its own file system mounted on `_data` while containers use it; see `mounted`. So does a volume
 //! of a plugin; see `plugin`.
 
+pub(crate) mod commands;
 pub(crate) mod drivers;
 mod epochs;
 mod error;
@@ -13,6 +14,7 @@ mod import;
 pub(crate) mod incoming;
 mod merged;
 pub(crate) mod mounted;
+mod moves;
 mod name_locks;
 mod parts;
 mod plugin;
@@ -25,6 +27,7 @@ mod seed;
 mod task_data;
 #[cfg(test)]
 mod tests;
+mod transfer;
 
 use std::{
     collections::BTreeMap,

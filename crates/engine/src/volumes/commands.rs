@@ -5,6 +5,7 @@ mod tests;
 
 use shoal_types::{ContainerId, text::error_chain};
 
+use super::{PluginError, Volume, VolumeError, Volumes, mounted::MountError};
 use crate::{
     blueprint::{MountPoint, VolumeUse},
     engine::{Engine, Inner},
@@ -13,7 +14,6 @@ use crate::{
     row::Row,
     spawn::blocking,
     standalone::GoalState,
-    volumes::{PluginError, Volume, VolumeError, Volumes, mounted::MountError},
 };
 
 impl Engine {

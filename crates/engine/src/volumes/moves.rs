@@ -13,12 +13,12 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use crate::{
-    engine::Engine,
-    files::transfer::{self, Channel, TransferError},
-    spawn::blocking,
-    volumes::{Volume, VolumeError, incoming::Incoming},
+use super::{
+    Volume, VolumeError,
+    incoming::Incoming,
+    transfer::{self, Channel, TransferError},
 };
+use crate::{engine::Engine, spawn::blocking};
 
 /// Staged copies are deleted after this time without a request, because their move was then cancelled.
 const STAGING_TIMEOUT: Duration = Duration::from_mins(30);

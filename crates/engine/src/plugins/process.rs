@@ -20,7 +20,7 @@ use crate::{
     error::EngineError,
     spawn::blocking,
     tools::Tools,
-    volumes::protocol::{Address, Driver},
+    volumes::plugin_client::{Address, Driver},
 };
 
 /// The default time for a plugin to answer on its socket.

@@ -13,7 +13,7 @@ use serde::Deserialize;
 use shoal_types::spec::{is_plugin, names_driver};
 use tokio::sync::watch;
 
-use super::protocol::{Address, Driver, PluginError};
+use super::plugin_client::{Address, Driver, PluginError};
 use crate::names;
 
 /// The directories in which external plugins put a socket or a file with their address.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use shoal_runtime::QuotaError;
 use shoal_types::spec::VolumeOptionError;
 
-use super::protocol::PluginError;
+use super::plugin_client::PluginError;
 use crate::json_file::RecordError;
 
 /// The maximum length of a file name.

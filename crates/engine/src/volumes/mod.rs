@@ -18,9 +18,9 @@ mod moves;
 mod name_locks;
 mod parts;
 mod plugin;
+pub(crate) mod plugin_client;
 #[cfg(test)]
 mod plugin_tests;
-pub(crate) mod protocol;
 mod record;
 mod remove;
 mod seed;
@@ -45,7 +45,7 @@ use shoal_types::{
 use tokio::sync::watch;
 
 pub use self::{
-    drivers::Drivers, error::VolumeError, protocol::PluginError, record::ANONYMOUS_LABEL,
+    drivers::Drivers, error::VolumeError, plugin_client::PluginError, record::ANONYMOUS_LABEL,
 };
 use self::{
     error::NAME_LIMIT,

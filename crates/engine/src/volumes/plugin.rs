@@ -16,7 +16,7 @@ use tracing::warn;
 
 use super::{
     Volume, VolumeError, Volumes, check_name,
-    protocol::{Address, Driver, PluginError, QUERY_TIMEOUT},
+    plugin_client::{Address, Driver, PluginError, QUERY_TIMEOUT},
     record::{PluginRecord, Record},
 };
 use crate::{

@@ -11,7 +11,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use shoal_types::{ContainerId, Timestamp};
 
-use super::protocol::Driver;
+use super::plugin_client::Driver;
 use crate::clock;
 
 /// Docker's label for anonymous volumes.

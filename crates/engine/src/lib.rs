@@ -11,10 +11,8 @@ pub mod blueprint;
 mod build_container;
 pub mod cleanup;
 pub mod clock;
-mod connect;
 pub mod container;
 mod containers;
-mod create;
 pub mod defaults;
 pub mod driver;
 mod engine;
@@ -27,7 +25,6 @@ pub mod for_tests;
 mod image_config;
 mod images;
 mod json_file;
-mod links;
 mod log_drivers;
 mod logs;
 mod machine;
@@ -53,10 +50,6 @@ pub mod volumes;
 pub use self::{
     build_container::{Ran, Step, StepNetwork, StepOutput},
     containers::{Registration, Selection},
-    create::{
-        clean_path, exposed,
-        request::{Entrypoint, NetworkChoice, NetworkRequest, NewContainer, NewMount, VolumesFrom},
-    },
     engine::Engine,
     error::EngineError,
     exec::table::ExecState,
@@ -72,6 +65,12 @@ pub use self::{
     shutdown::Ending,
     snapshot::Snapshot,
     standalone::{
+        create::{
+            clean_path, exposed,
+            request::{
+                Entrypoint, NetworkChoice, NetworkRequest, NewContainer, NewMount, VolumesFrom,
+            },
+        },
         entry::{StreamRequest, Streams},
         records::boot_id,
     },

@@ -2,9 +2,12 @@
 
 pub(crate) mod attachments;
 pub(crate) mod commands;
+pub(crate) mod connect;
+pub(crate) mod create;
 pub(crate) mod decide;
 pub(crate) mod entry;
 pub(crate) mod etc;
+pub(crate) mod links;
 pub(crate) mod records;
 pub(crate) mod restart;
 mod updates;

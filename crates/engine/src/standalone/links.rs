@@ -11,15 +11,14 @@ use std::{
 
 use shoal_types::{ContainerId, spec::Protocol};
 
+use super::{Attachment, Desired, Membership, create::exposed, entry::Entry, etc::LinkHost};
 use crate::{
     blueprint::NetworkMode,
     container::{StepError, make},
-    create::exposed,
     engine::{Engine, Inner},
     error::EngineError,
     image_config::image_config,
     network::model::BRIDGE,
-    standalone::{Attachment, Desired, Membership, entry::Entry, etc::LinkHost},
     table::Key,
 };
 

@@ -13,6 +13,7 @@ use shoal_types::{
 };
 
 use self::request::{Entrypoint, NetworkChoice, NetworkRequest, NewContainer};
+use super::{Desired, Goal, GoalState, Lookup, Membership, Run, entry::Entry};
 use crate::{
     blueprint::{Blueprint, NetworkMode, PortBinding},
     clock,
@@ -27,7 +28,6 @@ use crate::{
     names,
     network::{error::NetworkError, scope::Scope},
     spawn::blocking,
-    standalone::{Desired, Goal, GoalState, Lookup, Membership, Run, entry::Entry},
     volumes::commands::volume_error,
 };
 

@@ -2,9 +2,13 @@
 
 use std::{net::IpAddr, sync::Arc};
 
+use super::{
+    Attachment, Desired, Lookup, Membership, Observed,
+    create::{membership, request::NetworkRequest},
+    entry::Entry,
+};
 use crate::{
     blueprint::NetworkMode,
-    create::{membership, request::NetworkRequest},
     engine::Engine,
     error::EngineError,
     network::{
@@ -12,7 +16,6 @@ use crate::{
         model::{BRIDGE, LocalNetwork},
         scope::Scope,
     },
-    standalone::{Attachment, Desired, Lookup, Membership, Observed, entry::Entry},
 };
 
 impl Engine {

@@ -13,7 +13,7 @@ use super::{
     audit_log::AuditLog,
     auth::Caller,
     error::{ApiError, ApiResult},
-    journal::Journal,
+    events::journal::Journal,
     request_counts::RequestCounts,
 };
 use crate::{
@@ -46,7 +46,7 @@ impl Backend {
     ) -> Self {
         let journal = Journal::start(
             &membership,
-            super::container_events::stream(&engine, info.clone()),
+            super::events::container_events::stream(&engine, info.clone()),
         );
         Self {
             buildkit: Server::new(engine.clone(), journal.clone(), check_build_limits),

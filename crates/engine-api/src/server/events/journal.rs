@@ -45,7 +45,7 @@ pub(crate) struct Journal {
 
 impl Journal {
     /// Starts recording the events of `membership` until it is dropped.
-    pub(super) fn start(
+    pub(in crate::server) fn start(
         membership: &Arc<dyn Membership>,
         events: BoxStream<'static, Event>,
     ) -> Arc<Self> {
@@ -68,7 +68,7 @@ impl Journal {
     }
 
     /// Waits until the events of all earlier commits are recorded.
-    pub(super) async fn catch_up(&self) {
+    pub(in crate::server) async fn catch_up(&self) {
         let (done, answer) = oneshot::channel();
         if self.asked.send(done).await.is_ok() {
             // A recorder that has stopped has nothing left to record.
@@ -77,7 +77,7 @@ impl Journal {
     }
 
     /// Returns the stored events from the given time, and a receiver for new ones.
-    pub(super) fn read(
+    pub(in crate::server) fn read(
         &self,
         since: Timestamp,
     ) -> (Vec<Arc<Event>>, broadcast::Receiver<Arc<Event>>) {
@@ -86,7 +86,7 @@ impl Journal {
         (past.cloned().collect(), self.live.subscribe())
     }
 
-    pub(super) fn record(&self, event: Event) {
+    pub(in crate::server) fn record(&self, event: Event) {
         let event = Arc::new(event);
         let mut kept = self.kept.lock();
         if kept.len() == KEPT {
@@ -98,17 +98,17 @@ impl Journal {
     }
 
     /// Records that pruning objects of `kind` freed `reclaimed` bytes.
-    pub(super) fn note_pruned(&self, kind: &'static str, reclaimed: u64) {
+    pub(in crate::server) fn note_pruned(&self, kind: &'static str, reclaimed: u64) {
         self.note(kind, "prune", "", [("reclaimed", &reclaimed.to_string())]);
     }
 
     /// Records an event of the image with this ID and name.
-    pub(super) fn note_image(&self, action: &str, id: &str, name: &str) {
+    pub(in crate::server) fn note_image(&self, action: &str, id: &str, name: &str) {
         self.note("image", action, id, [("name", name)]);
     }
 
     /// Records an event with the current time.
-    pub(super) fn note<const N: usize>(
+    pub(in crate::server) fn note<const N: usize>(
         &self,
         kind: &'static str,
         action: &str,

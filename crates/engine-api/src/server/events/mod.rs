@@ -1,5 +1,11 @@
 //! `GET /events`: filters and streams the events of the journal (moby `daemon/events.go`).
 
+pub(super) mod container_events;
+pub(super) mod event_replay;
+pub(super) mod journal;
+pub(super) mod stack_events;
+pub(super) mod swarm_events;
+
 use std::sync::Arc;
 
 use axum::response::Response;
@@ -10,18 +16,20 @@ use shoal_types::Timestamp;
 use tokio::time::{Duration, sleep};
 use tokio_stream::wrappers::BroadcastStream;
 
+use self::{
+    event_replay::{Cursor, GAP, Replay},
+    stack_events::StackEvents,
+    swarm_events::{NODE_ID, SERVICE_ID, SERVICE_NAME},
+};
 use super::{
     auth::Caller,
     backend::Backend,
     error::{ApiError, ApiResult},
-    event_replay::{Cursor, GAP, Replay},
     filters::Filters,
     query::Query,
     redact,
     routes::images::names::repository,
-    stack_events::StackEvents,
     stream::response,
-    swarm_events::{NODE_ID, SERVICE_ID, SERVICE_NAME},
     version::ApiVersion,
 };
 use crate::wire::{Event, json};
@@ -194,7 +202,7 @@ fn wanted(filters: &Filters, event: &Event) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::container_events::local_event, *};
+    use super::{container_events::local_event, *};
 
     #[test]
     fn events_are_found_as_in_docker() {

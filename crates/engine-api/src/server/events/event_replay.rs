@@ -10,24 +10,21 @@ use shoal_manager::{Commit, Commits, RecvError};
 use shoal_types::{Timestamp, Version};
 use tokio::time::timeout;
 
-use super::{
-    container_events::new_event,
-    error::{ApiError, ApiResult},
-    swarm_events::of_objects,
-};
+use super::{container_events::new_event, swarm_events::of_objects};
 use crate::{
+    server::error::{ApiError, ApiResult},
     swarm::Control,
     wire::{Event, Map},
 };
 
 /// The type of the event that reports lost events. No filter removes it.
-pub(super) const GAP: &str = "gap";
+pub(in crate::server) const GAP: &str = "gap";
 /// How long a manager may need to apply a commit that another manager has already shown.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A position among the events: `INDEX.POSITION` is one change of a commit, and `INDEX` is the commit's end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Cursor {
+pub(in crate::server) struct Cursor {
     version: Version,
     position: Option<usize>,
 }
@@ -47,16 +44,16 @@ impl FromStr for Cursor {
 
 /// Selects the commits to stream.
 #[derive(Clone, Copy)]
-pub(super) struct Replay {
-    pub(super) after: Option<Cursor>,
+pub(in crate::server) struct Replay {
+    pub(in crate::server) after: Option<Cursor>,
     /// Without this and `after`, the stream starts with the next commit.
-    pub(super) since: Option<Timestamp>,
-    pub(super) with_tasks: bool,
+    pub(in crate::server) since: Option<Timestamp>,
+    pub(in crate::server) with_tasks: bool,
 }
 
 impl Replay {
     /// Returns the stored events and then new ones, until `end` completes and no stored event is left.
-    pub(super) async fn start(
+    pub(in crate::server) async fn start(
         self,
         control: &dyn Control,
         end: BoxFuture<'static, ()>,

@@ -5,10 +5,13 @@ use std::{collections::HashSet, sync::Arc};
 use shoal_manager::State;
 use shoal_types::object::kind;
 
-use super::{auth::Caller, backend::Backend};
-use crate::{swarm::Membership, wire::Event};
+use crate::{
+    server::{auth::Caller, backend::Backend},
+    swarm::Membership,
+    wire::Event,
+};
 
-pub(super) struct StackEvents {
+pub(in crate::server) struct StackEvents {
     caller: Caller,
     membership: Arc<dyn Membership>,
     /// The IDs of the stack's objects. Docker's events of swarm objects have no labels, and the event of a removal arrives when
@@ -17,7 +20,7 @@ pub(super) struct StackEvents {
 }
 
 impl StackEvents {
-    pub(super) fn new(backend: &Backend, caller: Caller) -> Self {
+    pub(in crate::server) fn new(backend: &Backend, caller: Caller) -> Self {
         let mut events = Self {
             caller,
             membership: backend.membership.clone(),
@@ -29,7 +32,7 @@ impl StackEvents {
         events
     }
 
-    pub(super) fn contains(&mut self, event: &Event) -> bool {
+    pub(in crate::server) fn contains(&mut self, event: &Event) -> bool {
         if self.caller.stack().is_none() {
             return true;
         }

@@ -13,18 +13,18 @@ use crate::{
     wire::{Event, Map, Time},
 };
 
-pub(super) const SERVICE_NAME: &str = "com.docker.swarm.service.name";
-pub(super) const SERVICE_ID: &str = "com.docker.swarm.service.id";
-pub(super) const NODE_ID: &str = "com.docker.swarm.node.id";
+pub(in crate::server) const SERVICE_NAME: &str = "com.docker.swarm.service.name";
+pub(in crate::server) const SERVICE_ID: &str = "com.docker.swarm.service.id";
+pub(in crate::server) const NODE_ID: &str = "com.docker.swarm.node.id";
 
 /// Returns the events of one commit. As in Docker, tasks and the cluster object have none.
-pub(super) fn of_change(change: &Change) -> Vec<Event> {
+pub(in crate::server) fn of_change(change: &Change) -> Vec<Event> {
     let objects = change.objects.iter().enumerate();
     of_objects(change.version, change.at, objects, false)
 }
 
 /// Returns the events of a commit's changes, which come with their positions in the commit.
-pub(super) fn of_objects<'a>(
+pub(in crate::server) fn of_objects<'a>(
     version: Version,
     at: Timestamp,
     objects: impl Iterator<Item = (usize, &'a ObjectChange)>,
@@ -182,7 +182,7 @@ fn name_of(node: &Node) -> &str {
 }
 
 /// Returns one event for the old leader and one for the new leader. A node that has left the swarm gets no event.
-pub(super) fn leader_changed(
+pub(in crate::server) fn leader_changed(
     state: &shoal_manager::State,
     before: &NodeId,
     after: &NodeId,

@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// Streams the engine's events, and a `reload` event for each change of `info`. An engine has only one listener.
-pub(super) fn stream(
+pub(in crate::server) fn stream(
     engine: &shoal_engine::Engine,
     info: watch::Receiver<NodeInfo>,
 ) -> BoxStream<'static, wire::Event> {
@@ -181,7 +181,7 @@ fn user(subject: &Subject) -> (&'static str, String) {
 }
 
 /// Builds an event of this node. Events of containers and images also have the fields of API versions before 1.22.
-pub(super) fn local_event(
+pub(in crate::server) fn local_event(
     at: Timestamp,
     kind: &str,
     action: &str,
@@ -204,7 +204,7 @@ pub(super) fn local_event(
     event
 }
 
-pub(super) fn new_event(
+pub(in crate::server) fn new_event(
     kind: &str,
     action: &str,
     id: String,

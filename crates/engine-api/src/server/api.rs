@@ -8,13 +8,14 @@ use shoal_types::object::Grant;
 use shoal_web::Site;
 
 use super::{
-    audit::Peer,
-    auth::{Caller, Origin},
+    access::{
+        audit::Peer,
+        auth::{Caller, Origin},
+        token_client::TokenClient,
+    },
     backend::Backend,
     router::Router,
-    routes,
-    token_client::TokenClient,
-    version,
+    routes, version,
 };
 use crate::swarm::BoxDuplex;
 

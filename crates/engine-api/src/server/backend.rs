@@ -10,8 +10,7 @@ use shoal_types::object::LeaseId;
 use tokio::sync::watch;
 
 use super::{
-    audit_log::AuditLog,
-    auth::Caller,
+    access::{audit_log::AuditLog, auth::Caller},
     error::{ApiError, ApiResult},
     events::journal::Journal,
     request_counts::RequestCounts,

@@ -20,8 +20,8 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    access::audit::Peer,
     api::Api,
-    audit::Peer,
     connection_limit::{Connection, Connections},
     first_line::FirstLine,
 };

@@ -33,7 +33,7 @@ use self::{
     merge::{Merge, Source, follow, in_order, with_output},
 };
 use super::{
-    auth::Caller,
+    access::auth::Caller,
     backend::Backend,
     error::{ApiError, ApiResult},
     find,

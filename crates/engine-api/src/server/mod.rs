@@ -3,13 +3,10 @@
 //! A request passes `listen`, `version` and `router`, which looks it up in `routes::table`, authorizes it, and either calls the
 //! handler or forwards the request through `leader_proxy` or `node_proxy`.
 
+mod access;
 mod api;
-mod audit;
-mod audit_log;
-mod auth;
 mod backend;
 mod body;
-mod confinement;
 mod connection_limit;
 mod drain;
 mod engine_errors;
@@ -27,20 +24,17 @@ mod node_proxy;
 mod progress;
 mod proxy;
 mod query;
-mod redact;
 mod request_counts;
 mod route;
 mod router;
 mod routes;
 mod stream;
-mod subject;
-mod token_client;
 mod upgrade;
 mod version;
 
 pub use self::{
+    access::audit::Peer,
     api::Api,
-    audit::Peer,
     backend::Backend,
     listen::{Listener, serve, serve_stream, serve_tokens},
 };

@@ -10,10 +10,12 @@ use futures_util::future::BoxFuture;
 use http::{Method, request::Parts};
 
 use super::{
-    auth::{Caller, Permission},
+    access::{
+        auth::{Caller, Permission},
+        subject::{self, Subject},
+    },
     backend::Backend,
     error::{ApiError, ApiResult},
-    subject::{self, Subject},
 };
 
 /// Selects the node that serves a client's request.

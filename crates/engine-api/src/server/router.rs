@@ -15,15 +15,17 @@ use shoal_types::NodeId;
 use tower::ServiceExt;
 
 use super::{
-    audit::Record,
-    auth::{Caller, Origin},
+    access::{
+        audit::Record,
+        auth::{Caller, Origin},
+        subject::{self, Subject},
+    },
     backend::Backend,
     error::{ApiError, ApiResult},
     leader_proxy::{self, LeaderRequest},
     node_proxy, proxy,
     query::{self, Query},
     route::{Route, Scope},
-    subject::{self, Subject},
 };
 
 /// The route table, ready to serve requests. Cheap to clone.
@@ -306,7 +308,8 @@ fn container_name_with_slash<'a>(method: &Method, path: &'a str) -> Option<&'a s
 mod tests {
     use std::{fs, path::Path};
 
-    use super::{super::auth::Permission, *};
+    use super::*;
+    use crate::server::access::auth::Permission;
 
     #[test]
     fn slashes_in_a_name_are_escaped() {

@@ -22,12 +22,11 @@ use self::{
     swarm_events::{NODE_ID, SERVICE_ID, SERVICE_NAME},
 };
 use super::{
-    auth::Caller,
+    access::{auth::Caller, redact},
     backend::Backend,
     error::{ApiError, ApiResult},
     filters::Filters,
     query::Query,
-    redact,
     routes::images::names::repository,
     stream::response,
     version::ApiVersion,

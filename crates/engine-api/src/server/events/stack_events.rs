@@ -6,7 +6,7 @@ use shoal_manager::State;
 use shoal_types::object::kind;
 
 use crate::{
-    server::{auth::Caller, backend::Backend},
+    server::{access::auth::Caller, backend::Backend},
     swarm::Membership,
     wire::Event,
 };

@@ -14,7 +14,7 @@ use shoal_types::{
 use super::named::{self, Resource};
 use crate::{
     server::{
-        auth::Caller,
+        access::auth::Caller,
         backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},

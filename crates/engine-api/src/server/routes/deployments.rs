@@ -18,7 +18,7 @@ use super::{deployment_record::check_names, services};
 use crate::{
     convert,
     server::{
-        auth::Caller,
+        access::auth::Caller,
         backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},

@@ -12,7 +12,7 @@ use shoal_types::{
 use crate::{
     convert::SpecError,
     server::{
-        auth::Caller,
+        access::auth::Caller,
         backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},

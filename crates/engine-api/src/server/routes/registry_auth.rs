@@ -10,7 +10,7 @@ use shoal_types::{format::FeatureLevel, object::Kind};
 use super::feature_gate;
 use crate::{
     server::{
-        auth::Caller,
+        access::auth::Caller,
         backend::Backend,
         body::{Json, registry_auth},
         error::{ApiError, ApiResult},

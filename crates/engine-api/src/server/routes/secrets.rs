@@ -10,7 +10,7 @@ use super::{deployment_record, named::Resource};
 use crate::{
     convert::{self, SpecError},
     server::{
-        auth::Caller,
+        access::auth::Caller,
         error::{ApiError, ApiResult},
     },
     wire,

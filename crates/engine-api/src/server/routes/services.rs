@@ -24,13 +24,12 @@ use super::{
 use crate::{
     convert,
     server::{
-        auth::Caller,
+        access::{auth::Caller, redact},
         backend::Backend,
         body::{Json, registry_auth},
         error::{ApiError, ApiResult},
         find, names,
         query::Query,
-        redact,
     },
     wire,
 };

@@ -20,7 +20,7 @@ use super::{
 use crate::{
     convert,
     server::{
-        auth::Caller,
+        access::auth::Caller,
         backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},

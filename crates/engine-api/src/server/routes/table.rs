@@ -14,7 +14,10 @@ use super::{
     swarm_router, swarm_volumes, system, tasks, tokens, usage, volumes,
 };
 use crate::server::{
-    auth::Permission::{Admin, Deploy, Exec, Inspect, Read},
+    access::{
+        auth::Permission::{Admin, Deploy, Exec, Inspect, Read},
+        subject::Subject,
+    },
     backend::Backend,
     error::ApiError,
     events, logs,
@@ -25,7 +28,6 @@ use crate::server::{
             Volume,
         },
     },
-    subject::Subject,
 };
 
 macro_rules! routes {

@@ -9,8 +9,13 @@ use shoal_types::object::{NodeState, Task};
 use crate::{
     convert,
     server::{
-        auth::Caller, backend::Backend, body::Json, error::ApiResult, filters::Filters, find,
-        query::Query, redact,
+        access::{auth::Caller, redact},
+        backend::Backend,
+        body::Json,
+        error::ApiResult,
+        filters::Filters,
+        find,
+        query::Query,
     },
     wire,
 };

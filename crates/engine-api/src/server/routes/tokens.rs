@@ -15,7 +15,7 @@ use super::named::validated;
 use crate::{
     convert::{self, SpecError},
     server::{
-        auth::Caller,
+        access::auth::Caller,
         backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},

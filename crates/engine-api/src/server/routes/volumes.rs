@@ -22,7 +22,7 @@ use shoal_types::{
 
 use crate::{
     server::{
-        auth::Caller,
+        access::auth::Caller,
         backend::Backend,
         body::{Json, reader},
         error::{ApiError, ApiResult},

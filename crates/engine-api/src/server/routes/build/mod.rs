@@ -15,7 +15,7 @@ use shoal_engine::clock::now;
 
 use crate::{
     server::{
-        auth::Caller,
+        access::auth::Caller,
         backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},

@@ -11,7 +11,7 @@ use shoal_manager::access::Target;
 use super::streams::{console_size, detach_keys};
 use crate::{
     server::{
-        auth::{Caller, Permission},
+        access::auth::{Caller, Permission},
         backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},

@@ -23,7 +23,11 @@ use super::{
 use crate::{
     convert::{self, set},
     server::{
-        auth::Caller, backend::Backend, body::Json, error::ApiResult, query::Query, redact,
+        access::{auth::Caller, redact},
+        backend::Backend,
+        body::Json,
+        error::ApiResult,
+        query::Query,
         version::ApiVersion,
     },
     wire,

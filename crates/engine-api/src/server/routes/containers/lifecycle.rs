@@ -16,7 +16,7 @@ use shoal_engine::{
 use crate::{
     convert,
     server::{
-        auth::Caller,
+        access::auth::Caller,
         backend::Backend,
         body::{Document, Json},
         error::{ApiError, ApiResult},

@@ -23,7 +23,7 @@ use tokio::{
 use super::exec_drain::until;
 use crate::{
     server::{
-        auth::{Caller, Permission},
+        access::auth::{Caller, Permission},
         backend::Backend,
         body::read,
         error::{ApiError, ApiResult},

@@ -22,7 +22,7 @@ use super::names::{check_target, familiar, repository, with_tag};
 use crate::{
     convert,
     server::{
-        auth::Caller,
+        access::auth::Caller,
         backend::Backend,
         body::{Json, reader},
         engine_errors::tag_error,

@@ -24,7 +24,7 @@ use self::names::{check_platform, check_target, familiar, with_tag};
 use crate::{
     convert,
     server::{
-        auth::Caller,
+        access::auth::Caller,
         backend::Backend,
         body::Json,
         engine_errors::{remove_error, tag_error},

@@ -7,7 +7,7 @@ use shoal_types::text::error_chain;
 
 use crate::{
     server::{
-        auth::Caller,
+        access::auth::Caller,
         backend::Backend,
         body::{Json, reader},
         error::{ApiError, ApiResult},

@@ -15,7 +15,7 @@ use super::{
 use crate::{
     convert,
     server::{
-        auth::Caller,
+        access::auth::Caller,
         backend::Backend,
         body::{Json, reader, registry_auth},
         engine_errors::{failed, pull_error, resolve_error},

@@ -26,7 +26,7 @@ use super::{
 use crate::{
     convert,
     server::{
-        auth::Caller,
+        access::auth::Caller,
         backend::Backend,
         body::{Json, read},
         error::{ApiError, ApiResult},

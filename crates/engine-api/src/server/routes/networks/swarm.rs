@@ -23,7 +23,7 @@ use super::view::{ListFilter, PruneFilter};
 use crate::{
     convert,
     server::{
-        auth::Caller,
+        access::auth::Caller,
         backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},

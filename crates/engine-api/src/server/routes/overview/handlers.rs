@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     server::{
-        auth::Caller,
+        access::auth::Caller,
         backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},

@@ -12,14 +12,18 @@ use shoal_types::object::kind;
 use super::{
     audit_log::{AuditLog, LogFile},
     auth::{Caller, Origin, Permission},
-    backend::Backend,
-    body,
-    error::{ApiError, ApiResult},
-    find,
-    query::Query,
-    route::Route,
 };
-use crate::wire::{AccessToken, AuditEntry, json};
+use crate::{
+    server::{
+        backend::Backend,
+        body,
+        error::{ApiError, ApiResult},
+        find,
+        query::Query,
+        route::Route,
+    },
+    wire::{AccessToken, AuditEntry, json},
+};
 
 /// The maximum length of an object's name in an entry, in characters.
 const MAX_OBJECT: usize = 256;
@@ -35,7 +39,7 @@ pub enum Peer {
 }
 
 /// A request that is recorded when it is answered, if it is an action or gets denied.
-pub(super) struct Record {
+pub(in crate::server) struct Record {
     log: Arc<AuditLog>,
     entry: AuditEntry,
     is_action: bool,
@@ -46,7 +50,7 @@ impl Record {
     ///
     /// A token's action is recorded before it has any effect, and refused if that fails. Clients without a token are never refused,
     /// so that an administrator can repair the node.
-    pub(super) async fn begin(
+    pub(in crate::server) async fn begin(
         backend: &Backend,
         route: &Route,
         caller: &Caller,
@@ -102,7 +106,7 @@ impl Record {
     }
 
     /// Records the outcome. The request has had its effect, so its response does not wait for the write.
-    pub(super) async fn finish(self, status: StatusCode) {
+    pub(in crate::server) async fn finish(self, status: StatusCode) {
         let file = match status {
             _ if self.is_action => LogFile::ACTIONS,
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => LogFile::DENIALS,

@@ -3,7 +3,8 @@
 use http::StatusCode;
 use shoal_manager::{Confinement, Refusal};
 
-use super::{auth::Caller, error::ApiError};
+use super::auth::Caller;
+use crate::server::error::ApiError;
 
 impl Caller {
     /// Returns the limits on the objects that the caller stores. Only an administrator has none.

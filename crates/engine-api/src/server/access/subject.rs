@@ -12,20 +12,22 @@ use shoal_types::{
     spec::stack_of,
 };
 
-use super::{
-    auth::{Caller, Permission},
-    backend::Backend,
-    error::{ApiError, ApiResult},
-    find, node_proxy,
+use super::auth::{Caller, Permission};
+use crate::{
+    server::{
+        backend::Backend,
+        error::{ApiError, ApiResult},
+        find, node_proxy,
+    },
+    wire::Map,
 };
-use crate::wire::Map;
 
 /// The length of a container ID in tables.
 const SHORT_ID: usize = 12;
 
 /// The data that a route reads or changes. It decides whether a caller that is limited to one stack may use the route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Subject {
+pub(in crate::server) enum Subject {
     /// Data of any stack. This is the default.
     AllStacks,
     /// No data of any stack.
@@ -44,7 +46,7 @@ pub(super) enum Subject {
 
 impl Subject {
     /// Returns the target to authorize before the request's object is resolved.
-    pub(super) fn target(self) -> Target<'static> {
+    pub(in crate::server) fn target(self) -> Target<'static> {
         match self {
             Self::AllStacks => Target::Cluster,
             _ => Target::Own,
@@ -52,7 +54,7 @@ impl Subject {
     }
 
     /// Returns whether [`check_stored`] applies.
-    pub(super) fn is_stored(self) -> bool {
+    pub(in crate::server) fn is_stored(self) -> bool {
         matches!(
             self,
             Self::Service | Self::Task | Self::Network | Self::Secret | Self::Config
@@ -64,7 +66,7 @@ impl Subject {
 ///
 /// That includes the objects whose ID starts with `reference`. Otherwise a caller could give its own object such a name, and
 /// remove it between this check and the handler's lookup.
-pub(super) fn check_stored(
+pub(in crate::server) fn check_stored(
     state: &State,
     caller: &Caller,
     permission: Permission,
@@ -136,7 +138,7 @@ fn each_named<K: NamedKind>(
 /// Fails unless `reference` names a container, or an exec process in a container, of a task that the caller may access.
 ///
 /// The receiving manager decides, because a worker does not know the labels of services. `reference` is not unescaped.
-pub(super) async fn check_container(
+pub(in crate::server) async fn check_container(
     backend: &Backend,
     caller: &Caller,
     permission: Permission,
@@ -183,7 +185,7 @@ pub(super) async fn check_container(
 
 /// Fails if a container of this node mounts a volume that gives more access than its task's spec shows. The node has not checked
 /// the volumes of a task that an administrator stored.
-pub(super) async fn check_volumes(
+pub(in crate::server) async fn check_volumes(
     backend: &Backend,
     caller: &Caller,
     reference: &str,

@@ -23,11 +23,9 @@ use tokio::{
 };
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
-use super::{
-    auth::{Caller, Origin},
-    error::{ApiError, ApiResult},
-};
+use super::auth::{Caller, Origin};
 use crate::{
+    server::error::{ApiError, ApiResult},
     swarm::{BoxDuplex, Membership},
     wire::AccessToken,
 };
@@ -37,12 +35,12 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a follower waits for an unknown token, which the leader may have just created.
 const REPLICATION_DELAY: Duration = Duration::from_millis(200);
 
-pub(super) struct TokenClient {
+pub(in crate::server) struct TokenClient {
     membership: Arc<dyn Membership>,
     /// The digests of the valid tokens that the connection has used.
     digests: Mutex<Vec<[u8; 32]>>,
     /// Whether `digests` has an entry.
-    pub(super) authenticated: Arc<AtomicBool>,
+    pub(in crate::server) authenticated: Arc<AtomicBool>,
     /// The connection, until it is closed. It is kept here because an exec without input or output never polls it.
     io: Mutex<Option<BoxDuplex>>,
     ended: CancellationToken,
@@ -50,7 +48,10 @@ pub(super) struct TokenClient {
 
 impl TokenClient {
     /// Returns the client, and the stream on which it must be served.
-    pub(super) fn open(membership: Arc<dyn Membership>, io: BoxDuplex) -> (Arc<Self>, BoxDuplex) {
+    pub(in crate::server) fn open(
+        membership: Arc<dyn Membership>,
+        io: BoxDuplex,
+    ) -> (Arc<Self>, BoxDuplex) {
         let client = Arc::new(Self {
             membership,
             digests: Mutex::default(),
@@ -66,7 +67,7 @@ impl TokenClient {
         (client, Box::new(io))
     }
 
-    pub(super) async fn authenticate(self: &Arc<Self>, headers: &HeaderMap) -> Caller {
+    pub(in crate::server) async fn authenticate(self: &Arc<Self>, headers: &HeaderMap) -> Caller {
         let found = async {
             let digest = bearer(headers)?.digest();
             if let Ok(token) = self.find(&digest) {

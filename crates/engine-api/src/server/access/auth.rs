@@ -21,15 +21,17 @@ use shoal_types::{
     spec::stack_of,
 };
 
-use super::error::{ApiError, ApiResult};
-use crate::wire::Map;
+use crate::{
+    server::error::{ApiError, ApiResult},
+    wire::Map,
+};
 
 /// The caller of a forwarded request, as JSON in base64. Without this header, the caller is an admin without a token.
 const IDENTITY: HeaderName = HeaderName::from_static("x-shoal-identity");
 
 /// Where a request comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Origin {
+pub(in crate::server) enum Origin {
     /// A client of one of this node's API listeners.
     Client,
     /// A manager that forwards a client's request. The cluster port has verified its certificate.
@@ -52,18 +54,18 @@ struct TokenUsed {
 /// The sender of a request. The router adds it to every request, and handlers take it as an argument.
 #[derive(Debug, Clone)]
 pub(crate) struct Caller {
-    pub(super) origin: Origin,
+    pub(in crate::server) origin: Origin,
     identity: Arc<Identity>,
     /// Set if authentication failed. The router returns this error for every route.
     failure: Option<Arc<ApiError>>,
 }
 
 impl Caller {
-    pub(super) fn new(origin: Origin, grant: Grant) -> Self {
+    pub(in crate::server) fn new(origin: Origin, grant: Grant) -> Self {
         Self::of(origin, Identity { grant, token: None })
     }
 
-    pub(super) fn with_token(token: &Token) -> Self {
+    pub(in crate::server) fn with_token(token: &Token) -> Self {
         let identity = Identity {
             grant: token.body.grant.clone(),
             token: Some(TokenUsed {
@@ -75,7 +77,7 @@ impl Caller {
         Self::of(Origin::Client, identity)
     }
 
-    pub(super) fn unauthenticated(origin: Origin, error: ApiError) -> Self {
+    pub(in crate::server) fn unauthenticated(origin: Origin, error: ApiError) -> Self {
         Self {
             failure: Some(Arc::new(error)),
             ..Self::new(origin, Grant::DISCOVER)
@@ -91,7 +93,7 @@ impl Caller {
     }
 
     /// Returns the caller that a manager has named in a forwarded request.
-    pub(super) fn forwarded(headers: &HeaderMap) -> Option<Self> {
+    pub(in crate::server) fn forwarded(headers: &HeaderMap) -> Option<Self> {
         let json = BASE64_STANDARD.decode(headers.get(IDENTITY)?.as_bytes());
         let identity = json
             .ok()
@@ -106,7 +108,7 @@ impl Caller {
 
     /// Replaces the credentials in `headers` with this caller's identity, so that a forwarded request has no more access than
     /// the caller, and no token reaches another node.
-    pub(super) fn sign(&self, headers: &mut HeaderMap) {
+    pub(in crate::server) fn sign(&self, headers: &mut HeaderMap) {
         headers.remove(header::AUTHORIZATION);
         headers.remove(IDENTITY);
         if self.is_admin() && self.identity.token.is_none() {
@@ -186,7 +188,7 @@ impl Caller {
     }
 
     /// Fails if the caller's token is not in `state`. The manager that authenticated the caller may have missed the revocation.
-    pub(super) fn check_revocation(&self, state: &State) -> ApiResult<()> {
+    pub(in crate::server) fn check_revocation(&self, state: &State) -> ApiResult<()> {
         let Some(token) = &self.identity.token else {
             return Ok(());
         };

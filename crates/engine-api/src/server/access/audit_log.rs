@@ -24,18 +24,18 @@ const MAX_QUEUED: usize = 1024;
 
 /// A file and its size limit. When it reaches the limit, it replaces the previous generation, `NAME.1`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct LogFile {
+pub(in crate::server) struct LogFile {
     name: &'static str,
     limit: u64,
 }
 
 impl LogFile {
-    pub(super) const ACTIONS: Self = Self {
+    pub(in crate::server) const ACTIONS: Self = Self {
         name: "actions.log",
         limit: 16 << 20,
     };
     /// Denials have their own file, so that a client without access cannot displace the record of changes.
-    pub(super) const DENIALS: Self = Self {
+    pub(in crate::server) const DENIALS: Self = Self {
         name: "denials.log",
         limit: 4 << 20,
     };
@@ -56,7 +56,7 @@ pub(crate) struct AuditLog {
 }
 
 impl AuditLog {
-    pub(super) fn new(directory: PathBuf) -> Self {
+    pub(in crate::server) fn new(directory: PathBuf) -> Self {
         Self {
             directory,
             is_failing: Mutex::new(false),
@@ -65,13 +65,17 @@ impl AuditLog {
     }
 
     /// Appends `entry`, and returns whether that succeeded.
-    pub(super) async fn append(self: Arc<Self>, file: LogFile, entry: AuditEntry) -> bool {
+    pub(in crate::server) async fn append(
+        self: Arc<Self>,
+        file: LogFile,
+        entry: AuditEntry,
+    ) -> bool {
         let append = move || self.write_or_log(&mut self.is_failing.lock(), file, &[entry]);
         spawn_blocking(append).await.unwrap_or(false)
     }
 
     /// Queues `entry` for the next batch. This waits only if the queue is full.
-    pub(super) async fn enqueue(self: Arc<Self>, file: LogFile, entry: AuditEntry) {
+    pub(in crate::server) async fn enqueue(self: Arc<Self>, file: LogFile, entry: AuditEntry) {
         let queued = {
             let mut queue = self.queue.lock();
             queue.push((file, entry));
@@ -145,7 +149,7 @@ impl AuditLog {
     }
 
     /// Returns the newest `count` entries that are `wanted`, oldest first. The last line of a request replaces its first. This blocks.
-    pub(super) fn read(
+    pub(in crate::server) fn read(
         &self,
         count: usize,
         wanted: &dyn Fn(&AuditEntry) -> bool,

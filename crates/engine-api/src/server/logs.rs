@@ -37,8 +37,8 @@ use super::{
     backend::Backend,
     error::{ApiError, ApiResult},
     find,
+    forward::leader_proxy::LeaderRequest,
     hijack::media_type,
-    leader_proxy::LeaderRequest,
     query::Query,
     stream::response,
 };

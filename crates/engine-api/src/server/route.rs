@@ -35,7 +35,7 @@ pub(super) enum Scope {
     /// The leader, even for reads, because only the leader is connected to the agents.
     Leader,
     /// The receiving node runs this handler. It can forward the request to the leader's handler through the
-    /// [`LeaderRequest`](super::leader_proxy::LeaderRequest) request extension.
+    /// [`LeaderRequest`](super::forward::leader_proxy::LeaderRequest) request extension.
     NodeAndCluster(Handler),
 }
 

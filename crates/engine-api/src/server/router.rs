@@ -22,8 +22,10 @@ use super::{
     },
     backend::Backend,
     error::{ApiError, ApiResult},
-    leader_proxy::{self, LeaderRequest},
-    node_proxy, proxy,
+    forward::{
+        leader_proxy::{self, LeaderRequest},
+        node_proxy, proxy,
+    },
     query::{self, Query},
     route::{Route, Scope},
 };

@@ -17,7 +17,8 @@ use crate::{
     server::{
         backend::Backend,
         error::{ApiError, ApiResult},
-        find, node_proxy,
+        find,
+        forward::node_proxy,
     },
     wire::Map,
 };

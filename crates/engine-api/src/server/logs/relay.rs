@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio_util::io::StreamReader;
 
 use crate::{
-    server::{proxy, stream::response},
+    server::{forward::proxy, stream::response},
     swarm::{BoxDuplex, Forward, LogRecords, Membership, Result, SwarmError, SwarmState},
     wire::{ErrorBody, json},
 };

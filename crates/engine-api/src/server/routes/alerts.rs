@@ -18,7 +18,7 @@ use crate::{
         body::Json,
         error::{ApiError, ApiResult},
         find,
-        leader_proxy::LeaderRequest,
+        forward::leader_proxy::LeaderRequest,
     },
     wire,
 };

@@ -16,7 +16,8 @@ use shoal_types::{
 use super::route_labels;
 use crate::{
     server::{
-        backend::Backend, body::Json, error::ApiResult, leader_proxy::LeaderRequest, query::Query,
+        backend::Backend, body::Json, error::ApiResult, forward::leader_proxy::LeaderRequest,
+        query::Query,
     },
     swarm::ControlError,
     wire::{self, json},

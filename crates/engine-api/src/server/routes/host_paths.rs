@@ -25,7 +25,7 @@ use crate::{
         backend::Backend,
         body::Json,
         error::{ApiError, ApiResult},
-        node_proxy,
+        forward::node_proxy,
     },
     wire,
 };

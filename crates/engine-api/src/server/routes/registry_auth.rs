@@ -15,7 +15,7 @@ use crate::{
         body::{Json, registry_auth},
         error::{ApiError, ApiResult},
         find,
-        leader_proxy::LeaderRequest,
+        forward::leader_proxy::LeaderRequest,
         query::Query,
     },
     wire,

@@ -27,7 +27,7 @@ use crate::{
         body::{Json, reader},
         error::{ApiError, ApiResult},
         filters::matches,
-        node_proxy::{VOLUME_EPOCH, VOLUME_STACK},
+        forward::node_proxy::{VOLUME_EPOCH, VOLUME_STACK},
         query::Query,
         version::ApiVersion,
     },

@@ -30,7 +30,7 @@ use crate::{
         backend::Backend,
         body::{Json, read},
         error::{ApiError, ApiResult},
-        leader_proxy::{LeaderRequest, is_short},
+        forward::leader_proxy::{LeaderRequest, is_short},
         query::Query,
         router::Router,
         routes::{containers::network_members, feature_gate},

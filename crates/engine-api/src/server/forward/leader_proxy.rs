@@ -25,14 +25,16 @@ use rand::RngExt;
 use tokio::time::{Duration, Instant, sleep, timeout};
 use tokio_util::io::InspectWriter;
 
-use super::{
-    backend::Backend,
-    body::{BODY_LIMIT, read},
-    error::{ApiError, ApiResult, NotLeader},
-    proxy,
-    route::{Handler, Route, Scope},
+use super::proxy;
+use crate::{
+    server::{
+        backend::Backend,
+        body::{BODY_LIMIT, read},
+        error::{ApiError, ApiResult, NotLeader},
+        route::{Handler, Route, Scope},
+    },
+    swarm::{BoxDuplex, ControlError, Forward, SwarmError},
 };
-use crate::swarm::{BoxDuplex, ControlError, Forward, SwarmError};
 
 /// The response header that reports that this manager is not the leader and that the request had no effect.
 const NOT_LEADER: HeaderName = HeaderName::from_static("x-shoal-not-leader");
@@ -70,7 +72,7 @@ impl Attempt {
 }
 
 impl LeaderRequest {
-    pub(super) async fn read(
+    pub(in crate::server) async fn read(
         backend: &Backend,
         route: &Route,
         request: Request,
@@ -87,7 +89,7 @@ impl LeaderRequest {
     }
 
     /// Returns a copy of the client's request.
-    pub(super) fn request(&self) -> Request {
+    pub(in crate::server) fn request(&self) -> Request {
         Request::from_parts(self.parts.clone(), self.body.clone().into())
     }
 
@@ -199,7 +201,7 @@ impl LeaderRequest {
 }
 
 /// Serves a cluster request that another manager has forwarded. Sets [`NOT_LEADER`] if the sender should retry.
-pub(super) async fn serve_forwarded(
+pub(in crate::server) async fn serve_forwarded(
     backend: &Backend,
     handler: &Handler,
     request: Request,

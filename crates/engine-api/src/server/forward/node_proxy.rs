@@ -12,32 +12,36 @@ use shoal_types::{
     object::{Task, TaskSlot},
 };
 
-use super::{
-    backend::Backend,
-    error::{ApiError, ApiResult},
-    find,
-    proxy::{self, ON_NODE},
+use super::proxy::{self, ON_NODE};
+use crate::{
+    server::{
+        backend::Backend,
+        error::{ApiError, ApiResult},
+        find,
+    },
+    swarm::{BoxDuplex, Forward, SwarmState},
 };
-use crate::swarm::{BoxDuplex, Forward, SwarmState};
 
 /// The epoch that a node's copy of a volume must have to be exported.
-pub(super) const VOLUME_EPOCH: HeaderName = HeaderName::from_static("x-shoal-volume-epoch");
+pub(in crate::server) const VOLUME_EPOCH: HeaderName =
+    HeaderName::from_static("x-shoal-volume-epoch");
 
 /// The stack whose label an imported volume gets.
-pub(super) const VOLUME_STACK: HeaderName = HeaderName::from_static("x-shoal-volume-stack");
+pub(in crate::server) const VOLUME_STACK: HeaderName =
+    HeaderName::from_static("x-shoal-volume-stack");
 
 /// An exec ID starts with this many characters of its container's ID.
 const EXEC_ID_PREFIX: usize = 32;
 
 /// A task's container and its node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Location {
-    pub(super) node: NodeId,
-    pub(super) container: ContainerId,
+pub(in crate::server) struct Location {
+    pub(in crate::server) node: NodeId,
+    pub(in crate::server) container: ContainerId,
 }
 
 /// Finds a task's container on another node. Returns `None` if this node should serve the request.
-pub(super) async fn locate(backend: &Backend, reference: &str) -> Option<Location> {
+pub(in crate::server) async fn locate(backend: &Backend, reference: &str) -> Option<Location> {
     if backend.engine.find_standalone(reference).is_ok() {
         return None;
     }
@@ -53,13 +57,13 @@ pub(super) async fn locate(backend: &Backend, reference: &str) -> Option<Locatio
 }
 
 /// Like [`locate`], for the container of an exec process.
-pub(super) async fn locate_exec(backend: &Backend, id: &str) -> Option<Location> {
+pub(in crate::server) async fn locate_exec(backend: &Backend, id: &str) -> Option<Location> {
     locate(backend, id.get(..EXEC_ID_PREFIX)?).await
 }
 
 /// Returns the other node that serves a request for the volume `name`: `requested`, or else the volume's home, or else the
 /// node that has it. Returns `None` if this node should serve the request.
-pub(super) async fn locate_volume(
+pub(in crate::server) async fn locate_volume(
     backend: &Backend,
     name: &str,
     requested: &str,
@@ -116,7 +120,10 @@ pub(super) async fn locate_volume(
 }
 
 /// Finds the node `reference`. Returns `None` if it is empty or names this node.
-pub(super) fn locate_node(backend: &Backend, reference: &str) -> ApiResult<Option<NodeId>> {
+pub(in crate::server) fn locate_node(
+    backend: &Backend,
+    reference: &str,
+) -> ApiResult<Option<NodeId>> {
     if reference.is_empty() {
         return Ok(None);
     }
@@ -129,7 +136,11 @@ pub(super) fn locate_node(backend: &Backend, reference: &str) -> ApiResult<Optio
 }
 
 /// Sets [`VOLUME_EPOCH`] if the request is for the current data of a volume that has some.
-pub(super) fn require_current_copy(backend: &Backend, name: &str, headers: &mut HeaderMap) {
+pub(in crate::server) fn require_current_copy(
+    backend: &Backend,
+    name: &str,
+    headers: &mut HeaderMap,
+) {
     if let Some(control) = backend.membership.control()
         && let Some(volume) = control.local_state().volume(name)
         && volume.body.has_data
@@ -139,7 +150,7 @@ pub(super) fn require_current_copy(backend: &Backend, name: &str, headers: &mut 
 }
 
 /// Sets [`VOLUME_STACK`] if the volume belongs to a stack. A worker does not know the services.
-pub(super) fn add_volume_stack(backend: &Backend, name: &str, headers: &mut HeaderMap) {
+pub(in crate::server) fn add_volume_stack(backend: &Backend, name: &str, headers: &mut HeaderMap) {
     if let Some(control) = backend.membership.control()
         && let Some(stack) = volume_owner(&control.local_state(), name)
         && let Ok(stack) = stack.try_into()
@@ -178,7 +189,7 @@ fn is_named(task: &Task, reference: &str) -> bool {
 }
 
 /// Forwards a client's request to `node`, through the leader.
-pub(super) async fn forward(
+pub(in crate::server) async fn forward(
     backend: &Backend,
     node: NodeId,
     request: Request,
@@ -191,12 +202,12 @@ pub(super) async fn forward(
 }
 
 /// Returns the node that the leader should forward this request to, if the sending manager named one.
-pub(super) fn target(headers: &HeaderMap) -> Option<NodeId> {
+pub(in crate::server) fn target(headers: &HeaderMap) -> Option<NodeId> {
     headers.get(ON_NODE)?.to_str().ok()?.parse().ok()
 }
 
 /// Forwards a request from the leader to `node`.
-pub(super) async fn send_to_node(
+pub(in crate::server) async fn send_to_node(
     backend: &Backend,
     node: NodeId,
     request: Request,

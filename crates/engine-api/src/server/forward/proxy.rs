@@ -12,10 +12,10 @@ use hyper_util::rt::TokioIo;
 use shoal_types::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite, copy_bidirectional};
 
-use super::version::{ApiVersion, CLIENT_VERSION, COMMON};
+use crate::server::version::{ApiVersion, CLIENT_VERSION, COMMON};
 
 /// Set by a manager to ask the leader to forward the request to the named node.
-pub(super) const ON_NODE: HeaderName = HeaderName::from_static("x-shoal-node");
+pub(in crate::server) const ON_NODE: HeaderName = HeaderName::from_static("x-shoal-node");
 
 /// Headers that describe one connection (RFC 9110, 7.6.1) or the framing of a body.
 const HOP_BY_HOP: [HeaderName; 8] = [
@@ -32,7 +32,7 @@ const HOP_BY_HOP: [HeaderName; 8] = [
 /// Sends `request` over `stream` and returns the response as soon as its head has arrived.
 ///
 /// [`ON_NODE`] is set to `on_node`; a value from the client is never forwarded.
-pub(super) async fn send(
+pub(in crate::server) async fn send(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     request: Request,
     on_node: Option<NodeId>,
@@ -121,7 +121,7 @@ fn versioned(uri: &Uri, version: Option<&ApiVersion>) -> Uri {
 }
 
 /// Returns `path`, which must be escaped already, with the query of `uri`.
-pub(super) fn with_path(uri: &Uri, path: &str) -> Uri {
+pub(in crate::server) fn with_path(uri: &Uri, path: &str) -> Uri {
     let target = match uri.query() {
         Some(query) => format!("{path}?{query}"),
         None => path.to_owned(),
@@ -131,7 +131,8 @@ pub(super) fn with_path(uri: &Uri, path: &str) -> Uri {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::version::MAX, *};
+    use super::*;
+    use crate::server::version::MAX;
 
     #[test]
     fn a_forwarded_request_keeps_its_query_and_has_a_version_that_older_nodes_accept() {

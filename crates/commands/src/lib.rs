@@ -22,6 +22,7 @@ mod config;
 mod container;
 mod context;
 mod credentials;
+mod deploy;
 pub mod error;
 mod error_hints;
 mod image;
@@ -165,7 +166,7 @@ async fn run(session: &Session, command: TopCommand) -> Result {
         TopCommand::System(command) => system::run(session, command).await,
         TopCommand::Token(command) => token::run(session, command).await,
         TopCommand::Volume(command) => volume::run(session, command).await,
-        TopCommand::Deploy(args) => Box::pin(stack::project::run(session, &args)).await,
+        TopCommand::Deploy(args) => Box::pin(deploy::run(session, &args)).await,
         TopCommand::Audit(args) => audit::run(session, args).await,
         TopCommand::Doctor {
             containers: true,

@@ -135,7 +135,7 @@ pub(crate) enum TopCommand {
         shell: Shell,
     },
     /// Build and deploy the Compose project in the working directory
-    Deploy(crate::stack::project::DeployArgs),
+    Deploy(crate::deploy::DeployArgs),
     /// Check that this node's kernel configuration matches the cluster state
     Doctor {
         /// Instead, run containers on every node to test names, firewalls and networks

@@ -18,7 +18,7 @@ use crate::{object, output::printable, template::truth};
 
 /// Describes what is new in `new`: its differences from `old`, or the routes and ports of a service
 /// that does not exist yet.
-pub(super) fn describe(
+pub(crate) fn describe(
     old: Option<&ServiceSpec>,
     new: &ServiceSpec,
     networks: &[NetworkInspect],
@@ -34,7 +34,7 @@ pub(super) fn describe(
 }
 
 /// Returns where a published port of `spec` accepts connections, such as "on every node".
-pub(super) fn port_scope(spec: &ServiceSpec, port: &PortConfig) -> String {
+pub(crate) fn port_scope(spec: &ServiceSpec, port: &PortConfig) -> String {
     let addresses = container_options::port_addresses(spec, port);
     let is_everywhere = addresses
         .iter()
@@ -105,13 +105,13 @@ fn changed_files(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
     lines
 }
 
-pub(super) fn mounts(spec: &ServiceSpec) -> &[Mount] {
+pub(crate) fn mounts(spec: &ServiceSpec) -> &[Mount] {
     let container = spec.task_template.container_spec.as_ref();
     container.map_or(&[], |container| &container.mounts)
 }
 
 /// Returns whether `mount` is a named volume or a writable path of the host.
-pub(super) fn holds_data(mount: &Mount) -> bool {
+pub(crate) fn holds_data(mount: &Mount) -> bool {
     match mount.kind.as_str() {
         "volume" => !mount.source.is_empty(),
         "bind" => !mount.read_only,
@@ -120,13 +120,13 @@ pub(super) fn holds_data(mount: &Mount) -> bool {
 }
 
 /// Returns whether `mount` has files that travel with the deployment.
-pub(super) fn is_shipped(mount: &Mount) -> bool {
+pub(crate) fn is_shipped(mount: &Mount) -> bool {
     let mut options = mount.volume_options.iter();
     mount.source.is_empty() && options.any(|options| options.labels.contains_key(PATH_LABEL))
 }
 
 /// Whether `old` needs no update to reach `spec`. An update with the same spec resumes a paused rollout and runs a job again.
-pub(super) fn is_current(old: &Service, spec: &ServiceSpec, networks: &[NetworkInspect]) -> bool {
+pub(crate) fn is_current(old: &Service, spec: &ServiceSpec, networks: &[NetworkInspect]) -> bool {
     let state = old.update_status.as_ref().map(|status| &*status.state);
     !matches!(state, Some("paused" | "rollback_paused"))
         && !spec.runs_when_updated()
@@ -134,7 +134,7 @@ pub(super) fn is_current(old: &Service, spec: &ServiceSpec, networks: &[NetworkI
 }
 
 /// Whether an update from the stored spec `old` to `new` would have no effect.
-pub(super) fn is_same(old: &ServiceSpec, new: &ServiceSpec, networks: &[NetworkInspect]) -> bool {
+pub(crate) fn is_same(old: &ServiceSpec, new: &ServiceSpec, networks: &[NetworkInspect]) -> bool {
     let [old, new] = [old, new].map(|spec| normalized(with_network_names(spec.clone(), networks)));
     old == new
 }

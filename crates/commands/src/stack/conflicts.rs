@@ -8,7 +8,7 @@ use shoal_types::spec::{Cidr, NetworkSpec};
 use super::{desired::Desired, plan::Existing};
 
 /// Returns the reasons why the cluster would refuse parts of the stack. `all` holds every service in the cluster.
-pub(super) fn find(desired: &Desired, existing: &Existing, all: &[Service]) -> Vec<String> {
+pub(crate) fn find(desired: &Desired, existing: &Existing, all: &[Service]) -> Vec<String> {
     let mut found = Vec::new();
     for config in &desired.configs {
         let mut old = existing.configs.iter().map(|old| &old.spec);
@@ -50,7 +50,7 @@ pub(super) fn find(desired: &Desired, existing: &Existing, all: &[Service]) -> V
 }
 
 /// Returns a warning for each existing network that differs from its definition.
-pub(super) fn networks(desired: &[NetworkCreate], existing: &[NetworkInspect]) -> Vec<String> {
+pub(crate) fn networks(desired: &[NetworkCreate], existing: &[NetworkInspect]) -> Vec<String> {
     let differs = |new: &NetworkCreate| {
         let old = existing.iter().find(|old| old.name == new.name)?;
         let is_new = |subnet: &str| subnets(&old.ipam).all(|known| !is_same_subnet(known, subnet));

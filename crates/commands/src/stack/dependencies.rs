@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The dependencies of each service. Every dependency must also be a key.
-pub(super) type Graph<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
+pub(crate) type Graph<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
 /// Services that depend on each other. Each one depends on the next, and the last is the first again.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Cycle<'a>(pub(super) Vec<&'a str>);
+pub(crate) struct Cycle<'a>(pub(super) Vec<&'a str>);
 
 /// Groups the services into waves, each sorted by name. A service is in the first wave after all of its dependencies, so
 /// that a slow dependency delays as few services as possible. The dependencies in the returned cycles are ignored.
-pub(super) fn waves(mut graph: Graph<'_>) -> (Vec<Vec<&str>>, Vec<Cycle<'_>>) {
+pub(crate) fn waves(mut graph: Graph<'_>) -> (Vec<Vec<&str>>, Vec<Cycle<'_>>) {
     let mut dependants: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     let mut wave = Vec::new();
     for (&service, dependencies) in &graph {
@@ -52,7 +52,7 @@ pub(super) fn waves(mut graph: Graph<'_>) -> (Vec<Vec<&str>>, Vec<Cycle<'_>>) {
 
 impl<'a> Cycle<'a> {
     /// Returns each service with its dependency.
-    pub(super) fn edges(&self) -> impl Iterator<Item = (&'a str, &'a str)> {
+    pub(crate) fn edges(&self) -> impl Iterator<Item = (&'a str, &'a str)> {
         self.0.windows(2).map(|pair| (pair[0], pair[1]))
     }
 }

@@ -52,7 +52,7 @@ pub(crate) struct DeployArgs {
     stack: Option<String>,
 }
 
-pub(super) async fn run(session: &Session, args: &DeployArgs) -> Result {
+pub(crate) async fn run(session: &Session, args: &DeployArgs) -> Result {
     let given = args.stack.as_deref();
     if let Some(name) = given {
         Stack::checked(name)?;
@@ -143,7 +143,7 @@ pub(super) async fn run(session: &Session, args: &DeployArgs) -> Result {
 }
 
 /// The stack's name is a prefix of service and network names, so it must follow their rules.
-pub(super) fn check_new_name(stack: &str) -> Result {
+pub(crate) fn check_new_name(stack: &str) -> Result {
     let is_inner = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
     if stack.chars().all(is_inner) && stack.starts_with(|c: char| c.is_ascii_alphanumeric()) {
         return Ok(());
@@ -153,14 +153,14 @@ pub(super) fn check_new_name(stack: &str) -> Result {
     )))
 }
 
-pub(super) struct Deployment<'a> {
-    pub(super) api: &'a Client,
-    pub(super) stack: Stack<'a>,
-    pub(super) desired: Desired,
+pub(crate) struct Deployment<'a> {
+    pub(crate) api: &'a Client,
+    pub(crate) stack: Stack<'a>,
+    pub(crate) desired: Desired,
 }
 
 impl Deployment<'_> {
-    pub(super) async fn existing(&self) -> Result<Existing> {
+    pub(crate) async fn existing(&self) -> Result<Existing> {
         let own = self.stack.filters();
         Ok(Existing {
             networks: self.api.networks(&Filters::default()).await?,
@@ -186,7 +186,7 @@ impl Deployment<'_> {
     }
 
     /// Fails if the deployment would stop halfway.
-    pub(super) async fn check(&self, existing: &Existing) -> Result {
+    pub(crate) async fn check(&self, existing: &Existing) -> Result {
         self.check_external_networks().await?;
         // Docker and older releases store the labels without effect.
         if self.desired.routes().next().is_some()

@@ -22,43 +22,43 @@ use crate::{
 };
 
 #[derive(Debug, Default)]
-pub(super) struct Desired {
-    pub(super) networks: Vec<NetworkCreate>,
+pub(crate) struct Desired {
+    pub(crate) networks: Vec<NetworkCreate>,
     /// The names of the networks that must already exist.
-    pub(super) external: Vec<String>,
-    pub(super) secrets: Vec<SecretSpec>,
-    pub(super) configs: Vec<SecretSpec>,
+    pub(crate) external: Vec<String>,
+    pub(crate) secrets: Vec<SecretSpec>,
+    pub(crate) configs: Vec<SecretSpec>,
     /// In the order of deployment.
-    pub(super) services: Vec<DesiredService>,
+    pub(crate) services: Vec<DesiredService>,
 }
 
 /// A service whose secrets and configs have not been resolved to IDs yet.
 #[derive(Debug, Default)]
-pub(super) struct DesiredService {
-    pub(super) spec: ServiceSpec,
-    pub(super) secrets: Vec<FileReference>,
-    pub(super) configs: Vec<FileReference>,
-    pub(super) depends_on: Vec<Dependency>,
-    pub(super) pre_start: Vec<Step>,
+pub(crate) struct DesiredService {
+    pub(crate) spec: ServiceSpec,
+    pub(crate) secrets: Vec<FileReference>,
+    pub(crate) configs: Vec<FileReference>,
+    pub(crate) depends_on: Vec<Dependency>,
+    pub(crate) pre_start: Vec<Step>,
 }
 
 #[derive(Debug)]
-pub(super) struct Dependency {
+pub(crate) struct Dependency {
     /// The name in the cluster.
-    pub(super) service: String,
-    pub(super) condition: Condition,
+    pub(crate) service: String,
+    pub(crate) condition: Condition,
     /// Whether its failure keeps the dependant from being deployed.
-    pub(super) is_required: bool,
+    pub(crate) is_required: bool,
 }
 
 impl DesiredService {
     /// The names of the jobs that run the `pre_start` steps.
-    pub(super) fn step_names(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn step_names(&self) -> impl Iterator<Item = String> {
         (0..self.pre_start.len()).map(|index| pre_start::job_name(&self.spec.name, index))
     }
 
     /// Returns the spec with its secrets and configs. They are sorted, so that reordering them does not replace tasks.
-    pub(super) fn with_files(
+    pub(crate) fn with_files(
         &self,
         secrets: Vec<wire::FileReference>,
         configs: Vec<wire::FileReference>,
@@ -73,7 +73,7 @@ impl DesiredService {
     }
 
     /// Returns the spec with its secrets and configs referenced by name only.
-    pub(super) fn unresolved(&self) -> ServiceSpec {
+    pub(crate) fn unresolved(&self) -> ServiceSpec {
         let by_name = |kind, files: &[FileReference]| {
             files.iter().map(|file| file.to_wire(kind, "")).collect()
         };
@@ -86,7 +86,7 @@ impl DesiredService {
 
 impl Desired {
     /// Builds the desired objects. On failure, it reports the errors of all objects together.
-    pub(super) fn of(loaded: &mut Loaded, stack: &Stack<'_>) -> Result<Self> {
+    pub(crate) fn of(loaded: &mut Loaded, stack: &Stack<'_>) -> Result<Self> {
         let mut desired = Self::default();
         (desired.networks, desired.external) = stack.networks(&loaded.project);
         desired.secrets = objects(loaded, stack, DataKind::Secret);
@@ -145,31 +145,31 @@ impl Desired {
     }
 
     /// Whether the stack has a service or a `pre_start` job of this name.
-    pub(super) fn has_service(&self, name: &str) -> bool {
+    pub(crate) fn has_service(&self, name: &str) -> bool {
         let mut services = self.services.iter();
         services.any(|service| service.spec.name == name || service.step_names().any(|n| n == name))
     }
 
     /// Whether the deployment waits for the conditions of `depends_on`. `pre_start` steps rely on them, so a stack with
     /// steps always does.
-    pub(super) fn awaits_conditions(&self, detach: bool) -> bool {
+    pub(crate) fn awaits_conditions(&self, detach: bool) -> bool {
         !detach || self.services.iter().any(|s| !s.pre_start.is_empty())
     }
 
     /// Whether another service waits for the service `name` to complete.
-    pub(super) fn must_complete(&self, name: &str) -> bool {
+    pub(crate) fn must_complete(&self, name: &str) -> bool {
         let mut all = self.services.iter().flat_map(|service| &service.depends_on);
         all.any(|other| other.service == name && other.condition == Condition::Completed)
     }
 
     /// The values of the services' route labels.
-    pub(super) fn routes(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn routes(&self) -> impl Iterator<Item = &String> {
         let labels = self.services.iter().map(|service| &service.spec.labels);
         labels.flat_map(options::route_labels).map(|(_, text)| text)
     }
 
     /// The secrets or configs that the stack creates.
-    pub(super) fn data(&self, kind: DataKind) -> &[SecretSpec] {
+    pub(crate) fn data(&self, kind: DataKind) -> &[SecretSpec] {
         match kind {
             DataKind::Secret => &self.secrets,
             DataKind::Config => &self.configs,
@@ -177,7 +177,7 @@ impl Desired {
     }
 
     /// The names of the secrets or configs that services use but the stack does not create.
-    pub(super) fn external_data(&self, kind: DataKind) -> BTreeSet<&str> {
+    pub(crate) fn external_data(&self, kind: DataKind) -> BTreeSet<&str> {
         let used = self.services.iter().flat_map(|service| match kind {
             DataKind::Secret => &service.secrets,
             DataKind::Config => &service.configs,
@@ -193,13 +193,13 @@ impl Desired {
 }
 
 /// Returns the path of an object's field in the Compose file. `field` is separated by dots, and may be empty.
-pub(super) fn field_path<'a>(section: &'a str, name: &'a str, field: &'a str) -> Vec<&'a str> {
+pub(crate) fn field_path<'a>(section: &'a str, name: &'a str, field: &'a str) -> Vec<&'a str> {
     let parts = field.split('.').filter(|part| !part.is_empty());
     [section, name].into_iter().chain(parts).collect()
 }
 
 /// Maps the API field named in an error to the corresponding service key in the Compose file.
-pub(super) fn key_of(field: &str) -> &'static str {
+pub(crate) fn key_of(field: &str) -> &'static str {
     const KEYS: [(&str, &str); 16] = [
         ("Labels.shoal.route", "x-routes"),
         ("Labels", "deploy.labels"),

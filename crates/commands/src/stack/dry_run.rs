@@ -14,7 +14,7 @@ use super::{
 use crate::{error::Result, names::NAMESPACE};
 
 /// Adds everything that the daemon would refuse to the report, and returns the secrets and configs whose content would change.
-pub(super) async fn check(
+pub(crate) async fn check(
     api: &Client,
     loaded: &mut Loaded,
     stack: &Stack<'_>,
@@ -45,7 +45,7 @@ pub(super) async fn check(
 }
 
 /// Describes the deployment. Each secret and config has its own request, because the size of a request is limited.
-pub(super) fn requests(
+pub(crate) fn requests(
     desired: &Desired,
     existing: &Existing,
     stack: &Stack<'_>,
@@ -64,7 +64,7 @@ pub(super) fn requests(
 }
 
 /// Describes the deployment's services and networks.
-pub(super) fn services(
+pub(crate) fn services(
     desired: &Desired,
     existing: &Existing,
     stack: &Stack<'_>,

@@ -2,25 +2,24 @@
 //!
 //! The daemon has no stack object. A stack's objects carry its name in a label and as a name prefix.
 
-mod changes;
-mod compose;
-mod convert;
-mod deploy;
-mod dry_run;
+pub(crate) mod changes;
+pub(crate) mod compose;
+pub(crate) mod convert;
+pub(crate) mod deploy;
+pub(crate) mod dry_run;
 
 mod conflicts;
 mod dependencies;
-mod desired;
-mod objects;
+pub(crate) mod desired;
+pub(crate) mod objects;
 mod order;
-mod plan;
-mod pre_start;
-pub(crate) mod project;
-mod retry;
-mod rollout;
-mod route_order;
-mod step;
-mod submit;
+pub(crate) mod plan;
+pub(crate) mod pre_start;
+pub(crate) mod retry;
+pub(crate) mod rollout;
+pub(crate) mod route_order;
+pub(crate) mod step;
+pub(crate) mod submit;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -14,17 +14,17 @@ use crate::{
 const SLOW: Duration = Duration::from_secs(2);
 
 /// The name and the ID of an object.
-pub(super) type Object = (String, String);
+pub(crate) type Object = (String, String);
 
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     Service,
     Data(DataKind),
     Network,
 }
 
 impl Kind {
-    pub(super) async fn list(self, api: &Client, filters: &Filters) -> Result<Vec<Object>> {
+    pub(crate) async fn list(self, api: &Client, filters: &Filters) -> Result<Vec<Object>> {
         Ok(match self {
             Self::Service => {
                 let services = api.services(filters, false).await?.into_iter();
@@ -47,7 +47,7 @@ impl Kind {
 }
 
 /// Removes objects in the order of their names, and prints each one. Returns whether all were removed.
-pub(super) async fn remove(api: &Client, kind: Kind, mut objects: Vec<Object>) -> Result<bool> {
+pub(crate) async fn remove(api: &Client, kind: Kind, mut objects: Vec<Object>) -> Result<bool> {
     objects.sort();
     let mut all = true;
     for (name, id) in objects {
@@ -77,7 +77,7 @@ pub(super) async fn remove(api: &Client, kind: Kind, mut objects: Vec<Object>) -
 }
 
 /// Prefixes an error with the operation and the object.
-pub(super) fn failed<'a, E: Into<CliError>>(
+pub(crate) fn failed<'a, E: Into<CliError>>(
     verb: &'a str,
     noun: &'a str,
     name: &'a str,

@@ -3,7 +3,7 @@
 use shoal_api_types::wire::ServiceSpec;
 
 /// Keeps the order of the spec `old` for each list of `new` that has the same items.
-pub(super) fn keep(old: &ServiceSpec, new: &mut ServiceSpec) {
+pub(crate) fn keep(old: &ServiceSpec, new: &mut ServiceSpec) {
     if let (Some(old), Some(new)) = (
         &old.task_template.container_spec,
         &mut new.task_template.container_spec,

@@ -22,27 +22,27 @@ use crate::{names::NAMESPACE, service::Operation};
 
 /// The stack's objects in the cluster, its external secrets and configs, and all networks.
 #[derive(Debug, Default)]
-pub(super) struct Existing {
-    pub(super) networks: Vec<NetworkInspect>,
-    pub(super) secrets: Vec<Secret>,
-    pub(super) configs: Vec<Secret>,
-    pub(super) services: Vec<Service>,
-    pub(super) replaced: Replaced,
+pub(crate) struct Existing {
+    pub(crate) networks: Vec<NetworkInspect>,
+    pub(crate) secrets: Vec<Secret>,
+    pub(crate) configs: Vec<Secret>,
+    pub(crate) services: Vec<Service>,
+    pub(crate) replaced: Replaced,
     /// The names of the one-shot services that have succeeded, and run again only if they change.
-    pub(super) completed: BTreeSet<String>,
+    pub(crate) completed: BTreeSet<String>,
 }
 
 /// The names of the existing secrets and configs whose content differs from the Compose files.
 #[derive(Debug, Default)]
-pub(super) struct Replaced {
-    pub(super) secrets: Vec<String>,
-    pub(super) configs: Vec<String>,
+pub(crate) struct Replaced {
+    pub(crate) secrets: Vec<String>,
+    pub(crate) configs: Vec<String>,
     /// The leader runs Docker or an older release, which cannot replace content. The lists are empty.
-    pub(super) is_unsupported: bool,
+    pub(crate) is_unsupported: bool,
 }
 
 impl Replaced {
-    pub(super) fn of(&self, kind: DataKind) -> &[String] {
+    pub(crate) fn of(&self, kind: DataKind) -> &[String] {
         match kind {
             DataKind::Secret => &self.secrets,
             DataKind::Config => &self.configs,
@@ -51,13 +51,13 @@ impl Replaced {
 }
 
 impl Existing {
-    pub(super) fn service(&self, name: &str) -> Option<&Service> {
+    pub(crate) fn service(&self, name: &str) -> Option<&Service> {
         self.services
             .iter()
             .find(|service| service.spec.name == name)
     }
 
-    pub(super) fn data(&self, kind: DataKind, name: &str) -> Option<&Secret> {
+    pub(crate) fn data(&self, kind: DataKind, name: &str) -> Option<&Secret> {
         let objects = match kind {
             DataKind::Secret => &self.secrets,
             DataKind::Config => &self.configs,
@@ -74,7 +74,7 @@ impl Existing {
     }
 
     /// Returns the service's spec with the IDs of the secrets and configs that keep their content.
-    pub(super) fn bind(&self, submission: &Submission) -> ServiceSpec {
+    pub(crate) fn bind(&self, submission: &Submission) -> ServiceSpec {
         submission.bind(|kind, name| match self.content(kind, name) {
             Content::Same(id) => Some(id),
             Content::New | Content::Replaced => None,
@@ -91,7 +91,7 @@ impl Existing {
 
 /// The command whose rules apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Mode {
+pub(crate) enum Mode {
     /// `stack deploy` updates every service.
     Stack { detach: bool },
     /// `shoal deploy` leaves unchanged services alone, and waits for every dependency.
@@ -99,7 +99,7 @@ pub(super) enum Mode {
 }
 
 /// Returns the steps of a deployment. The images of `desired` must be pinned already.
-pub(super) fn plan(desired: &Desired, existing: &Existing, mode: Mode, prunes: bool) -> Plan {
+pub(crate) fn plan(desired: &Desired, existing: &Existing, mode: Mode, prunes: bool) -> Plan {
     let detach = mode == Mode::Stack { detach: true };
     let mut planner = Planner {
         desired,
@@ -134,7 +134,7 @@ pub(super) fn plan(desired: &Desired, existing: &Existing, mode: Mode, prunes: b
 }
 
 /// Returns whether the service follows Compose's rules instead of Swarm's.
-pub(super) fn is_compose(spec: &ServiceSpec) -> bool {
+pub(crate) fn is_compose(spec: &ServiceSpec) -> bool {
     spec.labels
         .get(options::COMPOSE)
         .is_some_and(|value| value == "true")
@@ -321,7 +321,7 @@ impl<'a> Planner<'a> {
 }
 
 /// Returns whether the service lacks tasks that its restart policy may never start.
-pub(super) fn has_stopped(service: &Service) -> bool {
+pub(crate) fn has_stopped(service: &Service) -> bool {
     let policy = service.spec.task_template.restart_policy.as_ref();
     let (Some(policy), Some(status)) = (policy, &service.service_status) else {
         return false;
@@ -351,7 +351,7 @@ fn needs_only_start(service: &DesiredService, dependency: &Dependency) -> bool {
 
 /// Moves the services that wait for a dependency's health behind those that need only its start.
 /// One of the latter may be what makes it healthy, as the initializer of a replica set does.
-pub(super) fn initializers_first(services: &mut Vec<DesiredService>) {
+pub(crate) fn initializers_first(services: &mut Vec<DesiredService>) {
     let mut ordered = Vec::with_capacity(services.len());
     while !services.is_empty() {
         let pending: BTreeSet<_> = services.iter().map(|service| &service.spec.name).collect();

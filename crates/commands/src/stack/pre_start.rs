@@ -14,13 +14,13 @@ use super::{compose::Hook, plan::is_compose};
 use crate::{names::NAMESPACE, service::no_healthcheck};
 
 /// The label with the [`revision`]. On a service, it records that the steps have succeeded.
-pub(super) const LABEL: &str = "shoal-stack.pre-start";
-pub(super) const MAX_STEPS: usize = 32;
+pub(crate) const LABEL: &str = "shoal-stack.pre-start";
+pub(crate) const MAX_STEPS: usize = 32;
 
 /// The settings in which a step differs from its service. Empty ones are not set.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Step {
-    pub(super) image: String,
+pub(crate) struct Step {
+    pub(crate) image: String,
     command: Vec<String>,
     user: String,
     working_dir: String,
@@ -39,19 +39,19 @@ impl From<&Hook> for Step {
     }
 }
 
-pub(super) fn job_name(service: &str, index: usize) -> String {
+pub(crate) fn job_name(service: &str, index: usize) -> String {
     format!("{service}-pre-start-{}", index + 1)
 }
 
 /// Identifies the steps together with the tasks that they prepare for. Scaling and placement do not change it.
-pub(super) fn revision(steps: &[Step], service: &ServiceSpec) -> String {
+pub(crate) fn revision(steps: &[Step], service: &ServiceSpec) -> String {
     let mut task = service.task_template.clone();
     task.placement = None;
     format!("{}-{}", definition(steps), digest(&json!(task)))
 }
 
 /// The first part of the [`revision`], which depends only on the Compose file.
-pub(super) fn definition(steps: &[Step]) -> String {
+pub(crate) fn definition(steps: &[Step]) -> String {
     let fields = |s: &Step| json!([s.image, s.command, s.user, s.working_dir, s.environment]);
     digest(&steps.iter().map(fields).collect())
 }
@@ -63,7 +63,7 @@ fn digest(value: &serde_json::Value) -> String {
 
 impl Step {
     /// Returns the job that runs this step once, with the settings of `service`. It receives none of the service's traffic.
-    pub(super) fn job(&self, service: &ServiceSpec, index: usize) -> ServiceSpec {
+    pub(crate) fn job(&self, service: &ServiceSpec, index: usize) -> ServiceSpec {
         let mut labels: Map = service.labels.clone();
         let kept = [
             NAMESPACE,
@@ -140,7 +140,7 @@ impl Step {
 
 /// Gives `job` the constraints of `current`, the deployed spec of its service, if they share a volume. The volume moves only
 /// when the service is updated, so under new constraints the job would find an empty one.
-pub(super) fn keep_with_volumes(job: &mut ServiceSpec, current: &ServiceSpec) {
+pub(crate) fn keep_with_volumes(job: &mut ServiceSpec, current: &ServiceSpec) {
     let shares_volume = !named_volumes(job).is_disjoint(&named_volumes(current));
     // A group moves for the first of its members that has the new constraints.
     if shares_volume && !is_compose(job) && volume_policy(job) != Some("any") {

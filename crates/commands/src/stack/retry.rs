@@ -13,7 +13,7 @@ use crate::{
 const DELAYS: [u64; 8] = [250, 750, 1000, 2000, 4000, 4000, 4000, 4000];
 
 /// Returns whether `error` says nothing about the request itself, which may have taken effect.
-pub(super) fn is_transient(error: &CliError) -> bool {
+pub(crate) fn is_transient(error: &CliError) -> bool {
     match error {
         CliError::Wrapped { error, .. } => is_transient(error),
         CliError::Client(error) => matches!(
@@ -32,7 +32,7 @@ pub(super) fn is_transient(error: &CliError) -> bool {
 
 /// Calls `attempt` until its result is not a transient error. Its argument is whether an earlier
 /// attempt has failed.
-pub(super) async fn retry<T>(mut attempt: impl AsyncFnMut(bool) -> Result<T>) -> Result<T> {
+pub(crate) async fn retry<T>(mut attempt: impl AsyncFnMut(bool) -> Result<T>) -> Result<T> {
     let mut failures = 0;
     loop {
         match (Box::pin(attempt(failures > 0)).await, DELAYS.get(failures)) {

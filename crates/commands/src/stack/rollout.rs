@@ -28,7 +28,7 @@ const STOP_TIMEOUT: Duration = Duration::from_mins(5);
 /// The longest time between [`Until::Started`] and [`Until::WarmedUp`].
 const WARM_UP: Duration = Duration::from_secs(10);
 
-pub(super) struct Rollout<'a> {
+pub(crate) struct Rollout<'a> {
     submitter: Submitter<'a>,
     api: &'a Client,
     stack: &'a Stack<'a>,
@@ -48,7 +48,7 @@ impl Effects for Rollout<'_> {
 
 impl<'a> Rollout<'a> {
     /// Waits for one service at a time. A failed service does not stop the others.
-    pub(super) fn new(submitter: Submitter<'a>, stack: &'a Stack<'a>, quiet: bool) -> Self {
+    pub(crate) fn new(submitter: Submitter<'a>, stack: &'a Stack<'a>, quiet: bool) -> Self {
         Self {
             submitter,
             api: submitter.api,
@@ -60,7 +60,7 @@ impl<'a> Rollout<'a> {
 
     /// Watches all services at once, and stops at the first failure. Repeats a step whose
     /// connection breaks.
-    pub(super) fn watched(submitter: Submitter<'a>, stack: &'a Stack<'a>, quiet: bool) -> Self {
+    pub(crate) fn watched(submitter: Submitter<'a>, stack: &'a Stack<'a>, quiet: bool) -> Self {
         Self {
             watch: Some(Watch::new(submitter.api, stack.filters(), quiet)),
             ..Self::new(submitter, stack, true)

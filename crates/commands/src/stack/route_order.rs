@@ -10,7 +10,7 @@ use super::desired::DesiredService;
 
 /// Moves a service behind the services that still hold one of its routes, because those must first drop the route or get a
 /// weight, and behind the services of its `forward-auth=`. `depends_on` takes precedence.
-pub(super) fn apply(services: &mut Vec<DesiredService>, existing: &[Service]) {
+pub(crate) fn apply(services: &mut Vec<DesiredService>, existing: &[Service]) {
     let routes = |spec: &ServiceSpec| options::routes(&spec.labels).unwrap_or_default();
     let held: Vec<_> = existing
         .iter()

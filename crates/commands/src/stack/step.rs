@@ -19,14 +19,14 @@ use crate::{
 };
 
 #[derive(Debug, Default)]
-pub(super) struct Plan {
-    pub(super) steps: Vec<Step>,
+pub(crate) struct Plan {
+    pub(crate) steps: Vec<Step>,
     /// Lines about what the steps leave as it is, or put at risk.
-    pub(super) notes: Vec<String>,
+    pub(crate) notes: Vec<String>,
 }
 
 #[derive(Debug)]
-pub(super) enum Step {
+pub(crate) enum Step {
     Remove(Box<Service>),
     /// Waits until the tasks of a removed service have ended.
     AwaitStop(Box<Service>),
@@ -59,7 +59,7 @@ pub(super) enum Step {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Content {
+pub(crate) enum Content {
     New,
     Replaced,
     /// Only the labels may change. The plan's specs refer to this ID.
@@ -68,7 +68,7 @@ pub(super) enum Content {
 
 /// The end of a wait. Each variant includes those before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Until {
+pub(crate) enum Until {
     /// A container has started.
     Started,
     /// A container has started, and has had some seconds to become ready.
@@ -78,18 +78,18 @@ pub(super) enum Until {
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Submission {
+pub(crate) struct Submission {
     /// The service to update, or `None` to create one.
-    pub(super) old: Option<Service>,
+    pub(crate) old: Option<Service>,
     /// Secrets and configs that earlier steps create have no ID yet; see [`Self::bind`].
-    pub(super) spec: ServiceSpec,
-    pub(super) pre_start: Vec<pre_start::Step>,
-    pub(super) operation: Operation,
-    pub(super) reason: Reason,
+    pub(crate) spec: ServiceSpec,
+    pub(crate) pre_start: Vec<pre_start::Step>,
+    pub(crate) operation: Operation,
+    pub(crate) reason: Reason,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Reason {
+pub(crate) enum Reason {
     /// The service is new or differs. The lines describe how.
     Changed(Vec<String>),
     /// The service runs with every deployment.
@@ -100,7 +100,7 @@ pub(super) enum Reason {
 
 impl Submission {
     /// Returns the creation or update of a service without `pre_start` steps.
-    pub(super) fn new(old: Option<&Service>, spec: ServiceSpec) -> Self {
+    pub(crate) fn new(old: Option<&Service>, spec: ServiceSpec) -> Self {
         Self {
             reason: Reason::Changed(changes::describe(old.map(|old| &old.spec), &spec, &[])),
             old: old.cloned(),
@@ -111,7 +111,7 @@ impl Submission {
     }
 
     /// Returns the secrets and configs that have no ID yet.
-    pub(super) fn unbound(&self) -> impl Iterator<Item = (DataKind, &str)> {
+    pub(crate) fn unbound(&self) -> impl Iterator<Item = (DataKind, &str)> {
         DataKind::ALL.into_iter().flat_map(|kind| {
             let files = object::files(&self.spec, kind).iter();
             files
@@ -122,7 +122,7 @@ impl Submission {
 
     /// Returns the spec with the missing IDs that `id_of` knows, and with the revision of its
     /// `pre_start` steps, which depends on them.
-    pub(super) fn bind(&self, id_of: impl Fn(DataKind, &str) -> Option<String>) -> ServiceSpec {
+    pub(crate) fn bind(&self, id_of: impl Fn(DataKind, &str) -> Option<String>) -> ServiceSpec {
         let mut spec = self.spec.clone();
         let container = spec.container_mut();
         for file in container
@@ -171,7 +171,7 @@ impl Submission {
 
 impl Step {
     /// Returns the name of the service that the step is about.
-    pub(super) fn service(&self) -> Option<&str> {
+    pub(crate) fn service(&self) -> Option<&str> {
         match self {
             Self::Remove(service)
             | Self::AwaitStop(service)
@@ -209,7 +209,7 @@ impl Step {
 }
 
 /// Performs steps on a cluster.
-pub(super) trait Effects {
+pub(crate) trait Effects {
     /// Returns `false` if the step's service has failed, but other services should continue.
     async fn perform(&mut self, step: &Step) -> Result<bool>;
 }
@@ -217,7 +217,7 @@ pub(super) trait Effects {
 impl Plan {
     /// Adds the removal of `services`. With `waits`, later steps start only when none of their
     /// tasks can write. A renamed database would otherwise open files that are still in use.
-    pub(super) fn remove(&mut self, mut services: Vec<&Service>, waits: bool) {
+    pub(crate) fn remove(&mut self, mut services: Vec<&Service>, waits: bool) {
         services.sort_by_key(|service| &service.spec.name);
         let boxed = || services.iter().map(|&service| Box::new(service.clone()));
         self.steps.extend(boxed().map(Step::Remove));
@@ -228,13 +228,13 @@ impl Plan {
     }
 
     /// Describes the changes in the order of their execution, followed by the notes.
-    pub(super) fn lines(&self) -> Vec<String> {
+    pub(crate) fn lines(&self) -> Vec<String> {
         let steps = self.steps.iter().flat_map(Step::lines);
         steps.chain(self.notes.iter().cloned()).collect()
     }
 
     /// Performs the steps in order, except those of failed services. Stops at the first error.
-    pub(super) async fn execute(&self, effects: &mut impl Effects) -> Result {
+    pub(crate) async fn execute(&self, effects: &mut impl Effects) -> Result {
         let mut failed = BTreeSet::new();
         for step in &self.steps {
             let has_succeeded = match step {

@@ -9,20 +9,20 @@ use super::{convert::IMAGE, desired::Desired, objects::failed, order, plan::Exis
 use crate::{error::Result, output, service, session::Session};
 
 #[derive(Clone, Copy)]
-pub(super) struct Submitter<'a> {
-    pub(super) session: &'a Session,
-    pub(super) api: &'a Client,
+pub(crate) struct Submitter<'a> {
+    pub(crate) session: &'a Session,
+    pub(crate) api: &'a Client,
     /// The value of `--resolve-image`.
-    pub(super) resolve_image: &'a str,
-    pub(super) with_registry_auth: bool,
+    pub(crate) resolve_image: &'a str,
+    pub(crate) with_registry_auth: bool,
     /// The marks of a restored record that is a config. Otherwise the cluster has them.
-    pub(super) confined: &'a str,
+    pub(crate) confined: &'a str,
 }
 
 impl Submitter<'_> {
     /// Pins the images of all services. Returns the notes for the user, each with whether its image
     /// has a digest now.
-    pub(super) async fn pin_all(
+    pub(crate) async fn pin_all(
         &self,
         desired: &mut Desired,
         existing: &Existing,
@@ -36,7 +36,7 @@ impl Submitter<'_> {
     }
 
     /// Pins the image of `spec`, which is about to replace the spec of `old`. Returns a note for the user.
-    pub(super) async fn pin(
+    pub(crate) async fn pin(
         &self,
         old: Option<&Service>,
         spec: &mut ServiceSpec,
@@ -86,7 +86,7 @@ impl Submitter<'_> {
     }
 
     /// Updates `old`, or creates the service.
-    pub(super) async fn submit(&self, old: Option<&Service>, spec: &ServiceSpec) -> Result {
+    pub(crate) async fn submit(&self, old: Option<&Service>, spec: &ServiceSpec) -> Result {
         let name = &spec.name;
         let auth = service::registry_auth(self.session, spec, self.with_registry_auth)?;
         let warnings = if let Some(old) = old {
@@ -108,7 +108,7 @@ impl Submitter<'_> {
     }
 
     /// With `--with-registry-auth`, sends the current credentials to services that need no update.
-    pub(super) async fn renew_credentials(&self, unchanged: &[&Service]) -> Result {
+    pub(crate) async fn renew_credentials(&self, unchanged: &[&Service]) -> Result {
         if !self.with_registry_auth || unchanged.is_empty() {
             return Ok(());
         }

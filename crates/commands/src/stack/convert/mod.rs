@@ -23,20 +23,20 @@ use crate::{
 };
 
 /// The label with a service's image as written in the Compose file.
-pub(super) const IMAGE: &str = "com.docker.stack.image";
+pub(crate) const IMAGE: &str = "com.docker.stack.image";
 /// The network of services that list no networks.
 const DEFAULT_NETWORK: &str = "default";
 
 /// The error is a message that does not include the object's name.
-pub(super) type Result<T, E = BadValue> = std::result::Result<T, E>;
+pub(crate) type Result<T, E = BadValue> = std::result::Result<T, E>;
 
 /// The errors of a service, each as its Compose key and a message.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct ServiceErrors(pub(super) Vec<(String, BadValue)>);
+pub(crate) struct ServiceErrors(pub(super) Vec<(String, BadValue)>);
 
 impl ServiceErrors {
     /// Returns the value, or records the error and returns a default.
-    pub(super) fn take<T: Default>(&mut self, field: &str, converted: Result<T>) -> T {
+    pub(crate) fn take<T: Default>(&mut self, field: &str, converted: Result<T>) -> T {
         converted.unwrap_or_else(|why| {
             self.0.push((field.to_owned(), why));
             T::default()
@@ -45,10 +45,10 @@ impl ServiceErrors {
 }
 
 /// The name of a stack.
-pub(super) struct Stack<'a>(pub(super) &'a str);
+pub(crate) struct Stack<'a>(pub(crate) &'a str);
 
 impl<'a> Stack<'a> {
-    pub(super) fn checked(name: &'a str) -> Result<Self, CliError> {
+    pub(crate) fn checked(name: &'a str) -> Result<Self, CliError> {
         let blank = |c: char| c.is_whitespace() || c == '"' || c == '\'';
         if name.trim_matches(blank).is_empty() {
             return Err(CliError::message(format!("invalid stack name: {name:?}")));
@@ -57,16 +57,16 @@ impl<'a> Stack<'a> {
     }
 
     /// Narrows `filters` to the objects of this stack.
-    pub(super) fn select(&self, filters: Filters) -> Filters {
+    pub(crate) fn select(&self, filters: Filters) -> Filters {
         filters.with("label", format!("{NAMESPACE}={}", self.0))
     }
 
-    pub(super) fn filters(&self) -> Filters {
+    pub(crate) fn filters(&self) -> Filters {
         self.select(Filters::default())
     }
 
     /// Prefixes a name with the stack's name.
-    pub(super) fn scope(&self, name: &str) -> String {
+    pub(crate) fn scope(&self, name: &str) -> String {
         format!("{}_{name}", self.0)
     }
 
@@ -86,7 +86,7 @@ impl<'a> Stack<'a> {
     }
 
     /// Returns the networks to create, and the names of the external ones. Unused networks are skipped.
-    pub(super) fn networks(&self, project: &Project) -> (Vec<NetworkCreate>, Vec<String>) {
+    pub(crate) fn networks(&self, project: &Project) -> (Vec<NetworkCreate>, Vec<String>) {
         let (mut converted, mut external) = (Vec::new(), Vec::new());
         for name in used_networks(project) {
             let network = project.networks.get(name);
@@ -144,7 +144,7 @@ impl<'a> Stack<'a> {
     }
 
     /// Builds a secret or config. `content` is only called if it has no driver.
-    pub(super) fn file_object(
+    pub(crate) fn file_object(
         &self,
         name: &str,
         object: &FileObject,
@@ -168,7 +168,7 @@ impl<'a> Stack<'a> {
     }
 
     /// Converts a service's `secrets` or `configs`, which refer to the top-level `objects`.
-    pub(super) fn file_references(
+    pub(crate) fn file_references(
         &self,
         kind: &str,
         uses: &[FileUse],
@@ -194,7 +194,7 @@ impl<'a> Stack<'a> {
     }
 
     /// Builds a service spec without its secrets and configs, or returns all of its errors.
-    pub(super) fn service(
+    pub(crate) fn service(
         &self,
         name: &str,
         service: &Service,
@@ -306,7 +306,7 @@ fn undefined<T>(kind: &str, name: &str, defined: &BTreeMap<String, T>) -> BadVal
 }
 
 /// Returns the keys of a service's networks.
-pub(super) fn networks_of(service: &Service) -> Vec<&str> {
+pub(crate) fn networks_of(service: &Service) -> Vec<&str> {
     if service
         .deploy
         .labels
@@ -326,7 +326,7 @@ fn used_networks(project: &Project) -> BTreeSet<&str> {
 }
 
 /// Whether the network is not one of the predefined networks of a node.
-pub(super) fn is_user_defined(network: &str) -> bool {
+pub(crate) fn is_user_defined(network: &str) -> bool {
     !matches!(network, "bridge" | "host" | "none" | "default" | "nat")
         && !network.starts_with("container:")
 }

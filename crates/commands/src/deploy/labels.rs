@@ -125,7 +125,7 @@ fn is_traefik(service: &Service) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::stack::project::tests::{desired, load, spec};
+    use crate::deploy::tests::{desired, load, spec};
 
     const SITE: &str = "
   web:

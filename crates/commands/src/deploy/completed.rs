@@ -104,12 +104,12 @@ mod tests {
 
     use super::*;
     use crate::{
-        json::typed,
-        stack::project::{
+        deploy::{
             defaults::Cluster,
             one_shot,
             tests::{desired, load},
         },
+        json::typed,
     };
 
     fn seed(command: &str) -> Desired {

@@ -108,8 +108,8 @@ mod tests {
 
     use super::*;
     use crate::{
+        deploy::tests::{desired, load},
         json::typed,
-        stack::project::tests::{desired, load},
     };
 
     #[test]

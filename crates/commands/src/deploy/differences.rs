@@ -124,7 +124,7 @@ fn must_exist(mount: &Mount) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::stack::project::tests::{desired, load, spec};
+    use crate::deploy::tests::{desired, load, spec};
 
     #[test]
     fn a_difference_is_named_only_where_it_applies() {

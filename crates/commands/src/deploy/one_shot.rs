@@ -115,8 +115,8 @@ mod tests {
 
     use super::*;
     use crate::{
+        deploy::tests::{desired, load, spec},
         json::typed,
-        stack::project::tests::{desired, load, spec},
     };
 
     const PROJECT: &str = r#"

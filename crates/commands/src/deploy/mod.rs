@@ -40,19 +40,19 @@ use clap::Args;
 use futures_util::FutureExt as _;
 
 use self::{history::History, prepare::Prepared, transaction::Transaction};
-use super::{
-    compose::{self, Loaded},
-    convert::Stack,
-    deploy::check_new_name,
-    plan::{self, Mode},
-    retry::retry,
-    route_order,
-    submit::Submitter,
-};
 use crate::{
     error::{CliError, Result},
     output,
     session::Session,
+    stack::{
+        compose::{self, Loaded},
+        convert::Stack,
+        deploy::check_new_name,
+        plan::{self, Mode},
+        retry::retry,
+        route_order,
+        submit::Submitter,
+    },
 };
 
 #[derive(Debug, Args)]

@@ -5,11 +5,11 @@ use shoal_raft_store::State;
 use shoal_types::{ServiceId, Timestamp, spec::ServiceSpec};
 
 pub use crate::{
-    brain::{Brain, Plan},
     cluster::standing::{Repair, Standing},
     control::{network::create_network, service::create_service},
     dispatch::{Confirmed, SharedParts, Stops, assignment_message, assignments, assignments_with},
     liveness::Liveness,
+    planner::{Plan, Planner},
     reconcile::{GATHER, Pace, RESYNC, RETRY, observe},
     root_rotation::{advance as advance_rotation, required_roots},
     routing::IdleServices,

@@ -1,7 +1,7 @@
 //! The manager: the part of a node that orchestrates the cluster.
 //!
 //! ```text
-//! Control ──────────────┐ commands          ┌──► Brain ──► commands
+//! Control ──────────────┐ commands          ┌──► Planner ──► commands
 //! agents ─► dispatch ───┤                   │    orchestrate · allocate · schedule · liveness
 //!              ▲        └──► store ──► state┤
 //!              └── assignments ◄────────────┘
@@ -13,7 +13,6 @@ pub mod access;
 mod alerts;
 mod allocate;
 mod autoscale;
-mod brain;
 mod certify;
 mod check_cleanup;
 mod clock;
@@ -31,6 +30,7 @@ mod init;
 mod liveness;
 mod manager;
 mod orchestrate;
+mod planner;
 mod private_images;
 mod problems;
 mod propose;

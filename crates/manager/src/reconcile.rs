@@ -8,7 +8,7 @@ use shoal_types::{TaskState, Timestamp};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::{autoscale, brain::Brain, hub::Hub, propose};
+use crate::{autoscale, hub::Hub, planner::Planner, propose};
 
 /// The interval between full passes, which repair the effects of missed events.
 pub const RESYNC: Duration = Duration::from_secs(30);
@@ -56,13 +56,13 @@ pub(crate) async fn run(store: Store, hub: Arc<Hub>, stop: CancellationToken) {
 async fn lead(store: &Store, hub: &Hub) {
     let mut state = store.state();
     let mut feed = store.changes_after(state.version());
-    let mut brain = Brain::new(&state);
+    let mut planner = Planner::new(&state);
     let mut resync_at = hub.clock.steady().after(RESYNC);
     let mut gathered = Instant::now();
     let mut resets = hub.time.resets.subscribe();
     let mut hurry = true;
     loop {
-        if !drain(&mut feed, &mut brain, store, &mut hurry) {
+        if !drain(&mut feed, &mut planner, store, &mut hurry) {
             return;
         }
         if !std::mem::take(&mut hurry) && Instant::now() < gathered {
@@ -72,10 +72,10 @@ async fn lead(store: &Store, hub: &Hub) {
         let planning = hub.time.planning.lock().await;
         state = store.state();
         if resets.borrow_and_update().has_changed() {
-            brain = Brain::new(&state);
+            planner = Planner::new(&state);
         }
         if hub.clock.steady() >= resync_at {
-            brain.resync(&state);
+            planner.resync(&state);
             resync_at = hub.clock.steady().after(RESYNC);
         }
         let (mut first, alive_at) = hub.sessions.decide_liveness(&state);
@@ -83,9 +83,9 @@ async fn lead(store: &Store, hub: &Hub) {
         first.extend(sleep_changes);
         let now = hub.time.now(hub.clock, store);
         if hub.time.take_jump() {
-            brain.forget_time();
+            planner.forget_time();
         }
-        let plan = brain.decide(&state, first, now, &mut rng());
+        let plan = planner.decide(&state, first, now, &mut rng());
         let idle = plan.commands.is_empty();
         for command in plan.commands {
             match propose::in_parts(store, command).await {
@@ -94,12 +94,12 @@ async fn lead(store: &Store, hub: &Hub) {
                 Err(ProposeError::Rejected(rejection)) => {
                     // The object changed meanwhile, so plan again from the newer state.
                     tracing::debug!(error = %rejection, "plan rejected; planning again");
-                    brain.revert(&store.state());
+                    planner.revert(&store.state());
                     break;
                 }
                 Err(error) => {
                     tracing::warn!(error = %error, "failed to commit a plan");
-                    brain.revert(&store.state());
+                    planner.revert(&store.state());
                     tokio::time::sleep(RETRY).await;
                     break;
                 }
@@ -122,8 +122,8 @@ async fn lead(store: &Store, hub: &Hub) {
         // All arms are cancel-safe: anything missed here is seen in the next iteration.
         tokio::select! {
             next = feed.recv() => match next {
-                Ok(commit) => observe(&mut brain, &commit, &mut hurry),
-                Err(RecvError::Lagged { .. }) => brain = Brain::new(&store.state()),
+                Ok(commit) => observe(&mut planner, &commit, &mut hurry),
+                Err(RecvError::Lagged { .. }) => planner = Planner::new(&store.state()),
                 Err(RecvError::Closed) => return,
             },
             () = hub.sessions.liveness_changed.notified() => {}
@@ -174,10 +174,10 @@ fn until(hub: &Hub, at: Timestamp) -> Duration {
     at.since(hub.clock.steady())
 }
 
-/// Passes a commit to `brain`, and sets `hurry` if the next pass should not wait.
-pub fn observe(brain: &mut Brain, commit: &Commit, hurry: &mut bool) {
+/// Passes a commit to `planner`, and sets `hurry` if the next pass should not wait.
+pub fn observe(planner: &mut Planner, commit: &Commit, hurry: &mut bool) {
     for change in &commit.changes {
-        brain.observe(change);
+        planner.observe(change);
         if let ObjectChange::Task {
             before: Some(before),
             after: Some(after),
@@ -189,13 +189,13 @@ pub fn observe(brain: &mut Brain, commit: &Commit, hurry: &mut bool) {
     }
 }
 
-/// Passes all pending commits to `brain`. Returns false if the store is closed.
-fn drain(feed: &mut Commits, brain: &mut Brain, store: &Store, hurry: &mut bool) -> bool {
+/// Passes all pending commits to `planner`. Returns false if the store is closed.
+fn drain(feed: &mut Commits, planner: &mut Planner, store: &Store, hurry: &mut bool) -> bool {
     loop {
         match feed.try_recv() {
-            Ok(Some(commit)) => observe(brain, &commit, hurry),
+            Ok(Some(commit)) => observe(planner, &commit, hurry),
             Ok(None) => return true,
-            Err(RecvError::Lagged { .. }) => *brain = Brain::new(&store.state()),
+            Err(RecvError::Lagged { .. }) => *planner = Planner::new(&store.state()),
             Err(RecvError::Closed) => return false,
         }
     }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use rand::{SeedableRng, rngs::StdRng};
-use shoal_manager::for_simulation::{Brain, assignments};
+use shoal_manager::for_simulation::{Planner, assignments};
 use shoal_raft_store::State;
 use shoal_types::{
     TaskState,
@@ -95,7 +95,7 @@ impl World {
         }
         let mut rng = StdRng::seed_from_u64(1);
         let now = self.wall(leader).max(state.clock());
-        let plan = Brain::new(state).decide(state, Vec::new(), now, &mut rng);
+        let plan = Planner::new(state).decide(state, Vec::new(), now, &mut rng);
         let changes = plan.commands.iter().flat_map(|command| &command.changes);
         let changes: Vec<String> = changes.map(|change| format!("{change:?}")).collect();
         (!changes.is_empty()).then(|| changes.join("\n"))

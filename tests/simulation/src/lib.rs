@@ -2,7 +2,7 @@
 //! seed, around the real decisions and the real replicated state.
 //!
 //! ```text
-//! users ──► managers: real brain, liveness, dispatcher's sets, checks of requests, State::apply
+//! users ──► managers: real planner, liveness, dispatcher's sets, checks of requests, State::apply
 //!              │  ▲       on a model of the replicated log
 //!        sets  ▼  │  statuses, over modelled streams
 //!           agents: real pass, task machine, outbox

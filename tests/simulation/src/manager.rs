@@ -14,7 +14,7 @@ use std::{
 use rand::RngExt;
 use shoal_manager::{
     LivenessConfig,
-    for_simulation::{Brain, Liveness, Pace, RESYNC, Stops, Transfer},
+    for_simulation::{Liveness, Pace, Planner, RESYNC, Stops, Transfer},
 };
 use shoal_raft_store::{Applied, Change, Command, Commit, Rejection, State};
 use shoal_types::{
@@ -50,7 +50,7 @@ pub(crate) struct Manager {
 /// A term of this manager.
 pub(crate) struct Lead {
     term: u64,
-    brain: Brain,
+    planner: Planner,
     liveness: Liveness,
     pace: Pace,
     feed: VecDeque<Commit>,
@@ -442,7 +442,7 @@ impl World {
             let manager = self.manager(host);
             manager.lead = Some(Lead {
                 term,
-                brain: Brain::new(&manager.state),
+                planner: Planner::new(&manager.state),
                 liveness: Liveness::new(liveness_config(mutant), now),
                 pace: Pace::new(wall, now),
                 feed: VecDeque::new(),

@@ -30,7 +30,7 @@ pub enum Mutant {
     NoResend,
     /// A manager answers reads without asking the others.
     StaleRead,
-    /// The leader's brain does not see that nodes change.
+    /// The leader's planner does not see that nodes change.
     BlindToNodes,
     /// A move does not copy the volume's last write.
     SkipLastWrite,

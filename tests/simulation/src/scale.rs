@@ -1,11 +1,11 @@
-//! A large cluster, placed by the real brain and held by the real state: how fast, in how much memory,
+//! A large cluster, placed by the real planner and held by the real state: how fast, in how much memory,
 //! and how soon a dead node's tasks are elsewhere.
 
 use std::{cmp::Ordering, fs, time::Duration};
 
 use nix::time::{ClockId, clock_gettime};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
-use shoal_manager::for_simulation::{Brain, create_service};
+use shoal_manager::for_simulation::{Planner, create_service};
 use shoal_raft_store::{Change, Command, ObjectChange, State};
 use shoal_types::{
     NodeId, ServiceId, TaskState, TaskStatus, Timestamp, Version,
@@ -31,7 +31,7 @@ pub struct Scale {
 
 struct Leader {
     state: State,
-    brain: Brain,
+    planner: Planner,
     now: Timestamp,
     rng: StdRng,
 }
@@ -52,7 +52,7 @@ impl Leader {
             .apply(version, command)
             .expect("nobody else changes this state");
         for change in &changes {
-            self.brain.observe(change);
+            self.planner.observe(change);
         }
     }
 
@@ -60,7 +60,7 @@ impl Leader {
     fn settle(&mut self) {
         loop {
             let plan = self
-                .brain
+                .planner
                 .decide(&self.state, Vec::new(), self.now, &mut self.rng);
             if plan.commands.is_empty() {
                 return;
@@ -116,7 +116,7 @@ fn fill(nodes: usize, tasks: usize) -> Scale {
         .apply(Version(1), &found)
         .expect("a new cluster's own objects do not collide");
     let mut leader = Leader {
-        brain: Brain::new(&state),
+        planner: Planner::new(&state),
         state,
         now: START,
         rng,
@@ -188,7 +188,7 @@ fn lose_a_node(leader: &mut Leader, node: NodeId) -> (Duration, usize) {
     };
     let begun = processor_time();
     let plan = leader
-        .brain
+        .planner
         .decide(&leader.state, vec![down], leader.now, &mut leader.rng);
     let mut elsewhere = 0;
     for command in &plan.commands {
@@ -198,7 +198,7 @@ fn lose_a_node(leader: &mut Leader, node: NodeId) -> (Duration, usize) {
             .apply(version, command)
             .expect("nobody else changes this state");
         for change in &changes {
-            leader.brain.observe(change);
+            leader.planner.observe(change);
             if let ObjectChange::Task {
                 before: None,
                 after: Some(task),

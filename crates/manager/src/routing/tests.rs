@@ -14,9 +14,9 @@ use shoal_types::{
 
 use super::IdleServices;
 use crate::{
-    brain::Brain,
     control::{ControlError, DryRun, validate},
     dispatch::assignments,
+    planner::Planner,
     testing::{self, network_id, node_id, service_id},
 };
 
@@ -78,8 +78,8 @@ impl Cluster {
                 let version = Version(self.state.version().0 + 1);
                 self.state.apply(version, &command)?;
             }
-            let mut brain = Brain::new(&self.state);
-            commands = brain
+            let mut planner = Planner::new(&self.state);
+            commands = planner
                 .decide(&self.state, Vec::new(), Timestamp::EPOCH, &mut self.rng)
                 .commands;
         }

@@ -135,7 +135,7 @@ impl World {
                 };
                 commit.changes.retain(|change| !is_node(change));
             }
-            observe(&mut lead.brain, &commit, &mut lead.hurry);
+            observe(&mut lead.planner, &commit, &mut lead.hurry);
         }
         if !std::mem::take(&mut lead.hurry) && now < lead.gathered {
             let pause = lead.gathered.since(now);
@@ -143,7 +143,7 @@ impl World {
             return;
         }
         if now >= lead.resync_at {
-            lead.brain.resync(&manager.state);
+            lead.planner.resync(&manager.state);
             lead.resync_at = now.after(RESYNC);
         }
         lead.liveness.pulse(now);
@@ -171,10 +171,10 @@ impl World {
         }
         let time = lead.pace.advance(now, wall.max(manager.state.clock()));
         if lead.pace.take_jump() {
-            lead.brain.forget_time();
+            lead.planner.forget_time();
         }
         let plan = lead
-            .brain
+            .planner
             .decide(&manager.state, first, time, &mut self.rng);
         lead.was_idle = plan.commands.is_empty();
         lead.plan_wake = plan.wake_at;
@@ -235,14 +235,14 @@ impl World {
         match outcome {
             Outcome::Done(_) => self.next_command(host),
             Outcome::Rejected(rejection) => {
-                lead.brain.revert(&manager.state);
+                lead.planner.revert(&manager.state);
                 lead.plan.clear();
                 self.note(|| format!("leader {host}: the plan is refused: {rejection}"));
                 self.next_command(host);
             }
             Outcome::NotLeader => {}
             Outcome::NoRoom | Outcome::Timeout => {
-                lead.brain.revert(&manager.state);
+                lead.planner.revert(&manager.state);
                 lead.plan.clear();
                 lead.hurry = true;
                 self.note(|| format!("leader {host}: the plan has no result"));

@@ -66,7 +66,7 @@ impl Decision {
 }
 
 /// Decides for the groups of one pass, so that they do not all choose the same node.
-pub(crate) struct Planner<'a> {
+pub(crate) struct GroupPlanner<'a> {
     state: &'a State,
     now: Timestamp,
     pub(super) room: Room<'a>,
@@ -74,7 +74,7 @@ pub(crate) struct Planner<'a> {
     pub(super) follows_plans: bool,
 }
 
-impl<'a> Planner<'a> {
+impl<'a> GroupPlanner<'a> {
     pub(crate) fn new(state: &'a State, index: &'a NodeIndex, now: Timestamp) -> Self {
         Self {
             state,
@@ -115,7 +115,7 @@ impl<'a> Planner<'a> {
 
 /// The decision for one group, while it is made.
 struct Case<'a> {
-    planner: &'a Planner<'a>,
+    planner: &'a GroupPlanner<'a>,
     state: &'a State,
     group: &'a ServiceGroup<'a>,
     /// The services outside the group that follow its volumes.

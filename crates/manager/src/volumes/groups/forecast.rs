@@ -10,7 +10,7 @@ use shoal_types::{
 };
 
 use super::{
-    decide::{Decision, Planner, Progress, is_usable},
+    decide::{Decision, GroupPlanner, Progress, is_usable},
     members::{Member, ServiceGroup},
     records::volume_records,
     room::clash,
@@ -70,7 +70,7 @@ pub(crate) fn forecast(state: &State, names: &[String]) -> Vec<GroupForecast> {
         index.remove_task(task.id);
     }
 
-    let mut planner = Planner::new(&draft.state, &index, draft.now);
+    let mut planner = GroupPlanner::new(&draft.state, &index, draft.now);
     planner.follows_plans = false;
     let mut forecasts = Vec::new();
     for group in &groups {

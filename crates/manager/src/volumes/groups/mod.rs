@@ -23,7 +23,7 @@ mod survey;
 
 pub use self::forecast::GroupForecast;
 pub(crate) use self::{
-    decide::{Decision, Planner, Progress},
+    decide::{Decision, GroupPlanner, Progress},
     forecast::{empty_volumes, forecast},
     members::ServiceGroup,
     records::{home_records, membership, volume_records},

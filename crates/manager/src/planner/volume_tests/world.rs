@@ -12,7 +12,7 @@ use shoal_types::{
 };
 
 use crate::{
-    brain::Brain,
+    planner::Planner,
     testing::{self, node_id},
     volumes::{self, Transfer},
 };
@@ -20,7 +20,7 @@ use crate::{
 pub(super) struct World {
     pub(super) state: State,
     pub(super) now: Timestamp,
-    brain: Brain,
+    planner: Planner,
     rng: StdRng,
     services: u32,
 }
@@ -56,7 +56,7 @@ impl World {
         let mut world = Self {
             state: State::default(),
             now: Timestamp::from_unix(1000, 0),
-            brain: Brain::default(),
+            planner: Planner::default(),
             rng: StdRng::seed_from_u64(1),
             services: 0,
         };
@@ -92,7 +92,7 @@ impl World {
     }
 
     pub(super) fn change_leader(&mut self) {
-        self.brain = Brain::new(&self.state);
+        self.planner = Planner::new(&self.state);
     }
 
     pub(super) fn commit(&mut self, changes: Vec<Change>) {
@@ -100,13 +100,13 @@ impl World {
         let (version, at) = (Version(self.state.version().0 + 1), self.now);
         let (_, changed) = self.state.apply(version, &Command { at, changes }).unwrap();
         for change in &changed {
-            self.brain.observe(change);
+            self.planner.observe(change);
         }
     }
 
     fn plan(&mut self) {
         let plan = self
-            .brain
+            .planner
             .decide(&self.state, Vec::new(), self.now, &mut self.rng);
         for command in plan.commands {
             self.commit(command.changes);
@@ -229,7 +229,7 @@ impl World {
 
     pub(super) fn wait(&mut self, seconds: u64) {
         self.now = self.now.after(Duration::from_secs(seconds));
-        self.brain.resync(&self.state);
+        self.planner.resync(&self.state);
         self.settle();
     }
 

@@ -6,13 +6,13 @@ use rand::Rng;
 use shoal_raft_store::Change;
 use shoal_types::object::Task;
 
-use super::Brain;
+use super::Planner;
 use crate::{
     draft::Draft,
-    volumes::groups::{self, Decision, Planner, Progress, ServiceGroup},
+    volumes::groups::{self, Decision, GroupPlanner, Progress, ServiceGroup},
 };
 
-impl Brain {
+impl Planner {
     /// Decides for all groups, and queues the members whose home has changed.
     pub(super) fn plan_groups(&mut self, draft: &mut Draft, rng: &mut impl Rng) {
         let before = draft.state.clone();
@@ -23,7 +23,7 @@ impl Brain {
             }
         }
 
-        let mut planner = Planner::new(&draft.state, &self.index, draft.now);
+        let mut planner = GroupPlanner::new(&draft.state, &self.index, draft.now);
         let decisions: Vec<Decision> = all.iter().map(|group| planner.decide(group)).collect();
         let decided: Vec<_> = all.into_iter().zip(decisions).collect();
         for change in groups::home_records(&draft.state, &decided, rng) {

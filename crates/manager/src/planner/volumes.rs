@@ -7,14 +7,14 @@ use shoal_types::{
     object::{Task, TaskSlot},
 };
 
-use super::{Brain, Placers};
+use super::{Placers, Planner};
 use crate::{
     draft::Draft,
     schedule::Placer,
     volumes::{self, Placement, Site, Step},
 };
 
-impl Brain {
+impl Planner {
     /// Starts and advances moves. This precedes the services, whose tasks stay on a drained node only during a move.
     pub(super) fn plan_volumes(&mut self, draft: &mut Draft, rng: &mut impl Rng) {
         self.retry |= self.volumes.wake_at.is_some_and(|at| at <= draft.now);

@@ -9,7 +9,7 @@ use shoal_types::{
     object::{Task, TaskSlot},
 };
 
-use super::{Brain, Placers, is_waiting, predecessors::Predecessors};
+use super::{Placers, Planner, is_waiting, predecessors::Predecessors};
 use crate::{
     IdMap,
     draft::Draft,
@@ -17,7 +17,7 @@ use crate::{
     volumes::{anonymous, groups::mounts_former_data, unconfirmed_writer},
 };
 
-impl Brain {
+impl Planner {
     /// Assigns addresses and nodes to new tasks, and to waiting tasks if a retry is due.
     #[expect(clippy::vec_box, reason = "commands hold boxed tasks")]
     pub(super) fn assign_tasks(

@@ -1,7 +1,7 @@
 //! The leader's planning pass over the objects that changed.
 //!
 //! A pass orchestrates the affected services, allocates addresses, schedules tasks, and records why a task cannot be
-//! placed. Between passes the brain keeps indexes, which a new leader rebuilds from the state. Time and randomness are
+//! placed. Between passes the planner keeps indexes, which a new leader rebuilds from the state. Time and randomness are
 //! parameters.
 
 mod anonymous;
@@ -53,7 +53,7 @@ const CHANGES_PER_PASS: usize = 8 * CHANGES_PER_COMMAND;
 type Placers = IdMap<(ServiceId, Version), Placer>;
 
 #[derive(Debug, Default)]
-pub struct Brain {
+pub struct Planner {
     index: NodeIndex,
     allocator: Allocator,
     predecessors: Predecessors,
@@ -98,22 +98,22 @@ pub struct Plan {
     pub wake_at: Option<Timestamp>,
 }
 
-impl Brain {
+impl Planner {
     /// Builds the indexes for a new leader. The first pass processes every object.
     pub fn new(state: &State) -> Self {
-        let mut brain = Self {
+        let mut planner = Self {
             index: NodeIndex::new(state),
             allocator: Allocator::new(state),
             retry: true,
             ..Self::default()
         };
-        brain.resync(state);
-        brain.waiting = state
+        planner.resync(state);
+        planner.waiting = state
             .tasks()
             .filter(|task| is_waiting(task))
             .map(|task| task.id)
             .collect();
-        brain
+        planner
     }
 
     /// Makes the next pass process every object.

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_raft_store::{AddressOwner, Change, State};
 use shoal_types::{NetworkId, object::NodeState};
 
-use super::Brain;
+use super::Planner;
 use crate::draft::Draft;
 
 /// Routers take at most one in this many addresses of a network, which leaves the others to tasks.
 const ROUTER_SHARE: u64 = 4;
 
-impl Brain {
+impl Planner {
     pub(super) fn plan_routers(&mut self, draft: &mut Draft) {
         let state = &draft.state;
         let networks = routed_networks(state);

@@ -9,13 +9,13 @@ use shoal_types::{
     spec::ServiceMode,
 };
 
-use super::Brain;
+use super::Planner;
 use crate::{draft::Draft, orchestrate, volumes};
 
 /// The tasks of a node that has been down this long are orphaned: it is not expected to report on them again.
 const ORPHAN_AFTER: Duration = Duration::from_hours(24);
 
-impl Brain {
+impl Planner {
     /// Rejects the tasks that changed nodes may not keep, and queues the affected services.
     pub(super) fn plan_nodes(&mut self, draft: &mut Draft) {
         let due: Vec<NodeId> = self

@@ -7,7 +7,7 @@ use shoal_types::{
     object::{Service, Task},
 };
 
-use super::{Brain, Placers};
+use super::{Placers, Planner};
 use crate::{
     draft::Draft,
     volumes::{
@@ -16,7 +16,7 @@ use crate::{
     },
 };
 
-impl Brain {
+impl Planner {
     /// Chooses a node, and gives the task its slot's volume there. Returns why it must wait, if so.
     pub(super) fn place_heir(
         &mut self,

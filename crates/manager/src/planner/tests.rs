@@ -27,15 +27,15 @@ fn state(replicas: u64) -> State {
     state
 }
 
-fn decide(brain: &mut Brain, state: &State) -> Plan {
+fn decide(planner: &mut Planner, state: &State) -> Plan {
     let now = Timestamp::from_unix(1000, 0);
-    brain.decide(state, Vec::new(), now, &mut StdRng::seed_from_u64(1))
+    planner.decide(state, Vec::new(), now, &mut StdRng::seed_from_u64(1))
 }
 
 #[test]
 fn one_command_takes_a_new_service_all_the_way_to_assigned_tasks() {
     let mut state = state(3);
-    let plan = decide(&mut Brain::new(&state), &state);
+    let plan = decide(&mut Planner::new(&state), &state);
     assert_eq!(plan.commands.len(), 1);
     for command in plan.commands {
         apply(&mut state, command.changes).expect("the plan fits the state it was made on");
@@ -54,13 +54,13 @@ fn one_command_takes_a_new_service_all_the_way_to_assigned_tasks() {
 #[test]
 fn a_hundred_replicas_on_one_node_take_at_most_three_commands() {
     let mut state = state(100);
-    let mut brain = Brain::new(&state);
+    let mut planner = Planner::new(&state);
     let mut commands = 0;
     let reports = [TaskState::Accepted, TaskState::Ready, TaskState::Running];
     for reported in reports.into_iter().chain([TaskState::Running; 3]) {
-        for command in decide(&mut brain, &state).commands {
+        for command in decide(&mut planner, &state).commands {
             commands += 1;
-            commit(&mut state, &mut brain, &command);
+            commit(&mut state, &mut planner, &command);
         }
         let report = |task: &Arc<Task>| Change::SetTaskStatus {
             id: task.id,
@@ -71,27 +71,27 @@ fn a_hundred_replicas_on_one_node_take_at_most_three_commands() {
             },
         };
         let (at, changes) = (state.clock(), state.tasks().map(report).collect());
-        commit(&mut state, &mut brain, &Command { at, changes });
+        commit(&mut state, &mut planner, &Command { at, changes });
     }
     let is_running = |task: &&Arc<Task>| task.node.is_some() && task.desired.wants_run();
     assert_eq!(state.tasks().filter(is_running).count(), 100);
     assert!(commands <= 3, "{commands} commands");
 }
 
-/// Applies `command` and shows its effects to `brain`.
-fn commit(state: &mut State, brain: &mut Brain, command: &Command) {
+/// Applies `command` and shows its effects to `planner`.
+fn commit(state: &mut State, planner: &mut Planner, command: &Command) {
     let version = Version(state.version().0 + 1);
     let (_, changes) = state.apply(version, command).expect("fits");
     for change in &changes {
-        brain.observe(change);
+        planner.observe(change);
     }
 }
 
 #[test]
 fn a_plan_on_a_stale_state_is_refused_without_effect_and_made_again() {
     let mut state = state(3);
-    let mut brain = Brain::new(&state);
-    let outdated = decide(&mut brain, &state);
+    let mut planner = Planner::new(&state);
+    let outdated = decide(&mut planner, &state);
     let service = state.service(&testing::service_id(1)).unwrap().clone();
     let mut spec = service.spec.clone();
     spec.task.force_update = 1;
@@ -110,8 +110,8 @@ fn a_plan_on_a_stale_state_is_refused_without_effect_and_made_again() {
         );
     }
     assert!(state.tasks().eq(before.tasks()));
-    brain.revert(&state);
-    for command in decide(&mut brain, &state).commands {
+    planner.revert(&state);
+    for command in decide(&mut planner, &state).commands {
         apply(&mut state, command.changes).expect("the new plan fits");
     }
     assert_eq!(state.task_count(), 3);
@@ -132,7 +132,7 @@ fn a_rollback_that_is_refused_pauses_the_update_with_the_reason() {
         message: String::new(),
     };
     // It has no previous spec.
-    Brain::new(&state).roll_back(&mut draft, &service, update);
+    Planner::new(&state).roll_back(&mut draft, &service, update);
     apply(&mut state, draft.into_changes()).expect("fits");
     let update = state.service(&id).unwrap().update.clone().unwrap();
     assert_eq!(update.state, UpdateState::Paused);
@@ -146,8 +146,8 @@ fn a_rollback_that_is_refused_pauses_the_update_with_the_reason() {
 #[test]
 fn a_clock_set_forward_does_not_orphan_the_tasks_of_a_node_that_is_down() {
     let mut state = state(1);
-    let mut brain = Brain::new(&state);
-    for command in decide(&mut brain, &state).commands {
+    let mut planner = Planner::new(&state);
+    for command in decide(&mut planner, &state).commands {
         apply(&mut state, command.changes).expect("fits");
     }
     let down = Change::SetNodeStatus {
@@ -160,9 +160,9 @@ fn a_clock_set_forward_does_not_orphan_the_tasks_of_a_node_that_is_down() {
         },
     };
     apply(&mut state, vec![down]).expect("fits");
-    let orphaned = |brain: &mut Brain, hours: u64| {
+    let orphaned = |planner: &mut Planner, hours: u64| {
         let now = Timestamp::from_unix(1000, 0).after(Duration::from_hours(hours));
-        let plan = brain.decide(&state, Vec::new(), now, &mut StdRng::seed_from_u64(1));
+        let plan = planner.decide(&state, Vec::new(), now, &mut StdRng::seed_from_u64(1));
         let changes = plan.commands.iter().flat_map(|command| &command.changes);
         changes
             .filter(|change| {
@@ -171,12 +171,12 @@ fn a_clock_set_forward_does_not_orphan_the_tasks_of_a_node_that_is_down() {
             })
             .count()
     };
-    let mut brain = Brain::new(&state);
-    assert_eq!(orphaned(&mut brain, 0), 0);
-    brain.forget_time();
-    assert_eq!(orphaned(&mut brain, 30), 0);
-    assert_eq!(orphaned(&mut brain, 53), 0);
-    assert_eq!(orphaned(&mut brain, 54), 1);
+    let mut planner = Planner::new(&state);
+    assert_eq!(orphaned(&mut planner, 0), 0);
+    planner.forget_time();
+    assert_eq!(orphaned(&mut planner, 30), 0);
+    assert_eq!(orphaned(&mut planner, 53), 0);
+    assert_eq!(orphaned(&mut planner, 54), 1);
 }
 
 #[test]
@@ -193,8 +193,8 @@ fn what_cannot_be_placed_says_why_and_is_placed_when_a_node_comes() {
         spec: Box::new(spec),
     };
     apply(&mut state, vec![update]).expect("fits");
-    let mut brain = Brain::new(&state);
-    for command in decide(&mut brain, &state).commands {
+    let mut planner = Planner::new(&state);
+    for command in decide(&mut planner, &state).commands {
         apply(&mut state, command.changes).expect("fits");
     }
     let task = state.tasks().next().expect("made").clone();
@@ -209,11 +209,11 @@ fn what_cannot_be_placed_says_why_and_is_placed_when_a_node_comes() {
         vec![Change::CreateNode(Box::new((*node).clone()))],
     )
     .expect("fits");
-    brain.observe(&ObjectChange::Node {
+    planner.observe(&ObjectChange::Node {
         before: None,
         after: Some(node),
     });
-    for command in decide(&mut brain, &state).commands {
+    for command in decide(&mut planner, &state).commands {
         apply(&mut state, command.changes).expect("fits");
     }
     let task = state.task(&task.id).expect("there");
@@ -222,10 +222,10 @@ fn what_cannot_be_placed_says_why_and_is_placed_when_a_node_comes() {
 }
 
 /// Plans until nothing changes, with agents that do as they are told. Calls `check` after every step.
-fn converge(state: &mut State, brain: &mut Brain, check: impl Fn(&State)) {
+fn converge(state: &mut State, planner: &mut Planner, check: impl Fn(&State)) {
     for _ in 0..40 {
-        for command in decide(brain, state).commands {
-            commit(state, brain, &command);
+        for command in decide(planner, state).commands {
+            commit(state, planner, &command);
         }
         check(state);
         let report = |task: &Arc<Task>| Change::SetTaskStatus {
@@ -242,7 +242,7 @@ fn converge(state: &mut State, brain: &mut Brain, check: impl Fn(&State)) {
         };
         let assigned = state.tasks().filter(|task| task.node.is_some());
         let (at, changes) = (state.clock(), assigned.map(report).collect());
-        commit(state, brain, &Command { at, changes });
+        commit(state, planner, &Command { at, changes });
     }
 }
 
@@ -265,8 +265,8 @@ fn a_stop_first_update_keeps_the_spread_and_needs_no_spare_capacity() {
                 spec: Box::new(spec),
             };
             apply(&mut state, vec![update]).expect("fits");
-            let mut brain = Brain::new(&state);
-            converge(&mut state, &mut brain, |state| {
+            let mut planner = Planner::new(&state);
+            converge(&mut state, &mut planner, |state| {
                 for stopped in state.tasks().filter(|task| !task.desired.wants_run()) {
                     let mut slot = state.tasks().filter(|task| task.slot == stopped.slot);
                     assert!(

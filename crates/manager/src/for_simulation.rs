@@ -10,7 +10,7 @@ pub use crate::{
     dispatch::{Confirmed, SharedParts, Stops, assignment_message, assignments, assignments_with},
     liveness::Liveness,
     planner::{Plan, Planner},
-    reconcile::{GATHER, Pace, RESYNC, RETRY, observe},
+    reconcile::{DEBOUNCE, Pace, RESYNC, RETRY, observe},
     root_rotation::{advance as advance_rotation, required_roots},
     routing::IdleServices,
     volumes::{

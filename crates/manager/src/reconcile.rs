@@ -16,7 +16,7 @@ pub const RESYNC: Duration = Duration::from_secs(30);
 pub const RETRY: Duration = Duration::from_millis(200);
 /// The minimum interval between passes, so that concurrent requests share a command. A pass after a task has started or
 /// ended does not wait.
-pub const GATHER: Duration = Duration::from_millis(4);
+pub const DEBOUNCE: Duration = Duration::from_millis(4);
 
 /// Runs the planning loop whenever this manager is the leader, until `stop` is cancelled.
 pub(crate) async fn run(store: Store, hub: Arc<Hub>, stop: CancellationToken) {
@@ -107,7 +107,7 @@ async fn lead(store: &Store, hub: &Hub) {
         }
         drop(planning);
         if !idle {
-            gathered = Instant::now() + GATHER;
+            gathered = Instant::now() + DEBOUNCE;
             hurry = plan.wake_at.is_some_and(|at| at <= now);
             continue;
         }

@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// The delay after a state change, so that a busy cluster's changes are handled in batches.
-const GATHER: Duration = Duration::from_millis(20);
+const DEBOUNCE: Duration = Duration::from_millis(20);
 /// The delay before a failed commit is retried.
 const RETRY: Duration = Duration::from_secs(1);
 /// The delay before the target of an automatic move is asked for an image again doubles from `RETRY` to this limit.
@@ -68,7 +68,7 @@ async fn run_passes(store: &Store, hub: &Arc<Hub>) {
         if states.changed().await.is_err() {
             return;
         }
-        time::sleep(GATHER).await;
+        time::sleep(DEBOUNCE).await;
     }
 }
 

@@ -31,7 +31,7 @@ const FILL_CHECK: Duration = Duration::from_secs(1);
 /// The interval at which the node looks for plugins that run outside of the daemon.
 const PLUGIN_RESCAN: Duration = Duration::from_secs(10);
 /// The minimum interval between reports, so that a burst of changes causes few writes on the managers.
-const GATHER: Duration = Duration::from_millis(100);
+const DEBOUNCE: Duration = Duration::from_millis(100);
 
 /// Lists the volumes for the node's description. Returns `None` if that fails.
 pub(crate) fn list(volumes: &Volumes) -> Option<BTreeMap<String, VolumeCopy>> {
@@ -119,7 +119,7 @@ pub(crate) async fn watch(
             report(copies);
         }
 
-        time::sleep(GATHER).await;
+        time::sleep(DEBOUNCE).await;
         // All arms are cancel-safe. The senders live as long as the agent.
         tokio::select! {
             _ = changed.changed() => {}

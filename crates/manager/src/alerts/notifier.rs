@@ -18,7 +18,7 @@ pub(super) const MAX_NOTICES: usize = 200;
 pub(super) const CRITICAL: &str = "critical";
 const OVERFLOW: &str = "too_many_problems";
 /// A change waits this many ticks for related changes, such as the problems that follow the loss of a node.
-const GATHER_TICKS: u32 = 2;
+const DEBOUNCE_TICKS: u32 = 2;
 /// The least number of ticks between two groups of changes.
 const GROUP_TICKS: u32 = 10;
 const MAX_BACKOFF_TICKS: u32 = 60;
@@ -138,7 +138,7 @@ impl Notifier {
             return;
         }
         let changed_at = *self.changed_at.get_or_insert(now);
-        if now >= self.next_group.max(changed_at + self.tick * GATHER_TICKS) {
+        if now >= self.next_group.max(changed_at + self.tick * DEBOUNCE_TICKS) {
             self.state.notices = notices;
             self.changed_at = None;
             self.next_group = now + self.tick * GROUP_TICKS;

@@ -30,7 +30,7 @@ const NO_LEADER_TICKS: u32 = 30;
 /// The longest message or command, in characters. Notices are stored in the cluster's state.
 const MAX_TEXT: usize = 500;
 /// The delay after a state change, so that a busy cluster's changes are handled in batches.
-const GATHER: Duration = Duration::from_millis(100);
+const DEBOUNCE: Duration = Duration::from_millis(100);
 
 pub(crate) async fn run(port: Arc<Port>, node: NodeId, stop: CancellationToken) {
     let mut states = port.store.watch();
@@ -50,10 +50,10 @@ pub(crate) async fn run(port: Arc<Port>, node: NodeId, stop: CancellationToken) 
     }
 }
 
-/// Waits until the state has changed, and for [`GATHER`] longer. Returns `false` if the store is closed.
+/// Waits until the state has changed, and for [`DEBOUNCE`] longer. Returns `false` if the store is closed.
 async fn next_change(states: &mut watch::Receiver<Arc<State>>) -> bool {
     let is_open = states.changed().await.is_ok();
-    sleep(GATHER).await;
+    sleep(DEBOUNCE).await;
     is_open
 }
 

@@ -9,7 +9,7 @@ use super::{load, policy::Window};
 use crate::{hub::Hub, propose, usage::ClusterUsage};
 
 /// Nodes take their samples at the same time. This delay lets one decision cover all their reports.
-const GATHER: Duration = Duration::from_millis(500);
+const DEBOUNCE: Duration = Duration::from_millis(500);
 
 /// The leader's memory of recent loads. A new leader, and a new spec, start with an empty window.
 #[derive(Debug, Default)]
@@ -68,7 +68,7 @@ pub(crate) async fn run(store: &Store, hub: &Hub) {
         if store.state().services().next().is_none() {
             continue;
         }
-        tokio::time::sleep(GATHER).await;
+        tokio::time::sleep(DEBOUNCE).await;
         reports.mark_unchanged();
         let steps = autoscaler.decide(&store.state(), &hub.recent_usage(), hub.clock.steady());
         for step in steps {

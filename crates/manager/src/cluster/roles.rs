@@ -19,7 +19,7 @@ use super::{
 /// The delay before a failed repair is retried.
 const RETRY: Duration = Duration::from_secs(1);
 /// The delay after a state change, so that a busy cluster's changes are handled in batches.
-const GATHER: Duration = Duration::from_millis(100);
+const DEBOUNCE: Duration = Duration::from_millis(100);
 
 /// Runs whenever this manager is the leader, until `stop`.
 pub(crate) async fn run(port: Arc<Port>, stop: CancellationToken) {
@@ -36,7 +36,7 @@ pub(crate) async fn run(port: Arc<Port>, stop: CancellationToken) {
         // All arms are cancel-safe.
         tokio::select! {
             changed = states.changed() => {
-                let gathered = stop.run_until_cancelled(tokio::time::sleep(GATHER)).await;
+                let gathered = stop.run_until_cancelled(tokio::time::sleep(DEBOUNCE)).await;
                 if changed.is_err() || gathered.is_none() {
                     return;
                 }

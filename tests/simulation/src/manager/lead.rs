@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use shoal_manager::{
     LivenessConfig,
-    for_simulation::{GATHER, RESYNC, RETRY, observe},
+    for_simulation::{DEBOUNCE, RESYNC, RETRY, observe},
 };
 use shoal_raft_store::{Change, Command};
 use shoal_types::{TaskId, object::NodeState};
@@ -205,7 +205,7 @@ impl World {
         let now = self.now;
         let Some(lead) = self.lead(host) else { return };
         let Some(command) = lead.plan.pop_front() else {
-            lead.gathered = now.after(GATHER);
+            lead.gathered = now.after(DEBOUNCE);
             lead.hurry = lead.plan_wake.is_some_and(|at| at <= lead.plan_at);
             self.wake(host, Duration::ZERO);
             return;

@@ -12,7 +12,7 @@ use anyhow::Result;
 use shoal_network::Vip;
 
 use crate::stats::{Series, Unit};
-pub(crate) use load::{Kind, OneProcessor, Server};
+pub(crate) use load::{Kind, OneCpu, Server};
 pub(crate) use world::Namespace;
 use world::World;
 
@@ -34,7 +34,7 @@ pub(crate) type Compared = (&'static str, Vec<Series>, Vec<Series>);
 pub(crate) fn measure(dir: &Path, quick: bool) -> Result<Vec<Compared>> {
     let (rounds, span) = if quick { (5, 100) } else { (60, 100) };
     let span = Duration::from_millis(span);
-    let _one = OneProcessor::begin()?;
+    let _one = OneCpu::begin()?;
     let mut world = World::new(dir)?;
     world.apply(vips(0, HERE))?;
     let servers = [

@@ -75,11 +75,11 @@ fn descends_from(pid: u32, ancestor: u32) -> bool {
 }
 
 /// Returns the CPU time of a process.
-pub(crate) fn processor_time(pid: u32) -> Result<Duration> {
+pub(crate) fn cpu_time(pid: u32) -> Result<Duration> {
     let stat = fs::read_to_string(proc(pid, "stat")).with_context(|| format!("{pid} runs"))?;
     ticks(&stat)
         .map(|ticks| Duration::from_millis(ticks * 10))
-        .context("processor time")
+        .context("CPU time")
 }
 
 /// Parses user and system time (fields 14 and 15 of proc_pid_stat(5)). The unit is `USER_HZ`, which is always 1/100 s.
@@ -93,10 +93,8 @@ fn ticks(stat: &str) -> Option<u64> {
 }
 
 /// Returns the total CPU time of these processes. A process that has exited counts as zero.
-pub(crate) fn processor_time_of(pids: &[u32]) -> Duration {
-    pids.iter()
-        .filter_map(|pid| processor_time(*pid).ok())
-        .sum()
+pub(crate) fn cpu_time_of(pids: &[u32]) -> Duration {
+    pids.iter().filter_map(|pid| cpu_time(*pid).ok()).sum()
 }
 
 /// Returns the CPU time of the running threads of these processes, with the scheduler's resolution.
@@ -168,11 +166,11 @@ mod tests {
     }
 
     #[test]
-    fn processor_time_is_that_of_user_and_system() {
+    fn cpu_time_is_that_of_user_and_system() {
         let stat = "7 (a) b) S 1 7 7 0 -1 4194560 1 0 0 0 250 50 9 9 20 0 1 0 100 1 1";
         assert_eq!(ticks(stat), Some(300));
-        assert!(processor_time(std::process::id()).is_ok());
-        assert!(processor_time(u32::MAX).is_err());
+        assert!(cpu_time(std::process::id()).is_ok());
+        assert!(cpu_time(u32::MAX).is_err());
     }
 
     #[test]

@@ -253,9 +253,9 @@ impl Sandbox {
     }
 
     /// Returns the CPU time of the daemon and its helpers, excluding processes in containers.
-    pub(crate) fn processor_time(&self) -> Result<Duration> {
+    pub(crate) fn cpu_time(&self) -> Result<Duration> {
         let pids = process::in_namespace_of(self.init)?;
-        Ok(process::processor_time_of(&pids))
+        Ok(process::cpu_time_of(&pids))
     }
 }
 

@@ -154,12 +154,12 @@ impl Taken {
                     tokio::time::sleep(LOOK).await;
                 }
             }
-            let before = processor_time(&mut machines)?;
+            let before = cpu_time(&mut machines)?;
             let started = Instant::now();
             engine.post("/services/create", &spec(tasks)).await?;
             wait_running(&mut engine, tasks).await?;
             self.create.samples.push(millis(started.elapsed()));
-            let spent = processor_time(&mut machines)?.saturating_sub(before);
+            let spent = cpu_time(&mut machines)?.saturating_sub(before);
             self.create_cpu.samples.push(spent.as_secs_f64());
             eprintln!("bench: {tasks} tasks run");
         }
@@ -173,9 +173,9 @@ impl Taken {
             .samples
             .push(memory(&mut machines, leader)?.rss);
         let daemon = machines.nodes[leader].sandbox()?.daemon()?.as_raw();
-        let before = process::processor_time(u32::try_from(daemon)?)?;
+        let before = process::cpu_time(u32::try_from(daemon)?)?;
         tokio::time::sleep(WATCH).await;
-        let spent = process::processor_time(u32::try_from(daemon)?)?.saturating_sub(before);
+        let spent = process::cpu_time(u32::try_from(daemon)?)?.saturating_sub(before);
         let percent = 100.0 * spent.as_secs_f64() / WATCH.as_secs_f64();
         self.idle_cpu.samples.push(percent);
         for _ in 0..rounds {
@@ -322,11 +322,11 @@ fn memory(machines: &mut Machines, number: usize) -> Result<process::Memory> {
 }
 
 /// Returns the total CPU time of the managers' daemons.
-fn processor_time(machines: &mut Machines) -> Result<Duration> {
+fn cpu_time(machines: &mut Machines) -> Result<Duration> {
     let mut sum = Duration::ZERO;
     for number in machines.managers() {
         let daemon = machines.nodes[number].sandbox()?.daemon()?.as_raw();
-        sum += process::processor_time(u32::try_from(daemon)?)?;
+        sum += process::cpu_time(u32::try_from(daemon)?)?;
     }
     Ok(sum)
 }

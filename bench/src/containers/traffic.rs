@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::{remove, sleeper_on};
 use crate::{
-    network::{Kind, Namespace, OneProcessor, Server},
+    network::{Kind, Namespace, OneCpu, Server},
     stats::{self, Series},
     swarm::daemon::{Daemon, text},
 };
@@ -75,7 +75,7 @@ async fn endpoint(daemon: &mut Daemon, id: &str, network: &str) -> Result<(Names
 }
 
 fn sample(pairs: &[Pair], name: &str, rounds: usize) -> Result<Vec<Vec<Series>>> {
-    let _one = OneProcessor::begin()?;
+    let _one = OneCpu::begin()?;
     let servers = pairs.iter().map(|pair| Server::start(&pair.server));
     let servers = servers.collect::<Result<Vec<_>>>()?;
     let empty = Kind::ALL.map(|kind| kind.series(name));

@@ -175,9 +175,9 @@ pub(super) fn spent() -> Result<Duration> {
 
 /// Pins this thread and the threads it spawns to one CPU until dropped. Otherwise a message may randomly wake an idle CPU,
 /// which costs more than the work being measured.
-pub(crate) struct OneProcessor(CpuSet);
+pub(crate) struct OneCpu(CpuSet);
 
-impl OneProcessor {
+impl OneCpu {
     pub(crate) fn begin() -> Result<Self> {
         let this = Pid::from_raw(0);
         let before = sched_getaffinity(this)?;
@@ -189,7 +189,7 @@ impl OneProcessor {
     }
 }
 
-impl Drop for OneProcessor {
+impl Drop for OneCpu {
     fn drop(&mut self) {
         // Restoring the previous affinity should not fail. If it does, the next measurement is only slower.
         let _ = sched_setaffinity(Pid::from_raw(0), &self.0);

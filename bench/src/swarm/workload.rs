@@ -55,10 +55,10 @@ pub(crate) async fn measure(daemon: &mut Daemon, plan: &Plan) -> (Vec<Series>, V
         keep("idle memory".to_owned(), taken);
     }
     series.extend(memory);
-    let mut processor = idle_processor(0);
-    let taken = take_processor(daemon, &mut processor).await;
+    let mut cpu = idle_cpu(0);
+    let taken = take_cpu(daemon, &mut cpu).await;
     keep("idle CPU".to_owned(), taken);
-    series.push(processor);
+    series.push(cpu);
 
     // Divide the remaining time among the most expensive cases, which start many tasks.
     let starts = plan.deadline.share(0.7);
@@ -91,13 +91,13 @@ pub(crate) async fn measure_sampling(daemon: &mut Daemon) -> Result<Vec<Series>>
     wait_running(&mut daemon.engine, "idle", polling, done).await?;
     // Let the daemon finish the work that follows a start.
     tokio::time::sleep(Duration::from_secs(5)).await;
-    let (mut memory, mut processor) = (idle_memory(TASKS), idle_processor(TASKS));
-    take_processor(daemon, &mut processor).await?;
+    let (mut memory, mut cpu) = (idle_memory(TASKS), idle_cpu(TASKS));
+    take_cpu(daemon, &mut cpu).await?;
     // The mapped pages of the binary vary within a sampling interval, so the samples cover three intervals.
     for _ in 0..15 {
         take_memory(daemon, &mut memory).await?;
     }
-    Ok(memory.into_iter().chain([processor]).collect())
+    Ok(memory.into_iter().chain([cpu]).collect())
 }
 
 /// For one replica count, measures service creation, memory use and service removal.
@@ -117,7 +117,7 @@ async fn up_and_down(
         Unit::Millis,
     );
     let mut memory = idle_memory(replicas);
-    let mut processor = idle_processor(replicas);
+    let mut cpu = idle_cpu(replicas);
     let mut taken = 0;
     let result = async {
         while deadline.allows(taken, samples) {
@@ -133,7 +133,7 @@ async fn up_and_down(
             if replicas >= 10 {
                 take_memory(daemon, &mut memory).await?;
                 if taken == 0 {
-                    take_processor(daemon, &mut processor).await?;
+                    take_cpu(daemon, &mut cpu).await?;
                 }
             }
             let started = Instant::now();
@@ -153,7 +153,7 @@ async fn up_and_down(
     series.extend(
         memory
             .into_iter()
-            .chain([processor])
+            .chain([cpu])
             .filter(|series| !series.samples.is_empty()),
     );
     (result, series)
@@ -213,15 +213,15 @@ async fn take_memory(daemon: &mut Daemon, [pss, rss, anonymous]: &mut [Series; 3
     Ok(())
 }
 
-fn idle_processor(tasks: usize) -> Series {
+fn idle_cpu(tasks: usize) -> Series {
     let case = format!("idle CPU of daemon and helpers, {tasks} tasks");
     Series::new(case, Unit::Percent)
 }
 
-async fn take_processor(daemon: &mut Daemon, series: &mut Series) -> Result<()> {
-    let (before, began) = (daemon.sandbox.processor_time()?, Instant::now());
+async fn take_cpu(daemon: &mut Daemon, series: &mut Series) -> Result<()> {
+    let (before, began) = (daemon.sandbox.cpu_time()?, Instant::now());
     tokio::time::sleep(REST).await;
-    let spent = daemon.sandbox.processor_time()?.saturating_sub(before);
+    let spent = daemon.sandbox.cpu_time()?.saturating_sub(before);
     let share = spent.as_secs_f64() / began.elapsed().as_secs_f64();
     series.samples.push(share * 100.0);
     Ok(())

@@ -95,10 +95,7 @@ impl Engine {
             let all = runtime.read_statistics(&ids, detail)?;
             let host = network_namespace("self");
             // A container without CPU time has exited since it was listed.
-            let alive = running
-                .iter()
-                .zip(all)
-                .filter(|(_, own)| own.processor.total > 0);
+            let alive = running.iter().zip(all).filter(|(_, own)| own.cpu.total > 0);
             let readings = alive.map(|((id, started), own)| Reading {
                 id: *id,
                 started_at: clock::from_jiff(started.started_at),

@@ -37,7 +37,7 @@ pub(crate) fn network_id(n: u32) -> NetworkId {
     NetworkId::from_random(bytes(n))
 }
 
-/// A ready manager with 2 processors and 1 GiB.
+/// A ready manager with 2 CPUs and 1 GiB.
 pub(crate) fn node(n: u32) -> Node {
     Node {
         id: node_id(n),

@@ -148,7 +148,7 @@ async fn a_device_that_was_given_can_be_used_and_others_cannot() {
 }
 
 #[tokio::test]
-async fn processor_limits_are_written() {
+async fn cpu_limits_are_written() {
     let node = Node::start().await;
     let mut request = node.request(&["sleep", "100"]);
     let mut cpu = LinuxCpu::default();
@@ -314,7 +314,7 @@ async fn what_a_container_uses_is_counted() {
     let id = node.run(node.shell(script)).await;
     node.wait_for_output(&id, "8000000").await;
     let known = node.runtime.statistics(&id).await.expect("statistics");
-    let time = &known.processor;
+    let time = &known.cpu;
     assert!(time.total > 1_000_000 && time.user + time.kernel > 1_000_000);
     assert!(time.total < 60_000_000_000 && time.online > 0, "{time:?}");
     assert!(known.memory.usage > 4096 && !known.memory.details.is_empty());

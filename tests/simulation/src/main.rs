@@ -70,7 +70,7 @@ fn main() -> ExitCode {
         }
         println!(
             "{} tasks on 10,000 nodes in {} MiB at most; {} tasks of a dead node elsewhere after {:?} \
-             (processor time)",
+             (CPU time)",
             scale.tasks,
             scale.memory_bytes >> 20,
             scale.moved,

@@ -15,7 +15,7 @@ use shoal_types::{
 
 use crate::{cluster, world::START};
 
-/// What was measured. Times are the processor's, which other programs on the machine do not stretch.
+/// What was measured. Times are the CPU's, which other programs on the machine do not stretch.
 #[derive(Debug, Clone)]
 pub struct Scale {
     pub tasks: usize,
@@ -73,7 +73,7 @@ impl Leader {
 }
 
 /// `tasks` tasks of services of a thousand replicas on `nodes` nodes, at least one time. Each figure is the median of
-/// `rounds`, since whatever else uses the processor's caches is felt.
+/// `rounds`, since whatever else uses the CPU's caches is felt.
 pub fn measure(nodes: usize, tasks: usize, rounds: usize) -> Scale {
     let rounds: Vec<Scale> = (0..rounds).map(|_| fill(nodes, tasks)).collect();
     let last = &rounds[rounds.len() - 1];
@@ -133,10 +133,10 @@ fn fill(nodes: usize, tasks: usize) -> Scale {
         spec.endpoint.mode = EndpointMode::DnsRoundRobin;
         let id = ServiceId::from_random(leader.rng.random());
         let create = create_service(&leader.state, id, spec).expect("the spec is good");
-        let begun = processor_time();
+        let begun = cpu_time();
         leader.apply(vec![create]);
         leader.settle();
-        spent += processor_time().saturating_sub(begun);
+        spent += cpu_time().saturating_sub(begun);
         let tasks = leader.state.task_count() - placed;
         if tasks >= tenth {
             #[expect(clippy::cast_precision_loss, reason = "a million is exact")]
@@ -186,7 +186,7 @@ fn lose_a_node(leader: &mut Leader, node: NodeId) -> (Duration, usize) {
             since: leader.now,
         },
     };
-    let begun = processor_time();
+    let begun = cpu_time();
     let plan = leader
         .planner
         .decide(&leader.state, vec![down], leader.now, &mut leader.rng);
@@ -208,13 +208,13 @@ fn lose_a_node(leader: &mut Leader, node: NodeId) -> (Duration, usize) {
             }
         }
     }
-    let took = processor_time().saturating_sub(begun);
+    let took = cpu_time().saturating_sub(begun);
     assert_eq!(elsewhere, lost, "every task of the node has a successor");
     (took, elsewhere)
 }
 
-/// What this thread has had of a processor.
-fn processor_time() -> Duration {
+/// What this thread has had of a CPU.
+fn cpu_time() -> Duration {
     clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID)
         .expect("every Linux has this clock")
         .into()

@@ -31,12 +31,12 @@ fn line(id: &str, of: &Statistics) -> String {
         let entry = |entry: &BlockStatistic| json!({"major": entry.major, "minor": entry.minor, "op": entry.operation, "value": entry.value});
         list.iter().map(entry).collect()
     };
-    let (cpu, memory) = (&of.processor, &of.memory);
+    let (cpu, memory) = (&of.cpu, &of.memory);
     let data = json!({
         "cpu": {
             "usage": {
                 "total": cpu.total,
-                "percpu": cpu.per_processor,
+                "percpu": cpu.per_cpu,
                 "kernel": cpu.kernel,
                 "user": cpu.user,
             },

@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn processors_are_exact() {
+    fn cpus_are_exact() {
         assert_eq!("0.5".parse(), Ok(NanoCpus(500_000_000)));
         assert_eq!("1/4".parse(), Ok(NanoCpus(250_000_000)));
         assert_eq!("2".parse(), Ok(NanoCpus(2_000_000_000)));

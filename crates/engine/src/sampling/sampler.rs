@@ -102,13 +102,13 @@ fn next_multiple(now: Duration, interval: Duration) -> Duration {
 }
 
 fn counters(reading: &Reading) -> Counters {
-    let (processor, memory) = (&reading.own.processor, &reading.own.memory);
+    let (cpu, memory) = (&reading.own.cpu, &reading.own.memory);
     let interfaces = reading.interfaces.values();
     Counters {
         started_at: reading.started_at,
-        cpu_nanos: processor.total,
-        periods: processor.periods,
-        throttled_periods: processor.throttled_periods,
+        cpu_nanos: cpu.total,
+        periods: cpu.periods,
+        throttled_periods: cpu.throttled_periods,
         memory_bytes: memory.working_set(),
         received_bytes: interfaces.clone().map(|t| t.received.bytes).sum(),
         sent_bytes: interfaces.map(|t| t.sent.bytes).sum(),

@@ -9,7 +9,7 @@ use super::group::Cgroup;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Statistics {
     /// CPU time.
-    pub processor: CpuStatistics,
+    pub cpu: CpuStatistics,
     /// Memory.
     pub memory: MemoryStatistics,
     /// The current number of processes and threads.
@@ -32,7 +32,7 @@ pub struct CpuStatistics {
     /// Time in kernel mode.
     pub kernel: u64,
     /// Total time per CPU; only with cgroup v1.
-    pub per_processor: Vec<u64>,
+    pub per_cpu: Vec<u64>,
     /// The number of online CPUs.
     pub online: u32,
     /// The number of quota enforcement periods.
@@ -101,7 +101,7 @@ impl Statistics {
         let files = Files(group);
         let (block_bytes, block_operations) = files.block();
         Self {
-            processor: files.processor(),
+            cpu: files.cpu(),
             memory: files.memory(),
             pids: number(files.either("pids", "pids.current", "pids.current")).unwrap_or(0),
             pids_limit: number(files.either("pids", "pids.max", "pids.max")),
@@ -129,7 +129,7 @@ impl Statistics {
         let inactive = inactive("total_inactive_file").or_else(|| inactive("inactive_file"));
         let usage = files.either("memory", "memory.usage_in_bytes", "memory.current");
         Self {
-            processor: CpuStatistics {
+            cpu: CpuStatistics {
                 total: number(files.v1("cpuacct", "cpuacct.usage"))
                     .or_else(of_v2)
                     .unwrap_or(0),
@@ -160,7 +160,7 @@ impl Files<'_> {
         self.v1(controller, v1).or_else(|| self.0.read_v2(v2))
     }
 
-    fn processor(&self) -> CpuStatistics {
+    fn cpu(&self) -> CpuStatistics {
         const PER_MICROSECOND: u64 = 1000;
         // This file exists in every v2 tree, even without controllers.
         let all = keys(&self.0.read_v2("cpu.stat").unwrap_or_default());
@@ -172,7 +172,7 @@ impl Files<'_> {
             let of_v1 = number(self.v1("cpuacct", file));
             of_v1.or_else(microseconds).unwrap_or(0)
         };
-        let per_processor = self.v1("cpuacct", "cpuacct.usage_percpu");
+        let per_cpu = self.v1("cpuacct", "cpuacct.usage_percpu");
         let limits = keys(&self.v1("cpu", "cpu.stat").unwrap_or_default());
         let limit = |key: &str| limits.get(key).or_else(|| all.get(key)).copied();
         let throttled = all.get("throttled_usec").map(|time| time * PER_MICROSECOND);
@@ -180,7 +180,7 @@ impl Files<'_> {
             total: time("cpuacct.usage", "usage_usec"),
             user: time("cpuacct.usage_user", "user_usec"),
             kernel: time("cpuacct.usage_sys", "system_usec"),
-            per_processor: numbers(&per_processor.unwrap_or_default()),
+            per_cpu: numbers(&per_cpu.unwrap_or_default()),
             online: online(&fs::read_to_string(ONLINE).unwrap_or_default()),
             periods: limit("nr_periods").unwrap_or(0),
             throttled_periods: limit("nr_throttled").unwrap_or(0),
@@ -402,21 +402,18 @@ mod tests {
             &Statistics::brief(&unified),
             &of_v2,
         ] {
-            let (cpu, memory) = (&read.processor, &read.memory);
+            let (cpu, memory) = (&read.cpu, &read.memory);
             assert_eq!(
                 (cpu.total, cpu.periods, cpu.throttled_periods),
                 (3000, 9, 8)
             );
             assert_eq!((memory.working_set(), memory.oom_kills), (4066, 2));
         }
-        assert_eq!(
-            std::mem::take(&mut of_v1.processor.per_processor),
-            [1000, 2000]
-        );
+        assert_eq!(std::mem::take(&mut of_v1.cpu.per_cpu), [1000, 2000]);
         assert_eq!(of_v1, of_v2);
-        assert_eq!(of_v2.processor.total, 3000);
-        assert_eq!(of_v2.processor.throttled_time, 7000);
-        assert!(of_v2.processor.online > 0);
+        assert_eq!(of_v2.cpu.total, 3000);
+        assert_eq!(of_v2.cpu.throttled_time, 7000);
+        assert!(of_v2.cpu.online > 0);
         assert_eq!((of_v2.pids, of_v2.pids_limit), (3, Some(77)));
         let memory = &of_v2.memory;
         assert_eq!(
@@ -433,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn processors_are_counted() {
+    fn cpus_are_counted() {
         assert_eq!(online("0-3,6\n"), 5);
         assert_eq!(online("0\n"), 1);
         assert_eq!(online(""), 0);

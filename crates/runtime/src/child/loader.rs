@@ -41,7 +41,7 @@ fn explain(head: &[u8], errno: i32) -> Option<String> {
             })
         }
         libc::ENOEXEC if head.starts_with(ELF) => {
-            let (built_for, here) = (processor(number(head, 18, 2)?), std::env::consts::ARCH);
+            let (built_for, here) = (architecture(number(head, 18, 2)?), std::env::consts::ARCH);
             (built_for != here)
                 .then(|| format!("it is built for {built_for}, but this node is {here}"))
         }
@@ -55,7 +55,7 @@ fn explain(head: &[u8], errno: i32) -> Option<String> {
     }
 }
 
-fn processor(machine: usize) -> &'static str {
+fn architecture(machine: usize) -> &'static str {
     match machine {
         3 => "x86",
         40 => "arm",

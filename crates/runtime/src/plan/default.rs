@@ -167,9 +167,9 @@ fn masked_paths() -> Vec<String> {
     ];
     /// The CPUs' thermal throttling counters are a side channel between containers.
     static THROTTLED: LazyLock<Vec<String>> = LazyLock::new(|| {
-        let processors = fs::read_dir("/sys/devices/system/cpu");
-        let processors = processors.into_iter().flatten().flatten();
-        let counters = processors.map(|processor| processor.path().join("thermal_throttle"));
+        let cpus = fs::read_dir("/sys/devices/system/cpu");
+        let cpus = cpus.into_iter().flatten().flatten();
+        let counters = cpus.map(|cpu| cpu.path().join("thermal_throttle"));
         let there = counters.filter(|path| path.is_dir());
         there
             .filter_map(|path| path.into_os_string().into_string().ok())

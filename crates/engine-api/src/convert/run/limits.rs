@@ -56,13 +56,13 @@ pub(crate) fn limits(host: &wire::HostConfig) -> Result<(Resources, Resources, H
     }
     // Counting the CPUs reads several cgroup files.
     if host.nano_cpus != 0 {
-        let processors = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-        let most = i64::try_from(processors)
+        let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+        let most = i64::try_from(cpus)
             .unwrap_or(i64::MAX)
             .saturating_mul(1_000_000_000);
         if !(0..=most).contains(&host.nano_cpus) {
             let message = format!(
-                "range of CPUs is from 0.01 to {processors}.00, as there are only {processors} CPUs available"
+                "range of CPUs is from 0.01 to {cpus}.00, as there are only {cpus} CPUs available"
             );
             return invalid("NanoCpus", &message);
         }

@@ -92,7 +92,7 @@ impl Watch {
 
 fn shown(usage: Usage) -> wire::Stats {
     let own = usage.own;
-    let (processor, memory) = (own.processor, own.memory);
+    let (cpu, memory) = (own.cpu, own.memory);
     wire::Stats {
         read: usage.at.into(),
         pids_stats: wire::PidsStats {
@@ -106,17 +106,17 @@ fn shown(usage: Usage) -> wire::Stats {
         },
         cpu_stats: wire::CpuStats {
             cpu_usage: wire::CpuUsage {
-                total_usage: processor.total,
-                percpu_usage: processor.per_processor,
-                usage_in_kernelmode: processor.kernel,
-                usage_in_usermode: processor.user,
+                total_usage: cpu.total,
+                percpu_usage: cpu.per_cpu,
+                usage_in_kernelmode: cpu.kernel,
+                usage_in_usermode: cpu.user,
             },
             system_cpu_usage: usage.machine_time,
-            online_cpus: processor.online,
+            online_cpus: cpu.online,
             throttling_data: wire::ThrottlingData {
-                periods: processor.periods,
-                throttled_periods: processor.throttled_periods,
-                throttled_time: processor.throttled_time,
+                periods: cpu.periods,
+                throttled_periods: cpu.throttled_periods,
+                throttled_time: cpu.throttled_time,
             },
         },
         memory_stats: wire::MemoryStats {

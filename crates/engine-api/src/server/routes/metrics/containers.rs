@@ -106,17 +106,17 @@ const CPU_USAGE: &str = "container_cpu_usage_seconds_total";
 
 const SERIES: &[Series] = series! {
     Counter "container_cpu_usage_seconds_total" "CPU time."
-        => |c| Some(seconds(c.own().processor.total));
+        => |c| Some(seconds(c.own().cpu.total));
     Counter "container_cpu_user_seconds_total" "CPU time in user mode."
-        => |c| Some(seconds(c.own().processor.user));
+        => |c| Some(seconds(c.own().cpu.user));
     Counter "container_cpu_system_seconds_total" "CPU time in kernel mode."
-        => |c| Some(seconds(c.own().processor.kernel));
+        => |c| Some(seconds(c.own().cpu.kernel));
     Counter "container_cpu_cfs_periods_total" "Scheduling periods in which the CPU limit was enforced."
-        => |c| c.if_limited(number(c.own().processor.periods));
+        => |c| c.if_limited(number(c.own().cpu.periods));
     Counter "container_cpu_cfs_throttled_periods_total" "Scheduling periods in which the container was throttled."
-        => |c| c.if_limited(number(c.own().processor.throttled_periods));
+        => |c| c.if_limited(number(c.own().cpu.throttled_periods));
     Counter "container_cpu_cfs_throttled_seconds_total" "Time for which the container was throttled."
-        => |c| c.if_limited(seconds(c.own().processor.throttled_time));
+        => |c| c.if_limited(seconds(c.own().cpu.throttled_time));
     Gauge "container_memory_usage_bytes" "Memory usage, including the page cache."
         => |c| Some(number(c.own().memory.usage));
     Gauge "container_memory_working_set_bytes" "Memory usage without the inactive page cache."

@@ -28,7 +28,6 @@
 //!   running daemon.
 //! - Every object in the host's namespace has the instance in its name, or is in the instance's interface group.
 
-mod apart;
 mod bridge;
 mod check;
 mod config;
@@ -53,6 +52,7 @@ mod proxy;
 mod reach;
 mod reserved;
 mod routed;
+mod shared_host;
 mod state;
 mod subnet6;
 mod sys;

@@ -24,7 +24,6 @@ use std::{
 use shoal_types::spec::Ipv4Net;
 
 use crate::{
-    apart::{self, Underlay},
     bridge::{Bridges, States},
     check::{self, Checked},
     config::{NetworkConfig, Slot},
@@ -43,6 +42,7 @@ use crate::{
     reach::Reach,
     reserved::Reserved,
     routed::Network,
+    shared_host::{self, Underlay},
     tables::{self, host::Entry},
 };
 
@@ -208,7 +208,7 @@ impl State {
             self.networks.values_mut().for_each(Network::forget_base);
         }
         self.apply_encryption(&mut networks, &untouched, &mut errors);
-        for (id, state) in networks.iter().filter(|(id, _)| *id != apart::ID) {
+        for (id, state) in networks.iter().filter(|(id, _)| *id != shared_host::ID) {
             if !state.is_routed() {
                 continue;
             }
@@ -332,7 +332,7 @@ impl State {
             self.peers.clone_from(&overlay.peers);
             self.look_at_addresses();
         }
-        apart::network(networks, &self.addresses)
+        shared_host::network(networks, &self.addresses)
     }
 
     /// Reads the host's addresses, and keeps the previous ones on failure.

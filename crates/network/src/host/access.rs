@@ -7,9 +7,9 @@ use std::{
 
 use super::Host;
 use crate::{
-    apart,
     model::NetworkState,
     netlink::{Batch, KernelError, Net, route::Route},
+    shared_host,
 };
 
 /// Routes with a shorter prefix count as default routes. Some programs split the default route in two or four.
@@ -39,7 +39,7 @@ impl NearEnd {
             subnet: state.subnet.into(),
             gateway: state.gateway.into(),
         };
-        let alias = apart::host_alias(state).map(|gateway| Access {
+        let alias = shared_host::host_alias(state).map(|gateway| Access {
             subnet: Net::host(gateway),
             gateway,
         });

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use super::{State, ports::Ports, underlay};
 use crate::{
-    apart::{self, Underlay},
     error::ApplyError,
     host::NearEnd,
     model::NetworkState,
     netlink::{Connections, KernelError},
     overlay,
     routed::{HostContext, Network, departed::Departed},
+    shared_host::{self, Underlay},
     tables::Content,
 };
 
@@ -114,16 +114,17 @@ impl State {
         content: &Content,
         errors: &mut Vec<ApplyError>,
     ) -> Result<Ports, ApplyError> {
-        let ports = self.apply_network(apart::ID, state, content, errors)?;
-        let network = &self.networks[apart::ID];
+        let ports = self.apply_network(shared_host::ID, state, content, errors)?;
+        let network = &self.networks[shared_host::ID];
         let slot = network.uplink().expect("it was applied, and has a way out");
         let local = self.config.uplink_addresses(slot).1;
         if self.sender() != Some(local) {
             let underlay = Underlay::open(network.namespace(), local);
             let underlay = underlay.map_err(|error| KernelError::new("netlink socket", &error));
-            self.underlay = Some(
-                underlay.map_err(ApplyError::network(apart::ID, "open the network namespace"))?,
-            );
+            self.underlay = Some(underlay.map_err(ApplyError::network(
+                shared_host::ID,
+                "open the network namespace",
+            ))?);
             self.networks.values_mut().for_each(Network::forget_base);
         }
         Ok(ports)

@@ -15,7 +15,8 @@ object! {
         format: String = "Format" omitempty;
         /// Limits the alert to the problems of this stack.
         stack: String = "Stack" omitempty;
-        /// The time between heartbeats, or between repeated messages to Alertmanager. The default is a minute.
+        /// The nanoseconds between heartbeats, or between repeated messages to Alertmanager.
+        /// The default is a minute.
         interval: i64 = "Interval" omitempty;
         /// Additional request headers, by name.
         headers: BTreeMap<String, Sensitive> = "Headers" omitempty;

@@ -16,19 +16,29 @@ pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 /// Declares structs in Go's style: one line per field, with its JSON name and an optional `omitempty`.
+///
+/// The doc comments of the types that Shoal's own routes use appear in `docs/api.md`, so they refer
+/// to fields by their JSON names.
 macro_rules! object {
     ($(
-        $(#[$meta:meta])*
+        $(#[doc = $doc:literal])*
+        $(#[derive($($derive:ident),+)])?
         $name:ident {
-            $( $(#[$field_meta:meta])* $field:ident: $ty:ty = $json:literal $($omit:ident)?; )*
+            $(
+                $(#[doc = $field_doc:literal])*
+                $(#[serde($($serde:tt)+)])?
+                $field:ident: $ty:ty = $json:literal $($omit:ident)?;
+            )*
         }
     )+) => {$(
-        $(#[$meta])*
+        $(#[doc = $doc])*
+        $(#[derive($($derive),+)])?
         #[derive(Debug, Clone, Default, PartialEq, serde::Serialize, serde::Deserialize)]
         #[serde(default)]
         pub struct $name {
             $(
-                $(#[$field_meta])*
+                $(#[doc = $field_doc])*
+                $(#[serde($($serde)+)])?
                 #[serde(rename = $json)]
                 $(
                     #[doc = concat!("\n\n(", stringify!($omit), ")")]
@@ -36,6 +46,19 @@ macro_rules! object {
                 )?
                 pub $field: $ty,
             )*
+        }
+
+        impl super::schema::Described for $name {
+            const SCHEMA: super::schema::Schema = super::schema::Schema::Object {
+                name: stringify!($name),
+                doc: concat!($($doc),*),
+                fields: &[$(super::schema::Field {
+                    name: $json,
+                    doc: concat!($($field_doc),*),
+                    declared: <$ty as super::schema::Described>::SCHEMA,
+                    options: stringify!($($($serde)+)? $($omit)?),
+                }),*],
+            };
         }
     )+};
 }

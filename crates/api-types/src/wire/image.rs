@@ -137,7 +137,7 @@ object! {
         is_cluster_image: bool = "ClusterImage" omitempty;
     }
 
-    /// `GET /services/{id}/image-copies`, Shoal's addition: the hostnames of the nodes that keep the service's cluster image.
+    /// The hostnames of the nodes that keep a service's cluster image.
     ImageCopies {
         present: Vec<String> = "Present";
         /// The nodes that are fetching a copy.

@@ -24,6 +24,7 @@ mod node;
 mod overview;
 mod plugin;
 mod route;
+pub mod schema;
 mod secret;
 mod service;
 mod stats;

@@ -116,7 +116,7 @@ object! {
 
     /// The response to `GET /swarm/overview`. Only the requested tables have rows.
     Overview {
-        /// Identifies the content, except for `now`.
+        /// Identifies the content, except for `Now`.
         tag: String = "Tag";
         /// The daemon's time.
         now: Time = "Now";
@@ -142,7 +142,7 @@ object! {
         all_problems: u64 = "AllProblems";
         stacks: u64 = "Stacks";
         services: u64 = "Services";
-        /// Jobs are not counted here or in `desired_tasks`.
+        /// Jobs are not counted here or in `DesiredTasks`.
         running_tasks: u64 = "RunningTasks";
         desired_tasks: u64 = "DesiredTasks";
         nodes: u64 = "Nodes";
@@ -169,7 +169,7 @@ object! {
         condition: Condition = "Condition";
         problems: u64 = "Problems";
         services: u64 = "Services";
-        /// Jobs are not counted here or in `desired_tasks`.
+        /// Jobs are not counted here or in `DesiredTasks`.
         running_tasks: u64 = "RunningTasks";
         desired_tasks: u64 = "DesiredTasks";
         /// Absent until a task has been measured.
@@ -210,7 +210,7 @@ object! {
         used: Option<Amount> = "Used" omitempty;
         /// The routers' recent requests per second. Absent if the service has no routes.
         requests: Option<f32> = "Requests" omitempty;
-        /// The part of `requests` with a status of 500 or above.
+        /// The part of `Requests` with a status of 500 or above.
         errors: Option<f32> = "Errors" omitempty;
         /// The limits of one task; 0 means unlimited.
         limits: Amount = "Limits";
@@ -230,7 +230,7 @@ object! {
         /// As in `GET /tasks`, or `lost` if the task was active when its node went down.
         state: String = "State";
         desired_state: String = "DesiredState";
-        /// When the task entered `state`.
+        /// When the task entered its state.
         since: Time = "Since";
         error: String = "Error" omitempty;
         /// The task has the service's current spec.
@@ -261,7 +261,7 @@ object! {
         used: Option<Amount> = "Used" omitempty;
         /// The used share of the data root's file system, from 0 to 100.
         disk_percent: Option<u64> = "DiskPercent" omitempty;
-        /// When the node entered `state`.
+        /// When the node entered its state.
         since: Time = "Since";
     }
 

@@ -27,7 +27,7 @@ object! {
         templating: Option<DriverConfig> = "Templating" omitempty;
     }
 
-    /// The response to the creation of a secret or config.
+    /// The response to the creation of an object.
     Created {
         id: String = "ID";
     }

@@ -134,13 +134,13 @@ object! {
     }
 
     DeployedService {
-        /// `None` for a new service.
+        /// `null` for a new service.
         id: Option<String> = "ID";
         /// The service's spec, which refers to secrets and configs by name.
         spec: super::service::ServiceSpec = "Spec";
     }
 
-    /// The response to [`DeploymentCheck`].
+    /// The response to `POST /swarm/check`.
     DeploymentVerdict {
         problems: Vec<DeploymentProblem> = "Problems";
         /// The names of the secrets whose content would change.
@@ -181,7 +181,7 @@ object! {
     HostPathNode {
         id: String = "ID";
         hostname: String = "Hostname";
-        /// `None` if the node did not answer, or failed to read the path.
+        /// `null` if the node did not answer, or failed to read the path.
         has_files: Option<bool> = "HasFiles";
         meets_constraints: bool = "MeetsConstraints";
     }
@@ -211,7 +211,7 @@ object! {
     }
 
     DeploymentProblem {
-        /// The name of the list in [`DeploymentCheck`] that holds the object.
+        /// The name of the list in the request that holds the object.
         kind: String = "Kind";
         name: String = "Name";
         message: String = "Message";

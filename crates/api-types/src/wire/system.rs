@@ -146,7 +146,7 @@ object! {
         build_cache: Option<Vec<BuildCacheUsage>> = "BuildCache";
     }
 
-    /// `GET /doctor`, which Docker does not have.
+    /// The response to `GET /doctor`.
     Diagnosis {
         findings: Vec<String> = "Findings";
         warnings: Vec<String> = "Warnings";

@@ -11,6 +11,26 @@ fn the_command_line_is_consistent() {
     command().debug_assert();
 }
 
+#[test]
+fn help_lists_every_command_in_exactly_one_group() {
+    let mut root = command();
+    let help = root.render_help().to_string();
+    let (groups, _) = help.split_once("\nOptions:\n").unwrap();
+
+    let mut listed: Vec<_> = groups
+        .lines()
+        .filter_map(|line| line.strip_prefix("  ")?.split(' ').next())
+        .filter(|name| !name.is_empty())
+        .collect();
+    let visible = root.get_subcommands().filter(|sub| !sub.is_hide_set());
+    let mut visible: Vec<_> = visible.map(clap::Command::get_name).collect();
+    listed.sort_unstable();
+    visible.sort_unstable();
+
+    assert_eq!(listed, visible, "update commands/src/cli/groups.rs");
+    assert!(groups.lines().all(|line| line.len() <= 80), "{groups}");
+}
+
 /// The help of `command` and of all below it.
 fn pages(command: &mut clap::Command) -> Vec<String> {
     let own = command.render_help().to_string();

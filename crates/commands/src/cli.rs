@@ -1,6 +1,7 @@
 //! The command line's grammar, and usage errors in Docker's format.
 
 mod grammar;
+mod groups;
 mod hints;
 mod parse;
 mod refusal;

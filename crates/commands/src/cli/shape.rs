@@ -2,7 +2,10 @@
 
 use clap::{Arg, ArgAction, Command, CommandFactory as _};
 
-use super::grammar::Cli;
+use super::{
+    grammar::Cli,
+    groups::{WIDTH, with_groups},
+};
 use crate::{opts, service};
 
 const LEAF_HELP: &str = "Usage:  {usage}\n\n{about}\n\n{all-args}{after-help}\n";
@@ -12,7 +15,7 @@ pub(crate) type Extension = fn(Command) -> Command;
 
 /// Returns the complete command line.
 pub fn command(extension: Extension) -> Command {
-    shape(extension(Cli::command()), "shoal").term_width(80)
+    with_groups(shape(extension(Cli::command()), "shoal")).term_width(WIDTH)
 }
 
 /// Applies Docker's conventions to the command at `path`: the last value of a repeated flag wins, and `--flag` may be

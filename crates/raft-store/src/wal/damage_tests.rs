@@ -50,7 +50,7 @@ fn refusal(config: WalConfig) -> DiskError {
     let before = files(&dir);
     let error = Wal::open(config).err().expect("it is noticed");
     assert!(files(&dir) == before, "nothing is changed: {error}");
-    assert!(error.to_string().contains("docs/operations.md"), "{error}");
+    assert!(error.to_string().contains("docs/backup.md"), "{error}");
     error
 }
 

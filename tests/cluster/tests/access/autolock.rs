@@ -58,7 +58,7 @@ fn restart(cluster: &mut Cluster, i: usize) {
 
 #[test]
 fn a_cluster_of_one_is_locked_and_unlocked_as_the_manual_says() {
-    let page = Runbook::read("docs/operations.md").unwrap();
+    let page = Runbook::read("docs/keys.md").unwrap();
     let heading = "Lock the managers";
     let mut host = Host::local();
     host.operate(page.block(heading, "on a manager"), &[]);

@@ -121,7 +121,7 @@ mod absent_node_slow {
         cluster.join(3, Role::Worker, 0);
 
         // The manual's command waits, and prints the next root.
-        let page = Runbook::read("docs/operations.md").unwrap();
+        let page = Runbook::read("docs/keys.md").unwrap();
         let script = page.block("Rotate the root certificate", "on a manager");
         let printed = cluster.host_mut(1).operate(script, &[]);
         let third_root = saved_roots(cluster.host(3));

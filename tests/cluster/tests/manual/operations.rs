@@ -1,4 +1,4 @@
-//! Runs every command of docs/operations.md and docs/upgrade.md as written.
+//! Runs the commands of the guides to nodes, upgrades, join tokens and manager backups.
 
 use std::{collections::BTreeSet, fs, net::SocketAddr, path::PathBuf};
 
@@ -6,8 +6,15 @@ use cluster_tests::{Cluster, Load, Role, Runbook, TaskLine, another_build, start
 
 const UPGRADE: &str = "Upgrade, node by node";
 
-fn page() -> Runbook {
-    Runbook::read("docs/operations.md").unwrap()
+/// Returns the page that has `heading`.
+fn page(heading: &str) -> Runbook {
+    let path = match heading {
+        UPGRADE => "docs/upgrade.md",
+        "Back up the managers" | "Restore the managers" => "docs/backup.md",
+        "Rotate the join tokens" => "docs/keys.md",
+        _ => "docs/operations.md",
+    };
+    Runbook::read(path).unwrap()
 }
 
 /// Runs the block for `place` below `heading` on host `i`.
@@ -19,11 +26,7 @@ fn run(
     place: &str,
     variables: &[(&str, &str)],
 ) -> String {
-    let page = if heading == UPGRADE {
-        Runbook::read("docs/upgrade.md").unwrap()
-    } else {
-        page()
-    };
+    let page = page(heading);
     let address = cluster.addr(i).to_string();
     let variables = [&[("ADDRESS", address.as_str())], variables].concat();
     cluster
@@ -271,7 +274,7 @@ mod repairs_slow {
         cluster.wait_ready(0, 4);
 
         // A copy, while the others decide.
-        let heading = "Back up and restore";
+        let heading = "Back up the managers";
         run(&mut cluster, 3, heading, "on one manager", &[]);
         cluster.wait_ready(0, 4);
 
@@ -339,7 +342,7 @@ mod repairs_slow {
         run(
             &mut cluster,
             3,
-            "Back up and restore",
+            "Restore the managers",
             "on a new machine",
             &[],
         );
@@ -360,8 +363,14 @@ mod repairs_slow {
             "{restored:#?}"
         );
 
-        // Every block of the page was run.
-        // Those about locked managers are run in `access::autolock`.
-        assert_eq!(page().len(), 20, "a block that no test runs");
+        // The tests in `access` and `volumes::databases` run the other blocks of these pages.
+        for (name, blocks) in [("operations", 14), ("keys", 4), ("backup", 6)] {
+            let page = Runbook::read(&format!("docs/{name}.md")).unwrap();
+            assert_eq!(
+                page.len(),
+                blocks,
+                "{name}.md has a block that no test runs"
+            );
+        }
     }
 }

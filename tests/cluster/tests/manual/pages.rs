@@ -165,6 +165,7 @@ fn every_command_of_the_manual_does_what_its_page_says() {
     schedules(cluster.host_mut(0));
     services(cluster.host_mut(0));
     monitoring(cluster.host_mut(0));
+    logs(cluster.host_mut(0));
     containers(cluster.host_mut(0));
     offline(cluster.host_mut(0));
     from_swarm(&mut cluster);
@@ -276,30 +277,31 @@ fn services(host: &mut Host) {
 
 fn monitoring(host: &mut Host) {
     let mut page = Reading::open("docs/monitoring.md");
+    let steps: &[Step] = &[(
+        "on a manager: for scripts",
+        &[
+            "\"Name\":\"direct\"",
+            "node1 Ready Leader\n",
+            "\"Findings\":",
+            "OK",
+        ],
+    )];
+    page.follow(host, &[], steps);
+    page.close();
+}
+
+fn logs(host: &mut Host) {
+    let mut page = Reading::open("docs/logs.md");
     let steps: &[Step] = &[
-        (
-            "on a manager: for scripts",
-            &[
-                "\"Name\":\"direct\"",
-                "node1 Ready Leader\n",
-                "\"Findings\":",
-                "OK",
-            ],
-        ),
+        ("on a manager: keep three 10 MB log files", &[]),
+        ("on a manager: send a service's logs", &[]),
         (
             "on a manager: show the events",
             &["service create", "\"Type\":\"service\""],
         ),
-        ("on a manager: keep three 10 MB log files", &[]),
-        ("on a manager: send a service's logs", &[]),
     ];
     page.follow(host, &[], steps);
     host.wait_running("chatty", 1);
-    let inside: &[Step] = &[(
-        "on the task's node",
-        &["127.0.0.1/8", "task: chatty.1.", "hello\n", "cpu.stat <=="],
-    )];
-    page.follow(host, &[], inside);
     page.close();
 }
 
@@ -406,6 +408,10 @@ fn troubleshooting(host: &mut Host) {
             &["The kernel state matches the cluster state."],
         ),
         ("on the node", &["Images", "Total reclaimed space: "]),
+        (
+            "on the task's node",
+            &["127.0.0.1/8", "task: chatty.1.", "hello\n", "cpu.stat <=="],
+        ),
     ];
     page.follow(host, &[("SERVICE", "chatty")], steps);
     page.close();
@@ -422,13 +428,20 @@ fn what_the_manual_mentions_exists() {
     let manual = Manual::read().unwrap();
     let run = [
         "README.md",
+        "docs/access.md",
+        "docs/alerts.md",
+        "docs/backup.md",
         "docs/compose.md",
+        "docs/confinement.md",
         "docs/containers.md",
         "docs/from-swarm.md",
+        "docs/keys.md",
+        "docs/logs.md",
         "docs/monitoring.md",
         "docs/offline.md",
         // By `operations`, which has the cluster for it.
         "docs/operations.md",
+        "docs/production.md",
         "docs/schedules.md",
         "docs/services.md",
         // By `volumes::databases`.

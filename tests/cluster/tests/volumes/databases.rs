@@ -1,4 +1,5 @@
-//! PostgreSQL keeps its data in a cluster, and the recipes of `docs/state.md` work. `databases_slow` has the long form.
+//! PostgreSQL keeps its data in a cluster, and the recipes of `docs/state.md` and `docs/backup.md`
+//! work. `databases_slow` has the long form.
 
 use std::{fs, net::SocketAddr, thread};
 
@@ -38,7 +39,6 @@ pub(crate) struct Database {
     pub(crate) inserts: Inserts,
     pub(crate) cluster: Cluster,
     ledger: tempfile::TempDir,
-    page: Runbook,
 }
 
 impl Database {
@@ -66,7 +66,6 @@ impl Database {
             inserts,
             cluster,
             ledger,
-            page,
         };
         wait_for(
             "the update",
@@ -156,7 +155,8 @@ impl Database {
     }
 
     fn run_recipe(&mut self, via: usize, heading: &str, place: &str) -> String {
-        let script = self.page.block(heading, place);
+        let page = Runbook::read("docs/backup.md").unwrap();
+        let script = page.block(heading, place);
         self.cluster.host_mut(via).operate(script, &[])
     }
 
@@ -200,12 +200,12 @@ fn postgresql_keeps_its_rows_through_an_update_a_drain_and_a_restore() {
     // The archive comes from another node, while rows are being written.
     let via = (database.home() + 1) % 3;
     let saved = database.inserts.committed();
-    database.run_recipe(via, "Back up and restore", "on a manager: back up");
+    database.run_recipe(via, "Back up a volume", "on a manager: back up");
     database.check("an export");
 
     // The restored database lacks the later rows, so the load's own checks end here.
     let starts = database.starts().len();
-    database.run_recipe(via, "Back up and restore", "on a manager: restore");
+    database.run_recipe(via, "Restore a volume", "on a manager: restore");
     wait_for(
         "the restored database",
         || database.starts(),

@@ -6,6 +6,8 @@
 //! Docker also hijacks a connection for a container's streams when an old or simple client sends no `Upgrade` header. hyper
 //! requires the header, so it is added, and the client gets the 200 response that it expects.
 
+mod request;
+
 use std::{
     io::{self, IoSlice},
     pin::Pin,
@@ -15,12 +17,10 @@ use std::{
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use self::request::{HEAD_MAX, Read};
 use crate::wire::{ErrorBody, ErrorCode, json};
 
 const PIECE: usize = 4096;
-/// A longer request head is passed on unchanged.
-const HEAD_MAX: usize = 64 << 10;
-const UPGRADE: &[u8] = b"Connection: Upgrade\r\nUpgrade: tcp\r\n";
 
 pub(super) struct FirstLine<Io> {
     io: Io,
@@ -32,16 +32,6 @@ pub(super) struct FirstLine<Io> {
     is_upgraded: bool,
     /// Bytes to write before anything else.
     answer: Vec<u8>,
-}
-
-#[derive(Default)]
-struct Read {
-    bytes: Vec<u8>,
-    is_over: bool,
-    /// The whole head must be read before any of it is passed on.
-    is_held: bool,
-    /// The client gets streams without having requested an upgrade.
-    is_upgraded: bool,
 }
 
 impl<Io> FirstLine<Io> {
@@ -100,61 +90,6 @@ fn is_empty_bad_request(head: &[u8]) -> bool {
         && head
             .windows(19)
             .any(|part| part == b"content-length: 0\r\n")
-}
-
-/// `POST …/containers/ID/attach` and `POST …/exec/ID/start`.
-fn is_stream_request(line: &[u8]) -> bool {
-    let line = String::from_utf8_lossy(line);
-    let mut words = line.split_ascii_whitespace();
-    let is_post = words.next() == Some("POST");
-    let path = words.next().unwrap_or("");
-    let path = path.split_once('?').map_or(path, |(path, _)| path);
-    let mut end = path.rsplit('/');
-    let end = [end.next(), end.next(), end.next()].map(Option::unwrap_or_default);
-    is_post
-        && words.next() == Some("HTTP/1.1")
-        && matches!(end, ["attach", _, "containers"] | ["start", _, "exec"])
-}
-
-impl Read {
-    fn take(&mut self, piece: &[u8]) {
-        let was_over = self.is_over;
-        self.encode(piece);
-        if self.is_over && !was_over {
-            let end = self.bytes.iter().position(|byte| *byte == b'\n');
-            self.is_held = is_stream_request(&self.bytes[..end.unwrap_or(0)]);
-        }
-        if self.is_held {
-            self.add_upgrade_header();
-        }
-    }
-
-    /// Adds an upgrade request once the head is complete.
-    fn add_upgrade_header(&mut self) {
-        let Some(end) = self.bytes.windows(4).position(|part| part == b"\r\n\r\n") else {
-            let is_over = self.bytes.windows(2).any(|part| part == b"\n\n");
-            self.is_held = !is_over && self.bytes.len() < HEAD_MAX;
-            return;
-        };
-        self.is_held = false;
-        let head = self.bytes[..end].to_ascii_lowercase();
-        if !head.windows(9).any(|part| part == b"\nupgrade:") {
-            self.is_upgraded = true;
-            self.bytes.splice(end + 2..end + 2, UPGRADE.iter().copied());
-        }
-    }
-
-    fn encode(&mut self, piece: &[u8]) {
-        for &byte in piece {
-            self.is_over |= byte == b'\n';
-            match byte {
-                b'"' | b'<' | b'>' if !self.is_over => {
-                    self.bytes.extend(format!("%{byte:02X}").into_bytes());
-                }
-                _ => self.bytes.push(byte),
-            }
-        }
-    }
 }
 
 impl<Io: AsyncRead + Unpin> AsyncRead for FirstLine<Io> {
@@ -253,7 +188,7 @@ impl<Io: AsyncWrite + Unpin> AsyncWrite for FirstLine<Io> {
 mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-    use super::*;
+    use super::{request::is_stream_request, *};
 
     #[tokio::test]
     async fn quotes_are_encoded_in_the_first_line_only() {

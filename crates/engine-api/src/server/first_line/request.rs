@@ -12,6 +12,8 @@ pub(super) struct Read {
     pub(super) is_held: bool,
     /// The client gets streams without having requested an upgrade.
     pub(super) is_upgraded: bool,
+    /// The head does not end before this offset.
+    searched: usize,
 }
 
 impl Read {
@@ -29,16 +31,25 @@ impl Read {
 
     /// Adds an upgrade request once the head is complete.
     fn add_upgrade_header(&mut self) {
-        let Some(end) = self.bytes.windows(4).position(|part| part == b"\r\n\r\n") else {
-            let is_over = self.bytes.windows(2).any(|part| part == b"\n\n");
-            self.is_held = !is_over && self.bytes.len() < HEAD_MAX;
+        // As in hyper, a line may end without a carriage return.
+        let ends_head = |at: &usize| {
+            matches!(
+                self.bytes[*at..],
+                [b'\n', b'\n', ..] | [b'\n', b'\r', b'\n', ..]
+            )
+        };
+        let Some(end) = (self.searched..self.bytes.len()).find(ends_head) else {
+            self.searched = self.bytes.len().saturating_sub(2);
+            self.is_held = self.bytes.len() < HEAD_MAX;
             return;
         };
+
         self.is_held = false;
         let head = self.bytes[..end].to_ascii_lowercase();
         if !head.windows(9).any(|part| part == b"\nupgrade:") {
             self.is_upgraded = true;
-            self.bytes.splice(end + 2..end + 2, UPGRADE.iter().copied());
+            let at = end + 1;
+            self.bytes.splice(at..at, UPGRADE.iter().copied());
         }
     }
 

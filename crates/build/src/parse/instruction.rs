@@ -406,7 +406,9 @@ fn healthcheck(options: &mut Options, rest: &str) -> Result<Kind, InstructionErr
 }
 
 fn onbuild(rest: &str, heredocs: &[Heredoc]) -> Result<Kind, InstructionError> {
-    let word = rest.split_whitespace().next().unwrap_or_default();
+    // `parse_one` skips a byte order mark, which must not hide a nested `ONBUILD`.
+    let trigger = rest.trim_start_matches('\u{feff}');
+    let word = trigger.split_whitespace().next().unwrap_or_default();
     match word.to_ascii_uppercase().as_str() {
         "" => Err(arguments("ONBUILD", "requires at least one argument")),
         "ONBUILD" => Err(InstructionError::ChainedTrigger),

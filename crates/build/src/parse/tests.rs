@@ -195,6 +195,7 @@ fn oversized_files_are_refused_with_their_limit() {
             "--mount flags: the limit",
         ),
         ("onbuild ".repeat(50_000), "Chaining ONBUILD"),
+        ("onbuild \u{feff}".repeat(10_000), "Chaining ONBUILD"),
     ] {
         let error = Dockerfile::parse(&format!("FROM a\n{text}")).unwrap_err();
         assert!(error.problem.contains(expected), "{error}");

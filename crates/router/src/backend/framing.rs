@@ -190,6 +190,11 @@ fn take_chunk_size(input: &mut BytesMut) -> Result<Option<u64>, Failure> {
             .ok_or(BadResponse);
     };
     let line = input[..end].strip_suffix(b"\r").ok_or(BadResponse)?;
+    // Other parsers end the line at a carriage return, and do not trim a form feed.
+    if line.iter().any(|byte| matches!(byte, b'\r' | b'\x0c')) {
+        return Err(BadResponse);
+    }
+
     let digits = line.split(|&byte| byte == b';').next().unwrap_or_default();
     let size = parse_number(digits.trim_ascii_end(), 16)?;
     input.advance(end + 1);
@@ -294,6 +299,8 @@ mod tests {
             "Transfer-Encoding: chunked\r\n\r\n\r\n\r\n",
             "Transfer-Encoding: chunked\r\n\r\n1\na\r\n0\r\n\r\n",
             "Transfer-Encoding: chunked\r\n\r\n1\r\nab\r\n0\r\n\r\n",
+            "Transfer-Encoding: chunked\r\n\r\n1;\rb\r\na\r\n0\r\n\r\n",
+            "Transfer-Encoding: chunked\r\n\r\n1\x0c\r\na\r\n0\r\n\r\n",
         ] {
             let wire = format!("HTTP/1.1 200 OK\r\n{rest}");
             assert_eq!(parse(wire.as_bytes(), 7), Err(BadResponse), "{rest:?}");

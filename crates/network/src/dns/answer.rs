@@ -141,7 +141,7 @@ fn reverse(name: &str) -> Option<IpAddr> {
     let mut next = || parts.next()?.ok();
     let (d, c, b, a) = (next()?, next()?, next()?, next()?);
     let addr = Ipv4Addr::new(a, b, c, d);
-    next().is_none().then_some(addr.into())
+    parts.next().is_none().then_some(addr.into())
 }
 
 fn finish(question: &Message, code: ResponseCode, records: Vec<Record>, datagram: bool) -> Answer {
@@ -307,6 +307,7 @@ mod tests {
         )];
         let message = ask("2.1.0.10.in-addr.arpa.", RecordType::PTR, &zones).unwrap();
         assert_eq!(message.answers[0].data.to_string(), "web.1.x.Back.end.");
+        assert!(ask("2.1.0.10.x.in-addr.arpa.", RecordType::PTR, &zones).is_none());
         let unknown = ask("9.1.0.10.in-addr.arpa.", RecordType::PTR, &zones).unwrap();
         assert_eq!(unknown.metadata.response_code, ResponseCode::NXDomain);
         assert!(

@@ -443,4 +443,18 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn a_received_description_is_readable_after_it_is_stored() {
+        let sent = NodeDescription {
+            plugins: vec![("Tunnel".to_owned(), "no key".to_owned())],
+            ..NodeDescription::default()
+        };
+        let (body, _) =
+            format::scoped(Format::Six, || bincode::serde::encode_to_vec(&sent, CONFIG));
+        let received: NodeDescription = decode(&[vec![SIX], body.unwrap()].concat()).unwrap();
+
+        let stored = encode(&received).unwrap();
+        assert_eq!(decode::<NodeDescription>(&stored).unwrap(), received);
+    }
 }

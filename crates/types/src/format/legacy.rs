@@ -71,6 +71,9 @@ impl<'de> Deserialize<'de> for NodeDescription {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let mut description = Self::deserialize(deserializer)?;
         if !is_legacy() {
+            // No node sends such a plugin. Stored in an older format, it would be read as a field,
+            // and could make a committed log entry undecodable.
+            description.plugins.retain(|(kind, _)| kind != PLUGIN_TYPE);
             return Ok(description);
         }
         let (mut key, mut fields) = (None, Fields::default());

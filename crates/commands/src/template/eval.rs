@@ -10,9 +10,20 @@ use super::{
 };
 use crate::{opts::GoDuration, output::human};
 
-/// Limits on a template's output size and on its loop iterations.
-pub(super) const MAX_OUTPUT: usize = 64 << 20;
-const MAX_ITERATIONS: usize = 10_000_000;
+/// The limits of one evaluation.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Limits {
+    /// The size of the output, and of the arguments of one function call.
+    pub(crate) bytes: usize,
+    pub(crate) iterations: usize,
+}
+
+impl Limits {
+    pub(super) const DEFAULT: Self = Self {
+        bytes: 64 << 20,
+        iterations: 10_000_000,
+    };
+}
 
 /// Fields with a time in nanoseconds, which Go prints as `10s`.
 const DURATIONS: [&str; 10] = [
@@ -78,9 +89,11 @@ pub(super) fn execute(
     named: &Named,
     data: &Value,
     scope: Scope<'_>,
+    limits: Limits,
 ) -> Result<String, TemplateError> {
     let mut run = Run {
         scope,
+        limits,
         named,
         depth: 0,
         variables: vec![("$".to_owned(), data.clone())],
@@ -123,6 +136,7 @@ impl<'a> Dot<'a> {
 
 struct Run<'a> {
     scope: Scope<'a>,
+    limits: Limits,
     named: &'a Named,
     /// The current nesting depth. It is limited because templates can be recursive.
     depth: usize,
@@ -215,7 +229,7 @@ impl Run<'_> {
     /// Counts one iteration against the limit.
     fn count_iteration(&mut self) -> Result<(), TemplateError> {
         self.iterations += 1;
-        if self.iterations > MAX_ITERATIONS {
+        if self.iterations > self.limits.iterations {
             return Err(fail("range", "too many iterations"));
         }
         Ok(())
@@ -252,7 +266,7 @@ impl Run<'_> {
     }
 
     fn write(&mut self, text: &str) -> Result<(), TemplateError> {
-        if self.output.len() + text.len() > MAX_OUTPUT {
+        if self.output.len() + text.len() > self.limits.bytes {
             return Err(fail("range", "the output is too long"));
         }
         self.output.push_str(text);
@@ -380,6 +394,10 @@ impl Run<'_> {
             arguments.push(value);
         }
         arguments.extend(piped);
+        if call_size(name, &arguments) > self.limits.bytes {
+            return Err(fail(name, "the arguments are too long"));
+        }
+
         let result = functions::call(name, arguments, self.scope.header)
             .map_err(|message| fail(name, format!("error calling {name}: {message}")))?;
         self.path(Dot::nested(&result), fields, name)
@@ -471,6 +489,23 @@ impl Run<'_> {
         }
         Ok(current.clone())
     }
+}
+
+/// Estimates the bytes that a call needs. A loop can double a variable without printing it.
+fn call_size(name: &str, arguments: &[Value]) -> usize {
+    let added = match (name, arguments) {
+        ("join", [Value::Array(items), Value::String(separator)]) => {
+            items.len().saturating_mul(separator.len())
+        }
+        ("split", [Value::String(text), separator]) => {
+            let parts = text.matches(separator.as_str().unwrap_or_default()).count();
+            parts.saturating_mul(size_of::<Value>())
+        }
+        _ => 0,
+    };
+
+    let texts = arguments.iter().filter_map(Value::as_str);
+    texts.map(str::len).fold(added, usize::saturating_add)
 }
 
 fn is_function(operand: &Operand, name: &str) -> bool {

@@ -1,7 +1,7 @@
 //! Go's text templates over JSON values, for `--format`.
 //!
-//! No input makes a template panic or run forever: nesting is bounded by [`parse::MAX_DEPTH`], and widths and output by
-//! [`eval::MAX_OUTPUT`].
+//! No input makes a template panic or run forever: nesting is bounded by [`parse::MAX_DEPTH`], and loops and text by
+//! [`Limits`].
 
 mod eval;
 mod functions;
@@ -11,7 +11,7 @@ mod print;
 
 use serde_json::{Map, Value};
 
-pub(crate) use self::{functions::truth, print::go_float};
+pub(crate) use self::{eval::Limits, functions::truth, print::go_float};
 
 /// A parsed template.
 #[derive(Debug, Clone)]
@@ -70,7 +70,16 @@ impl Template {
     }
 
     pub(crate) fn execute(&self, data: &Value, scope: Scope<'_>) -> Result<String, TemplateError> {
-        eval::execute(&self.nodes, &self.named, data, scope)
+        self.execute_within(data, scope, Limits::DEFAULT)
+    }
+
+    pub(crate) fn execute_within(
+        &self,
+        data: &Value,
+        scope: Scope<'_>,
+        limits: Limits,
+    ) -> Result<String, TemplateError> {
+        eval::execute(&self.nodes, &self.named, data, scope, limits)
     }
 }
 
@@ -305,6 +314,23 @@ mod tests {
                 let _ = template.execute(&data(), Scope::default());
                 let _ = template.execute(&data(), Scope { header: true, ..Scope::default() });
             }
+        }
+    }
+
+    #[test]
+    fn variables_cannot_outgrow_the_output_limit() {
+        let limits = Limits {
+            bytes: 4096,
+            ..Limits::DEFAULT
+        };
+        for text in [
+            "{{$x := .ID}}{{range 16}}{{$x = print $x $x}}{{end}}",
+            "{{$x := pad .ID 99 0}}{{$x = join (split $x ``) $x}}",
+            "{{$x := split (pad .ID 999 0) ``}}",
+        ] {
+            let template = Template::parse(text).unwrap();
+            let result = template.execute_within(&data(), Scope::default(), limits);
+            assert!(result.unwrap_err().to_string().ends_with("too long"));
         }
     }
 }

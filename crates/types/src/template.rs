@@ -8,6 +8,18 @@ use std::cell::Cell;
 
 use crate::object::{NodeDescription, Task, TaskSlot};
 
+/// The most text that placeholders may insert. A short template can repeat a long value many times.
+pub const MAX_INSERTED_BYTES: usize = 16 << 20;
+
+/// An error of [`fill`] that does not depend on the meaning of the placeholders.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum FillError {
+    #[error("{{{{ is not closed by }}}}")]
+    Unclosed,
+    #[error("the placeholders expand to more than {} MiB", MAX_INSERTED_BYTES >> 20)]
+    TooLong,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TemplateError {
     #[error(
@@ -18,11 +30,17 @@ pub enum TemplateError {
     Unknown { text: String, expression: String },
     #[error("template {text:?}: {{{{ is not closed by }}}}")]
     Unclosed { text: String },
+    #[error("{}", FillError::TooLong)]
+    TooLong,
 }
 
 /// Expands the supported placeholders in `text`, and keeps all other braces as text.
 pub fn expanded(text: &str, task: &Task, node: &NodeDescription) -> String {
-    expand(text, task, node).unwrap_or_else(|_| {
+    expand(text, task, node).unwrap_or_else(|error| {
+        if error == TemplateError::TooLong {
+            return text.to_owned();
+        }
+
         let expand_end = |part: &str| {
             let (before, action) = part.strip_suffix("}}")?.rsplit_once("{{")?;
             Some([before, &value(action.trim(), task, node)?].concat())
@@ -44,10 +62,13 @@ fn expand_with(
     text: &str,
     lookup: impl Fn(&str) -> Option<String>,
 ) -> Result<String, TemplateError> {
-    let unclosed = || TemplateError::Unclosed {
-        text: text.to_owned(),
+    let error = |error: FillError| match error {
+        FillError::Unclosed => TemplateError::Unclosed {
+            text: text.to_owned(),
+        },
+        FillError::TooLong => TemplateError::TooLong,
     };
-    fill(text, unclosed, |expression| {
+    fill(text, error, |expression| {
         lookup(expression).ok_or_else(|| TemplateError::Unknown {
             text: text.to_owned(),
             expression: expression.to_owned(),
@@ -59,15 +80,17 @@ fn expand_with(
 /// and a comment expands to nothing.
 pub fn fill<E>(
     text: &str,
-    unclosed: impl Fn() -> E,
+    error: impl Fn(FillError) -> E,
     value: impl Fn(&str) -> Result<String, E>,
 ) -> Result<String, E> {
     let mut out = String::with_capacity(text.len());
-    let mut rest = text;
+    let (mut rest, mut inserted) = (text, 0);
     while let Some(start) = rest.find("{{") {
         out.push_str(&rest[..start]);
         let inside = &rest[start + 2..];
-        let end = inside.find("}}").ok_or_else(&unclosed)?;
+        let end = inside
+            .find("}}")
+            .ok_or_else(|| error(FillError::Unclosed))?;
         let (mut action, mut after) = (&inside[..end], &inside[end + 2..]);
         let is_space =
             |text: &str, at: Option<char>| !text.is_empty() && at.is_some_and(char::is_whitespace);
@@ -85,7 +108,12 @@ pub fn fill<E>(
         }
         let action = action.trim();
         if !(action.starts_with("/*") && action.ends_with("*/")) {
-            out.push_str(&value(action)?);
+            let value = value(action)?;
+            inserted += value.len();
+            if inserted > MAX_INSERTED_BYTES {
+                return Err(error(FillError::TooLong));
+            }
+            out.push_str(&value);
         }
         rest = after;
     }
@@ -262,5 +290,16 @@ mod tests {
             check("{{.Node.ID}}{{/* why */}} {{index .Service.Labels \"a\"}}"),
             Ok(())
         );
+    }
+
+    #[test]
+    fn a_repeated_label_cannot_exceed_the_limit() {
+        let mut task = task();
+        task.service_labels
+            .insert("a".to_owned(), "x".repeat(1 << 20));
+        let error = |count| expand(&"{{.Service.Labels.a}}".repeat(count), &task, &node()).err();
+
+        assert_eq!(error(16), None);
+        assert_eq!(error(17), Some(TemplateError::TooLong));
     }
 }

@@ -112,5 +112,5 @@ fn in_first_slot(name: &str) -> Option<String> {
         ".Task.Slot" => Ok("1".to_owned()),
         _ => Err(()),
     };
-    template::fill(name, || (), slot).ok()
+    template::fill(name, drop, slot).ok()
 }

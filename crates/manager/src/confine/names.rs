@@ -95,7 +95,7 @@ fn names(spec: &ServiceSpec, network: &Network) -> Vec<String> {
         _ => Err(()),
     };
     let written = &spec.task.container.hostname;
-    let expanded = template::fill(written, || (), value);
+    let expanded = template::fill(written, drop, value);
     let hostnames: Vec<&str> = match &expanded {
         Ok(expanded) => expanded.split_whitespace().collect(),
         Err(()) => vec![written],

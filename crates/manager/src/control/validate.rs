@@ -13,6 +13,7 @@ use shoal_types::{
         ContainerOptions, ContainerSpec, FileReference, NetworkSpec, PublishMode, ServiceMode,
         ServiceSpec, check_name,
     },
+    template::MAX_INSERTED_BYTES,
 };
 
 use super::{autoscale, error::ControlError, routes};
@@ -82,7 +83,7 @@ fn size(spec: &ServiceSpec) -> Checked {
     let encoded = codec::encode(spec).map_err(|e| ControlError::invalid("", e.to_string()))?;
     let bytes = encoded.len();
     if bytes <= MAX_SPEC_BYTES {
-        return Ok(());
+        return expanded_size(spec, &encoded);
     }
     Err(ControlError::invalid(
         "",
@@ -91,6 +92,24 @@ fn size(spec: &ServiceSpec) -> Checked {
              values into configs"
         ),
     ))
+}
+
+/// Limits the text that all templates of a spec insert together. Searching the encoded spec covers
+/// every field that can hold a template.
+fn expanded_size(spec: &ServiceSpec, encoded: &[u8]) -> Checked {
+    let uses = String::from_utf8_lossy(encoded)
+        .matches(".Service.Labels")
+        .count();
+    let longest = spec.labels.values().map(String::len).max().unwrap_or(0);
+    if uses.saturating_mul(longest) <= MAX_INSERTED_BYTES {
+        return Ok(());
+    }
+
+    let message = format!(
+        "{uses} placeholders for labels of up to {longest} bytes could exceed the limit of \
+         {MAX_INSERTED_BYTES} bytes: put large values into configs"
+    );
+    Err(ControlError::invalid("Labels", message))
 }
 
 fn mode(mode: ServiceMode) -> Checked {
@@ -455,6 +474,17 @@ mod tests {
             }];
             state.apply(Version(2), &Command { at, changes }).unwrap();
             assert_eq!(service(&state, Some(id), new).is_ok(), is_accepted);
+        }
+    }
+
+    #[test]
+    fn the_templates_of_a_spec_share_one_size_limit() {
+        for (variables, is_accepted) in [(64, true), (65, false)] {
+            let mut spec = spec();
+            spec.labels.insert("a".to_owned(), "x".repeat(256 << 10));
+            spec.task.container.env = vec!["A={{.Service.Labels.a}}".to_owned(); variables];
+
+            assert_eq!(size(&spec).is_ok(), is_accepted);
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use shoal_types::{
     object::{NodeDescription, Task},
-    template::{fill, value},
+    template::{FillError, fill, value},
 };
 
 /// An error in a templated secret or config.
@@ -15,8 +15,8 @@ pub(crate) enum PayloadError {
          .Task.Name, .Task.Slot"
     )]
     Unknown(String),
-    #[error("{{{{ is not closed by }}}}")]
-    Unclosed,
+    #[error(transparent)]
+    Fill(FillError),
     #[error("{kind} target {target} not found among the service's {kind}s")]
     Target { kind: &'static str, target: String },
     #[error("the data is not valid UTF-8")]
@@ -46,14 +46,10 @@ pub(crate) fn expand_payload<'a>(
         });
         Some(found.and_then(text).map(str::to_owned))
     };
-    let filled = fill(
-        text(data)?,
-        || PayloadError::Unclosed,
-        |expression| {
-            let unknown = || PayloadError::Unknown(expression.to_owned());
-            call(expression).unwrap_or_else(|| value(expression, task, node).ok_or_else(unknown))
-        },
-    );
+    let filled = fill(text(data)?, PayloadError::Fill, |expression| {
+        let unknown = || PayloadError::Unknown(expression.to_owned());
+        call(expression).unwrap_or_else(|| value(expression, task, node).ok_or_else(unknown))
+    });
     filled.map(String::into_bytes)
 }
 
@@ -118,7 +114,10 @@ mod tests {
         assert_eq!(expand("{{secret \"x\"}}"), target("secret", "x"));
         assert_eq!(expand("{{config \"db\"}}"), target("config", "db"));
         assert_eq!(expand("{{config \"binary\"}}"), Err(PayloadError::Encoding));
-        assert_eq!(expand("{{ env \"MODE\""), Err(PayloadError::Unclosed));
+        assert_eq!(
+            expand("{{ env \"MODE\""),
+            Err(PayloadError::Fill(FillError::Unclosed))
+        );
         let error = expand("s3cret {{ range .X }}").unwrap_err().to_string();
         assert!(
             error.starts_with("{{range .X}} is not one of env"),

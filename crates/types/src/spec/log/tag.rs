@@ -50,7 +50,11 @@ impl LogDriver {
             text => text,
         };
         let bad = || self.bad("tag", REASON);
-        template::fill(text, bad, |expression| {
+        let error = |error: template::FillError| match error {
+            template::FillError::Unclosed => bad(),
+            template::FillError::TooLong => self.bad("tag", "it expands to more than 16 MiB"),
+        };
+        template::fill(text, error, |expression| {
             TagPart::parse(expression).map(&value).ok_or_else(bad)
         })
     }

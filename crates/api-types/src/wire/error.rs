@@ -29,7 +29,7 @@ pub struct ObjectRef {
     pub name: String,
 }
 
-/// Identifies an error independently of its wording. `docs/errors.md` lists the codes.
+/// Identifies an error independently of its wording. `docs/api.md` lists the codes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ErrorCode {

@@ -20,6 +20,8 @@ mod hijack;
 mod listen;
 mod logs;
 mod names;
+#[cfg(test)]
+mod openapi;
 mod progress;
 mod query;
 mod request_counts;

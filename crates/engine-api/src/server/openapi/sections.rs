@@ -1,0 +1,380 @@
+//! The descriptions of the routes that Docker lacks, in the order of `docs/api.md`.
+
+use super::operation::{Body, Operation, json};
+use crate::wire;
+
+const JSON_LINES: Body = Body::Raw("application/x-ndjson");
+const TAR: Body = Body::Raw("application/x-tar");
+const TEXT: Body = Body::Raw("text/plain");
+
+pub(super) struct Section {
+    pub(super) title: &'static str,
+    /// A paragraph with links to the manual.
+    pub(super) guides: &'static str,
+    pub(super) operations: Vec<Operation>,
+}
+
+pub(super) fn sections() -> Vec<Section> {
+    vec![
+        Section {
+            title: "Status",
+            guides: "See [status](monitoring.md) and [metrics](metrics.md).",
+            operations: status(),
+        },
+        Section {
+            title: "Usage",
+            guides: "",
+            operations: usage(),
+        },
+        Section {
+            title: "Deployments",
+            guides: "[`shoal deploy`](deploy.md) uses these routes. Stack and user names have at \
+                     most 256 bytes.",
+            operations: deployments(),
+        },
+        Section {
+            title: "Services",
+            guides: "See [scheduled jobs](schedules.md).",
+            operations: services(),
+        },
+        Section {
+            title: "Images",
+            guides: "See [images](images.md).",
+            operations: images(),
+        },
+        Section {
+            title: "Volumes",
+            guides: "See [databases and volumes](state.md).",
+            operations: volumes(),
+        },
+        Section {
+            title: "Routes",
+            guides: "See [domains and HTTPS](routing.md) and [certificates](certificates.md).",
+            operations: routes(),
+        },
+        Section {
+            title: "Alerts",
+            guides: "See [alerts](alerts.md).",
+            operations: alerts(),
+        },
+        Section {
+            title: "Access",
+            guides: "See [tokens](access.md) and the [audit log](audit.md).",
+            operations: access(),
+        },
+    ]
+}
+
+fn status() -> Vec<Operation> {
+    vec![
+        Operation::new("GET /health", "getHealth")
+            .doc(
+                "Returns `OK` if this node is healthy, or else status 503 with the reason as \
+                 text.",
+            )
+            .returns(200, TEXT),
+        Operation::new("GET /metrics", "getMetrics")
+            .doc("Returns this node's metrics in Prometheus's text format.")
+            .returns(200, TEXT),
+        Operation::new("GET /doctor", "diagnoseNode")
+            .doc("Compares this node's kernel configuration with the cluster's state.")
+            .returns(200, json::<wire::Diagnosis>()),
+        Operation::new("GET /swarm/problems", "listProblems")
+            .doc("Lists the current problems, as `shoal status` does.")
+            .with(selection)
+            .returns(200, json::<Vec<wire::Problem>>()),
+        Operation::new("GET /swarm/overview", "getOverview")
+            .doc("Returns the cluster's totals and the requested tables.")
+            .with(selection)
+            .optional::<String>(
+                "tables",
+                "A comma-separated list of `problems`, `stacks`, `services`, `tasks`, `nodes`, \
+                 `routes`, `volumes`, `runs` and `schedules` (only the scheduled jobs, in \
+                 `Services`).",
+            )
+            .optional::<String>(
+                "search",
+                "Selects the first table's rows that contain this text.",
+            )
+            .optional::<String>(
+                "sort",
+                "Orders the first table by `name`, `condition`, `tasks`, `cpu`, `memory` or \
+                 `time`. A leading `-` reverses the order.",
+            )
+            .optional::<u64>("offset", "The number of rows to skip in the first table.")
+            .optional::<u64>("limit", "The number of rows per table; 100 by default.")
+            .optional::<String>(
+                "after",
+                "The `Tag` of the previous response. The daemon then responds when the content \
+                 changes, or after 20 seconds.",
+            )
+            .returns(200, json::<wire::Overview>()),
+        Operation::new("POST /swarm/reset-clock", "resetClock")
+            .doc("Sets the cluster's time back to the leader's clock."),
+    ]
+}
+
+fn usage() -> Vec<Operation> {
+    vec![
+        Operation::new("GET /containers/{id}/history", "getContainerHistory")
+            .doc(
+                "Returns a container's usage over time. A manager forwards the request to a \
+                 task's node.",
+            )
+            .with(period)
+            .returns(200, json::<wire::UsageHistory>()),
+        Operation::new("GET /services/{id}/history", "getServiceHistory")
+            .doc("Returns the usage of all tasks of a service over time.")
+            .with(period)
+            .returns(200, json::<wire::UsageHistory>()),
+        Operation::new("GET /services/{id}/usage", "getServiceUsage")
+            .doc("Returns the newest sample of each running task, and the request rates.")
+            .returns(200, json::<wire::ServiceUsage>()),
+    ]
+}
+
+fn deployments() -> Vec<Operation> {
+    vec![
+        Operation::new("POST /swarm/check", "checkDeployment")
+            .doc(
+                "Reports which objects of a deployment the cluster would refuse, and changes \
+                 nothing. The secrets and configs that services name are assumed to exist.",
+            )
+            .optional::<bool>(
+                "hostPaths",
+                "Also asks the nodes about the services' host paths.",
+            )
+            .accepts(json::<wire::DeploymentCheck>())
+            .returns(200, json::<wire::DeploymentVerdict>()),
+        Operation::new("POST /host-paths/check", "checkHostPaths")
+            .doc(
+                "Reports whether each path on this node holds `Nothing`, only `Directories`, or \
+                 `Files`. It accepts 1,000 paths, and omits those that it cannot read.",
+            )
+            .accepts(json::<wire::HostPathCheck>())
+            .returns(200, json::<wire::Map>()),
+        Operation::new("GET /swarm/deployments", "listDeployments")
+            .doc(
+                "Returns a stack's recorded deployments and its lease. The status is 501 while a \
+                 node is too old to store them.",
+            )
+            .required::<String>("stack", "The name of the stack.")
+            .returns(200, json::<wire::Deployments>()),
+        Operation::new("POST /swarm/leases/create", "createLease")
+            .doc("Acquires a stack's lease. The status is 409 while the lease is held.")
+            .accepts(json::<wire::LeaseSpec>())
+            .returns(201, json::<wire::Created>()),
+        Operation::new("POST /swarm/leases/{id}/renew", "renewLease")
+            .doc("Renews a lease, which otherwise expires after 20 seconds."),
+        Operation::new("POST /swarm/leases/{id}/release", "releaseLease")
+            .doc("Ends a deployment. The outcome `deployed` records the named services.")
+            .accepts(json::<wire::LeaseRelease>())
+            .returns(200, json::<wire::LeaseReleased>()),
+        Operation::new("POST /project-files", "storeProjectFiles")
+            .doc(
+                "Stores a project's files as an image, and returns its ID. The archive must be \
+                 uncompressed and start with the entry `.`.",
+            )
+            .with(archive)
+            .accepts(TAR)
+            .returns(200, json::<wire::Committed>()),
+        Operation::new("GET /project-files", "findProjectFiles")
+            .doc("Returns the image's ID if this manager has received the archive before.")
+            .with(archive)
+            .returns(200, json::<wire::Committed>()),
+    ]
+}
+
+fn services() -> Vec<Operation> {
+    vec![
+        Operation::new("POST /services/{id}/run", "runService")
+            .doc("Starts a run of a scheduled job, and returns without waiting.")
+            .returns(200, json::<wire::RunStarted>()),
+        Operation::new("POST /services/{id}/registry-auth", "setRegistryAuth")
+            .doc("Replaces a service's registry credentials without replacing its tasks.")
+            .required::<u64>("version", "The service's `Version.Index`.")
+            .header(
+                "X-Registry-Auth",
+                "The credentials in Docker's format; at most 64 KiB.",
+            )
+            .returns(200, json::<wire::RegistryAuthSet>()),
+    ]
+}
+
+fn images() -> Vec<Operation> {
+    vec![
+        Operation::new("POST /images/{*name}/share", "shareImage")
+            .doc("Copies an image to this manager. `{name}` must not have a digest.")
+            .required::<String>("from", "The node that has the image.")
+            .returns(201, Body::Empty),
+        Operation::new("GET /services/{id}/image-copies", "listImageCopies")
+            .doc(
+                "Lists the copies of a service's cluster image, or of its project files if those \
+                 have fewer.",
+            )
+            .returns(200, json::<wire::ImageCopies>()),
+    ]
+}
+
+fn volumes() -> Vec<Operation> {
+    vec![
+        Operation::new("GET /swarm/volumes", "listSwarmVolumes")
+            .doc("Lists the named volumes of all nodes.")
+            .optional::<String>("filters", "Accepts `name`.")
+            .returns(200, json::<Vec<wire::SwarmVolume>>()),
+        Operation::new("GET /swarm/volumes/{name}", "getSwarmVolume")
+            .doc("Returns a volume's home and copies.")
+            .returns(200, json::<wire::SwarmVolume>()),
+        Operation::new("POST /swarm/volumes/{name}/move", "moveVolume")
+            .doc("Starts a move, and returns without waiting.")
+            .required::<String>("node", "The destination."),
+        Operation::new("POST /swarm/volumes/{name}/home", "setVolumeHome")
+            .doc("Sets a volume's home without copying data.")
+            .required::<String>("node", "The new home."),
+        Operation::new("POST /swarm/volumes/{name}/release", "releaseVolume")
+            .doc("Removes a volume's home, so that its tasks can start without the data."),
+        Operation::new("GET /volumes/{name}/export", "exportVolume")
+            .doc("Returns a volume's files. An error during the transfer aborts the connection.")
+            .with(copy)
+            .optional::<bool>("pause", "Pauses the volume's containers during the export.")
+            .optional::<bool>(
+                "idle",
+                "Fails with status 409 while a container uses the copy.",
+            )
+            .returns(200, TAR),
+        Operation::new("POST /volumes/{name}/import", "importVolume")
+            .doc("Fills a volume from an archive.")
+            .with(copy)
+            .optional::<String>(
+                "stack",
+                "The volume's stack. Its name must start with `STACK_`.",
+            )
+            .accepts(TAR)
+            .returns(200, json::<wire::Volume>()),
+        Operation::new("POST /swarm/volumes/{name}/gather", "gatherVolume")
+            .doc(
+                "Gathers the tasks of a split volume on one node, and lists the copies to merge \
+                 there. `shoal volume merge` then calls `export`, `merge` and `set-aside` for \
+                 each copy.",
+            )
+            .with(dry_run)
+            .returns(200, json::<Vec<wire::VolumeMergePlan>>()),
+        Operation::new("POST /volumes/{name}/merge", "mergeVolume")
+            .doc("Adds the files of an archive that the volume lacks.")
+            .with(copy)
+            .with(dry_run)
+            .accepts(TAR)
+            .returns(200, json::<wire::VolumeMerged>()),
+        Operation::new("POST /volumes/{name}/set-aside", "setVolumeAside")
+            .doc("Renames a copy that has been merged into another.")
+            .with(copy)
+            .required::<String>("digest", "The `Digest` that the merge returned.")
+            .returns(200, json::<wire::Volume>()),
+    ]
+}
+
+fn routes() -> Vec<Operation> {
+    vec![
+        Operation::new("GET /swarm/routes", "listRoutes")
+            .doc("Lists the routes with their states and certificates.")
+            .optional::<String>("filters", "Accepts `host`, `service` and `stack`.")
+            .returns(200, json::<Vec<wire::Route>>()),
+        Operation::new("POST /swarm/routes/retry", "retryCertificate")
+            .doc("Ends the wait after a failed certificate order.")
+            .required::<String>("host", "The host of one of the caller's routes.")
+            .returns(204, Body::Empty),
+        Operation::new("GET /swarm/router", "getRouter")
+            .doc("Returns the router's settings and nodes.")
+            .returns(200, json::<wire::Router>()),
+        Operation::new("POST /swarm/router/update", "updateRouter")
+            .doc("Replaces the settings of all routers.")
+            .required::<u64>("version", "The router's `Version.Index`.")
+            .accepts(json::<wire::RouterSpec>())
+            .returns(200, json::<wire::RouterUpdated>()),
+        Operation::new("GET /swarm/router/logs", "getRouterLogs")
+            .doc("Returns one node's access log, with a JSON object per line.")
+            .with(log_node)
+            .optional::<String>("tail", "A number of lines, or `all` (the default).")
+            .optional::<bool>("follow", "Keeps streaming new lines.")
+            .returns(200, JSON_LINES),
+    ]
+}
+
+fn alerts() -> Vec<Operation> {
+    vec![
+        Operation::new("GET /swarm/alerts", "listAlerts")
+            .doc("Lists the alerts.")
+            .returns(200, json::<Vec<wire::Alert>>()),
+        Operation::new("POST /swarm/alerts/create", "createAlert")
+            .doc("Creates an alert.")
+            .accepts(json::<wire::AlertSpec>())
+            .returns(201, json::<wire::Created>()),
+        Operation::new("POST /swarm/alerts/{id}/test", "testAlert")
+            .doc("Sends a test message. The status is 502 if the receiver does not accept it.")
+            .returns(204, Body::Empty),
+        Operation::new("DELETE /swarm/alerts/{id}", "removeAlert")
+            .doc("Removes an alert.")
+            .returns(204, Body::Empty),
+    ]
+}
+
+fn access() -> Vec<Operation> {
+    vec![
+        Operation::new("GET /whoami", "getIdentity")
+            .doc("Returns the caller's token name, role, stack and expiry.")
+            .returns(200, json::<wire::Identity>()),
+        Operation::new("GET /swarm/api-authority", "getApiAuthority")
+            .doc("Returns the API's CA. The status is 404 while the cluster has none.")
+            .returns(200, json::<wire::ApiAuthority>()),
+        Operation::new("GET /swarm/tokens", "listTokens")
+            .doc("Lists the tokens, without their text.")
+            .returns(200, json::<Vec<wire::Token>>()),
+        Operation::new("POST /swarm/tokens/create", "createToken")
+            .doc("Creates a token.")
+            .accepts(json::<wire::TokenSpec>())
+            .returns(201, json::<wire::TokenCreated>()),
+        Operation::new("DELETE /swarm/tokens/{id}", "removeToken")
+            .doc("Revokes a token.")
+            .returns(204, Body::Empty),
+        Operation::new("GET /audit", "listAuditEntries")
+            .doc("Returns the newest entries of one manager's audit log.")
+            .with(log_node)
+            .optional::<String>("since", "The earliest time, in Unix seconds or RFC 3339.")
+            .optional::<String>("until", "The latest time.")
+            .optional::<u64>(
+                "tail",
+                "The number of entries, from 1 to 10,000 (the default).",
+            )
+            .optional::<String>("filters", "Accepts `token`, and `object` as a prefix.")
+            .returns(200, json::<Vec<wire::AuditEntry>>()),
+    ]
+}
+
+fn selection(operation: Operation) -> Operation {
+    operation
+        .optional::<String>("stack", "Selects the rows of one stack.")
+        .optional::<String>("service", "Selects the rows of one service.")
+        .optional::<String>("node", "Selects the rows of one node.")
+}
+
+fn period(operation: Operation) -> Operation {
+    operation.optional::<String>("period", "`hour` (the default) or `day`.")
+}
+
+fn archive(operation: Operation) -> Operation {
+    operation
+        .required::<String>("stack", "The name of the stack; at most 63 bytes.")
+        .required::<String>("digest", "The archive's digest, as `sha256:HEX`.")
+}
+
+fn copy(operation: Operation) -> Operation {
+    operation.optional::<String>("node", "Selects the copy on this node.")
+}
+
+fn dry_run(operation: Operation) -> Operation {
+    operation.optional::<bool>("dryRun", "Reports the result, and changes nothing.")
+}
+
+fn log_node(operation: Operation) -> Operation {
+    operation.optional::<String>("node", "By default, the node that receives the request.")
+}

@@ -7,6 +7,7 @@ pub(crate) mod docker_cli;
 mod error_hints;
 mod every_manager;
 mod older_docker;
+mod openapi;
 pub(crate) mod python_sdk;
 mod round_trips;
 mod tools;

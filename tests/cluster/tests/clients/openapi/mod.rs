@@ -1,0 +1,154 @@
+//! Checks a daemon's responses against `docs/openapi.json`.
+
+mod client;
+mod validate;
+
+use cluster_tests::{Host, Webhook, line::shoal, wait_for};
+use serde_json::json;
+
+use self::client::Client;
+
+const WEB: (&str, &str) = ("id", "shop_web");
+const STACK: (&str, &str) = ("stack", "shop");
+
+#[test]
+fn every_described_route_responds_as_described() {
+    let host = &Host::local();
+    let api = &mut Client::new(host);
+    for flags in [
+        "--name shop_web --label com.docker.stack.namespace=shop \
+         --label shoal.route=shop.localhost:80 --mount src=data,dst=/data",
+        "--name job --mode replicated-job --schedule @yearly",
+    ] {
+        shoal(
+            host,
+            &format!("service create --detach {flags} shoal/hello"),
+        );
+    }
+    host.wait_running("shop_web", 1);
+
+    services(host, api);
+    status(api);
+    routes(api);
+    deployments(host, api);
+    archives(api);
+    alerts(host, api);
+    volume_homes(host, api);
+    access(api);
+
+    api.assert_all_called();
+}
+
+fn services(host: &Host, api: &mut Client<'_>) {
+    let usage = api.call("getServiceUsage", &[WEB]);
+    let container = usage["Tasks"][0]["ContainerID"].as_str().unwrap();
+    api.call("getContainerHistory", &[("id", container)]);
+    api.call("getServiceHistory", &[WEB, ("period", "hour")]);
+    api.call("runService", &[("id", "job")]);
+
+    let version = host.api("GET", "/services/shop_web", None)["Version"]["Index"].to_string();
+    let no_login = ("X-Registry-Auth", "e30=");
+    api.call("setRegistryAuth", &[WEB, ("version", &version), no_login]);
+
+    shoal(host, "tag shoal/hello mine");
+    let node = shoal(host, "node ls --quiet");
+    api.call("shareImage", &[("name", "mine"), ("from", node.trim())]);
+    api.call("listImageCopies", &[WEB]);
+
+    let missing = api.attempt("getServiceUsage", &[("id", "none")], &[]);
+    assert_eq!(missing.unwrap_err()["object"]["kind"], "service");
+}
+
+fn status(api: &mut Client<'_>) {
+    for id in ["getHealth", "getMetrics", "diagnoseNode", "resetClock"] {
+        api.call(id, &[]);
+    }
+    api.call("listProblems", &[STACK]);
+    let tables = "problems,stacks,services,tasks,nodes,routes,volumes,runs";
+    api.call("getOverview", &[("tables", tables)]);
+}
+
+fn routes(api: &mut Client<'_>) {
+    api.call("listRoutes", &[]);
+    api.call("retryCertificate", &[("host", "shop.localhost")]);
+    api.call("getRouterLogs", &[("tail", "1")]);
+
+    // The version changes when the leader creates the CA for local names.
+    let update = || {
+        let router = api.call("getRouter", &[]);
+        let version = router["Version"]["Index"].to_string();
+        let spec = router["Spec"].to_string();
+        api.attempt("updateRouter", &[("version", &version)], spec.as_bytes())
+    };
+    wait_for("the router's update", update, Result::is_ok).unwrap();
+}
+
+fn deployments(host: &Host, api: &mut Client<'_>) {
+    for task in [
+        json!({}),
+        json!({"ContainerSpec": {"Image": "shoal/hello"}}),
+    ] {
+        let check = json!({"Services": [{"Spec": {"Name": "new", "TaskTemplate": task}}]});
+        api.send_json("checkDeployment", &[("hostPaths", "true")], check);
+    }
+    api.send_json("checkHostPaths", &[], json!({"Paths": [host.path("none")]}));
+
+    let created = api.send_json("createLease", &[], json!({"Name": "shop"}));
+    let lease = ("id", created["ID"].as_str().unwrap());
+    api.call("renewLease", &[lease]);
+    assert!(api.call("listDeployments", &[STACK])["Lease"].is_object());
+
+    let outcome = json!({"Outcome": "deployed", "Services": ["shop_web"]});
+    api.send_json("releaseLease", &[lease], outcome);
+    assert!(api.call("listDeployments", &[STACK])["Records"][0].is_object());
+}
+
+fn archives(api: &mut Client<'_>) {
+    let copy = ("name", "copy");
+    api.call("exportVolume", &[("name", "data")]);
+    let archive = api.last_response();
+    api.send("importVolume", &[copy], &archive);
+
+    api.call("exportVolume", &[copy, ("idle", "true")]);
+    let archive = api.last_response();
+    let merged = api.send("mergeVolume", &[copy, ("dryRun", "true")], &archive);
+    let digest = ("digest", merged["Digest"].as_str().unwrap());
+    api.call("setVolumeAside", &[copy, digest]);
+
+    api.send("storeProjectFiles", &[STACK, digest], &archive);
+    api.call("findProjectFiles", &[STACK, digest]);
+}
+
+fn alerts(host: &Host, api: &mut Client<'_>) {
+    let receiver = Webhook::start(host.network()).unwrap();
+    let url = format!("http://127.0.0.1:{}/hook", receiver.port());
+
+    api.send_json("createAlert", &[], json!({"Name": "hook", "URL": url}));
+    api.call("testAlert", &[("id", "hook")]);
+    api.call("listAlerts", &[]);
+    api.call("removeAlert", &[("id", "hook")]);
+}
+
+fn volume_homes(host: &Host, api: &mut Client<'_>) {
+    let data = ("name", "data");
+    api.call("listSwarmVolumes", &[]);
+    api.call("gatherVolume", &[data, ("dryRun", "true")]);
+
+    let volume = api.call("getSwarmVolume", &[data]);
+    let home = ("node", volume["Home"]["ID"].as_str().unwrap());
+    api.call("setVolumeHome", &[data, home]);
+    // A successful move needs a second node, and its response has no body.
+    api.attempt("moveVolume", &[data, home], &[]).unwrap_err();
+
+    shoal(host, "service scale --detach shop_web=0");
+    api.call("releaseVolume", &[data]);
+}
+
+fn access(api: &mut Client<'_>) {
+    api.send_json("createToken", &[], json!({"Name": "ci", "Role": "read"}));
+    for id in ["getIdentity", "getApiAuthority", "listTokens"] {
+        api.call(id, &[]);
+    }
+    api.call("removeToken", &[("id", "ci")]);
+    api.call("listAuditEntries", &[("tail", "100")]);
+}

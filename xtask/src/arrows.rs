@@ -5,12 +5,13 @@ use std::{collections::BTreeMap, process::Command};
 use anyhow::{Context, bail};
 use serde_json::Value;
 
-/// Leaves that every crate may use to parse its input.
-const PARSERS: [&str; 2] = ["shoal-go-json", "shoal-image-name"];
+/// Leaves that every crate may use.
+const LEAVES: [&str; 3] = ["shoal-backoff", "shoal-go-json", "shoal-image-name"];
 
 /// Each crate, and the crates of the workspace that it may know.
 const MAY_KNOW: &[(&str, &[&str])] = &[
     ("shoal-types", &[]),
+    ("shoal-backoff", &[]),
     ("shoal-go-json", &[]),
     ("shoal-image-name", &[]),
     ("shoal-transport", &["shoal-types"]),
@@ -152,7 +153,7 @@ pub(crate) fn check() -> anyhow::Result<()> {
         for dependency in package["dependencies"].as_array().into_iter().flatten() {
             let other = dependency["name"].as_str().unwrap_or_default();
             let for_tests = dependency["kind"].as_str() == Some("dev");
-            let is_allowed = allowed.contains(&other) || PARSERS.contains(&other) || for_tests;
+            let is_allowed = allowed.contains(&other) || LEAVES.contains(&other) || for_tests;
             if may_know.contains_key(other) && !is_allowed {
                 wrong.push(format!("{name} may not know {other}"));
             }

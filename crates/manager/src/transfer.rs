@@ -7,6 +7,7 @@ mod relay;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use shoal_backoff::Backoff;
 use shoal_raft_store::{ProposeError, State, Store};
 use shoal_transport::clock;
 use shoal_types::{
@@ -112,7 +113,7 @@ async fn run_pass(store: Store, hub: Arc<Hub>, transfer: Transfer) {
 /// Only a requested move fails. An automatic move keeps trying, because its failure would stop the tasks of a drained node,
 /// and would eventually make those with the policy `prefer` start without their data.
 async fn fetch_images(store: &Store, hub: &Hub, moving: Move) -> Result<(), Failure> {
-    let mut delay = RETRY;
+    let mut backoff = Backoff::new(RETRY, MAX_IMAGE_RETRY);
     'attempt: loop {
         let images = volumes::required_images(&store.state(), moving);
         for fetch in images {
@@ -123,8 +124,8 @@ async fn fetch_images(store: &Store, hub: &Hub, moving: Move) -> Result<(), Fail
                 if moving.is_requested {
                     return Err(failure);
                 }
+                let delay = backoff.next_jittered(&mut rand::rng());
                 time::sleep(delay).await;
-                delay = (delay * 2).min(MAX_IMAGE_RETRY);
                 continue 'attempt;
             }
         }

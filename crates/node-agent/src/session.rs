@@ -8,8 +8,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
+use shoal_backoff::Backoff;
 use shoal_transport::{
-    backoff::Backoff,
     dial::{DialError, Dialer},
     session::{self, ReceiveError, SendError},
 };
@@ -146,7 +146,7 @@ impl Session {
             if logged.replace(kind) != Some(kind) || was_open {
                 warn!(error, "session with the manager ended");
             }
-            let pause = backoff.next(&mut rand::rng());
+            let pause = backoff.next_jittered(&mut rand::rng());
             time::sleep(pause).await;
             moved = false;
         }

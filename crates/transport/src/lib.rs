@@ -5,7 +5,6 @@
 //! certificates the same root signed. This crate has no policy: the manager decides who may join and what a request
 //! means.
 
-pub mod backoff;
 pub mod ca;
 pub mod call;
 pub mod clock;

@@ -12,13 +12,13 @@ use std::{
 };
 
 use rand::{RngExt, seq::IndexedRandom};
+use shoal_backoff::Backoff;
 use shoal_node_agent::{
     datapath::NetworkState,
     for_simulation::{
         Effect, Nodes, Outbox, Progress, View, WorkerView, desired, gone, pass, with_own_statuses,
     },
 };
-use shoal_transport::backoff::Backoff;
 use shoal_types::{
     Generation, TaskId, TaskState, TaskStatus, Timestamp,
     object::{NodeDescription, Task},

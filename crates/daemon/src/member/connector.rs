@@ -2,10 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
+use shoal_backoff::Backoff;
 use shoal_manager::Manager;
 use shoal_membership::role::Outcome;
 use shoal_transport::{
-    backoff::Backoff,
     ca,
     cluster::{self, ClusterTls},
     dial::{self, Dialer, Managers},
@@ -173,7 +173,7 @@ impl Connector {
                     return;
                 }
                 warn!(node.id = %node, error = reason, "failed to remove this node from the swarm after its join failed; retrying");
-                let pause = backoff.next(&mut rand::rng());
+                let pause = backoff.next_jittered(&mut rand::rng());
                 time::sleep(pause).await;
                 match connector.change_group(&MemberRequest::Leave).await {
                     Ok(()) => return,

@@ -2,8 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
+use shoal_backoff::Backoff;
 use shoal_membership::role::ManagerState;
-use shoal_transport::{backoff::Backoff, identity::Credentials};
+use shoal_transport::identity::Credentials;
 use shoal_types::text::error_chain;
 use tokio::time;
 use tokio_util::sync::CancellationToken;
@@ -81,7 +82,7 @@ impl Node {
     ) -> Result<(), JoinError> {
         let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
         let admission = loop {
-            let pause = backoff.next(&mut rand::rng());
+            let pause = backoff.next_jittered(&mut rand::rng());
             let request = async {
                 time::sleep(pause).await;
                 params

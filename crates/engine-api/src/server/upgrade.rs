@@ -15,6 +15,7 @@ use hyper_util::{
     server::conn::auto::upgrade::{Parts, downcast},
 };
 use nix::sys::socket::{setsockopt, sockopt};
+use shoal_backoff::Backoff;
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
     net::{TcpStream, UnixStream},
@@ -78,10 +79,9 @@ fn with_prefix(
 
 async fn wait_until_read(stream: &impl AsFd) {
     let began = Instant::now();
-    let mut pause = Duration::from_micros(20);
+    let mut backoff = Backoff::new(Duration::from_micros(20), Duration::from_millis(5));
     while unread(stream).is_ok_and(|bytes| bytes > 0) && began.elapsed() < READ_TIMEOUT {
-        sleep(pause).await;
-        pause = (pause * 2).min(Duration::from_millis(5));
+        sleep(backoff.next_delay()).await;
     }
 }
 

@@ -14,6 +14,7 @@ use futures_util::StreamExt as _;
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use shoal_backoff::Backoff;
 use shoal_runtime::{LogError, LogLine, LogOptions, Runtime};
 use shoal_types::{
     ContainerId,
@@ -351,7 +352,7 @@ impl Forwarder {
     async fn deliver(&mut self, lines: &[LogLine]) {
         let origin = self.state.lock().origin.clone();
         let mut load = format::load(&self.destination, &origin, &self.inner.hostname, lines);
-        let mut pause = FIRST_BACKOFF;
+        let mut backoff = Backoff::new(FIRST_BACKOFF, MAX_BACKOFF);
         loop {
             let sent = time::timeout(SEND_TIMEOUT, self.send(&mut load)).await;
             let sent = sent.unwrap_or_else(|_late| Err(io::ErrorKind::TimedOut.into()));
@@ -362,8 +363,7 @@ impl Forwarder {
                 self.warned_at = Some(Instant::now());
                 warn!(container.id = %self.id, container.name = origin.name, %error, "failed to reach the log server; logs are kept on this node until the server is reachable");
             }
-            time::sleep(pause).await;
-            pause = (pause * 2).min(MAX_BACKOFF);
+            time::sleep(backoff.next_delay()).await;
         }
         self.progress.send_replace(Progress::Busy);
     }

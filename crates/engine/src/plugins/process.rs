@@ -169,7 +169,7 @@ pub(super) async fn supervise(tools: Arc<Tools>, plugin: Arc<Installed>) {
         delay = if began.elapsed() > longest {
             shortest
         } else {
-            longest.min(delay * 2)
+            shoal_backoff::doubled(delay, longest)
         };
         time::sleep(delay).await;
     }

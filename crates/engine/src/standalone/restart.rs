@@ -26,7 +26,7 @@ pub(crate) fn pause_after(
     let pause = if lasted >= STABLE_RUN || last_pause.is_zero() {
         FIRST_DELAY
     } else {
-        (last_pause * 2).min(MAX_DELAY)
+        shoal_backoff::doubled(last_pause, MAX_DELAY)
     };
     again.then_some(pause)
 }

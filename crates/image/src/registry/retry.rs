@@ -49,9 +49,8 @@ pub(super) fn retry_after(headers: &HeaderMap, now: jiff::Timestamp) -> Option<D
 
 /// Sleeps with exponential backoff from 250 ms. The jitter keeps the nodes of a cluster from retrying together.
 pub(super) async fn back_off(attempt: u32) {
-    let base = BACKOFF_FIRST
-        .saturating_mul(1 << attempt.min(8))
-        .min(BACKOFF_MAX);
+    let base = shoal_backoff::delay(BACKOFF_FIRST, BACKOFF_MAX, attempt);
+    // Attempts are limited, so this jitter adds time. Shorter delays would give up earlier.
     let chance = jiff::Timestamp::now().subsec_nanosecond().unsigned_abs() % 256;
     tokio::time::sleep(base + base * chance / 1024).await;
 }

@@ -114,8 +114,8 @@ impl Notifier {
     }
 
     pub(super) fn failed(&mut self, message: String, now: Now) {
-        let ticks = 2_u32.saturating_pow(self.failures).min(MAX_BACKOFF_TICKS);
-        self.next_attempt = now.elapsed + self.tick * ticks;
+        let cap = self.tick * MAX_BACKOFF_TICKS;
+        self.next_attempt = now.elapsed + shoal_backoff::delay(self.tick, cap, self.failures);
         self.failures = self.failures.saturating_add(1);
         let since = *self.first_failure.get_or_insert(now.at);
         if self.failures >= FAILURE_THRESHOLD {

@@ -32,14 +32,10 @@ impl Pause {
 
     /// Starts the next pause. It lasts at most `max`, unless the server's `retry_after` is longer.
     pub(super) fn start(&mut self, now: Timestamp, max: Duration, retry_after: Duration) {
-        let delay = doubled(Duration::from_secs(1), self.count, max);
+        let delay = shoal_backoff::delay(Duration::from_secs(1), max, self.count);
         self.until = now.after(delay.max(retry_after.min(DAY)));
         self.count = self.count.saturating_add(1);
     }
-}
-
-fn doubled(first: Duration, times: u32, max: Duration) -> Duration {
-    first.saturating_mul(2_u32.saturating_pow(times)).min(max)
 }
 
 /// Returns the time of the next order after `count` consecutive failures.
@@ -51,7 +47,7 @@ pub(super) fn retry_at(now: Timestamp, count: u32, retry_after: Duration) -> Tim
 }
 
 fn backoff(count: u32) -> Duration {
-    doubled(FIRST_DELAY, count.saturating_sub(1), DAY)
+    shoal_backoff::delay(FIRST_DELAY, DAY, count.saturating_sub(1))
 }
 
 /// Returns `certificate` with its backoff ended, if it has one that a deployment may end.

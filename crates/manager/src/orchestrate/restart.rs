@@ -142,7 +142,7 @@ fn restart_delay(view: &ServiceView<'_>, task: &Task) -> Duration {
     match view.service.spec.extensions.restart_max_delay {
         Some(max) if has_failed && !delay.is_zero() && ran(view, task) < BACKOFF_RESET => {
             let waited = task.not_before.since(task.meta.created_at);
-            waited.saturating_mul(2).min(max).max(delay)
+            shoal_backoff::doubled(waited, max).max(delay)
         }
         _constant => delay,
     }

@@ -127,8 +127,8 @@ fn skips_delay(state: &State, group: &Group<'_>, home: &Node, failure: &MoveFail
 }
 
 fn retry_at(failure: &MoveFailure) -> Timestamp {
-    let factor = 2u32.saturating_pow(failure.attempts.saturating_sub(1));
-    let delay = RETRY_DELAY.saturating_mul(factor).min(MAX_RETRY_DELAY);
+    let earlier = failure.attempts.saturating_sub(1);
+    let delay = shoal_backoff::delay(RETRY_DELAY, MAX_RETRY_DELAY, earlier);
     failure.at.after(delay)
 }
 

@@ -178,7 +178,7 @@ impl Link {
         self.restart_interval = if started.is_ok() {
             RESTART_INTERVAL
         } else {
-            MAX_RESTART_INTERVAL.min(self.restart_interval * 2)
+            shoal_backoff::doubled(self.restart_interval, MAX_RESTART_INTERVAL)
         };
         self.next_start = Instant::now() + self.restart_interval;
         match started {

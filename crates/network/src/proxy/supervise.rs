@@ -12,6 +12,7 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+use shoal_backoff::Backoff;
 use shoal_process::{Directory, Program, runs_this_build, spawn};
 use tokio::{
     net::UnixStream,
@@ -39,7 +40,7 @@ struct Process {
 
 /// Runs until the sender of `desired` is dropped. The processes keep running after that.
 pub(super) async fn run(directory: PathBuf, mut desired: watch::Receiver<Option<Arc<Sockets>>>) {
-    let mut delay = RESTART_DELAY;
+    let mut backoff = Backoff::new(RESTART_DELAY, MAX_RESTART_DELAY);
     loop {
         let sockets = desired.borrow_and_update().clone();
         let converged = converge(&directory, sockets.as_deref()).await;
@@ -50,14 +51,13 @@ pub(super) async fn run(directory: PathBuf, mut desired: watch::Receiver<Option<
                     let started = Instant::now();
                     channel.closed().await;
                     if started.elapsed() > MAX_RESTART_DELAY {
-                        delay = RESTART_DELAY;
+                        backoff.reset();
                     }
                     warn!("the IPv6 proxy has exited; restarting it");
                 }
                 Err(error) => warn!(%error, "failed to start the IPv6 proxy"),
             }
-            sleep(delay).await;
-            delay = (delay * 2).min(MAX_RESTART_DELAY);
+            sleep(backoff.next_delay()).await;
         };
         tokio::select! {
             changed = desired.changed() => {

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use shoal_backoff::Backoff;
 use shoal_engine::image::ProgressSink;
 use shoal_types::{image::ImageRole, text::error_chain};
 use tokio::time::timeout;
@@ -16,7 +17,7 @@ const MAX_RETRY: Duration = Duration::from_mins(5);
 impl Inner {
     /// Fetches the missing copies one at a time, which leaves bandwidth for the images of tasks.
     pub(super) async fn fetch_copies(self: Arc<Self>) {
-        let mut delay = MIN_RETRY;
+        let mut backoff = Backoff::new(MIN_RETRY, MAX_RETRY);
         loop {
             let mut failed = BTreeSet::new();
             for reference in self.missing_copies() {
@@ -26,11 +27,12 @@ impl Inner {
             }
             self.failed_copies.send_replace(failed.clone());
             let changed = self.wait_for_missing(|missing| *missing != failed);
+            let delay = shoal_backoff::jitter(backoff.peek(), &mut rand::rng());
             if failed.is_empty() {
-                delay = MIN_RETRY;
+                backoff.reset();
                 changed.await;
             } else if timeout(delay, changed).await.is_err() {
-                delay = (delay * 2).min(MAX_RETRY);
+                backoff.advance();
             }
         }
     }

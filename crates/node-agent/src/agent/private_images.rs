@@ -4,6 +4,7 @@
 use std::{collections::BTreeSet, fs, path::PathBuf, sync::Arc, time::Duration};
 
 use serde_json::json;
+use shoal_backoff::Backoff;
 use shoal_engine::image::{
     ProgressSink, RegistryAuth,
     peer::{PeerError, is_shareable},
@@ -87,7 +88,8 @@ impl Tracker {
 
     /// Gets the missing copies one at a time, which leaves bandwidth for the images of tasks.
     async fn copy_missing(&self) {
-        let (mut failed, mut delay) = (Vec::<PrivateImage>::new(), MIN_RETRY);
+        let mut failed = Vec::<PrivateImage>::new();
+        let mut backoff = Backoff::new(MIN_RETRY, MAX_RETRY);
         loop {
             let missing = self.missing();
             failed.retain(|image| missing.contains(image));
@@ -100,10 +102,10 @@ impl Tracker {
 
             let changed = self.wait_until(|| self.missing() != missing);
             if failed.is_empty() {
-                delay = MIN_RETRY;
+                backoff.reset();
                 changed.await;
-            } else if timeout(delay, changed).await.is_err() {
-                delay = (delay * 2).min(MAX_RETRY);
+            } else if timeout(backoff.peek(), changed).await.is_err() {
+                backoff.advance();
                 failed.clear();
             }
         }

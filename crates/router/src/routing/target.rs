@@ -66,8 +66,9 @@ impl Target {
     /// Leaves the backend out for 1 second, doubling up to 10. Concurrent failures count once.
     pub(crate) fn record_failure(&self, now: Instant) {
         if self.backoff(now).is_none() {
-            let seconds = (1 << self.failures.fetch_add(1, Relaxed).min(4)).min(10);
-            let end = now + Duration::from_secs(seconds) - self.created;
+            let (first, cap) = (Duration::from_secs(1), Duration::from_secs(10));
+            let earlier = self.failures.fetch_add(1, Relaxed);
+            let end = now + shoal_backoff::delay(first, cap, earlier) - self.created;
             let end = u64::try_from(end.as_millis()).unwrap_or(0);
             self.backoff_end.store(end, Relaxed);
         }

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::CWD;
 use rustix::io::Errno;
 use rustix::mount::{self as rmount, FsOpenFlags, MountAttrFlags};
+use shoal_backoff::Backoff;
 
 use super::directories::RootDirectories;
 use super::failure::{ChildFailure, Context};
@@ -142,14 +143,13 @@ fn await_release(view: &RootDirectories) -> Result<(), ChildFailure> {
     let what = "wait until the container's layer is unmounted";
     let deadline = Instant::now() + RELEASE_TIMEOUT;
     // Each check writes to the kernel log.
-    let mut pause = Duration::from_millis(5);
+    let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(250));
     while is_mounted(&view.upper, &view.trial).context(what)? {
         if Instant::now() > deadline {
             let error = io::Error::from_raw_os_error(libc::EBUSY);
             return Err(error).context(what);
         }
-        std::thread::sleep(pause);
-        pause = (pause * 2).min(Duration::from_millis(250));
+        std::thread::sleep(backoff.next_delay());
     }
     fs::remove_dir_all(&view.trial).context(what)
 }

@@ -11,6 +11,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use shoal_backoff::Backoff;
 
 use super::config::RuntimeConfig;
 use super::connection::{Connection, Disconnected};
@@ -87,7 +88,7 @@ impl Inner {
             return Ok(fake.answer(request).await);
         }
         let mut failing_since: Option<Instant> = None;
-        let mut backoff = FIRST_BACKOFF;
+        let mut backoff = Backoff::new(FIRST_BACKOFF, LONGEST_BACKOFF);
         loop {
             let attempt = Instant::now();
             match self.connect().await {
@@ -108,13 +109,13 @@ impl Inner {
             }
             // A long-lived call resets the backoff.
             if attempt.elapsed() > LONGEST_BACKOFF {
-                (failing_since, backoff) = (None, FIRST_BACKOFF);
+                failing_since = None;
+                backoff.reset();
             }
             if failing_since.get_or_insert(attempt).elapsed() > TIMEOUT {
                 return Err(OpenError::GaveUp(TIMEOUT));
             }
-            tokio::time::sleep(backoff).await;
-            backoff = (backoff * 2).min(LONGEST_BACKOFF);
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 
@@ -304,7 +305,7 @@ impl Inner {
 /// runtime is dropped.
 fn reconnect(inner: Weak<Inner>) {
     tokio::spawn(async move {
-        let mut backoff = FIRST_BACKOFF;
+        let mut backoff = Backoff::new(FIRST_BACKOFF, LONGEST_BACKOFF);
         loop {
             let Some(inner) = inner.upgrade() else { return };
             if inner.stopping.load(Ordering::Relaxed) {
@@ -317,8 +318,7 @@ fn reconnect(inner: Weak<Inner>) {
                 }
             }
             drop(inner);
-            tokio::time::sleep(backoff).await;
-            backoff = (backoff * 2).min(LONGEST_BACKOFF);
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     });
 }

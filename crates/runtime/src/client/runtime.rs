@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
+use shoal_backoff::Backoff;
 
 use super::config::{RuntimeConfig, check};
 use super::connection::Disconnected;
@@ -55,7 +56,7 @@ impl Runtime {
         Box::pin(async move {
             let runtime = Self::new(config, None)?;
             let deadline = Instant::now() + TIMEOUT;
-            let mut backoff = FIRST_BACKOFF;
+            let mut backoff = Backoff::new(FIRST_BACKOFF, LONGEST_BACKOFF);
             loop {
                 match runtime.wait_for_supervisor().await {
                     Ok(()) => return Ok(runtime),
@@ -64,8 +65,7 @@ impl Runtime {
                     }
                     Err(error) => return Err(error),
                 }
-                tokio::time::sleep(backoff).await;
-                backoff = (backoff * 2).min(LONGEST_BACKOFF);
+                tokio::time::sleep(backoff.next_delay()).await;
             }
         })
     }

@@ -69,7 +69,7 @@ impl World {
             agent.preferred = None;
         }
         agent.moved = false;
-        let pause = self.hosts[host].agent.backoff.next(&mut self.rng);
+        let pause = self.hosts[host].agent.backoff.next_jittered(&mut self.rng);
         self.hang_up(session.stream, host);
         self.later(host, pause, What::Dial);
     }

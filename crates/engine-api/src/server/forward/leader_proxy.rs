@@ -21,7 +21,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header, request::Parts};
 use http_body::Body as _;
 use http_body_util::BodyExt;
-use rand::RngExt;
+use shoal_backoff::Backoff;
 use tokio::time::{Duration, Instant, sleep, timeout};
 use tokio_util::io::InspectWriter;
 
@@ -118,20 +118,19 @@ impl LeaderRequest {
     /// Returns the leader's response, retrying during an election.
     pub(crate) async fn send(&self) -> ApiResult<Response> {
         let started = Instant::now();
-        let mut backoff = MIN_BACKOFF;
+        let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
         loop {
             let error = match self.attempt().await {
                 Attempt::Done(result) => return result,
                 Attempt::Retry(error) => error,
             };
             // Jitter spreads the retries of the clients that wait for the same election.
-            let delay = backoff.mul_f64(rand::rng().random_range(0.5..1.0));
+            let delay = backoff.next_jittered(&mut rand::rng());
             if started.elapsed() + delay > RETRY_TIMEOUT {
                 return Err(error);
             }
             tracing::debug!(reason = %error.message, uri = %self.parts.uri, "retrying a request to the leader");
             sleep(delay).await;
-            backoff = (backoff * 2).min(MAX_BACKOFF);
         }
     }
 

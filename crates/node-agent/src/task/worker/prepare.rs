@@ -3,6 +3,7 @@
 use std::{net::Ipv4Addr, pin::pin, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
+use shoal_backoff::Backoff;
 use shoal_engine::{
     container::{StepError, make::RunContext},
     events::EventKind,
@@ -135,7 +136,8 @@ impl Worker {
         let (reason, mut reasons) = watch::channel(String::new());
         let summary = Arc::new(Mutex::new(PullProgress::default()));
         let recorded = Arc::clone(&summary);
-        let (mut interval, mut report_at) = (FIRST_REPORT, Instant::now() + FIRST_REPORT);
+        let mut intervals = Backoff::new(FIRST_REPORT, REPORT_INTERVAL_MAX);
+        let mut report_at = Instant::now() + intervals.next_delay();
         let progress = ProgressSink::new(move |line| {
             recorded.lock().record(&line);
             let now = if line.is_delay {
@@ -157,8 +159,7 @@ impl Worker {
                 () = time::sleep_until(report_at) => {
                     let message = summary.lock().message();
                     self.set_progress(message);
-                    interval = (interval * 2).min(REPORT_INTERVAL_MAX);
-                    report_at = Instant::now() + interval;
+                    report_at = Instant::now() + intervals.next_delay();
                 }
             }
         }
@@ -211,7 +212,8 @@ impl Worker {
         name: &str,
         progress: &ProgressSink,
     ) -> Result<Arc<Image>, FetchError> {
-        let (mut delay, mut logged) = (MIN_RETRY, String::new());
+        let mut backoff = Backoff::new(MIN_RETRY, MAX_RETRY);
+        let mut logged = String::new();
         loop {
             let error = match self.context.images.fetch(name, progress.clone()).await {
                 Ok(image) => return Ok(image),
@@ -229,8 +231,8 @@ impl Worker {
                 );
                 logged = nodes;
             }
+            let delay = backoff.next_jittered(&mut rand::rng());
             time::sleep(delay).await;
-            delay = (delay * 2).min(MAX_RETRY);
             // A user may have loaded the image.
             if let Ok(image) = self.context.engine.images().get(name) {
                 return Ok(image);

@@ -15,6 +15,7 @@
 pub mod client;
 pub mod convert;
 mod keys;
+pub mod percent;
 pub mod wire;
 
 pub use keys::DetachKeys;

@@ -2,9 +2,8 @@
 //!
 //! If any value of a key is not printable ASCII, BuildKit percent-encodes all values of that key and sets `KEY-encoded`.
 
-use std::fmt::Write as _;
-
 use http::{HeaderMap, HeaderName, HeaderValue};
+use percent_encoding::{percent_decode_str, percent_encode_byte};
 
 /// Returns the first value of `key` without decoding it, or an empty string.
 pub fn get(metadata: &HeaderMap, key: &str) -> String {
@@ -48,21 +47,14 @@ pub(crate) fn escape(text: &str, keep: impl Fn(u8) -> bool) -> String {
         if keep(byte) {
             out.push(char::from(byte));
         } else {
-            let _ = write!(out, "%{byte:02X}");
+            out.push_str(percent_encode_byte(byte));
         }
     }
     out
 }
 
 pub(crate) fn unescape(text: &str) -> String {
-    let (mut out, mut rest) = (Vec::with_capacity(text.len()), text.as_bytes());
-    while let Some((&byte, after)) = rest.split_first() {
-        let code = after.get(..2).filter(|_| byte == b'%');
-        let code = code.and_then(|code| u8::from_str_radix(str::from_utf8(code).ok()?, 16).ok());
-        out.push(code.unwrap_or(byte));
-        rest = if code.is_some() { &after[2..] } else { after };
-    }
-    String::from_utf8_lossy(&out).into_owned()
+    percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
 #[cfg(test)]

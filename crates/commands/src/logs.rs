@@ -1,4 +1,4 @@
-//! Time arguments and escaping, for `logs`, `service logs` and `events`.
+//! Time arguments for `logs`, `service logs` and `events`.
 
 use jiff::Timestamp;
 
@@ -42,26 +42,6 @@ pub(crate) fn point_in_time(text: &str, now: Timestamp, flag: &str) -> Result<St
         })
 }
 
-/// Decodes the percent encoding of log details.
-pub(crate) fn unescape(text: &str) -> String {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((&byte, after)) = rest.split_first() {
-        let mut decoded = [0];
-        if byte == b'%'
-            && let Some((digits, after)) = after.split_at_checked(2)
-            && hex::decode_to_slice(digits, &mut decoded).is_ok()
-        {
-            bytes.extend(decoded);
-            rest = after;
-        } else {
-            bytes.push(if byte == b'+' { b' ' } else { byte });
-            rest = after;
-        }
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -75,10 +55,5 @@ mod tests {
         assert_eq!(at("2026-01-01T00:00:00Z"), "1767225600.000000000");
         assert_eq!(at("1767225600"), "1767225600");
         assert!(point_in_time("yesterday-ish", now, "since").is_err());
-    }
-
-    #[test]
-    fn details_are_unescaped() {
-        assert_eq!(unescape("a%2Cb%3dc+d%"), "a,b=c d%");
     }
 }

@@ -6,6 +6,7 @@ use std::{
 };
 
 use futures_util::StreamExt as _;
+use percent_encoding::percent_decode_str;
 use reqwest::{StatusCode, Url, header::LAST_MODIFIED};
 use tokio::io::AsyncWriteExt as _;
 
@@ -13,7 +14,6 @@ use crate::{
     digest::{Digest, Hasher},
     registry::RegistryConfigError,
     store::ImageStore,
-    unpack::names::percent_decode,
 };
 
 #[derive(Debug, thiserror::Error)]
@@ -87,7 +87,9 @@ impl ImageStore {
 
 /// Decodes one segment of a URL's path into a file name.
 fn decoded(text: &str) -> String {
-    String::from_utf8_lossy(&percent_decode(text.as_bytes())).replace(['/', '\0'], "_")
+    percent_decode_str(text)
+        .decode_utf8_lossy()
+        .replace(['/', '\0'], "_")
 }
 
 #[cfg(test)]

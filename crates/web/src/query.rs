@@ -2,6 +2,8 @@
 
 use std::fmt::{self, Write};
 
+use shoal_api_types::percent;
+
 /// The decoded fields of a query string or a form.
 #[derive(Default)]
 pub(crate) struct Fields(Vec<(String, String)>);
@@ -11,7 +13,7 @@ impl Fields {
         let pairs = text.split('&').filter_map(|pair| pair.split_once('='));
         Self(
             pairs
-                .map(|(key, value)| (decode(key), decode(value)))
+                .map(|(key, value)| (percent::decode_form(key), percent::decode_form(value)))
                 .collect(),
         )
     }
@@ -28,35 +30,8 @@ pub(crate) fn write(out: &mut impl Write, path: &str, fields: &[(&str, &str)]) -
     out.write_str(path)?;
     let mut separator = '?';
     for (key, value) in fields.iter().filter(|(_, value)| !value.is_empty()) {
-        write!(out, "{separator}{key}=")?;
+        write!(out, "{separator}{key}={}", percent::encode(value))?;
         separator = '&';
-        for byte in value.bytes() {
-            if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-                out.write_char(char::from(byte))?;
-            } else {
-                write!(out, "%{byte:02X}")?;
-            }
-        }
     }
     Ok(())
-}
-
-/// Decodes percent escapes and plus signs. Invalid escapes are left unchanged.
-pub(crate) fn decode(text: &str) -> String {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((&byte, after)) = rest.split_first() {
-        let mut decoded = [0];
-        if byte == b'%'
-            && let Some((digits, after)) = after.split_at_checked(2)
-            && hex::decode_to_slice(digits, &mut decoded).is_ok()
-        {
-            bytes.extend(decoded);
-            rest = after;
-        } else {
-            bytes.push(if byte == b'+' { b' ' } else { byte });
-            rest = after;
-        }
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
 }

@@ -15,7 +15,10 @@ use super::{
     error::{ClientError, Result},
     options::Filters,
 };
-use crate::wire::{AccessToken, ErrorBody, LEASE_HEADER, json};
+use crate::{
+    percent,
+    wire::{AccessToken, ErrorBody, LEASE_HEADER, json},
+};
 
 /// The API version that this client requests. Every release of the daemon accepts it.
 pub const API_VERSION: &str = "1.51";
@@ -89,8 +92,7 @@ impl Client {
             let name = segment.strip_prefix('/');
             let name = name.filter(|name| resource == "containers" && !name.is_empty());
             path.push('/');
-            let keep: &[u8] = if has_slashes { b"/:@" } else { b":@" };
-            escape(name.unwrap_or(segment), keep, &mut path);
+            path.extend(percent::encode_name(name.unwrap_or(segment), has_slashes));
         }
         let request = Request {
             client: self.clone(),
@@ -231,7 +233,7 @@ impl Request {
                 .push(if self.query.is_empty() { '?' } else { '&' });
             self.query.push_str(key);
             self.query.push('=');
-            escape(value, b"", &mut self.query);
+            self.query.extend(percent::encode(value));
         }
     }
 
@@ -333,20 +335,6 @@ fn full(bytes: Bytes) -> Body {
 pub(super) async fn collect(response: Response) -> Result<Bytes> {
     let body = response.into_body().collect().await;
     Ok(body.map_err(ClientError::Lost)?.to_bytes())
-}
-
-/// Percent-encodes every byte except RFC 3986's unreserved characters and those in `keep`.
-fn escape(text: &str, keep: &[u8], out: &mut String) {
-    const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
-    for &byte in text.as_bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) || keep.contains(&byte) {
-            out.push(char::from(byte));
-        } else {
-            out.push('%');
-            out.push(char::from(DIGITS[usize::from(byte >> 4)]));
-            out.push(char::from(DIGITS[usize::from(byte & 15)]));
-        }
-    }
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use futures_util::TryStreamExt;
 use jiff::Timestamp;
 use shoal_api_types::{
     client::{Client, Filters, LogOptions},
+    percent,
     wire::{LogStream, Task},
 };
 
@@ -168,7 +169,7 @@ impl TaskNames<'_> {
         let mut details: Vec<(String, String)> = details
             .split(',')
             .filter_map(|pair| pair.split_once('='))
-            .map(|(key, value)| (logs::unescape(key), logs::unescape(value)))
+            .map(|(key, value)| (percent::decode_form(key), percent::decode_form(value)))
             .collect();
         let mut take = |what: &str| {
             let key = format!("com.docker.swarm.{what}.id");

@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 
 use serde_json::Value;
+use shoal_api_types::percent;
 
 use super::print;
 
@@ -100,7 +101,7 @@ pub(super) fn call(
             let quoted = Value::from(print::sprint(values)).to_string();
             Ok(quoted[1..quoted.len() - 1].into())
         }
-        ("urlquery", values) => Ok(url(&print::sprint(values)).into()),
+        ("urlquery", values) => Ok(percent::encode_form(&print::sprint(values)).into()),
         ("eq", [first, rest @ ..]) if !rest.is_empty() => {
             for other in rest {
                 if equal(first, other)? {
@@ -303,14 +304,4 @@ fn html(text: &str) -> String {
         .replace('>', "&gt;")
         .replace('"', "&#34;")
         .replace('\'', "&#39;")
-}
-
-fn url(text: &str) -> String {
-    text.bytes()
-        .map(|b| match b {
-            b' ' => "+".to_owned(),
-            b if b.is_ascii_alphanumeric() || b"-_.~".contains(&b) => char::from(b).to_string(),
-            b => format!("%{b:02X}"),
-        })
-        .collect()
 }

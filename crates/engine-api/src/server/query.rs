@@ -4,6 +4,7 @@ use std::convert::Infallible;
 
 use axum::extract::FromRequestParts;
 use http::request::Parts;
+use shoal_api_types::percent;
 use shoal_types::{Timestamp, Version};
 
 use super::{
@@ -28,7 +29,7 @@ impl Query {
         let pairs = text.split('&').filter(|pair| !pair.is_empty());
         let pairs = pairs.map(|pair| {
             let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-            (unescape(key), unescape(value))
+            (percent::decode_form(key), percent::decode_form(value))
         });
         Self(pairs.collect())
     }
@@ -79,36 +80,6 @@ impl Query {
         let invalid = || ApiError::bad_request(format!("invalid value for \"{key}\": {text:?}"));
         parse_time(text).map(Some).ok_or_else(invalid)
     }
-}
-
-/// Decodes a path segment, in which a plus sign is literal.
-pub(crate) fn of_path(part: &str) -> String {
-    unescape(&part.replace('+', "%2B"))
-}
-
-/// Decodes percent escapes and plus signs. Invalid escapes are left unchanged.
-pub(super) fn unescape(text: &str) -> String {
-    let mut out = Vec::with_capacity(text.len());
-    let bytes = text.as_bytes();
-    let digit = |at: usize| bytes.get(at).and_then(|b| char::from(*b).to_digit(16));
-    let mut at = 0;
-    while at < bytes.len() {
-        match (bytes[at], digit(at + 1), digit(at + 2)) {
-            (b'%', Some(high), Some(low)) => {
-                out.push(u8::try_from(high * 16 + low).expect("two hexadecimal digits"));
-                at += 3;
-            }
-            (b'+', ..) => {
-                out.push(b' ');
-                at += 1;
-            }
-            (byte, ..) => {
-                out.push(byte);
-                at += 1;
-            }
-        }
-    }
-    String::from_utf8_lossy(&out).into_owned()
 }
 
 #[cfg(test)]

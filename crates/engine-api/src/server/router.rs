@@ -11,6 +11,7 @@ use axum::{
     routing::any,
 };
 use http::{Method, StatusCode, Uri};
+use shoal_api_types::percent;
 use shoal_types::NodeId;
 use tower::ServiceExt;
 
@@ -26,7 +27,7 @@ use super::{
         leader_proxy::{self, LeaderRequest},
         node_proxy, proxy,
     },
-    query::{self, Query},
+    query::Query,
     route::{Route, Scope},
 };
 
@@ -165,7 +166,7 @@ async fn check_subject(
     if !subject.is_stored() || !matches!(route.scope, Scope::NodeAndCluster(_)) {
         return Ok(());
     }
-    let (state, reference) = (backend.manager()?.local_state(), query::of_path(reference));
+    let (state, reference) = (backend.manager()?.local_state(), percent::decode(reference));
     match subject::check_stored(&state, caller, permission, subject, &reference) {
         // The leader may know the object already, and checks it again.
         Err(error) if error.status == StatusCode::NOT_FOUND => Ok(()),
@@ -265,7 +266,7 @@ async fn locate(backend: &Backend, route: &Route, request: &mut Request) -> Opti
 
 /// Returns the decoded segment of the request's path that matches `parameter`.
 fn segment(route: &Route, request: &Request, parameter: &str) -> String {
-    query::of_path(raw_segment(route, request, parameter))
+    percent::decode(raw_segment(route, request, parameter))
 }
 
 fn raw_segment<'a>(route: &Route, request: &'a Request, parameter: &str) -> &'a str {
@@ -288,7 +289,7 @@ fn escape_name(route: &Route, method: &Method, path: &str) -> Option<String> {
 /// Docker returns the same error for an unknown path and for a wrong method.
 async fn not_found(method: Method, uri: Uri) -> ApiError {
     match container_name_with_slash(&method, uri.path()) {
-        Some(name) => ApiError::no_such("container", &query::of_path(name)),
+        Some(name) => ApiError::no_such("container", &percent::decode(name)),
         None => ApiError::new(StatusCode::NOT_FOUND, "page not found"),
     }
 }

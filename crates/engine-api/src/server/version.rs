@@ -8,8 +8,9 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use http::{HeaderName, HeaderValue, Request, Uri, request::Parts, uri::PathAndQuery};
+use shoal_api_types::percent;
 
-use super::{drain::Drained, error::ApiError, query::unescape};
+use super::{drain::Drained, error::ApiError};
 
 /// The newest and the oldest supported version.
 pub(crate) const MAX: ApiVersion = ApiVersion {
@@ -79,7 +80,7 @@ pub(super) async fn negotiate<F: Future<Output = Response>>(
 /// Moves the version from the path into the extensions, for the few handlers that depend on it.
 fn unversioned(mut request: Request<Body>) -> Result<Request<Body>, ApiError> {
     let path = request.uri().path();
-    if unescape(path).contains(char::REPLACEMENT_CHARACTER) {
+    if percent::decode(path).contains(char::REPLACEMENT_CHARACTER) {
         let text = format!("invalid path {path}: names must be valid UTF-8");
         return Err(ApiError::bad_request(text));
     }

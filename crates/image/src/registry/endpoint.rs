@@ -4,6 +4,7 @@ use std::{collections::HashMap, net::IpAddr, path::PathBuf, sync::Arc, time::Dur
 
 use http::Method;
 use parking_lot::Mutex;
+use percent_encoding::percent_decode_str;
 use reqwest::{Client, Url};
 
 use super::{
@@ -12,7 +13,7 @@ use super::{
     error::{ConnectionError, RegistryConfigError, RegistryError, shown},
     proxy::{Proxies, in_range, is_loopback, mask},
 };
-use crate::{reference::HUB, unpack::names::percent_decode};
+use crate::reference::HUB;
 
 /// The host behind `docker.io`.
 const HUB_HOST: &str = "registry-1.docker.io";
@@ -104,8 +105,7 @@ fn parse_mirror(text: &str) -> Option<(Url, Option<RegistryAuth>)> {
     if !matches!(url.scheme(), "http" | "https") || url.query().is_some() {
         return None;
     }
-    let decode =
-        |text: &str| String::from_utf8_lossy(&percent_decode(text.as_bytes())).into_owned();
+    let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
     let (user, password) = (url.username(), url.password().unwrap_or_default());
     let login = (!user.is_empty()).then(|| RegistryAuth::basic(decode(user), decode(password)));
     url.set_username("").ok()?;

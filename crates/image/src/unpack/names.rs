@@ -10,20 +10,6 @@ pub(crate) fn from_text(text: &str) -> Vec<u8> {
     bytes.map(Result::unwrap_or_default).collect()
 }
 
-/// Decodes percent escapes such as `%20`. A malformed escape is left unchanged.
-pub(crate) fn percent_decode(name: &[u8]) -> Vec<u8> {
-    let mut out = Vec::new();
-    let mut rest = name;
-    while let Some((&byte, after)) = rest.split_first() {
-        let code = after.get(..2).filter(|_| byte == b'%');
-        let code =
-            code.and_then(|code| u8::from_str_radix(std::str::from_utf8(code).ok()?, 16).ok());
-        out.push(code.unwrap_or(byte));
-        rest = if code.is_some() { &after[2..] } else { after };
-    }
-    out
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

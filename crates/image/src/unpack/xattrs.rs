@@ -1,8 +1,9 @@
 //! Extended attributes and access control lists, as archives carry them.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
+use percent_encoding::percent_decode;
 
-use super::{member::PaxRecords, names::percent_decode};
+use super::member::PaxRecords;
 
 /// `posix_acl_xattr_header` of the kernel's include/uapi/linux/posix_acl_xattr.h.
 const ACL_VERSION: u32 = 2;
@@ -29,7 +30,7 @@ pub(super) fn xattrs(pax: &PaxRecords) -> Vec<(Vec<u8>, Vec<u8>)> {
             let value = value.strip_suffix(b"=").unwrap_or(value);
             let value = value.strip_suffix(b"=").unwrap_or(value);
             if let Ok(value) = STANDARD_NO_PAD.decode(value) {
-                add(percent_decode(name), value);
+                add(percent_decode(name).collect(), value);
             }
         }
     }

@@ -1,7 +1,8 @@
 //! The attributes that `logs --details` shows before each line.
 
-use std::{collections::BTreeMap, fmt::Write as _, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
+use shoal_api_types::percent::encode_form;
 use shoal_engine::{LogSource, Snapshot};
 use shoal_types::{NodeId, object::Task};
 
@@ -46,21 +47,8 @@ pub(super) fn of_task(task: &Task, node: NodeId) -> Arc<str> {
 
 /// `key=value,…`, escaped as in a URL's query.
 fn encode(attributes: &BTreeMap<String, String>) -> Arc<str> {
-    let pair = |(key, value): (&String, &String)| format!("{}={}", escape(key), escape(value));
+    let pair =
+        |(key, value): (&String, &String)| format!("{}={}", encode_form(key), encode_form(value));
     let pairs: Vec<String> = attributes.iter().map(pair).collect();
     pairs.join(",").into()
-}
-
-fn escape(text: &str) -> String {
-    let mut escaped = String::new();
-    for byte in text.bytes() {
-        match byte {
-            b' ' => escaped.push('+'),
-            _ if byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) => {
-                escaped.push(byte.into());
-            }
-            _ => write!(escaped, "%{byte:02X}").expect("writing to a String cannot fail"),
-        }
-    }
-    escaped
 }

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use clap::{Args, Subcommand};
+use ipnet::IpNet;
 use shoal_api_types::wire::{
     ConfigReference, Ipam, IpamConfig, NetworkConnect, NetworkCreate, NetworkDisconnect,
     NetworkInspect,
@@ -342,38 +343,24 @@ fn subnet_of<'a>(
     )))
 }
 
-fn parse_cidr(text: &str) -> Result<(IpAddr, u32)> {
+fn parse_cidr(text: &str) -> Result<IpNet> {
     let invalid = || CliError::message(format!("invalid CIDR address: {text}"));
     let (address, bits) = text.split_once('/').ok_or_else(invalid)?;
     let address: IpAddr = address.parse().map_err(|_| invalid())?;
-    let bits: u32 = bits.parse().map_err(|_| invalid())?;
-    let most = if address.is_ipv4() { 32 } else { 128 };
-    if bits > most {
-        return Err(invalid());
-    }
-    Ok((address, bits))
+    let bits: u8 = bits.parse().map_err(|_| invalid())?;
+    IpNet::new(address, bits).map_err(|_| invalid())
 }
 
 /// Whether `subnet` contains an address, or the base address of another subnet.
 fn contains(subnet: &str, data: &str) -> Result<bool> {
-    let (network, bits) = parse_cidr(subnet)
+    let network = parse_cidr(subnet)
         .map_err(|error| CliError::message(format!("invalid subnet: {error}")))?;
     let address = if data.contains('/') {
-        Some(parse_cidr(data)?.0)
+        Some(parse_cidr(data)?.addr())
     } else {
         data.parse().ok()
     };
-    Ok(match (network, address) {
-        (IpAddr::V4(network), Some(IpAddr::V4(address))) => {
-            let mask = u32::MAX.checked_shl(32 - bits).unwrap_or(0);
-            u32::from(network) & mask == u32::from(address) & mask
-        }
-        (IpAddr::V6(network), Some(IpAddr::V6(address))) => {
-            let mask = u128::MAX.checked_shl(128 - bits).unwrap_or(0);
-            u128::from(network) & mask == u128::from(address) & mask
-        }
-        _ => false,
-    })
+    Ok(address.is_some_and(|address| network.contains(&address)))
 }
 
 const COLUMNS: Columns = Columns {

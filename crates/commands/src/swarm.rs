@@ -5,6 +5,7 @@ mod encryption;
 mod lock;
 
 use clap::{Args, Subcommand};
+use ipnet::IpNet;
 use shoal_api_types::{
     client::{Client, Editable},
     convert::options,
@@ -153,17 +154,9 @@ fn cidr(text: &str) -> Result<String, BadValue> {
     let invalid = || BadValue::new(format!("invalid string being converted to CIDR: {text}"));
     let (address, bits) = text.trim().split_once('/').ok_or_else(invalid)?;
     let bits: u8 = bits.parse().map_err(|_| invalid())?;
-    match address.parse().map_err(|_| invalid())? {
-        std::net::IpAddr::V4(address) => shoal_types::spec::Ipv4Net::containing(address, bits)
-            .map(|net| net.to_string())
-            .ok_or_else(invalid),
-        std::net::IpAddr::V6(address) => {
-            let host = 128_u32.checked_sub(u32::from(bits)).ok_or_else(invalid)?;
-            let mask = u128::MAX.checked_shl(host).unwrap_or(0);
-            let address = std::net::Ipv6Addr::from(u128::from(address) & mask);
-            Ok(format!("{address}/{bits}"))
-        }
-    }
+    let address = address.parse().map_err(|_| invalid())?;
+    let net = IpNet::new(address, bits).map_err(|_| invalid())?;
+    Ok(net.trunc().to_string())
 }
 
 /// Parses `ADDRESS[:PORT]` or `:PORT`. The defaults are 0.0.0.0 and 2377.

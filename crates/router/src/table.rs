@@ -4,6 +4,7 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 /// The complete configuration. A new table replaces the previous one without closing connections.
@@ -142,7 +143,8 @@ pub enum Challenge {
     TlsAlpn(Certificate),
 }
 
-/// A range of IP addresses.
+/// A range of IP addresses. It is not an [`IpNet`], because a router of another release reads
+/// these fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cidr {
     pub address: IpAddr,
@@ -152,12 +154,8 @@ pub struct Cidr {
 impl Cidr {
     /// Returns whether the range contains `address`. IPv4-mapped addresses count as IPv4.
     pub fn contains(&self, address: IpAddr) -> bool {
-        let common = match (self.address, address.to_canonical()) {
-            (IpAddr::V4(a), IpAddr::V4(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros(),
-            (IpAddr::V6(a), IpAddr::V6(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros(),
-            _ => return false,
-        };
-        common >= u32::from(self.prefix)
+        let address = address.to_canonical();
+        IpNet::new(self.address, self.prefix).is_ok_and(|net| net.contains(&address))
     }
 }
 

@@ -135,6 +135,18 @@ mod tests {
     }
 
     #[test]
+    fn golden_bytes_of_subnets_do_not_change() {
+        use shoal_types::spec::{Ipv4Net, Ipv6Net};
+
+        let v4: Ipv4Net = "10.1.2.0/24".parse().unwrap();
+        let v6: Ipv6Net = "fd01::/64".parse().unwrap();
+        let golden = [&[ONE, 10, 1, 2, 0, 24, 0xfd, 1][..], &[0; 14], &[64]].concat();
+        assert_eq!(encode(&(v4, v6)).unwrap(), golden);
+        assert_eq!(decode::<(Ipv4Net, Ipv6Net)>(&golden).unwrap(), (v4, v6));
+        assert!(decode::<Ipv4Net>(&[ONE, 10, 1, 2, 0, 33]).is_err());
+    }
+
+    #[test]
     fn golden_bytes_of_a_farewell_do_not_change() {
         assert_eq!(encode(&Purpose::Farewell).expect("encodes"), [1, 7]);
         let all = [Farewell::Restart, Farewell::Shutdown, Farewell::Leave];

@@ -2,6 +2,7 @@
 
 use std::{fmt, net::IpAddr};
 
+use ipnet::IpNet;
 use reqwest::Url;
 
 /// Proxy settings, in the syntax of `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`. An empty value is unset.
@@ -151,17 +152,7 @@ pub(super) fn is_loopback(host: &str) -> bool {
 
 /// False if `bits` is longer than the address.
 pub(super) fn in_range(address: IpAddr, range: IpAddr, bits: u8) -> bool {
-    match (address, range) {
-        (IpAddr::V4(a), IpAddr::V4(r)) if bits <= 32 => {
-            let mask = u32::MAX.checked_shl(32 - u32::from(bits)).unwrap_or(0);
-            a.to_bits() & mask == r.to_bits() & mask
-        }
-        (IpAddr::V6(a), IpAddr::V6(r)) if bits <= 128 => {
-            let mask = u128::MAX.checked_shl(128 - u32::from(bits)).unwrap_or(0);
-            a.to_bits() & mask == r.to_bits() & mask
-        }
-        _ => false,
-    }
+    IpNet::new(range, bits).is_ok_and(|net| net.contains(&address))
 }
 
 #[cfg(test)]

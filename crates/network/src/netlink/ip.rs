@@ -5,12 +5,14 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
+use ipnet::IpNet;
 use shoal_types::spec::{Ipv4Net, Ipv6Net};
 
 pub(crate) const AF_INET: u8 = 2;
 pub(crate) const AF_INET6: u8 = 10;
 
 /// A subnet of either version: an address whose host bits are zero, and a prefix length.
+/// Netlink carries the two as separate fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Net {
     pub(crate) addr: IpAddr,
@@ -48,12 +50,7 @@ impl Net {
     }
 
     pub(crate) fn contains(self, addr: IpAddr) -> bool {
-        let bits = |addr| match addr {
-            IpAddr::V4(addr) => u128::from(u32::from(addr)) << 96,
-            IpAddr::V6(addr) => u128::from(addr),
-        };
-        let differing = bits(self.addr) ^ bits(addr);
-        self.addr.is_ipv4() == addr.is_ipv4() && differing.leading_zeros() >= u32::from(self.prefix)
+        IpNet::new(self.addr, self.prefix).is_ok_and(|net| net.contains(&addr))
     }
 
     pub(crate) fn overlaps(self, other: Self) -> bool {

@@ -2,13 +2,23 @@
 
 use std::{fmt, net::IpAddr, str::FromStr};
 
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 /// The addresses that share their first `prefix` bits with `addr`.
+///
+/// Unlike a subnet, it keeps its host bits. These fields are its stored form, which differs from
+/// that of [`IpNet`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cidr {
     pub addr: IpAddr,
     pub prefix: u8,
+}
+
+impl Cidr {
+    pub fn contains(self, addr: IpAddr) -> bool {
+        IpNet::new(self.addr, self.prefix).is_ok_and(|net| net.contains(&addr))
+    }
 }
 
 /// The text is neither an address nor a range in CIDR form.

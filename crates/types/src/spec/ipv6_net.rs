@@ -6,51 +6,41 @@ use std::{
     str::FromStr,
 };
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use super::network::Ipv4Net;
+use super::{network::Ipv4Net, stored_net::StoredNet};
 
 /// An IPv6 network: an address whose host bits are zero, and a prefix length of 0–128.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Ipv6Net {
-    addr: Ipv6Addr,
-    prefix: u8,
-}
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Ipv6Net(ipnet::Ipv6Net);
 
 impl Ipv6Net {
     /// Returns the network of `prefix` bits that contains `addr`, or `None` if `prefix` is over 128.
     pub fn containing(addr: Ipv6Addr, prefix: u8) -> Option<Self> {
-        let mask = match prefix {
-            0 => 0,
-            1..=128 => u128::MAX << (128 - u32::from(prefix)),
-            _ => return None,
-        };
-        Some(Self {
-            addr: Ipv6Addr::from(u128::from(addr) & mask),
-            prefix,
-        })
+        let net = ipnet::Ipv6Net::new(addr, prefix).ok()?;
+        Some(Self(net.trunc()))
     }
 
     pub fn addr(self) -> Ipv6Addr {
-        self.addr
+        self.0.addr()
     }
 
     pub fn prefix(self) -> u8 {
-        self.prefix
+        self.0.prefix_len()
     }
 
     /// Returns the address at offset `index`, or `None` if it is outside the network.
     pub fn nth(self, index: u128) -> Option<Ipv6Addr> {
-        let addr = u128::from(self.addr).checked_add(index)?;
+        let addr = u128::from(self.addr()).checked_add(index)?;
         Some(addr.into()).filter(|addr| self.contains(*addr))
     }
 
     pub fn contains(self, addr: Ipv6Addr) -> bool {
-        Self::containing(addr, self.prefix) == Some(self)
+        self.0.contains(&addr)
     }
 
     pub fn overlaps(self, other: Self) -> bool {
-        self.contains(other.addr) || other.contains(self.addr)
+        self.contains(other.addr()) || other.contains(self.addr())
     }
 
     /// Returns the address that has the same offset in this network as `addr` has in `subnet`. Swarm networks derive all
@@ -66,7 +56,7 @@ impl Ipv6Net {
     pub fn counterpart_v4(self, subnet: Ipv4Net, addr: Ipv6Addr) -> Option<Ipv4Addr> {
         let offset = self
             .contains(addr)
-            .then(|| addr.to_bits() - self.addr.to_bits())?;
+            .then(|| addr.to_bits() - self.addr().to_bits())?;
         subnet.nth(offset.try_into().ok()?)
     }
 }
@@ -98,7 +88,7 @@ impl FromStr for Ipv6Net {
             .map_err(|_| error("the prefix length is not a number"))?;
         let net = Self::containing(addr, prefix)
             .ok_or_else(|| error("the prefix length must be at most 128"))?;
-        if net.addr == addr {
+        if net.addr() == addr {
             Ok(net)
         } else {
             Err(error(&format!(
@@ -110,7 +100,23 @@ impl FromStr for Ipv6Net {
 
 impl fmt::Display for Ipv6Net {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.addr, self.prefix)
+        write!(f, "{}", self.0)
+    }
+}
+
+impl Serialize for Ipv6Net {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let (addr, prefix) = (self.addr(), self.prefix());
+        StoredNet { addr, prefix }.serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Ipv6Net {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let StoredNet { addr, prefix } = StoredNet::deserialize(deserializer)?;
+        ipnet::Ipv6Net::new(addr, prefix)
+            .map(Self)
+            .map_err(de::Error::custom)
     }
 }
 

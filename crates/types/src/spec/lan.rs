@@ -151,15 +151,8 @@ impl Lan {
 
     /// Returns the gateway and prefix length for an address in a secondary subnet.
     pub fn secondary_gateway(&self, addr: IpAddr) -> Option<Cidr> {
-        let contains = |gateway: &Cidr| {
-            let shared_bits = match (gateway.addr, addr) {
-                (IpAddr::V4(a), IpAddr::V4(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros(),
-                (IpAddr::V6(a), IpAddr::V6(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros(),
-                _ => return false,
-            };
-            shared_bits >= u32::from(gateway.prefix)
-        };
-        self.secondary_gateways.iter().copied().find(contains)
+        let mut gateways = self.secondary_gateways.iter().copied();
+        gateways.find(|gateway| gateway.contains(addr))
     }
 }
 

@@ -14,6 +14,7 @@ mod network;
 mod route;
 mod schedule;
 mod service;
+mod stored_net;
 mod volume;
 pub(crate) mod volume_policy;
 

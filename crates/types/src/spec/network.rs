@@ -2,8 +2,9 @@
 
 use std::{collections::BTreeMap, fmt, net::Ipv4Addr, str::FromStr};
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
+use super::stored_net::StoredNet;
 use crate::{extension::NetworkSpecExtensions, format};
 
 /// The desired state of a cluster network.
@@ -79,33 +80,27 @@ pub struct Ipam {
 }
 
 /// An IPv4 network: an address whose host bits are zero, and a prefix length of 0–32.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Ipv4Net {
-    addr: Ipv4Addr,
-    prefix: u8,
-}
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Ipv4Net(ipnet::Ipv4Net);
 
 impl Ipv4Net {
     /// Returns the network of `prefix` bits that contains `addr`, or `None` if `prefix` exceeds 32.
     pub fn containing(addr: Ipv4Addr, prefix: u8) -> Option<Self> {
-        let mask = mask(prefix)?;
-        Some(Self {
-            addr: Ipv4Addr::from(u32::from(addr) & mask),
-            prefix,
-        })
+        let net = ipnet::Ipv4Net::new(addr, prefix).ok()?;
+        Some(Self(net.trunc()))
     }
 
     pub fn addr(self) -> Ipv4Addr {
-        self.addr
+        self.0.addr()
     }
 
     pub fn prefix(self) -> u8 {
-        self.prefix
+        self.0.prefix_len()
     }
 
     /// Returns the number of addresses, including the network and broadcast addresses.
     pub fn len(self) -> u64 {
-        1 << (32 - u32::from(self.prefix))
+        1 << (32 - u32::from(self.prefix()))
     }
 
     /// Always false: a network holds at least one address.
@@ -116,15 +111,17 @@ impl Ipv4Net {
     /// Returns the address at offset `index`; `None` if that is outside the network.
     pub fn nth(self, index: u64) -> Option<Ipv4Addr> {
         let offset = u32::try_from(index).ok().filter(|_| index < self.len())?;
-        u32::from(self.addr).checked_add(offset).map(Ipv4Addr::from)
+        u32::from(self.addr())
+            .checked_add(offset)
+            .map(Ipv4Addr::from)
     }
 
     pub fn contains(self, addr: Ipv4Addr) -> bool {
-        Self::containing(addr, self.prefix) == Some(self)
+        self.0.contains(&addr)
     }
 
     pub fn overlaps(self, other: Self) -> bool {
-        self.contains(other.addr) || other.contains(self.addr)
+        self.contains(other.addr()) || other.contains(self.addr())
     }
 }
 
@@ -154,7 +151,7 @@ impl FromStr for Ipv4Net {
             .parse()
             .map_err(|_| error("the prefix is not a number"))?;
         let net = Self::containing(addr, prefix).ok_or_else(|| error("the prefix is over 32"))?;
-        if net.addr == addr {
+        if net.addr() == addr {
             Ok(net)
         } else {
             Err(error("the address has host bits set"))
@@ -164,15 +161,23 @@ impl FromStr for Ipv4Net {
 
 impl fmt::Display for Ipv4Net {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.addr, self.prefix)
+        write!(f, "{}", self.0)
     }
 }
 
-fn mask(prefix: u8) -> Option<u32> {
-    match prefix {
-        0 => Some(0),
-        1..=32 => Some(u32::MAX << (32 - u32::from(prefix))),
-        _ => None,
+impl Serialize for Ipv4Net {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let (addr, prefix) = (self.addr(), self.prefix());
+        StoredNet { addr, prefix }.serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Ipv4Net {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let StoredNet { addr, prefix } = StoredNet::deserialize(deserializer)?;
+        ipnet::Ipv4Net::new(addr, prefix)
+            .map(Self)
+            .map_err(de::Error::custom)
     }
 }
 

@@ -319,7 +319,7 @@ mod tests {
         assert_eq!(duration("1m30.5s"), Some(Duration::from_millis(90_500)));
         assert_eq!((duration("5"), duration("")), (None, None));
         assert_eq!(
-            (bytes("64MB"), bytes("1kib"), bytes("x")),
+            (bytes("64MB"), bytes(" 1Ki"), bytes("x")),
             (Some(64 << 20), Some(1024), None)
         );
     }

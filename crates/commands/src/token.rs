@@ -14,8 +14,6 @@ use crate::{
     session::{Session, for_each_name},
 };
 
-const DAY_NANOS: i64 = 86_400_000_000_000;
-
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
     /// Print the CA certificate of --api-addr, for docker, curl and browsers
@@ -57,12 +55,9 @@ pub(crate) struct CreateArgs {
     name: String,
 }
 
-/// Parses a Go duration or a number of days, and returns nanoseconds.
+/// Parses a positive duration into nanoseconds.
 fn lifetime(text: &str) -> std::result::Result<i64, BadValue> {
-    let nanos = match text.strip_suffix('d').map(str::parse::<i64>) {
-        Some(days) => days.ok().and_then(|days| days.checked_mul(DAY_NANOS)),
-        None => text.parse::<GoDuration>().ok().map(|duration| duration.0),
-    };
+    let nanos = text.parse::<GoDuration>().ok().map(i64::from);
     let nanos = nanos.filter(|nanos| *nanos > 0);
     nanos.ok_or_else(|| BadValue::new("expected a positive duration, such as 12h or 90d"))
 }
@@ -185,11 +180,13 @@ fn row(token: &wire::Token, now: Timestamp) -> Row {
 mod tests {
     use super::*;
 
+    const DAY_NANOS: i64 = 86_400_000_000_000;
+
     #[test]
     fn a_lifetime_is_positive_and_may_be_in_days() {
         assert_eq!(lifetime("2d").ok(), Some(2 * DAY_NANOS));
         assert_eq!(lifetime("48h").ok(), Some(2 * DAY_NANOS));
-        for bad in ["", "0", "0d", "-1h", "1.5d", "d", "9999999d", "soon"] {
+        for bad in ["", "0", "0d", "-1h", "d", "9999999d", "soon"] {
             assert!(lifetime(bad).is_err(), "{bad}");
         }
     }

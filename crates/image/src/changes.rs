@@ -237,6 +237,7 @@ fn healthcheck(rest: &str) -> Result<Value, &'static str> {
             }
             _ => return Err("unknown option"),
         };
+        // This crate does not depend on `types`, which has the other duration parsers.
         let span: jiff::SignedDuration = value.parse().map_err(|_| "malformed duration")?;
         let nanos = i64::try_from(span.as_nanos()).map_err(|_| "duration out of range")?;
         // Docker rejects an interval below a millisecond.

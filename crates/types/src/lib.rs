@@ -25,6 +25,7 @@ pub mod template;
 pub mod text;
 mod time;
 mod tunnel;
+pub mod units;
 pub mod wire;
 
 pub use allow::{Allow, Confined, ParseAllowError};

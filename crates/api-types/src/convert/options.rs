@@ -5,7 +5,10 @@
 
 use std::{collections::BTreeMap, fmt::Display, time::Duration};
 
-use shoal_types::spec::{Autoscale, Mount, MountKind, Route, ServiceSpec, VolumePolicy};
+use shoal_types::{
+    spec::{Autoscale, Mount, MountKind, Route, ServiceSpec, VolumePolicy},
+    units,
+};
 
 use super::error::{Result, SpecError};
 
@@ -207,8 +210,7 @@ pub(super) fn duration(labels: &Labels, label: &str) -> Result<Option<Duration>>
     let Some(text) = labels.get(label) else {
         return Ok(None);
     };
-    let signed = text.parse::<jiff::SignedDuration>().ok();
-    match signed.and_then(|signed| Duration::try_from(signed).ok()) {
+    match units::label_duration(text) {
         Some(duration) if RANGE.contains(&duration) => Ok(Some(duration)),
         _ => Err(invalid(
             label,

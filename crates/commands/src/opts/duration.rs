@@ -2,7 +2,9 @@
 
 use std::{fmt, str::FromStr};
 
-use super::{BadValue, split_sign};
+use shoal_types::units;
+
+use super::BadValue;
 
 /// Nanoseconds, as Docker's API carries them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -12,67 +14,12 @@ pub struct GoDuration(pub i64);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PositiveDuration(pub(crate) GoDuration);
 
-const UNITS: [(&str, i64); 10] = [
-    ("ns", 1),
-    ("us", 1_000),
-    ("µs", 1_000),
-    ("μs", 1_000),
-    ("ms", 1_000_000),
-    ("s", 1_000_000_000),
-    ("m", 60_000_000_000),
-    ("h", 3_600_000_000_000),
-    ("d", 24 * 3_600_000_000_000),
-    ("w", 7 * 24 * 3_600_000_000_000),
-];
-
 impl FromStr for GoDuration {
     type Err = BadValue;
 
     fn from_str(text: &str) -> Result<Self, BadValue> {
-        let invalid = || BadValue::new(format!("time: invalid duration {text:?}"));
-        let (sign, mut rest) = split_sign(text);
-        if rest == "0" {
-            return Ok(Self(0));
-        }
-        if rest.is_empty() {
-            return Err(invalid());
-        }
-        let mut total: i128 = 0;
-        while !rest.is_empty() {
-            let end = rest
-                .find(|c: char| !c.is_ascii_digit() && c != '.')
-                .unwrap_or(rest.len());
-            let (number, after) = rest.split_at(end);
-            let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-            if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
-                return Err(invalid());
-            }
-            let end = after
-                .find(|c: char| c.is_ascii_digit() || c == '.')
-                .unwrap_or(after.len());
-            let (unit, next) = after.split_at(end);
-            if unit.is_empty() {
-                return Err(BadValue::new(format!(
-                    "time: missing unit in duration {text:?}: give a unit, such as {text}s"
-                )));
-            }
-            let Some((_, scale)) = UNITS.iter().find(|(name, _)| *name == unit) else {
-                return Err(BadValue::new(format!(
-                    "time: unknown unit {unit:?} in duration {text:?}: the units are ms, s, m, h, d and w"
-                )));
-            };
-            if whole.len() > 19 {
-                return Err(invalid());
-            }
-            // Digits beyond the eighteenth are far below a nanosecond.
-            let digits = &fraction[..fraction.len().min(18)];
-            // Either side of the decimal point may be empty.
-            let [whole, part] = [whole, digits].map(|digits| digits.parse::<i128>().unwrap_or(0));
-            let places = u32::try_from(digits.len()).map_err(|_| invalid())?;
-            total += whole * i128::from(*scale) + part * i128::from(*scale) / 10_i128.pow(places);
-            rest = next;
-        }
-        i64::try_from(sign * total).map(Self).map_err(|_| invalid())
+        let nanos = units::go_duration(text).map_err(|error| error.to_string())?;
+        Ok(Self(nanos))
     }
 }
 

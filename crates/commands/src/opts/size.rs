@@ -2,6 +2,8 @@
 
 use std::str::FromStr;
 
+use shoal_types::units::{self, Base, SizeError};
+
 use super::{BadValue, split_sign};
 use crate::error_hints::SIZE;
 
@@ -16,38 +18,17 @@ pub(crate) struct NanoCpus(pub(crate) i64);
 impl FromStr for Bytes {
     type Err = BadValue;
 
-    #[expect(
-        clippy::cast_possible_truncation,
-        clippy::cast_precision_loss,
-        reason = "a size is a float times a power of two, truncated, as in go-units"
-    )]
     fn from_str(text: &str) -> Result<Self, BadValue> {
         if text == "-1" {
             return Ok(Self(-1));
         }
-        let invalid = || BadValue::new(format!("invalid size: '{text}'"));
-        let end = text
-            .rfind(|c: char| c.is_ascii_digit() || c == '.')
-            .map_or(0, |at| at + 1);
-        let (number, suffix) = text.split_at(end);
-        if number.contains(|c: char| !c.is_ascii_digit() && c != '.') {
-            return Err(invalid());
+
+        match units::size(text, Base::Binary) {
+            Ok(bytes) => Ok(Self(i64::try_from(bytes).unwrap_or(i64::MAX))),
+            Err(SizeError::TooLarge) => Ok(Self(i64::MAX)),
+            Err(SizeError::Number) => Err(BadValue::new(format!("invalid size: '{text}'"))),
+            Err(error @ SizeError::Suffix(_)) => Err(BadValue::new(format!("{error}{SIZE}"))),
         }
-        let number: f64 = number.parse().map_err(|_| invalid())?;
-        let suffix = suffix
-            .strip_prefix(' ')
-            .unwrap_or(suffix)
-            .to_ascii_lowercase();
-        let shift = match suffix.as_str() {
-            "" | "b" => 0,
-            "k" | "kb" | "kib" => 10,
-            "m" | "mb" | "mib" => 20,
-            "g" | "gb" | "gib" => 30,
-            "t" | "tb" | "tib" => 40,
-            "p" | "pb" | "pib" => 50,
-            _ => return Err(BadValue::new(format!("invalid suffix: '{suffix}'{SIZE}"))),
-        };
-        Ok(Self((number * (1_u64 << shift) as f64) as i64))
     }
 }
 

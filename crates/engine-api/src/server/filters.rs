@@ -105,6 +105,7 @@ impl Filters {
     /// The earliest of any number of `until` values.
     pub(crate) fn earliest_until(&self, now: Timestamp) -> ApiResult<Option<Timestamp>> {
         let ago = |text: &str| {
+            // Unlike `units::label_duration`, this accepts a negative duration: a future time.
             let ago: SignedDuration = text.parse().ok()?;
             Some(Timestamp(
                 now.0.saturating_sub(i64::try_from(ago.as_nanos()).ok()?),

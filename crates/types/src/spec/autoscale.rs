@@ -5,6 +5,7 @@ use std::{ops::RangeInclusive, str::FromStr, time::Duration};
 use serde::{Deserialize, Serialize};
 
 use super::TaskSpec;
+use crate::units;
 
 /// Keeps the replicas of a service between bounds, so that each task's load is near a target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,8 +82,7 @@ impl FromStr for Autoscale {
                 }
                 "requests" => requests.replace(number(value, 1_000_000)?).is_some(),
                 "down-delay" => {
-                    let signed = value.parse::<jiff::SignedDuration>().ok();
-                    let delay = signed.and_then(|signed| Duration::try_from(signed).ok());
+                    let delay = units::label_duration(value);
                     let delay = delay.filter(|delay| Self::DOWN_DELAYS.contains(delay));
                     let delay = delay.ok_or(AutoscaleError::DownDelay)?;
                     down_delay.replace(delay).is_some()

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::log::parse_size;
+use crate::units::{self, Base};
 
 /// The built-in volume driver.
 pub const LOCAL_DRIVER: &str = "local";
@@ -83,7 +83,9 @@ pub fn size_quota(options: &BTreeMap<String, String>) -> Result<Option<u64>, Vol
     let Some(value) = options.get("size") else {
         return Ok(None);
     };
-    let bytes = parse_size(value, 1024.0).filter(|bytes| i64::try_from(*bytes).is_ok());
+    let bytes = units::size(value, Base::Binary)
+        .ok()
+        .filter(|bytes| i64::try_from(*bytes).is_ok());
     let invalid = || VolumeOptionError::Size {
         value: value.clone(),
     };

@@ -175,7 +175,8 @@ fn tmpfs(target: &str, options: &str) -> Result<NewMount> {
     })
 }
 
-/// Parses a size in the syntax of tmpfs(5).
+/// Parses a size in the syntax of tmpfs(5). It does not use `units::size`, because the kernel
+/// decides which other forms are valid.
 fn bytes(text: &str) -> Option<u64> {
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let factor = match &text[digits.len()..] {

@@ -156,7 +156,8 @@ pub(super) fn check_routes(backend: &Backend, spec: &wire::ServiceSpec) -> ApiRe
         return Ok(());
     }
     let routes = options::routes(&spec.labels).unwrap_or_default();
-    let level = routes.iter().map(Route::level).max();
+    let texts = options::route_labels(&spec.labels).map(|(_, text)| Route::syntax_level(text));
+    let level = routes.iter().map(Route::level).chain(texts).max();
     require(backend, level.unwrap_or(FeatureLevel::ROUTES))
 }
 

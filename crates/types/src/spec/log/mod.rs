@@ -9,6 +9,8 @@ pub use destination::{Address, Destination, Host, Packing, SyslogFormat, Tls};
 use serde::{Deserialize, Serialize};
 pub use tag::TagPart;
 
+use crate::units::{self, Base, SizeError};
+
 /// A log driver's name and options. An empty name selects the node's default driver.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogDriver {
@@ -226,38 +228,10 @@ impl LogDriver {
 /// Parses a size with an optional suffix into bytes: `10m`, `1.5 GB`, `512`. Suffixes are powers of
 /// 1000, as in Docker's log options.
 fn human_size(text: &str) -> Option<u64> {
-    parse_size(text, 1000.0)
-}
-
-/// Parses a size whose units are powers of `base`.
-pub(super) fn parse_size(text: &str, base: f64) -> Option<u64> {
-    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.');
-    let (number, suffix) = text.split_at(digits.unwrap_or(text.len()));
-    let suffix = suffix.strip_prefix(' ').unwrap_or(suffix);
-    let suffix = suffix.to_ascii_lowercase();
-    let number: f64 = number.parse().ok()?;
-    let unit = match suffix.as_str() {
-        "" | "b" => "",
-        _ => suffix
-            .strip_suffix("ib")
-            .or_else(|| suffix.strip_suffix('b'))
-            .unwrap_or(&suffix),
-    };
-    let factor = match unit {
-        "" => 1.0,
-        "k" => base,
-        "m" => base.powi(2),
-        "g" => base.powi(3),
-        "t" => base.powi(4),
-        "p" => base.powi(5),
-        _ => return None,
-    };
-    #[expect(
-        clippy::cast_possible_truncation,
-        clippy::cast_sign_loss,
-        reason = "the number is never negative, and the cast saturates"
-    )]
-    Some((number * factor) as u64)
+    match units::size(text, Base::Decimal) {
+        Err(SizeError::TooLarge) => Some(u64::MAX),
+        size => size.ok(),
+    }
 }
 
 #[cfg(test)]

@@ -3,7 +3,11 @@
 use std::time::Duration;
 
 use super::Route;
-use crate::spec::name::check_name;
+use crate::{
+    format::FeatureLevel,
+    spec::name::check_name,
+    units::{self, Base},
+};
 
 const MAX_LABEL_BYTES: usize = 4096;
 const MAX_PATH_BYTES: usize = 1024;
@@ -83,6 +87,21 @@ impl Route {
         Ok(route)
     }
 
+    /// Returns the feature level that a manager needs to parse `text`, which it does at each update
+    /// of the service. Release 0.3.0 reads `body=` only as a whole number with a unit up to `g`.
+    pub fn syntax_level(text: &str) -> FeatureLevel {
+        let mut sizes = Self::fields(text).filter_map(|field| field.trim().strip_prefix("body="));
+        let is_new = sizes.any(|size| {
+            let unit = size.trim_start_matches(|c: char| c.is_ascii_digit());
+            !unit.is_empty() && !unit.to_ascii_lowercase().starts_with(['b', 'k', 'm', 'g'])
+        });
+        if is_new {
+            FeatureLevel::HOSTING
+        } else {
+            FeatureLevel::ROUTES
+        }
+    }
+
     /// Splits a route at its commas, except those within the quotes of `header="…"`.
     pub fn fields(text: &str) -> impl Iterator<Item = &str> {
         let mut rest = Some(text);
@@ -130,7 +149,7 @@ impl Route {
             }
             ("body", Some(text)) => {
                 let error = || invalid("body", text, "a size such as 512k, 10m or 1g");
-                self.body = Some(parse_size(text).ok_or_else(error)?);
+                self.body = Some(units::size(text, Base::Binary).map_err(|_| error())?);
             }
             ("timeout", Some(text)) => {
                 let error = || invalid("timeout", text, "a duration from 1s to 24h");
@@ -249,23 +268,8 @@ fn parse_secret(field: &'static str, text: &str) -> Result<String, RouteError> {
     Err(invalid(field, "…", "the name of a secret"))
 }
 
-fn parse_size(text: &str) -> Option<u64> {
-    let (number, unit) = text.split_at(
-        text.find(|c: char| !c.is_ascii_digit())
-            .unwrap_or(text.len()),
-    );
-    let shift = match unit.to_ascii_lowercase().as_str() {
-        "" | "b" => 0,
-        "k" | "kb" | "kib" => 10,
-        "m" | "mb" | "mib" => 20,
-        "g" | "gb" | "gib" => 30,
-        _ => return None,
-    };
-    number.parse::<u64>().ok()?.checked_mul(1 << shift)
-}
-
 pub(super) fn parse_duration(text: &str, min_seconds: u64) -> Option<Duration> {
-    let duration = Duration::try_from(text.parse::<jiff::SignedDuration>().ok()?).ok()?;
+    let duration = units::label_duration(text)?;
     let range = Duration::from_secs(min_seconds)..=Duration::from_secs(MAX_SECONDS);
     range.contains(&duration).then_some(duration)
 }

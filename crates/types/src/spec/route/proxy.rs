@@ -8,7 +8,10 @@ use super::{
     Route, RouteError,
     parse::{invalid, is_request_path, parse_duration, parse_port, split, split_path},
 };
-use crate::spec::{ServiceSpec, name::check_name};
+use crate::{
+    spec::{ServiceSpec, name::check_name},
+    units,
+};
 
 const OPTIONS: &str = "one of allow=, allow-http, auth=, body=, burst=, cert=, compress, drain=, \
     forward-auth=, forward-auth-header=, h2c, header=, hide-password, hsts, hsts-preload, \
@@ -211,12 +214,7 @@ fn parse_header_name(field: &'static str, text: &str) -> Result<String, RouteErr
 fn parse_age(text: &str) -> Option<u32> {
     match text.strip_suffix('d') {
         Some(days) => days.parse::<u32>().ok()?.checked_mul(DAY),
-        None => text
-            .parse::<jiff::SignedDuration>()
-            .ok()?
-            .as_secs()
-            .try_into()
-            .ok(),
+        None => units::label_duration(text)?.as_secs().try_into().ok(),
     }
 }
 

@@ -75,6 +75,21 @@ fn errors_name_the_invalid_part() {
 }
 
 #[test]
+fn new_forms_of_a_body_size_need_a_newer_feature_level() {
+    for (size, bytes, level) in [
+        ("512", 512, FeatureLevel::ROUTES),
+        ("2GiB", 2 << 30, FeatureLevel::ROUTES),
+        ("1.5m", 3 << 19, FeatureLevel::HOSTING),
+        ("1 k", 1024, FeatureLevel::HOSTING),
+        ("1t", 1 << 40, FeatureLevel::HOSTING),
+    ] {
+        let text = format!("a.test:80, body={size} ,strip");
+        assert_eq!(Route::parse("", &text).unwrap().body, Some(bytes));
+        assert_eq!(Route::syntax_level(&text), level, "{size}");
+    }
+}
+
+#[test]
 fn proxy_options_are_parsed() {
     let text = r#"*:80,compress,header="Link: <a>; rel=""b"", tls",header=Server:,hsts=2d,hsts-preload,
         allow-http,forward-auth=login:81/a?b=c,forward-auth-header=User,rate=5/m,burst=2"#;

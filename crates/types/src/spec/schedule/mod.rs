@@ -6,11 +6,11 @@ mod tests;
 
 use std::{str::FromStr, time::Duration};
 
-use jiff::{Span, SpanRelativeTo, tz::TimeZone};
+use jiff::tz::TimeZone;
 use serde::{Deserialize, Serialize};
 
 pub use self::cron::{Cron, ScheduleError};
-use crate::Timestamp;
+use crate::{Timestamp, units};
 
 /// When a job runs, and how late, overlapping and long runs are handled.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,9 +66,7 @@ impl FromStr for Times {
         let Some(interval) = text.trim().strip_prefix("@every") else {
             return text.parse().map(Self::Cron);
         };
-        let interval = interval.trim().parse::<Span>().ok();
-        interval
-            .and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()).ok())
+        units::interval(interval.trim())
             .filter(|interval| interval.subsec_nanos() == 0)
             .and_then(|interval| u32::try_from(interval.as_secs()).ok())
             .filter(|seconds| (1..=MAX_SECONDS).contains(seconds))

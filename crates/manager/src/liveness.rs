@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use shoal_raft_store::{Change, State};
 use shoal_types::{
-    NodeId, Timestamp,
+    NodeCause, NodeId, Timestamp,
     object::{Cluster, Node, NodeState, NodeStatus},
     wire::Farewell,
 };
@@ -20,13 +20,6 @@ use shoal_types::{
 /// The time that a node has to reconnect after its daemon shut down cleanly: long enough to install
 /// another build and start it on a busy machine. Its containers keep running meanwhile.
 pub(crate) const RESTART: Duration = Duration::from_mins(1);
-
-/// The status message that identifies a restarting node to the next leader. It is not a separate
-/// state, because managers of the previous release could not decode one.
-const RESTARTING: &str = "the daemon is restarting";
-
-/// The status message of a node that announced its shutdown, which may be a reboot.
-const SHUT_DOWN: &str = "the machine was shut down";
 
 /// The agents' heartbeat period and timeouts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -121,17 +114,16 @@ impl Contact {
 
 /// Returns the status message shown to users for a node in this state.
 pub(crate) fn message(state: NodeState, farewell: Option<Farewell>) -> &'static str {
-    match (state, farewell) {
-        (NodeState::Down, Some(Farewell::Shutdown)) => SHUT_DOWN,
-        (NodeState::Down, Some(Farewell::Leave)) => "the node has left the swarm",
-        (NodeState::Down, Some(Farewell::Restart)) => {
-            "the daemon was stopped and did not come back"
-        }
-        (NodeState::Down, None) => "heartbeat failure",
-        (NodeState::Disconnected, Some(_)) => RESTARTING,
-        (NodeState::Disconnected, None) => "node is currently trying to find new manager",
-        (NodeState::Ready | NodeState::Unknown, _) => "",
-    }
+    let cause = match (state, farewell) {
+        (NodeState::Down, Some(Farewell::Shutdown)) => NodeCause::ShutDown,
+        (NodeState::Down, Some(Farewell::Leave)) => NodeCause::Left,
+        (NodeState::Down, Some(Farewell::Restart)) => NodeCause::RestartTimedOut,
+        (NodeState::Down, None) => NodeCause::HeartbeatFailure,
+        (NodeState::Disconnected, Some(_)) => NodeCause::Restarting,
+        (NodeState::Disconnected, None) => NodeCause::Reconnecting,
+        (NodeState::Ready | NodeState::Unknown, _) => return "",
+    };
+    cause.message()
 }
 
 /// Returns the remaining time to wait for a restarting daemon, from the status that the previous
@@ -144,14 +136,14 @@ fn restarts_for(status: &NodeStatus, wall: Timestamp) -> Duration {
 
 /// Returns whether the node is down after an orderly shutdown.
 pub(crate) fn was_shut_down(status: &NodeStatus) -> bool {
-    status.state == NodeState::Down && status.message == SHUT_DOWN
+    status.state == NodeState::Down && status.cause() == Some(NodeCause::ShutDown)
 }
 
 /// Returns whether `status` already reflects the node's disconnection notice.
 pub(crate) fn is_noted(status: &NodeStatus, farewell: Farewell) -> bool {
     match farewell {
         Farewell::Restart => {
-            status.state == NodeState::Disconnected && status.message == RESTARTING
+            status.state == NodeState::Disconnected && status.cause() == Some(NodeCause::Restarting)
         }
         Farewell::Shutdown | Farewell::Leave => status.state == NodeState::Down,
     }

@@ -10,6 +10,7 @@
 
 mod allow;
 pub mod anonymous;
+mod cause;
 pub mod check;
 pub mod extension;
 pub mod format;
@@ -29,6 +30,7 @@ pub mod units;
 pub mod wire;
 
 pub use allow::{Allow, Confined, ParseAllowError};
+pub use cause::{NodeCause, TaskCause};
 pub use id::{
     ClusterId, ContainerId, Generation, Id, NetworkId, NodeId, ObjectId, ParseIdError, RaftId,
     ServiceId, Slot, TaskId, Version,

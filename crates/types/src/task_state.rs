@@ -136,21 +136,6 @@ pub struct TaskStatus {
 }
 
 impl TaskStatus {
-    /// The end of [`Self::err`] if the kernel killed the container for lack of memory. Agents of all releases report it.
-    pub const OUT_OF_MEMORY: &str = ": out of memory";
-    /// Part of the [`Self::err`] of a task that waits for a move of its data. The name of the target
-    /// node follows. Clients do not time out while they see it.
-    pub const MOVING_TO: &str = " is moving to ";
-    /// The [`Self::err`] of a Compose task without `restart` that succeeded, but ran too long to
-    /// count as a one-shot command.
-    pub const LATE_EXIT: &str = "the program exited with status 0 after a minute or more";
-    /// The [`Self::message`] of such a task that has completed, but may have been a worker.
-    pub const SLOW_EXIT: &str = "finished after 15 seconds or more";
-
-    pub fn is_out_of_memory(&self) -> bool {
-        self.state == TaskState::Failed && self.err.ends_with(Self::OUT_OF_MEMORY)
-    }
-
     /// Returns whether the task could not be started, or ended with an error.
     pub fn has_failed(&self) -> bool {
         matches!(self.state, TaskState::Failed | TaskState::Rejected)

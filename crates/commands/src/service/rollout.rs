@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use shoal_api_types::wire::Service;
-use shoal_types::TaskStatus;
+use shoal_types::TaskCause;
 use tokio::time::Instant;
 
 use super::progress::{Obstacle, Progress};
@@ -234,7 +234,9 @@ impl Rollout {
         let waited = now.duration_since(self.progress_at);
         let (timeout, why) = match &view.obstacle {
             // The task waits for its volumes, which may take minutes to copy.
-            Some(Obstacle::Unplaced(why)) if why.contains(TaskStatus::MOVING_TO) => {
+            Some(Obstacle::Unplaced(why))
+                if TaskCause::from_text(why) == Some(TaskCause::DataMoving) =>
+            {
                 self.progress_at = now;
                 return Status::InProgress;
             }

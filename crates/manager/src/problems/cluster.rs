@@ -3,10 +3,10 @@
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
 use shoal_types::{
-    Timestamp,
+    NodeCause, Timestamp,
     object::{Node, NodeState, kind},
     spec::{Availability, PublishMode},
-    wire::{Farewell, RouterStatus},
+    wire::RouterStatus,
 };
 
 use super::{
@@ -14,7 +14,6 @@ use super::{
     problem::{Problem, ProblemKind},
     volumes,
 };
-use crate::liveness;
 
 /// A disk is reported from the first percentage on, until it falls below the second.
 const DISK_PERCENT: (u64, u64) = (85, 83);
@@ -80,7 +79,7 @@ fn check_down(findings: &mut Findings<'_>, node: &Node) {
         return;
     }
     let name = node_name(findings.state, node);
-    let has_left = node.status.message == liveness::message(NodeState::Down, Some(Farewell::Leave));
+    let has_left = node.status.cause() == Some(NodeCause::Left);
     let action = if has_left { "rm" } else { "ps" };
     let message = format!("is down: {}", node.status.message);
     let command = format!("shoal node {action} {name}");

@@ -7,7 +7,7 @@ use std::{
 
 use shoal_raft_store::State;
 use shoal_types::{
-    Desired, TaskState, TaskStatus, Timestamp,
+    Desired, TaskCause, TaskState, Timestamp,
     object::{RunOutcome, Service, Task, TaskSlot, UpdateState},
     spec::{FailureAction, RestartCondition, RestartPolicy, Schedule, ServiceMode, ServiceSpec},
 };
@@ -171,7 +171,7 @@ fn check_one_shot(findings: &mut Findings<'_>, service: &Service) {
         return;
     }
 
-    let is_late = |task: &Task| task.status.err == TaskStatus::LATE_EXIT;
+    let is_late = |task: &Task| task.status.cause() == Some(TaskCause::LateExit);
     if may_be_ended_worker(findings.state, service) {
         let message = "exited with status 0 and was not restarted. In its Compose file, set \
             restart: always if it must keep running, or else restart: \"no\"";
@@ -201,11 +201,11 @@ fn may_be_ended_worker(state: &State, service: &Service) -> bool {
         return false;
     };
 
-    newest.status.message == TaskStatus::SLOW_EXIT
+    newest.status.cause() == Some(TaskCause::SlowExit)
         || tasks().any(|task| {
             let began = task.meta.created_at.max(task.not_before);
             !matches!(task.status.state, TaskState::Complete | TaskState::Rejected)
-                && (task.status.err == TaskStatus::LATE_EXIT
+                && (task.status.cause() == Some(TaskCause::LateExit)
                     || task.meta.updated_at.since(began) >= LONG_RUNNING)
         })
 }

@@ -4,13 +4,10 @@ use std::collections::BTreeMap;
 
 use shoal_raft_store::State;
 use shoal_types::{
-    Desired, TaskState,
+    Desired, TaskCause, TaskState, TaskStatus,
     object::{NodeState, Service, Task, TaskSlot},
     project_files::HOST_PATHS_LABEL,
 };
-
-/// The start of a task's error if its process exited.
-const EXITED: &str = "task: ";
 
 pub(super) fn is_running(state: &State, task: &Task) -> bool {
     let is_up = || {
@@ -75,7 +72,7 @@ pub(super) fn cause(task: &Task) -> String {
     match task.spec.limits.memory_bytes {
         _ if !task.status.is_out_of_memory() => {
             let error = &task.status.err;
-            let error = error.strip_prefix(EXITED).unwrap_or(error);
+            let error = error.strip_prefix(TaskStatus::EXITED).unwrap_or(error);
             error.replacen("dockerexec: ", "", 1)
         }
         0 => "out of memory (no limit is set, so its node ran out)".to_owned(),
@@ -86,12 +83,10 @@ pub(super) fn cause(task: &Task) -> String {
 /// Returns the command that helps with a failed task of `service`.
 pub(super) fn remedy(service: &Service, task: &Task) -> String {
     let name = &service.spec.name;
-    match task.status.state {
-        _ if task.status.is_out_of_memory() => more_memory(service),
-        // Other errors come from the node, for example a missing executable. The container has logged nothing about them.
-        TaskState::Failed if task.status.err.starts_with(EXITED) => {
-            format!("shoal service logs --tail 50 {name}")
-        }
+    match task.status.cause() {
+        Some(TaskCause::OutOfMemory) => more_memory(service),
+        Some(TaskCause::Exited) => format!("shoal service logs --tail 50 {name}"),
+        // Other errors, such as a missing executable, come from the node and are not in the logs.
         _ => list_tasks(service),
     }
 }

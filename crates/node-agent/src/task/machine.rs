@@ -190,7 +190,7 @@ fn ended(code: i32, oom_killed: bool, unhealthy: bool) -> Action {
     Action::Enter(Transition {
         state: TaskState::Failed,
         message: "started",
-        err: format!("task: non-zero exit ({code}){why}"),
+        err: format!("{}non-zero exit ({code}){why}", TaskStatus::EXITED),
         unhealthy,
     })
 }

@@ -1,0 +1,160 @@
+//! Why a task or a node is in its state.
+//!
+//! The layouts of both statuses are frozen, and nodes of every release report a cause as text.
+//! Only this module interprets that text, so the texts here must not change.
+
+use crate::{TaskState, TaskStatus, object::NodeStatus};
+
+/// Why a task has ended or is waiting.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TaskCause {
+    /// The kernel killed the container for lack of memory.
+    OutOfMemory,
+    /// The program exited with an error, or was stopped as unhealthy.
+    Exited,
+    /// A Compose task without `restart` succeeded, but ran too long to be a one-shot command.
+    LateExit,
+    /// A Compose task without `restart` has completed, but may have been a worker.
+    SlowExit,
+    /// The task waits for a move of its data. Clients do not time out meanwhile.
+    DataMoving,
+}
+
+impl TaskCause {
+    /// Derives the cause from a task's error or message.
+    pub fn from_text(text: &str) -> Option<Self> {
+        match text {
+            TaskStatus::LATE_EXIT => Some(Self::LateExit),
+            TaskStatus::SLOW_EXIT => Some(Self::SlowExit),
+            _ if text.ends_with(TaskStatus::OUT_OF_MEMORY) => Some(Self::OutOfMemory),
+            _ if text.starts_with(TaskStatus::EXITED) => Some(Self::Exited),
+            _ if text.contains(TaskStatus::MOVING_TO) => Some(Self::DataMoving),
+            _ => None,
+        }
+    }
+}
+
+impl TaskStatus {
+    /// The end of the error for [`TaskCause::OutOfMemory`].
+    pub const OUT_OF_MEMORY: &str = ": out of memory";
+    /// The start of the error for [`TaskCause::Exited`].
+    pub const EXITED: &str = "task: ";
+    /// The error for [`TaskCause::LateExit`].
+    pub const LATE_EXIT: &str = "the program exited with status 0 after a minute or more";
+    /// The message for [`TaskCause::SlowExit`].
+    pub const SLOW_EXIT: &str = "finished after 15 seconds or more";
+    /// Part of the error for [`TaskCause::DataMoving`]. The name of the target node follows.
+    pub const MOVING_TO: &str = " is moving to ";
+
+    /// Returns the cause of this status, if it is one that Shoal acts on.
+    pub fn cause(&self) -> Option<TaskCause> {
+        match TaskCause::from_text(&self.err) {
+            // The program of a rejected task has never run, whatever the node's error says.
+            Some(TaskCause::OutOfMemory | TaskCause::Exited) if self.state != TaskState::Failed => {
+                None
+            }
+            None => TaskCause::from_text(&self.message),
+            cause => cause,
+        }
+    }
+
+    pub fn is_out_of_memory(&self) -> bool {
+        self.cause() == Some(TaskCause::OutOfMemory)
+    }
+}
+
+/// Why a node is disconnected or down.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NodeCause {
+    /// The session ended without notice.
+    Reconnecting,
+    /// The daemon announced a restart. Its containers keep running.
+    Restarting,
+    /// The announced restart took too long.
+    RestartTimedOut,
+    /// The machine announced a shutdown, which may be a reboot.
+    ShutDown,
+    Left,
+    HeartbeatFailure,
+}
+
+impl NodeCause {
+    const ALL: [Self; 6] = [
+        Self::Reconnecting,
+        Self::Restarting,
+        Self::RestartTimedOut,
+        Self::ShutDown,
+        Self::Left,
+        Self::HeartbeatFailure,
+    ];
+
+    /// Returns the status message, which users and the next leader read.
+    pub fn message(self) -> &'static str {
+        match self {
+            Self::Reconnecting => "node is currently trying to find new manager",
+            Self::Restarting => "the daemon is restarting",
+            Self::RestartTimedOut => "the daemon was stopped and did not come back",
+            Self::ShutDown => "the machine was shut down",
+            Self::Left => "the node has left the swarm",
+            Self::HeartbeatFailure => "heartbeat failure",
+        }
+    }
+}
+
+impl NodeStatus {
+    /// Derives the cause from the message.
+    pub fn cause(&self) -> Option<NodeCause> {
+        NodeCause::ALL
+            .into_iter()
+            .find(|cause| cause.message() == self.message)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Timestamp, object::NodeState};
+
+    #[test]
+    fn task_causes_are_derived_from_released_texts() {
+        use TaskCause::{DataMoving, Exited, OutOfMemory};
+        use TaskState::{Failed, Pending, Rejected};
+
+        for (state, err, cause) in [
+            (
+                Failed,
+                "task: non-zero exit (137): out of memory",
+                Some(OutOfMemory),
+            ),
+            (Failed, "task: non-zero exit (1)", Some(Exited)),
+            (Failed, "the container was stopped", None),
+            (Rejected, "unpack a layer: out of memory", None),
+            (Pending, "its volume db is moving to n2", Some(DataMoving)),
+        ] {
+            let status = TaskStatus {
+                state,
+                err: err.to_owned(),
+                ..TaskStatus::default()
+            };
+            assert_eq!(status.cause(), cause, "{err}");
+        }
+    }
+
+    #[test]
+    fn node_causes_are_derived_from_released_texts() {
+        for (message, cause) in [
+            ("the daemon is restarting", Some(NodeCause::Restarting)),
+            ("the machine was shut down", Some(NodeCause::ShutDown)),
+            ("the node has left the swarm", Some(NodeCause::Left)),
+            ("", None),
+        ] {
+            let status = NodeStatus {
+                state: NodeState::Down,
+                message: message.to_owned(),
+                addr: String::new(),
+                since: Timestamp(0),
+            };
+            assert_eq!(status.cause(), cause, "{message}");
+        }
+    }
+}

@@ -27,6 +27,10 @@ fn settings_for_load_balancers_are_refused_beside_an_older_router() {
     );
     assert!(!shoal(manager, "router inspect").contains("CheckToken"));
 
+    // The older node could not parse this size if it became the leader.
+    let create = "service create -d --route http://big.test:80,body=1.5m shoal/hello";
+    refused(&try_shoal(manager, create), "node2");
+
     shoal(manager, "router update --access-log");
     crate::routing::acme::create_web(manager, "web.test:80");
     cluster

@@ -7,7 +7,10 @@
 //!              └── assignments ◄────────────┘
 //! ```
 //! Every decision is a function of one state and a time. Only the leader decides, and a decision takes effect only as a
-//! committed command, so a new leader continues from the store alone. This crate knows neither the kernel nor HTTP.
+//! committed command, so a new leader continues from the store alone.
+//!
+//! This crate runs no containers and serves no HTTP. It sends HTTP requests only to webhooks and,
+//! through `acme`, to obtain certificates.
 
 pub mod access;
 mod alerts;

@@ -7,7 +7,9 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use clap::{Args, Subcommand};
 use shoal_api_types::{
     client::Client,
-    wire::{Map, Node, NodeRow, NodeSpec, OverviewQuery, OverviewTable, SwarmInfo, TlsInfo},
+    wire::{
+        Map, Node, NodeRole, NodeRow, NodeSpec, OverviewQuery, OverviewTable, SwarmInfo, TlsInfo,
+    },
 };
 
 use crate::{
@@ -95,8 +97,8 @@ pub(crate) async fn run(session: &Session, command: NodeCommand) -> Result {
     let api = &session.api;
     match command {
         NodeCommand::Add(args) => Box::pin(add::run(session, &args)).await,
-        NodeCommand::Demote(args) => set_role(api, &args.nodes, "worker").await,
-        NodeCommand::Promote(args) => set_role(api, &args.nodes, "manager").await,
+        NodeCommand::Demote(args) => set_role(api, &args.nodes, NodeRole::Worker).await,
+        NodeCommand::Promote(args) => set_role(api, &args.nodes, NodeRole::Manager).await,
         NodeCommand::Inspect(args) => inspect_nodes(session, &args).await,
         NodeCommand::Ls(args) => ls(session, &args).await,
         NodeCommand::Ps(args) => ps(session, &args).await,
@@ -110,16 +112,16 @@ pub(crate) async fn run(session: &Session, command: NodeCommand) -> Result {
     }
 }
 
-async fn set_role(api: &Client, nodes: &[String], role: &str) -> Result {
+async fn set_role(api: &Client, nodes: &[String], role: NodeRole) -> Result {
     for name in nodes {
         let mut node = api.edit_node(name).await?;
         if node.spec.role == role {
             output::line(format!("Node {name} is already a {role}."))?;
             continue;
         }
-        role.clone_into(&mut node.spec.role);
+        node.spec.role = role.clone();
         api.update_node(&node).await?;
-        output::line(if role == "manager" {
+        output::line(if role == NodeRole::Manager {
             format!("Node {name} promoted to a manager in the swarm.")
         } else {
             format!("Manager {name} demoted in the swarm.")
@@ -129,8 +131,8 @@ async fn set_role(api: &Client, nodes: &[String], role: &str) -> Result {
 }
 
 fn edit(spec: &mut NodeSpec, args: &UpdateArgs) -> Result {
-    opts::assign(&mut spec.role, args.role.clone());
-    opts::assign(&mut spec.availability, args.availability.clone());
+    opts::assign(&mut spec.role, args.role.as_deref());
+    opts::assign(&mut spec.availability, args.availability.as_deref());
     spec.labels.extend(list::pairs(&args.label_add));
     for key in &args.label_rm {
         if spec.labels.remove(key).is_none() {
@@ -173,7 +175,7 @@ async fn ls(session: &Session, args: &ListArgs) -> Result {
 fn row(node: &Node, swarm: &SwarmInfo) -> Row {
     let reachability = match &node.manager_status {
         Some(manager) if manager.leader => "Leader",
-        Some(manager) => &manager.reachability,
+        Some(manager) => manager.reachability.as_str(),
         None => "",
     };
     let (own, unknown) = (&node.description.tls_info, TlsInfo::default());
@@ -192,8 +194,11 @@ fn row(node: &Node, swarm: &SwarmInfo) -> Row {
         .with("ID", &node.id)
         .with_value("Self", !node.id.is_empty() && node.id == swarm.node_id)
         .with("Hostname", &node.description.hostname)
-        .with("Status", human::capitalized(&node.status.state))
-        .with("Availability", human::capitalized(&node.spec.availability))
+        .with("Status", human::capitalized(node.status.state.as_str()))
+        .with(
+            "Availability",
+            human::capitalized(node.spec.availability.as_str()),
+        )
         .with("ManagerStatus", human::capitalized(reachability))
         .with("EngineVersion", &node.description.engine.engine_version)
         .with("TLSStatus", tls)
@@ -299,17 +304,20 @@ fn pretty(node: &Node) -> String {
     page.line("Hostname:", &description.hostname);
     page.line("Joined at:", human::utc(node.created_at).to_lowercase());
     page.line("Status:", "");
-    page.line(" State:", human::capitalized(&node.status.state));
+    page.line(" State:", human::capitalized(node.status.state.as_str()));
     page.optional(" Message:", &human::capitalized(&node.status.message));
     page.line(
         " Availability:",
-        human::capitalized(&node.spec.availability),
+        human::capitalized(node.spec.availability.as_str()),
     );
     page.optional(" Address:", &node.status.addr);
     if let Some(manager) = &node.manager_status {
         page.line("Manager Status:", "");
         page.line(" Address:", &manager.addr);
-        page.line(" Raft Status:", human::capitalized(&manager.reachability));
+        page.line(
+            " Raft Status:",
+            human::capitalized(manager.reachability.as_str()),
+        );
         page.line(" Leader:", if manager.leader { "Yes" } else { "No" });
     }
     page.line("Platform:", "");

@@ -4,7 +4,7 @@ use clap::Args;
 use jiff::Timestamp;
 use shoal_api_types::{
     client::{Client, ClientError, Filters},
-    wire::{Info, OverviewCounts, OverviewQuery, Problem},
+    wire::{Info, LocalNodeState, OverviewCounts, OverviewQuery, Problem, Severity},
 };
 
 use crate::{
@@ -125,7 +125,7 @@ async fn of_node(api: &Client, info: &Info) -> Result<(Vec<Problem>, String)> {
     let problem =
         |kind: &str, object_type: &str, object: &str, message: &str, command: String| Problem {
             kind: kind.to_owned(),
-            severity: Problem::CRITICAL.to_owned(),
+            severity: Severity::Critical,
             object_type: object_type.to_owned(),
             object: object.to_owned(),
             message: message.to_owned(),
@@ -133,7 +133,7 @@ async fn of_node(api: &Client, info: &Info) -> Result<(Vec<Problem>, String)> {
             ..Problem::default()
         };
     let (swarm, mut problems) = (&info.swarm, Vec::new());
-    if swarm.local_node_state == "locked" {
+    if swarm.local_node_state == LocalNodeState::Locked {
         let message = "this manager is locked, and does not take part in the swarm";
         let command = "shoal swarm unlock".to_owned();
         problems.push(problem("node_locked", "node", &info.name, message, command));
@@ -167,8 +167,8 @@ async fn of_node(api: &Client, info: &Info) -> Result<(Vec<Problem>, String)> {
             problems.push(problem(kind, "container", name, &container.status, command));
         }
     }
-    let role = match swarm.local_node_state.as_str() {
-        "inactive" => "This node is not part of a swarm.",
+    let role = match swarm.local_node_state {
+        LocalNodeState::Inactive => "This node is not part of a swarm.",
         _ => "For the swarm's problems, run this on a manager.",
     };
     let running = plural(info.containers_running, "container");
@@ -179,7 +179,7 @@ async fn of_node(api: &Client, info: &Info) -> Result<(Vec<Problem>, String)> {
 fn describe(problem: &Problem, width: Option<usize>, now: Timestamp) -> String {
     let mut text = format!(
         "{:1$}",
-        printable::one_line(&problem.severity).to_uppercase(),
+        printable::one_line(problem.severity.as_str()).to_uppercase(),
         INDENT.len()
     );
     let title = match problem.object_type.as_str() {

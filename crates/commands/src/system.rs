@@ -12,7 +12,7 @@ use jiff::{Timestamp, tz::TimeZone};
 use serde_json::{Value, json};
 use shoal_api_types::{
     client::{Client, EventOptions, Filters},
-    wire::Event,
+    wire::{Event, LocalNodeState},
 };
 
 pub(crate) use self::{
@@ -168,7 +168,7 @@ pub(crate) async fn doctor(session: &Session, format: &str) -> Result {
     report.warnings.iter().for_each(output::note);
     let findings = &report.findings;
     if findings.is_empty() {
-        if api.info().await?.swarm.local_node_state == "locked" {
+        if api.info().await?.swarm.local_node_state == LocalNodeState::Locked {
             let text = "This manager is locked and is not participating in the cluster. Run: shoal swarm unlock";
             return Err(CliError::message(text));
         }

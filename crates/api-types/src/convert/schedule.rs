@@ -96,16 +96,16 @@ pub(super) fn job_status(service: &Service, schedule: &Schedule) -> wire::JobSta
 
 fn run_out(run: &Run) -> wire::JobRun {
     let state = match run.ended.map(|(_, outcome)| outcome) {
-        None => wire::JobRun::RUNNING,
-        Some(RunOutcome::Succeeded) => wire::JobRun::SUCCEEDED,
-        Some(RunOutcome::Failed) => wire::JobRun::FAILED,
-        Some(RunOutcome::TimedOut) => "timed out",
-        Some(RunOutcome::Replaced) => "replaced",
-        Some(RunOutcome::Empty) => "no tasks",
+        None => wire::RunState::Running,
+        Some(RunOutcome::Succeeded) => wire::RunState::Succeeded,
+        Some(RunOutcome::Failed) => wire::RunState::Failed,
+        Some(RunOutcome::TimedOut) => wire::RunState::TimedOut,
+        Some(RunOutcome::Replaced) => wire::RunState::Replaced,
+        Some(RunOutcome::Empty) => wire::RunState::NoTasks,
     };
     wire::JobRun {
         number: run.number,
-        state: state.to_owned(),
+        state,
         scheduled_at: run.due.map(wire::Time::from),
         started_at: run.started_at.into(),
         ended_at: run.ended.map(|(at, _)| at.into()),

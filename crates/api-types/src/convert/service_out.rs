@@ -186,7 +186,7 @@ pub fn port_config(port: &PortConfig) -> wire::PortConfig {
 
 pub fn update_status(status: &UpdateStatus) -> wire::UpdateStatus {
     wire::UpdateStatus {
-        state: status.state.as_str().to_owned(),
+        state: status.state.as_str().into(),
         started_at: Some(status.started_at.into()),
         completed_at: status.completed_at.map(Into::into),
         message: status.message.clone(),

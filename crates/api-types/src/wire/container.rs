@@ -6,6 +6,7 @@ use super::{
     common::{Map, object},
     image::ImageConfig,
     service::Ulimit,
+    state::{ContainerPhase, HealthState},
     time::Time,
 };
 
@@ -27,8 +28,7 @@ object! {
         size_rw: i64 = "SizeRw" omitempty;
         size_root_fs: i64 = "SizeRootFs" omitempty;
         labels: Map = "Labels";
-        /// `created`, `running`, `paused`, `restarting`, `removing`, `exited` or `dead`.
-        state: String = "State";
+        state: ContainerPhase = "State";
         /// Human-readable, such as `Up 5 minutes`.
         status: String = "Status";
         /// Since API 1.52.
@@ -124,7 +124,7 @@ object! {
     }
 
     ContainerState {
-        status: String = "Status";
+        status: ContainerPhase = "Status";
         running: bool = "Running";
         paused: bool = "Paused";
         restarting: bool = "Restarting";
@@ -139,13 +139,12 @@ object! {
     }
 
     SummaryHealth {
-        /// `none`, `starting`, `healthy` or `unhealthy`.
-        status: String = "Status";
+        status: HealthState = "Status";
         failing_streak: u32 = "FailingStreak";
     }
 
     ContainerHealth {
-        status: String = "Status";
+        status: HealthState = "Status";
         failing_streak: u32 = "FailingStreak";
         log: Vec<HealthResult> = "Log";
     }

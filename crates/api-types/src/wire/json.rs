@@ -137,7 +137,7 @@ mod tests {
         assert_eq!(spec.name, "n");
         assert_eq!(spec.labels["Key"], "v");
         assert_eq!(spec.labels["other"], "");
-        assert_eq!(spec.role, "");
+        assert_eq!(spec.role.as_str(), "");
         assert_eq!(
             from_slice::<NodeSpec>(b"null").unwrap(),
             NodeSpec::default()

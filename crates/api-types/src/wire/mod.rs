@@ -27,6 +27,7 @@ mod route;
 pub mod schema;
 mod secret;
 mod service;
+mod state;
 mod stats;
 mod swarm;
 mod system;
@@ -55,6 +56,7 @@ pub use self::{
     route::*,
     secret::*,
     service::*,
+    state::*,
     stats::*,
     swarm::*,
     system::*,

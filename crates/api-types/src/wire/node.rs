@@ -4,6 +4,7 @@ use super::{
     common::{Map, Version, object},
     json::base64_bytes,
     service::{Platform, Resources},
+    state::{Availability, NodeRole, NodeState, Reachability},
     time::Time,
 };
 
@@ -22,10 +23,8 @@ object! {
     NodeSpec {
         name: String = "Name" omitempty;
         labels: Map = "Labels";
-        /// `worker` or `manager`.
-        role: String = "Role" omitempty;
-        /// `active`, `pause` or `drain`.
-        availability: String = "Availability" omitempty;
+        role: NodeRole = "Role" omitempty;
+        availability: Availability = "Availability" omitempty;
     }
 
     NodeDescription {
@@ -57,16 +56,14 @@ object! {
     }
 
     NodeStatus {
-        /// `unknown`, `down`, `ready` or `disconnected`.
-        state: String = "State" omitempty;
+        state: NodeState = "State" omitempty;
         message: String = "Message" omitempty;
         addr: String = "Addr" omitempty;
     }
 
     ManagerStatus {
         leader: bool = "Leader" omitempty;
-        /// `unknown`, `unreachable` or `reachable`.
-        reachability: String = "Reachability" omitempty;
+        reachability: Reachability = "Reachability" omitempty;
         addr: String = "Addr" omitempty;
     }
 }

@@ -6,6 +6,7 @@ use super::{
     common::{Version, object},
     route::Route,
     service::{JobRun, UpdateStatus},
+    state::{Availability, NodeState, Severity, TaskState},
     time::Time,
     volume::SwarmVolume,
 };
@@ -98,8 +99,7 @@ object! {
     Problem {
         /// Such as `node_down` or `crash_loop`. The kind and the object identify a problem.
         kind: String = "Kind";
-        /// `critical` or `warning`.
-        severity: String = "Severity";
+        severity: Severity = "Severity";
         /// `swarm`, `node`, `service`, `volume`, `route`, `certificate` or `alert`.
         object_type: String = "ObjectType";
         /// The name of the object.
@@ -228,8 +228,8 @@ object! {
         /// Without the digest.
         image: String = "Image";
         /// As in `GET /tasks`, or `lost` if the task was active when its node went down.
-        state: String = "State";
-        desired_state: String = "DesiredState";
+        state: TaskState = "State";
+        desired_state: TaskState = "DesiredState";
         /// When the task entered its state.
         since: Time = "Since";
         error: String = "Error" omitempty;
@@ -247,10 +247,8 @@ object! {
         problems: u64 = "Problems";
         /// `leader`, `manager` or `worker`.
         role: String = "Role";
-        /// `ready`, `down`, `disconnected` or `unknown`.
-        state: String = "State";
-        /// `active`, `pause` or `drain`.
-        availability: String = "Availability";
+        state: NodeState = "State";
+        availability: Availability = "Availability";
         addr: String = "Addr";
         engine_version: String = "EngineVersion";
         running_tasks: u64 = "RunningTasks";
@@ -274,10 +272,7 @@ object! {
 }
 
 impl Problem {
-    pub const CRITICAL: &str = "critical";
-    pub const WARNING: &str = "warning";
-
     pub fn is_critical(&self) -> bool {
-        self.severity == Self::CRITICAL
+        self.severity == Severity::Critical
     }
 }

@@ -3,6 +3,7 @@
 use super::{
     common::{Map, Version, object},
     json::base64_bytes,
+    state::{RunState, UpdateState},
     time::Time,
     usage::AutoscaleStatus,
 };
@@ -75,7 +76,7 @@ object! {
     }
 
     UpdateStatus {
-        state: String = "State" omitempty;
+        state: UpdateState = "State" omitempty;
         started_at: Option<Time> = "StartedAt" omitempty;
         completed_at: Option<Time> = "CompletedAt" omitempty;
         message: String = "Message" omitempty;
@@ -106,8 +107,7 @@ object! {
 
     JobRun {
         number: u64 = "Number";
-        /// `running`, `succeeded`, `failed`, `timed out`, `replaced` or `no tasks`.
-        state: String = "State";
+        state: RunState = "State";
         /// Absent if a user started the run.
         scheduled_at: Option<Time> = "ScheduledAt" omitempty;
         started_at: Time = "StartedAt";
@@ -402,12 +402,6 @@ object! {
     }
 }
 
-impl JobRun {
-    pub const RUNNING: &str = "running";
-    pub const SUCCEEDED: &str = "succeeded";
-    pub const FAILED: &str = "failed";
-}
-
 impl ServiceSpec {
     /// Whether the service is a job without a schedule, which runs again after each update.
     pub fn runs_when_updated(&self) -> bool {
@@ -443,6 +437,12 @@ impl TaskSpec {
 }
 
 impl Service {
+    /// The state of the latest update, which is unset if there has been none.
+    pub fn update_state(&self) -> &UpdateState {
+        let status = self.update_status.as_ref();
+        status.map_or(&UpdateState::Unset, |status| &status.state)
+    }
+
     /// The desired number of replicas of a replicated service, after autoscaling.
     pub fn replicas(&self) -> Option<u64> {
         let scaled = self.autoscale.map(|autoscale| autoscale.replicas);

@@ -4,6 +4,7 @@ use super::{
     common::{Map, Version, object},
     node::TlsInfo,
     service::DriverConfig,
+    state::LocalNodeState,
     time::Time,
 };
 
@@ -229,8 +230,7 @@ object! {
     SwarmInfo {
         node_id: String = "NodeID";
         node_addr: String = "NodeAddr";
-        /// `inactive`, `pending`, `active`, `error` or `locked`.
-        local_node_state: String = "LocalNodeState";
+        local_node_state: LocalNodeState = "LocalNodeState";
         control_available: bool = "ControlAvailable";
         error: String = "Error";
         remote_managers: Option<Vec<Peer>> = "RemoteManagers";

@@ -3,6 +3,7 @@
 use super::{
     common::{Map, Version, object},
     service::{GenericResource, PortConfig, TaskSpec},
+    state::TaskState,
     time::Time,
 };
 
@@ -20,7 +21,7 @@ object! {
         slot: u64 = "Slot" omitempty;
         node_id: String = "NodeID" omitempty;
         status: TaskStatus = "Status";
-        desired_state: String = "DesiredState" omitempty;
+        desired_state: TaskState = "DesiredState" omitempty;
         networks_attachments: Vec<NetworkAttachment> = "NetworksAttachments" omitempty;
         generic_resources: Vec<GenericResource> = "GenericResources" omitempty;
         job_iteration: Option<Version> = "JobIteration" omitempty;
@@ -29,7 +30,7 @@ object! {
 
     TaskStatus {
         timestamp: Time = "Timestamp";
-        state: String = "State" omitempty;
+        state: TaskState = "State" omitempty;
         message: String = "Message" omitempty;
         err: String = "Err" omitempty;
         container_status: Option<ContainerStatus> = "ContainerStatus" omitempty;

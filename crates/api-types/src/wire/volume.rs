@@ -2,6 +2,7 @@
 
 use super::{
     common::{Map, object},
+    state::{MovePhase, VolumeState},
     time::Time,
 };
 
@@ -41,8 +42,7 @@ object! {
     /// A named volume as the managers know it. Docker lacks this object.
     SwarmVolume {
         name: String = "Name";
-        /// `ready`, `moving`, `split`, `unavailable`, `missing`, `released` or `unclaimed`.
-        status: String = "Status";
+        status: VolumeState = "Status";
         /// The node that has the current data.
         home: Option<VolumeNode> = "Home" omitempty;
         copies: Vec<VolumeCopy> = "Copies";
@@ -89,8 +89,7 @@ object! {
 
     VolumeMove {
         to: VolumeNode = "To";
-        /// `queued`, `copying`, `stopping` or `syncing`.
-        phase: String = "Phase";
+        phase: MovePhase = "Phase";
     }
 
     VolumesPruned {

@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 use shoal_api_types::{
     client::{Client, Filters},
     wire::{
-        DeploymentCheck, NetworkCreate, NetworkInspect, Node, ServiceSpec, Task, json::from_value,
+        Availability, DeploymentCheck, NetworkCreate, NetworkInspect, Node, NodeState, ServiceSpec,
+        Task, TaskState, json::from_value,
     },
 };
 use shoal_image_name::reference::HELLO_REFERENCE;
@@ -303,13 +304,17 @@ fn find<'a>(tasks: &'a [Task], service: &str, node: &Node) -> Option<&'a Task> {
 }
 
 fn is_available(node: &Node) -> bool {
-    node.status.state == "ready" && node.spec.availability == "active"
+    node.status.state == NodeState::Ready && node.spec.availability == Availability::Active
 }
 
 fn has_settled(task: &Task) -> bool {
     matches!(
-        task.status.state.as_str(),
-        "running" | "complete" | "shutdown" | "failed" | "rejected"
+        task.status.state,
+        TaskState::Running
+            | TaskState::Complete
+            | TaskState::Shutdown
+            | TaskState::Failed
+            | TaskState::Rejected
     )
 }
 
@@ -328,7 +333,7 @@ fn container(node: &Node, task: Option<&Task>) -> Container {
     };
 
     let reason = match &status.container_status {
-        Some(own) if status.state == "running" => return Ok(own.container_id.clone()),
+        Some(own) if status.state == TaskState::Running => return Ok(own.container_id.clone()),
         _ if status.err.is_empty() => format!("its state is {}", status.state),
         _ => status.err.clone(),
     };

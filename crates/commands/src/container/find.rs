@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal as _};
 
 use shoal_api_types::{
     client::{Call, Client, Filters},
-    wire::{ContainerInspect, ContainerSummary},
+    wire::{ContainerInspect, ContainerPhase, ContainerSummary, TaskState},
 };
 
 use crate::{
@@ -51,9 +51,9 @@ async fn on_other_node(api: &Client, name: &str) -> Option<String> {
         .tasks(&Filters::default().with("service", service.id))
         .await
         .ok()?;
-    let task = tasks
-        .into_iter()
-        .find(|task| task.status.state == "running" && task.desired_state == "running")?;
+    let task = tasks.into_iter().find(|task| {
+        task.status.state == TaskState::Running && task.desired_state == TaskState::Running
+    })?;
     note_chosen_task(name, &human::short_id(&task.id));
     Some(
         task.status
@@ -94,7 +94,7 @@ fn choose<'a>(containers: &'a [ContainerSummary], name: &str) -> Option<&'a Cont
     let mut found = containers.iter().filter(matches).peekable();
     let newest = found.peek().copied();
     found
-        .find(|container| container.state == "running")
+        .find(|container| container.state == ContainerPhase::Running)
         .or(newest)
 }
 

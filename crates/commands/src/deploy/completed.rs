@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_api_types::{
     client::{Client, Filters},
-    wire::{ServiceSpec, Task},
+    wire::{ServiceSpec, Task, TaskState},
 };
 
 use super::one_shot::{is_unchecked, restarts_automatically, serves};
@@ -50,11 +50,11 @@ fn have_succeeded(mut tasks: Vec<Task>) -> bool {
         newest.insert((task.slot, node), task);
     }
 
-    let is_complete = |task: &&Task| task.status.state == "complete";
+    let is_complete = |task: &&Task| task.status.state == TaskState::Complete;
     newest.values().any(is_complete)
         && newest
             .values()
-            .all(|task| is_complete(task) || task.desired_state == "running")
+            .all(|task| is_complete(task) || task.desired_state == TaskState::Running)
 }
 
 /// Drops the default that would replace an otherwise unchanged task, and returns the plan's line

@@ -1,6 +1,6 @@
 //! Computes the steps that take a stack back to its state before a failed deployment.
 
-use shoal_api_types::wire::{Service, ServiceSpec, Task};
+use shoal_api_types::wire::{Service, ServiceSpec, Task, TaskState};
 
 use super::defaults;
 use crate::stack::{
@@ -40,7 +40,7 @@ impl Snapshot {
                 && containers.any(|c| (&c.image, &c.command, &c.args, &c.env) == program)
         });
         let last = runs.max_by_key(|task| task.created_at);
-        last.is_some_and(|task| task.status.state == "complete")
+        last.is_some_and(|task| task.status.state == TaskState::Complete)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use shoal_api_types::{
     client::Filters,
-    wire::{Node, SwarmVolume},
+    wire::{Node, NodeState, SwarmVolume},
 };
 
 use crate::{
@@ -83,8 +83,8 @@ fn has_rejoined_as(old: &Node, new: &Node) -> bool {
     old.id != new.id
         && old.description.hostname == new.description.hostname
         && old.status.addr == new.status.addr
-        && old.status.state != "ready"
-        && new.status.state == "ready"
+        && old.status.state != NodeState::Ready
+        && new.status.state == NodeState::Ready
 }
 
 /// Removes the node's server from the context, so that later commands do not wait for it.

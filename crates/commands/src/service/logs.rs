@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use shoal_api_types::{
     client::{Client, Filters, LogOptions},
     percent,
-    wire::{LogStream, Task},
+    wire::{LogStream, Task, TaskState},
 };
 
 use crate::{
@@ -79,7 +79,7 @@ fn in_slot(mut tasks: Vec<Task>, name: &str) -> Option<Task> {
     });
     tasks
         .into_iter()
-        .max_by_key(|task| (task.status.state == "running", task.created_at))
+        .max_by_key(|task| (task.status.state == TaskState::Running, task.created_at))
 }
 
 pub(super) async fn run(session: &Session, args: &LogsArgs) -> Result {

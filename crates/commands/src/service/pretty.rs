@@ -7,7 +7,7 @@ use shoal_api_types::{
     client::Client,
     wire::{
         ContainerSpec, HealthConfig, Map, Placement, ResourceRequirements, ScheduleStatus, Service,
-        UpdateConfig, UpdateStatus,
+        UpdateConfig, UpdateState, UpdateStatus,
     },
 };
 
@@ -153,7 +153,7 @@ fn runs(page: &mut Page, status: &ScheduleStatus) {
 }
 
 fn update_status(page: &mut Page, status: UpdateStatus, now: Timestamp) {
-    if status.state.is_empty() {
+    if status.state == UpdateState::Unset {
         return;
     }
     let [started, completed] = [status.started_at, status.completed_at]
@@ -161,7 +161,7 @@ fn update_status(page: &mut Page, status: UpdateStatus, now: Timestamp) {
     page.line("UpdateStatus:", "");
     page.line(" State:\t\t", &status.state);
     page.optional(" Started:\t", &started);
-    if status.state == "completed" {
+    if status.state == UpdateState::Completed {
         page.optional(" Completed:\t", &completed);
     }
     page.line(" Message:\t", status.message);

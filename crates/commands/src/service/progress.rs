@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_api_types::wire::{Service, Task};
+use shoal_api_types::wire::{Service, Task, TaskState, UpdateState};
 
 use crate::{
     error::{CliError, Result},
@@ -13,20 +13,20 @@ use crate::{
 };
 
 /// The task states, in lifecycle order.
-const STATES: [&str; 13] = [
-    "new",
-    "allocated",
-    "pending",
-    "assigned",
-    "accepted",
-    "preparing",
-    "ready",
-    "starting",
-    "running",
-    "complete",
-    "shutdown",
-    "failed",
-    "rejected",
+const STATES: [TaskState; 13] = [
+    TaskState::New,
+    TaskState::Allocated,
+    TaskState::Pending,
+    TaskState::Assigned,
+    TaskState::Accepted,
+    TaskState::Preparing,
+    TaskState::Ready,
+    TaskState::Starting,
+    TaskState::Running,
+    TaskState::Complete,
+    TaskState::Shutdown,
+    TaskState::Failed,
+    TaskState::Rejected,
 ];
 const PENDING: u64 = 3;
 const PREPARING: u64 = 6;
@@ -139,10 +139,10 @@ impl Line {
 }
 
 /// The position of a state in [`STATES`], starting at 1. An unknown state is 0.
-fn rank(state: &str) -> u64 {
+fn rank(state: &TaskState) -> u64 {
     STATES
         .iter()
-        .position(|known| *known == state)
+        .position(|known| known == state)
         .map_or(0, |key| key as u64 + 1)
 }
 
@@ -179,10 +179,10 @@ const STOPPED: &str = "a task was stopped, and the restart policy does not repla
 /// Returns whether a task was shut down, as by a drain, and nothing is going to start another.
 fn is_stopped(service: &Service, tasks: &[Task]) -> bool {
     let policy = service.spec.task_template.restart_policy.as_ref();
-    let update = service.update_status.as_ref().map(|status| &*status.state);
+    let update = service.update_state();
     let is_starting = |task: &Task| desired_state(task) <= RUNNING && state(task) < RUNNING;
     policy.is_some_and(|policy| policy.condition == "none")
-        && !matches!(update, Some("updating" | "rollback_started"))
+        && !matches!(update, UpdateState::Updating | UpdateState::RollbackStarted)
         && !tasks.iter().any(is_starting)
         && tasks
             .iter()
@@ -249,7 +249,7 @@ fn task_line(name: String, task: &Task, total: u64, failed: Option<&Task>) -> Op
 pub(super) fn pull_progress(task: &Task) -> Option<&str> {
     let status = &task.status;
     let is_preparing = state(task) == PREPARING && desired_state(task) <= COMPLETE;
-    let has_details = !status.message.is_empty() && status.message != status.state;
+    let has_details = !status.message.is_empty() && status.message != status.state.as_str();
     (is_preparing && has_details).then_some(status.message.as_str())
 }
 

@@ -6,7 +6,7 @@ use clap::Args;
 use jiff::Timestamp;
 use shoal_api_types::{
     client::{Client, Filters},
-    wire::{Service, ServiceSpec, Task},
+    wire::{NodeState, Service, ServiceSpec, Task, TaskState},
 };
 
 use super::{
@@ -134,7 +134,9 @@ impl Names {
         if output::is_terminal() {
             let is_job = |service: &&Service| service.spec.mode.replicated_job.is_some();
             jobs.extend(services.iter().filter(is_job).map(|job| job.id.clone()));
-            let lost = nodes.iter().filter(|node| node.status.state == "down");
+            let lost = nodes
+                .iter()
+                .filter(|node| node.status.state == NodeState::Down);
             down.extend(lost.map(|node| node.id.clone()));
         }
         let publishers = publishers(&services);
@@ -256,8 +258,8 @@ fn rows(
         // After a rollback, the running task can be older than a failed one.
         let is_over = |task: &Task| {
             !matches!(
-                task.desired_state.as_str(),
-                "running" | "ready" | "complete"
+                task.desired_state,
+                TaskState::Running | TaskState::Ready | TaskState::Complete
             )
         };
         human::natural(a, b)
@@ -292,10 +294,10 @@ fn row(task: &Task, name: String, names: &Names, truncate: bool, now: Timestamp)
     }
 
     let since = human::ago(status.timestamp.to_jiff(), now).to_lowercase();
-    let state = if status.state == "running" && names.down.contains(&task.node_id) {
+    let state = if status.state == TaskState::Running && names.down.contains(&task.node_id) {
         "Lost (node is down)".to_owned()
     } else {
-        format!("{} {since}", human::capitalized(&status.state))
+        format!("{} {since}", human::capitalized(status.state.as_str()))
     };
     let error = match status.err.as_str() {
         "" => String::new(),
@@ -313,7 +315,10 @@ fn row(task: &Task, name: String, names: &Names, truncate: bool, now: Timestamp)
             },
         )
         .with("Node", name_of(&names.nodes, &task.node_id))
-        .with("DesiredState", human::capitalized(&task.desired_state))
+        .with(
+            "DesiredState",
+            human::capitalized(task.desired_state.as_str()),
+        )
         .with("CurrentState", state)
         .with("Error", error)
         .with("Ports", ports.join(","))

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use shoal_api_types::wire::Service;
+use shoal_api_types::wire::{Service, UpdateState};
 use shoal_types::TaskCause;
 use tokio::time::Instant;
 
@@ -67,13 +67,6 @@ pub(super) struct Rollout {
     rollback: String,
 }
 
-fn update_state(service: &Service) -> &str {
-    service
-        .update_status
-        .as_ref()
-        .map_or("", |status| &status.state)
-}
-
 /// A negative duration counts as zero.
 fn duration(nanos: Option<i64>) -> Duration {
     Duration::from_nanos(nanos.unwrap_or(0).try_into().unwrap_or(0))
@@ -107,8 +100,7 @@ impl Rollout {
         self.failures.extend(view.failures.iter().cloned());
         let must_complete = self.operation == Operation::Completion && view.desired > 0;
         // A task that exits during an update pauses the update, even with status 0.
-        let has_completed =
-            view.finished == view.desired && !update_state(service).starts_with("rollback");
+        let has_completed = view.finished == view.desired && !service.update_state().is_rollback();
         if must_complete
             && has_completed
             && let Some(done) = self.check_ended(service, view, now)
@@ -120,7 +112,7 @@ impl Rollout {
             .or_else(|| self.check_ended(service, view, now))
             .unwrap_or_else(|| self.check_tasks(service, view, now));
         // The old tasks can be running again before the rollback completes. That is not success.
-        let rolls_back = update_state(service) == "rollback_started";
+        let rolls_back = *service.update_state() == UpdateState::RollbackStarted;
         match outcome {
             Status::Done(_) | Status::Verifying(_) if must_complete => Status::InProgress,
             Status::Done(_) if rolls_back && self.operation == Operation::Rollout => {
@@ -134,16 +126,18 @@ impl Rollout {
     fn check_update(&mut self, service: &Service, view: &Progress) -> Option<Status> {
         let status = service.update_status.as_ref()?;
         let message = &status.message;
-        match status.state.as_str() {
-            "paused" => Some(Status::Aborted(format!("service update paused: {message}"))),
-            "rollback_paused" => Some(Status::Aborted(format!(
+        match status.state {
+            UpdateState::Paused => {
+                Some(Status::Aborted(format!("service update paused: {message}")))
+            }
+            UpdateState::RollbackPaused => Some(Status::Aborted(format!(
                 "service rollback paused: {message}"
             ))),
-            "rollback_started" => {
+            UpdateState::RollbackStarted => {
                 message.clone_into(&mut self.rollback);
                 None
             }
-            "rollback_completed" if self.operation != Operation::Rollback => {
+            UpdateState::RollbackCompleted if self.operation != Operation::Rollback => {
                 let why = if self.rollback.is_empty() {
                     message
                 } else {
@@ -153,8 +147,8 @@ impl Rollout {
                     "the service was rolled back: {why}"
                 )))
             }
-            "completed" if self.operation == Operation::Completion => None,
-            "completed" if view.failed() == 0 && !self.has_converged() => {
+            UpdateState::Completed if self.operation == Operation::Completion => None,
+            UpdateState::Completed if view.failed() == 0 && !self.has_converged() => {
                 Some(Status::Done(String::new()))
             }
             _ => None,
@@ -248,7 +242,7 @@ impl Rollout {
         if waited < timeout {
             return Status::InProgress;
         }
-        let is_update = update_state(service) == "updating";
+        let is_update = *service.update_state() == UpdateState::Updating;
         let which = if is_update { " the new version" } else { "" };
         let needs_room_for_both = is_update
             && config.is_some_and(|config| config.order == "start-first")

@@ -3,7 +3,7 @@
 use clap::Args;
 use shoal_api_types::{
     convert::options,
-    wire::{JobRun, Map, ScheduleStatus, Service},
+    wire::{Map, RunState, ScheduleStatus, Service},
 };
 
 use super::rollout::Status;
@@ -53,10 +53,10 @@ pub(super) fn run_status(service: &Service, number: u64) -> Status {
     let Some(run) = runs.find(|run| run.number == number) else {
         return Status::Failed(format!("run {number} is no longer in the job's history"));
     };
-    match run.state.as_str() {
-        JobRun::RUNNING => Status::InProgress,
-        JobRun::SUCCEEDED => Status::Done(format!("run {number} succeeded")),
-        JobRun::FAILED => Status::Aborted(format!("run {number} failed")),
+    match &run.state {
+        RunState::Running => Status::InProgress,
+        RunState::Succeeded => Status::Done(format!("run {number} succeeded")),
+        RunState::Failed => Status::Aborted(format!("run {number} failed")),
         other => Status::Failed(format!("run {number} did not complete: {other}")),
     }
 }

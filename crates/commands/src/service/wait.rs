@@ -6,7 +6,10 @@ use std::{
 };
 
 use clap::Args;
-use shoal_api_types::client::{Client, Filters};
+use shoal_api_types::{
+    client::{Client, Filters},
+    wire::{NodeState, TaskState, UpdateState},
+};
 use tokio::time::Instant;
 
 use super::{
@@ -107,7 +110,7 @@ async fn converge(
             return board.message(&format!("next run: {}", human::utc(schedule.next_run)));
         }
         let status = inspected.update_status.clone().unwrap_or_default();
-        let rolls_back = status.state.starts_with("rollback");
+        let rolls_back = status.state.is_rollback();
         let filters = Filters::default()
             .with("service", &inspected.id)
             .with("_up-to-date", "true");
@@ -129,7 +132,7 @@ async fn converge(
         };
         let tasks = tasks
             .into_iter()
-            .filter(|task| task.status.state == "starting");
+            .filter(|task| task.status.state == TaskState::Starting);
         starting = tasks
             .map(|task| {
                 let since = starting.get(&task.id).copied().unwrap_or(now);
@@ -170,7 +173,7 @@ async fn converge(
             Status::Failed(why) => return Err(CliError::message(why)),
             Status::Aborted(why) => {
                 let reason = last_failure(api, &inspected.id).await?;
-                let hint = if status.state == "paused" {
+                let hint = if status.state == UpdateState::Paused {
                     format!(
                         "\nUpdate it again, or roll it back with: shoal service rollback {service}"
                     )
@@ -210,7 +213,7 @@ async fn last_failure(api: &Client, service: &str) -> Result<String> {
 pub(super) async fn active_nodes(api: &Client) -> Result<BTreeSet<String>> {
     let nodes = api.nodes(&Filters::default()).await?.into_iter();
     Ok(nodes
-        .filter(|node| node.status.state != "down")
+        .filter(|node| node.status.state != NodeState::Down)
         .map(|node| node.id)
         .collect())
 }

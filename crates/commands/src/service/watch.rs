@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::TryStreamExt;
 use shoal_api_types::{
     client::{Client, Filters, LogOptions},
-    wire::{Service, Task},
+    wire::{Service, Task, TaskState, UpdateState},
 };
 use tokio::time::{Instant, timeout};
 
@@ -72,9 +72,9 @@ impl<'a> Watch<'a> {
     /// Adds a service that keeps its spec. It may still be in the rollout of an interrupted command.
     pub(crate) fn add_unchanged(&mut self, service: &Service) {
         let name = &service.spec.name;
-        match update_state(service) {
-            "updating" => self.push(name, Operation::Rollout, false),
-            "rollback_started" => self.push(name, Operation::Rollback, false),
+        match service.update_state() {
+            UpdateState::Updating => self.push(name, Operation::Rollout, false),
+            UpdateState::RollbackStarted => self.push(name, Operation::Rollback, false),
             _ => self.push(name, Operation::Rollout, true),
         }
     }
@@ -139,9 +139,11 @@ impl<'a> Watch<'a> {
             }
             // The update of a one-shot service completes while its failed task is still retried.
             let policy = service.spec.task_template.restart_policy.as_ref();
-            if update_state(service) == "completed"
+            if *service.update_state() == UpdateState::Completed
                 && policy.is_some_and(|policy| policy.condition == "on-failure")
-                && tasks.iter().any(|task| task.status.state == "failed")
+                && tasks
+                    .iter()
+                    .any(|task| task.status.state == TaskState::Failed)
             {
                 service.update_status = None;
             }
@@ -180,7 +182,7 @@ impl Drop for Watch<'_> {
 
 impl Pending {
     fn was_rolled_back(&self, service: &Service) -> bool {
-        self.operation != Operation::Rollback && update_state(service).starts_with("rollback")
+        self.operation != Operation::Rollback && service.update_state().is_rollback()
     }
 
     fn observe(&mut self, service: &Service, progress: &Progress, tasks: &[Task]) -> Outcome {
@@ -227,12 +229,8 @@ impl Pending {
 /// A task is `starting` from the start of its container until it is healthy. Ended tasks do not
 /// count, because they may belong to an earlier run.
 fn has_started(task: &Task) -> bool {
-    matches!(&*task.status.state, "starting" | "running") && task.desired_state != "shutdown"
-}
-
-fn update_state(service: &Service) -> &str {
-    let status = service.update_status.as_ref();
-    status.map_or("", |status| &status.state)
+    matches!(task.status.state, TaskState::Starting | TaskState::Running)
+        && task.desired_state != TaskState::Shutdown
 }
 
 /// Describes the first task that is not ready.
@@ -242,19 +240,25 @@ fn activity<'a>(progress: &'a Progress, tasks: &'a [Task]) -> Option<&'a str> {
     {
         return Some(why);
     }
-    let mut wanted = tasks.iter().filter(|task| task.desired_state != "shutdown");
-    wanted.find_map(|task| match task.status.state.as_str() {
-        "preparing" => pull_progress(task).or(Some("fetching the image")),
-        "starting" if !task.status.err.is_empty() => Some(task.status.err.as_str()),
-        "starting" => Some("waiting for a task to pass its health check or open its port"),
+    let mut wanted = tasks
+        .iter()
+        .filter(|task| task.desired_state != TaskState::Shutdown);
+    wanted.find_map(|task| match task.status.state {
+        TaskState::Preparing => pull_progress(task).or(Some("fetching the image")),
+        TaskState::Starting if !task.status.err.is_empty() => Some(task.status.err.as_str()),
+        TaskState::Starting => Some("waiting for a task to pass its health check or open its port"),
         _ => None,
     })
 }
 
 /// Returns the task that most recently ended without a request to stop.
 fn last_ended(tasks: &[Task]) -> Option<&Task> {
-    let has_ended =
-        |task: &&Task| matches!(&*task.status.state, "complete" | "failed" | "rejected");
+    let has_ended = |task: &&Task| {
+        matches!(
+            task.status.state,
+            TaskState::Complete | TaskState::Failed | TaskState::Rejected
+        )
+    };
     let ended = tasks.iter().filter(has_ended);
     ended.max_by_key(|task| task.status.timestamp)
 }
@@ -270,7 +274,7 @@ fn cause(task: &Task) -> String {
 
 /// Returns the end of a task's output, as lines to append to an error. A task that never started gets a hint instead.
 async fn last_lines(api: &Client, task: &Task) -> String {
-    if task.status.state == "rejected" {
+    if task.status.state == TaskState::Rejected {
         return "\nCheck the service's image, command and mounts. A private image needs shoal login and --with-registry-auth.".to_owned();
     }
     let options = LogOptions {

@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 use shoal_api_types::{
     client::DataKind,
     convert::{container_options, kept_spec, options},
-    wire::{Mount, NetworkInspect, PortConfig, Service, ServiceSpec, json},
+    wire::{Mount, NetworkInspect, PortConfig, Service, ServiceSpec, UpdateState, json},
 };
 use shoal_types::{
     project_files::{IMAGE_LABEL, PATH_LABEL},
@@ -127,9 +127,10 @@ pub(crate) fn is_shipped(mount: &Mount) -> bool {
 
 /// Whether `old` needs no update to reach `spec`. An update with the same spec resumes a paused rollout and runs a job again.
 pub(crate) fn is_current(old: &Service, spec: &ServiceSpec, networks: &[NetworkInspect]) -> bool {
-    let state = old.update_status.as_ref().map(|status| &*status.state);
-    !matches!(state, Some("paused" | "rollback_paused"))
-        && !spec.runs_when_updated()
+    !matches!(
+        old.update_state(),
+        UpdateState::Paused | UpdateState::RollbackPaused
+    ) && !spec.runs_when_updated()
         && is_same(&old.spec, spec, networks)
 }
 

@@ -225,15 +225,12 @@ async fn warn_empty(session: &Session, stack: &str) {
 
 /// Waits until all tasks of the stack have ended, or only those of the service with the ID `service`.
 async fn wait_until_ended(api: &Client, stack: &str, service: Option<&str>) -> Result {
-    const ENDED: [&str; 6] = [
-        "complete", "shutdown", "failed", "rejected", "remove", "orphaned",
-    ];
     loop {
         let tasks = api.tasks(&Stack(stack).filters()).await?;
         if tasks
             .iter()
             .filter(|task| service.is_none_or(|id| task.service_id == id))
-            .all(|task| ENDED.contains(&task.status.state.as_str()))
+            .all(|task| task.status.state.is_terminal())
         {
             return Ok(());
         }

@@ -3,7 +3,7 @@
 use clap::Args;
 use shoal_api_types::{
     client::Filters,
-    wire::{CaConfig, ExternalCa, Map, Swarm},
+    wire::{CaConfig, ExternalCa, Map, NodeState, Swarm},
 };
 
 use crate::{
@@ -166,7 +166,7 @@ async fn await_rotation(session: &Session, quiet: bool) -> Result {
             let (own, desired) = (&node.description.tls_info, &swarm.tls_info);
             renewed += u64::from(own.cert_issuer_public_key == desired.cert_issuer_public_key);
             finished += u64::from(own == desired);
-            if own != desired && node.status.state == "down" {
+            if own != desired && node.status.state == NodeState::Down {
                 down.push(node.description.hostname.as_str());
             }
         }

@@ -1,7 +1,7 @@
 //! `shoal swarm unlock` and `unlock-key`.
 
 use clap::Args;
-use shoal_api_types::wire::UnlockKey;
+use shoal_api_types::wire::{LocalNodeState, UnlockKey};
 
 use crate::{
     error::{CliError, Result},
@@ -20,9 +20,11 @@ pub(crate) struct UnlockKeyArgs {
 }
 
 pub(super) async fn unlock(session: &Session) -> Result {
-    match session.api.info().await?.swarm.local_node_state.as_str() {
-        "inactive" => return Err(CliError::message("Error: This node is not part of a swarm")),
-        "pending" | "active" | "error" => {
+    match session.api.info().await?.swarm.local_node_state {
+        LocalNodeState::Inactive => {
+            return Err(CliError::message("Error: This node is not part of a swarm"));
+        }
+        LocalNodeState::Pending | LocalNodeState::Active | LocalNodeState::Error => {
             return Err(CliError::message("Error: swarm is not locked"));
         }
         _ => {}

@@ -139,8 +139,7 @@ fn summary(usage: &DiskUsage) -> Vec<Row> {
         ..images
     };
     let containers = Sum::of(&usage.containers, |container| {
-        let active = ["running", "paused", "restarting"].contains(&container.state.as_str());
-        (container.size_rw, active)
+        (container.size_rw, container.state.is_active())
     });
     let volumes = Sum::of(&usage.volumes, |volume| {
         let usage = volume.usage.clone().unwrap_or_default();

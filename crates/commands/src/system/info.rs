@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use serde_json::{Value, json};
-use shoal_api_types::wire::{ClusterInfo, Info, SwarmInfo};
+use shoal_api_types::wire::{ClusterInfo, Info, LocalNodeState, SwarmInfo};
 
 use crate::{
     error::Result,
@@ -130,7 +130,10 @@ fn info_page(info: &Info) -> String {
 
 fn swarm(page: &mut Page, swarm: &SwarmInfo) {
     page.line(" Swarm:", &swarm.local_node_state);
-    if matches!(swarm.local_node_state.as_str(), "inactive" | "locked" | "") {
+    if matches!(
+        swarm.local_node_state,
+        LocalNodeState::Inactive | LocalNodeState::Locked | LocalNodeState::Unset
+    ) {
         return;
     }
     page.line("  NodeID:", &swarm.node_id);

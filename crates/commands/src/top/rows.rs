@@ -2,8 +2,8 @@
 
 use jiff::Timestamp;
 use shoal_api_types::wire::{
-    Amount, Condition, NodeRow, Overview, OverviewTable, Problem, ServiceRow, StackRow, TaskRow,
-    Time,
+    Amount, Availability, Condition, NodeRow, NodeState, Overview, OverviewTable, Problem,
+    ServiceRow, StackRow, TaskRow, TaskState, Time, UpdateState,
 };
 
 use crate::output::human;
@@ -113,7 +113,7 @@ fn problem(row: &Problem, now: Timestamp) -> Row {
         },
         condition: condition_of(row),
         cells: vec![
-            row.severity.clone(),
+            row.severity.to_string(),
             age(row.since, now),
             row.message.clone(),
         ],
@@ -139,15 +139,12 @@ fn stack(row: &StackRow) -> Row {
 }
 
 fn service(row: &ServiceRow) -> Row {
-    let update = row
-        .update
-        .as_ref()
-        .map_or("", |update| update.state.as_str());
+    let update = row.update.as_ref().map(|update| &update.state);
     let status = match (row.condition, update) {
-        (Condition::Changing, "updating") => {
+        (Condition::Changing, Some(UpdateState::Updating)) => {
             format!("updating {}/{}", row.updated_tasks, row.desired_tasks)
         }
-        (Condition::Changing, "rollback_started") => "rolling back".to_owned(),
+        (Condition::Changing, Some(UpdateState::RollbackStarted)) => "rolling back".to_owned(),
         (Condition::Idle, _) if row.asleep => "asleep".to_owned(),
         (condition, _) => word(condition),
     };
@@ -179,7 +176,7 @@ fn service(row: &ServiceRow) -> Row {
 
 fn task(row: &TaskRow, now: Timestamp) -> Row {
     let error = human::task_error(&row.error);
-    let container = if row.state == "running" || row.state == "starting" {
+    let container = if row.state == TaskState::Running || row.state == TaskState::Starting {
         row.container_id.clone()
     } else {
         String::new()
@@ -194,7 +191,7 @@ fn task(row: &TaskRow, now: Timestamp) -> Row {
         condition: row.condition,
         detail: format!("{}, {}  {error}", human::short_id(&row.id), row.image),
         cells: vec![
-            row.state.clone(),
+            row.state.to_string(),
             row.node.clone(),
             age(row.since, now),
             cpus(row.used),
@@ -205,11 +202,11 @@ fn task(row: &TaskRow, now: Timestamp) -> Row {
 }
 
 fn node(row: &NodeRow) -> Row {
-    let is_held = row.state == "ready" && row.availability != "active";
+    let is_held = row.state == NodeState::Ready && row.availability != Availability::Active;
     let status = if is_held {
-        &row.availability
+        row.availability.as_str()
     } else {
-        &row.state
+        row.state.as_str()
     };
     Row {
         id: row.id.clone(),
@@ -217,7 +214,7 @@ fn node(row: &NodeRow) -> Row {
         target: Target::Node(row.id.clone()),
         condition: row.condition,
         cells: vec![
-            status.clone(),
+            status.to_owned(),
             row.role.clone(),
             row.running_tasks.to_string(),
             cpus(row.used),

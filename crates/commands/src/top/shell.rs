@@ -4,7 +4,7 @@
 
 use shoal_api_types::{
     client::Client,
-    wire::{ExecCreate, ExecStart, OverviewQuery, OverviewTable},
+    wire::{ExecCreate, ExecStart, OverviewQuery, OverviewTable, TaskState},
 };
 use tokio::{
     fs::File,
@@ -33,7 +33,7 @@ async fn container(api: &Client, target: Target) -> Result<String> {
             };
             let mut tasks = api.overview(&query).await?.tasks.into_iter();
             tasks
-                .find(|task| task.state == "running")
+                .find(|task| task.state == TaskState::Running)
                 .map(|task| task.container_id)
         }
         _ => None,

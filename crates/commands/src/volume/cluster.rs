@@ -82,7 +82,7 @@ fn row(volume: &SwarmVolume) -> Row {
 fn status(volume: &SwarmVolume) -> String {
     match &volume.moving {
         Some(moving) => format!("moving to {} ({})", moving.to.hostname, moving.phase),
-        None => volume.status.clone(),
+        None => volume.status.to_string(),
     }
 }
 

@@ -14,15 +14,16 @@ pub(crate) fn node_spec(spec: wire::NodeSpec) -> Result<NodeSpec> {
     Ok(NodeSpec {
         name: spec.name,
         labels: spec.labels,
-        role: match spec.role.as_str() {
-            "worker" => Role::Worker,
-            "manager" => Role::Manager,
+        role: match spec.role {
+            wire::NodeRole::Worker => Role::Worker,
+            wire::NodeRole::Manager => Role::Manager,
             other => {
+                let other = other.as_str();
                 let message = format!("invalid Role: {other:?}: use worker or manager");
                 return Err(SpecError::invalid("Role", message));
             }
         },
-        availability: availability(&spec.availability)?,
+        availability: availability(spec.availability.as_str())?,
     })
 }
 
@@ -65,8 +66,8 @@ pub(crate) fn node(node: &Node, swarm: &ActiveSwarm) -> wire::Node {
         spec: wire::NodeSpec {
             name: node.spec.name.clone(),
             labels: node.spec.labels.clone(),
-            role: node.spec.role.as_str().to_owned(),
-            availability: node.spec.availability.as_str().to_owned(),
+            role: node.spec.role.as_str().into(),
+            availability: node.spec.availability.as_str().into(),
         },
         description: wire::NodeDescription {
             hostname: description.hostname.clone(),
@@ -94,18 +95,17 @@ pub(crate) fn node(node: &Node, swarm: &ActiveSwarm) -> wire::Node {
             tls_info: tls_info(&trusted_roots(node, swarm)),
         },
         status: wire::NodeStatus {
-            state: node.status.state.as_str().to_owned(),
+            state: node.status.state.as_str().into(),
             message: node.status.message.clone(),
             addr: node.status.addr.clone(),
         },
         manager_status: node.manager.as_ref().map(|manager| wire::ManagerStatus {
             leader: swarm.leader == Some(node.id),
             reachability: if is_reachable {
-                "reachable"
+                wire::Reachability::Reachable
             } else {
-                "unreachable"
-            }
-            .to_owned(),
+                wire::Reachability::Unreachable
+            },
             addr: manager.addr.clone(),
         }),
     }

@@ -40,7 +40,7 @@ pub(crate) fn task<'a>(
             .unwrap_or_default(),
         status: wire::TaskStatus {
             timestamp: status.at.into(),
-            state: status.state.as_str().to_owned(),
+            state: status.state.as_str().into(),
             message: status.message.to_string(),
             err: status.err.clone(),
             container_status: status.container.as_ref().map(|c| wire::ContainerStatus {
@@ -52,7 +52,7 @@ pub(crate) fn task<'a>(
                 ports: status.ports.iter().map(port_config).collect(),
             },
         },
-        desired_state: task.desired.as_state().as_str().to_owned(),
+        desired_state: task.desired.as_state().as_str().into(),
         networks_attachments: task
             .attachments
             .iter()

@@ -1,7 +1,7 @@
 //! Performs an action with the same API calls as its command.
 
 use http::StatusCode;
-use shoal_api_types::client::Client;
+use shoal_api_types::{client::Client, wire::Availability};
 
 use super::load::{ApiError, call};
 use crate::{
@@ -33,8 +33,12 @@ pub(super) async fn perform(api: &Client, form: &Fields) -> Result<String, Actio
     let (action, target) = (Action::parse(form)?, form.get("target"));
     let edit = || call(api.edit_service(target));
     let (update, message) = match action {
-        Action::Drain => return set_availability(api, target, "drain", "Draining").await,
-        Action::Activate => return set_availability(api, target, "active", "Activated").await,
+        Action::Drain => {
+            return set_availability(api, target, Availability::Drain, "Draining").await;
+        }
+        Action::Activate => {
+            return set_availability(api, target, Availability::Active, "Activated").await;
+        }
         Action::Run => {
             let number = call(api.run_service(target)).await?.number;
             return Ok(format!("Started run {number} of {target}."));
@@ -69,11 +73,11 @@ pub(super) async fn perform(api: &Client, form: &Fields) -> Result<String, Actio
 async fn set_availability(
     api: &Client,
     node: &str,
-    availability: &str,
+    availability: Availability,
     verb: &str,
 ) -> Result<String, ActionError> {
     let mut node = call(api.edit_node(node)).await?;
-    availability.clone_into(&mut node.spec.availability);
+    node.spec.availability = availability;
     call(api.update_node(&node)).await?;
     Ok(format!("{verb} {}.", node.name()))
 }

@@ -1,7 +1,7 @@
 //! The buttons and confirmation dialogs of actions. Each dialog shows the equivalent command.
 
 use maud::{Markup, html};
-use shoal_api_types::wire;
+use shoal_api_types::wire::{self, Availability};
 use shoal_types::object::AccessRole;
 
 use super::{context::Context, icons::Icon, widgets};
@@ -23,7 +23,7 @@ pub(super) fn of_service(context: &Context, service: &wire::ServiceRow) -> Marku
 }
 
 pub(super) fn of_node(context: &Context, node: &wire::NodeRow, in_row: bool) -> Markup {
-    let action = if node.availability == "active" {
+    let action = if node.availability == Availability::Active {
         Action::Drain
     } else {
         Action::Activate

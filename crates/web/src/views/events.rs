@@ -1,7 +1,7 @@
 //! The recent events of the swarm, newest first.
 
 use maud::{Markup, html};
-use shoal_api_types::wire::{Condition, Event};
+use shoal_api_types::wire::{Condition, Event, NodeState, TaskState};
 use shoal_types::Timestamp;
 
 use super::{
@@ -63,10 +63,10 @@ pub(crate) fn is_listed(event: &Event) -> bool {
         "gap" => false,
         "task" if event.action == "remove" => false,
         "task" => {
-            matches!(
-                event.action.as_str(),
-                "running" | "complete" | "shutdown" | "failed" | "rejected" | "orphaned"
-            ) || event.actor.attributes.contains_key("error")
+            let state = TaskState::from(event.action.as_str());
+            state == TaskState::Running
+                || state.is_terminal()
+                || event.actor.attributes.contains_key("error")
         }
         _ => true,
     }
@@ -79,7 +79,9 @@ fn attribute<'a>(event: &'a Event, key: &str) -> &'a str {
 fn condition(event: &Event) -> Condition {
     match event.action.as_str() {
         "failed" | "rejected" | "orphaned" | "fail" => Condition::Failing,
-        "update" if attribute(event, "state.new") == "down" => Condition::Failing,
+        "update" if NodeState::from(attribute(event, "state.new")) == NodeState::Down => {
+            Condition::Failing
+        }
         "running" | "complete" | "issue" => Condition::Healthy,
         "update" => Condition::Changing,
         _ => Condition::Idle,

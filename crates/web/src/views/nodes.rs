@@ -1,7 +1,7 @@
 //! The list of nodes, and one node.
 
 use maud::{Markup, html};
-use shoal_api_types::wire::{Amount, Condition, NodeRow};
+use shoal_api_types::wire::{Amount, Availability, Condition, NodeRow, NodeState};
 
 use super::{
     actions,
@@ -86,7 +86,7 @@ pub(super) fn view(context: &Context, node: &NodeRow) -> Markup {
         }
         dl #facts.card.facts {
             (fact("Role", html! { (format::label(&node.role)) }))
-            (fact("Availability", html! { (format::label(&node.availability)) }))
+            (fact("Availability", html! { (format::label(node.availability.as_str())) }))
             (fact("Reserved by tasks", html! { (reserved) }))
             (fact("Status changed", context.time(node.since)))
             (fact("Version", html! { (node.engine_version) }))
@@ -129,11 +129,11 @@ fn gauge(part: Option<u64>, whole: u64) -> Markup {
 }
 
 fn status(node: &NodeRow) -> &str {
-    match (node.state.as_str(), node.availability.as_str()) {
-        ("ready", "drain") if node.running_tasks > 0 => "draining",
-        ("ready", "drain") => "drained",
-        ("ready", "pause") => "paused",
-        ("ready", _) if node.problems > 0 => "degraded",
-        (state, _) => state,
+    match (&node.state, &node.availability) {
+        (NodeState::Ready, Availability::Drain) if node.running_tasks > 0 => "draining",
+        (NodeState::Ready, Availability::Drain) => "drained",
+        (NodeState::Ready, Availability::Pause) => "paused",
+        (NodeState::Ready, _) if node.problems > 0 => "degraded",
+        (state, _) => state.as_str(),
     }
 }

@@ -53,7 +53,7 @@ pub(super) fn shell(task: &TaskRow) -> Markup {
             ("Services", View::Services.list()),
             (task.service.as_str(), View::Service.of(&task.service)),
         ],
-        status: Some((task.condition, &task.state)),
+        status: Some((task.condition, task.state.as_str())),
         ..Heading::new(&task.name, &summary)
     };
     let container = task.container_id.get(..12).unwrap_or(&task.container_id);

@@ -62,7 +62,7 @@ fn rows(context: &Context, problems: &[wire::Problem]) -> Markup {
                     (icon)
                     div {
                         div {
-                            span.hidden { (problem.severity) ": " }
+                            span.hidden { (problem.severity.as_str()) ": " }
                             @if let Some(location) = location(problem) {
                                 a.name href=(location) { (problem.object) }
                             } @else {

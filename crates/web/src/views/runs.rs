@@ -1,7 +1,7 @@
 //! Scheduled jobs and their runs.
 
 use maud::{Markup, html};
-use shoal_api_types::wire::{Condition, JobRun};
+use shoal_api_types::wire::{Condition, RunState};
 
 use super::{
     context::Context,
@@ -59,16 +59,16 @@ pub(super) fn view(context: &Context) -> Markup {
 pub(super) fn table(context: &Context, paged: bool) -> Markup {
     let rows = context.overview.runs.iter().map(|row| {
         let run = &row.run;
-        let condition = match run.state.as_str() {
-            JobRun::RUNNING => Condition::Changing,
-            JobRun::SUCCEEDED => Condition::Healthy,
-            JobRun::FAILED | "timed out" => Condition::Failing,
+        let condition = match run.state {
+            RunState::Running => Condition::Changing,
+            RunState::Succeeded => Condition::Healthy,
+            RunState::Failed | RunState::TimedOut => Condition::Failing,
             _ => Condition::Idle,
         };
         let seconds = |end| format::seconds(end) - format::seconds(run.started_at);
         let cells = vec![
             html! { (widgets::link(View::Service, &row.service)) span.muted { " #" (run.number) } },
-            widgets::state(condition, &run.state),
+            widgets::state(condition, run.state.as_str()),
             html! { @if run.scheduled_at.is_some() { "Schedule" } @else { "Manual" } },
             html! { @if let Some(end) = run.ended_at { (format::duration(seconds(end).max(0).unsigned_abs())) } },
             context.time(run.started_at),

@@ -1,7 +1,7 @@
 //! One service: its rollout, settings, usage and tasks.
 
 use maud::{Markup, html};
-use shoal_api_types::wire::{Condition, ServiceRow, UsagePoint};
+use shoal_api_types::wire::{Condition, ServiceRow, UpdateState, UsagePoint};
 use shoal_types::object::AccessRole;
 
 use super::{
@@ -70,11 +70,11 @@ fn rollout(context: &Context, service: &ServiceRow) -> Markup {
     let Some(update) = &service.update else {
         return html! {};
     };
-    let (condition, icon, title) = match update.state.as_str() {
-        "updating" => (Condition::Changing, Icon::RESTART, "Updating"),
-        "rollback_started" => (Condition::Changing, Icon::ROLL_BACK, "Rolling back"),
-        "paused" => (Condition::Warning, Icon::WARNING, "Update paused"),
-        "rollback_paused" => (Condition::Warning, Icon::WARNING, "Rollback paused"),
+    let (condition, icon, title) = match update.state {
+        UpdateState::Updating => (Condition::Changing, Icon::RESTART, "Updating"),
+        UpdateState::RollbackStarted => (Condition::Changing, Icon::ROLL_BACK, "Rolling back"),
+        UpdateState::Paused => (Condition::Warning, Icon::WARNING, "Update paused"),
+        UpdateState::RollbackPaused => (Condition::Warning, Icon::WARNING, "Rollback paused"),
         _ => return html! {},
     };
     let updated = service.updated_tasks.min(service.desired_tasks);
@@ -103,7 +103,8 @@ fn facts(context: &Context, service: &ServiceRow) -> Markup {
         limits.push(format::size(service.limits.memory_bytes));
     }
     let update = service.update.as_ref();
-    let is_rolled_back = update.is_some_and(|update| update.state == "rollback_completed");
+    let is_rolled_back =
+        update.is_some_and(|update| update.state == UpdateState::RollbackCompleted);
     html! {
         dl #facts.card.facts {
             (fact("Tasks", services::tasks(context, service)))

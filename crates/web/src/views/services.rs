@@ -1,7 +1,7 @@
 //! The list of services.
 
 use maud::{Markup, html};
-use shoal_api_types::wire::{Condition, ServiceRow};
+use shoal_api_types::wire::{Condition, ServiceRow, UpdateState};
 
 use super::{
     context::Context,
@@ -61,14 +61,14 @@ pub(super) fn table(context: &Context, services: &[ServiceRow], paged: bool) -> 
 
 /// Describes a service's condition in a word or two.
 pub(super) fn status(service: &ServiceRow) -> &'static str {
-    let update = service.update.as_ref().map(|update| update.state.as_str());
+    let update = service.update.as_ref().map(|update| &update.state);
     let is_job = is_job(service);
     match (service.condition, update) {
         (Condition::Failing, _) => "failing",
-        (_, Some("updating")) => "updating",
-        (_, Some("rollback_started")) => "rolling back",
-        (_, Some("paused")) => "update paused",
-        (_, Some("rollback_paused")) => "rollback paused",
+        (_, Some(UpdateState::Updating)) => "updating",
+        (_, Some(UpdateState::RollbackStarted)) => "rolling back",
+        (_, Some(UpdateState::Paused)) => "update paused",
+        (_, Some(UpdateState::RollbackPaused)) => "rollback paused",
         (Condition::Warning, _) => "degraded",
         (Condition::Changing | Condition::Healthy, _) if is_job && service.running_tasks > 0 => {
             "running"

@@ -1,7 +1,7 @@
 //! The tasks of a service or a node.
 
 use maud::{Markup, html};
-use shoal_api_types::wire::{Condition, TaskRow};
+use shoal_api_types::wire::{Condition, TaskRow, TaskState};
 
 use super::{
     context::Context,
@@ -26,11 +26,11 @@ pub(super) fn card(context: &Context) -> Markup {
         let [cpu, memory] = widgets::usage(task.used);
         let cells = vec![
             html! {
-                span.muted[task.desired_state != "running"] title=(task.id) { (task.name) }
-                @if task.state == "running" && !task.is_up_to_date { span.tag { "outdated" } }
+                span.muted[task.desired_state != TaskState::Running] title=(task.id) { (task.name) }
+                @if task.state == TaskState::Running && !task.is_up_to_date { span.tag { "outdated" } }
                 @if on_node || !task.is_up_to_date { (widgets::detail(Condition::Idle, &task.image)) }
             },
-            html! { (widgets::state(task.condition, &task.state)) (widgets::detail(Condition::Idle, &task.error)) },
+            html! { (widgets::state(task.condition, task.state.as_str())) (widgets::detail(Condition::Idle, &task.error)) },
             match (on_node, context.viewer.stack.is_empty()) {
                 (true, _) => widgets::link(View::Service, &task.service),
                 (false, true) => widgets::link(View::Node, &task.node),
@@ -56,7 +56,7 @@ fn shell_link(context: &Context, task: &TaskRow) -> Markup {
         ..View::Shell.of(&task.service)
     };
     html! {
-        @if context.viewer.can_exec && task.state == "running" {
+        @if context.viewer.can_exec && task.state == TaskState::Running {
             a.button.quiet href=(location) aria-label={ "Shell in " (task.name) } { (Icon::SHELL) "Shell" }
         }
     }

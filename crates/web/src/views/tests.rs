@@ -24,7 +24,7 @@ fn sample(text: &str) -> Data {
         total: 1,
         problems: vec![wire::Problem {
             kind: text(),
-            severity: text(),
+            severity: text().as_str().into(),
             object_type: "service".into(),
             object: text(),
             message: text(),
@@ -89,7 +89,7 @@ fn sample(text: &str) -> Data {
             services: vec![text()],
             moving: Some(wire::VolumeMove {
                 to: node(),
-                phase: text(),
+                phase: text().as_str().into(),
             }),
             move_error: text(),
             ..Default::default()

@@ -1,7 +1,7 @@
 //! The list of named volumes and the nodes that have their data.
 
 use maud::{Markup, html};
-use shoal_api_types::wire::Condition;
+use shoal_api_types::wire::{Condition, VolumeState};
 
 use super::{
     context::Context,
@@ -35,10 +35,10 @@ pub(super) fn view(context: &Context) -> Markup {
 
 pub(super) fn table(context: &Context, paged: bool) -> Markup {
     let rows = context.overview.volumes.iter().map(|volume| {
-        let condition = match volume.status.as_str() {
-            "ready" => Condition::Healthy,
-            "moving" => Condition::Changing,
-            "unavailable" | "missing" | "split" => Condition::Failing,
+        let condition = match volume.status {
+            VolumeState::Ready => Condition::Healthy,
+            VolumeState::Moving => Condition::Changing,
+            VolumeState::Unavailable | VolumeState::Missing | VolumeState::Split => Condition::Failing,
             _ => Condition::Idle,
         };
         let others = volume.copies.iter();
@@ -46,9 +46,9 @@ pub(super) fn table(context: &Context, paged: bool) -> Markup {
         let cells = vec![
             html! { (volume.name) },
             html! {
-                (widgets::state(condition, &volume.status))
+                (widgets::state(condition, volume.status.as_str()))
                 @if let Some(moving) = &volume.moving {
-                    span.detail { "To " (moving.to.hostname) ": " (moving.phase) }
+                    span.detail { "To " (moving.to.hostname) ": " (moving.phase.as_str()) }
                 }
                 (widgets::detail(Condition::Warning, &volume.move_error))
             },

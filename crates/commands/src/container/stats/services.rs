@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use shoal_api_types::client::{Client, Filters};
+use shoal_api_types::{
+    client::{Client, Filters},
+    wire::TaskState,
+};
 
 use crate::{error::Result, output};
 
@@ -58,7 +61,9 @@ impl Services {
         }
         let mut tasks = api.tasks(&filters).await?;
         // A task on a lost node stays "running", but is no longer wanted.
-        tasks.retain(|task| task.status.state == "running" && task.desired_state != "shutdown");
+        tasks.retain(|task| {
+            task.status.state == TaskState::Running && task.desired_state != TaskState::Shutdown
+        });
         if tasks
             .iter()
             .any(|task| !self.nodes.contains_key(&task.node_id))

@@ -22,7 +22,7 @@ use std::{
 };
 
 use futures_util::{FutureExt, future::join_all};
-use shoal_api_types::wire::{Node, SwarmInfo};
+use shoal_api_types::wire::{Node, NodeRole, SwarmInfo};
 
 use self::{
     context::Selection,
@@ -212,7 +212,7 @@ fn place<'a>(
         Host {
             server,
             role: match node {
-                Some(node) if node.spec.role == "manager" => Role::Manager,
+                Some(node) if node.spec.role == NodeRole::Manager => Role::Manager,
                 Some(_) => Role::Worker,
                 None => roles.next().unwrap_or(Role::Worker),
             },

@@ -1,6 +1,6 @@
 //! Decides the role of each new node, and the order in which members are upgraded. This module is pure.
 
-use shoal_api_types::wire::{Node, SwarmInfo};
+use shoal_api_types::wire::{LocalNodeState, Node, NodeRole, NodeState, Reachability, SwarmInfo};
 
 /// The number of managers that tolerates one failure.
 const MANAGERS: usize = 3;
@@ -22,9 +22,9 @@ pub(super) enum Standing<'a> {
 
 /// `info` is the state of the server's daemon, and `nodes` are the nodes of the swarm.
 pub(super) fn standing<'a>(info: &SwarmInfo, nodes: &'a [Node]) -> Standing<'a> {
-    match info.local_node_state.as_str() {
-        "locked" => Standing::Locked,
-        "active" => {
+    match info.local_node_state {
+        LocalNodeState::Locked => Standing::Locked,
+        LocalNodeState::Active => {
             let node = nodes.iter().find(|node| node.id == info.node_id);
             node.map_or(Standing::OtherSwarm, Standing::Member)
         }
@@ -60,8 +60,8 @@ pub(super) fn upgrade_order(node: &Node) -> Option<bool> {
 /// Whether the node runs tasks and, if it is a manager, votes.
 pub(super) fn is_healthy(node: &Node) -> bool {
     let votes = node.manager_status.as_ref();
-    let votes = votes.is_some_and(|manager| manager.reachability == "reachable");
-    node.status.state == "ready" && (votes || node.spec.role != "manager")
+    let votes = votes.is_some_and(|manager| manager.reachability == Reachability::Reachable);
+    node.status.state == NodeState::Ready && (votes || node.spec.role != NodeRole::Manager)
 }
 
 #[cfg(test)]

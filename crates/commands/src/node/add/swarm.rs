@@ -7,7 +7,7 @@ use std::{
 
 use shoal_api_types::{
     client::{Client, Filters},
-    wire::{InitRequest, JoinRequest, Node},
+    wire::{InitRequest, JoinRequest, LocalNodeState, Node, NodeRole, NodeState, Reachability},
 };
 use tokio::time::{Instant, sleep};
 
@@ -79,7 +79,7 @@ impl Swarm {
             .nodes
             .iter()
             .filter_map(|node| node.manager_status.as_ref());
-        let managers = managers.filter(|manager| manager.reachability == "reachable");
+        let managers = managers.filter(|manager| manager.reachability == Reachability::Reachable);
         let port = u16::try_from(self.details.data_path_port).ok();
         Network {
             managers: managers.filter_map(|own| own.addr.parse().ok()).collect(),
@@ -93,7 +93,9 @@ impl Swarm {
 
     pub(super) fn managers(&self) -> usize {
         let nodes = self.nodes.iter();
-        nodes.filter(|node| node.spec.role == "manager").count()
+        nodes
+            .filter(|node| node.spec.role == NodeRole::Manager)
+            .count()
     }
 
     pub(super) async fn join(&self, host: &Host<'_>, managers: &[SocketAddr]) -> Result {
@@ -136,13 +138,18 @@ impl Swarm {
         let deadline = Instant::now() + READY_TIMEOUT;
         loop {
             let reason = match server.api.info().await.map(|info| info.swarm) {
-                Ok(info) if info.local_node_state == "locked" => return Err(server.error(LOCKED)),
-                Ok(info) if info.local_node_state != "active" || !info.error.is_empty() => {
+                Ok(info) if info.local_node_state == LocalNodeState::Locked => {
+                    return Err(server.error(LOCKED));
+                }
+                Ok(info)
+                    if info.local_node_state != LocalNodeState::Active
+                        || !info.error.is_empty() =>
+                {
                     format!("it is {}: {}", info.local_node_state, info.error)
                 }
                 Ok(info) => match self.api.node(&info.node_id).await {
                     Ok(node) if plan::is_healthy(&node) => return Ok(()),
-                    Ok(node) if node.status.state == "ready" => {
+                    Ok(node) if node.status.state == NodeState::Ready => {
                         "its manager is unreachable".to_owned()
                     }
                     Ok(node) => format!("its status is {}", node.status.state),

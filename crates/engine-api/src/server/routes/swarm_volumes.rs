@@ -144,23 +144,26 @@ pub(super) fn show(state: &State, name: &str) -> wire::SwarmVolume {
         name: name.to_owned(),
         status: claim
             .map_or("unclaimed", |claim| status(state, name, claim))
-            .to_owned(),
+            .into(),
         copies: copies.collect(),
         services: volume.map_or_else(Vec::new, |volume| volume_services(state, volume)),
         ..wire::SwarmVolume::default()
     };
-    let is_settled = matches!(shown.status.as_str(), "ready" | "unclaimed");
+    let is_settled = matches!(
+        shown.status,
+        wire::VolumeState::Ready | wire::VolumeState::Unclaimed
+    );
     if is_settled
         && shown.copies.len() > 1
         && matches!(export_source(state, name), Err(AmbiguousCopy::Split { .. }))
     {
-        "split".clone_into(&mut shown.status);
+        shown.status = wire::VolumeState::Split;
     }
     if let Some(claim) = claim {
         shown.home = claim.home.map(node);
         shown.moving = claim.moving.map(|moving| wire::VolumeMove {
             to: node(moving.to),
-            phase: moving.phase.as_str().to_owned(),
+            phase: moving.phase.as_str().into(),
         });
         shown.move_error = claim
             .failure

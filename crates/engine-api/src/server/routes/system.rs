@@ -274,15 +274,15 @@ fn registries(insecure: &[String], mirrors: &[String]) -> wire::Registries {
 }
 
 fn swarm_info(state: SwarmState, warnings: Vec<String>) -> wire::SwarmInfo {
-    let (name, error) = match state {
+    let (local_node_state, error) = match state {
         SwarmState::Active(swarm) => return active(*swarm, warnings),
-        SwarmState::Inactive => ("inactive", String::new()),
-        SwarmState::Pending(error) => ("pending", error),
-        SwarmState::Error(error) => ("error", error),
-        SwarmState::Locked => ("locked", String::new()),
+        SwarmState::Inactive => (wire::LocalNodeState::Inactive, String::new()),
+        SwarmState::Pending(error) => (wire::LocalNodeState::Pending, error),
+        SwarmState::Error(error) => (wire::LocalNodeState::Error, error),
+        SwarmState::Locked => (wire::LocalNodeState::Locked, String::new()),
     };
     wire::SwarmInfo {
-        local_node_state: name.to_owned(),
+        local_node_state,
         error,
         ..wire::SwarmInfo::default()
     }
@@ -304,7 +304,7 @@ fn active(swarm: ActiveSwarm, warnings: Vec<String>) -> wire::SwarmInfo {
         control_available: swarm.control.is_some(),
         remote_managers: Some(managers.collect()),
         error: swarm.trouble.unwrap_or_default(),
-        local_node_state: "active".to_owned(),
+        local_node_state: wire::LocalNodeState::Active,
         warnings,
         ..wire::SwarmInfo::default()
     };

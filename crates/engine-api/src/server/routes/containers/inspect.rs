@@ -253,7 +253,7 @@ fn state(container: &Snapshot) -> wire::ContainerState {
     let (status, run) = (container.status(), &container.observed.run);
     let end = run.end.clone().unwrap_or_default();
     wire::ContainerState {
-        status: status.as_str().to_owned(),
+        status: status.as_str().into(),
         running: status.is_active(),
         paused: status == Status::Paused,
         restarting: status == Status::Restarting,
@@ -269,7 +269,7 @@ fn state(container: &Snapshot) -> wire::ContainerState {
 }
 
 fn health(container: &Snapshot) -> Option<wire::ContainerHealth> {
-    let status = container.health_status()?.as_str().to_owned();
+    let status = container.health_status()?.as_str().into();
     let health = container.observed.health.as_ref();
     let log = health.into_iter().flat_map(|health| &health.log);
     let result = |result: &Probe| wire::HealthResult {

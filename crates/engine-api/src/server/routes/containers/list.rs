@@ -138,7 +138,7 @@ fn health(container: &Snapshot) -> wire::SummaryHealth {
         container.observed.health.as_ref(),
     );
     wire::SummaryHealth {
-        status: status.map_or("none", HealthStatus::as_str).to_owned(),
+        status: status.map_or("none", HealthStatus::as_str).into(),
         failing_streak: observed.map_or(0, |health| health.failing_streak),
     }
 }
@@ -289,7 +289,7 @@ fn summary(backend: &Backend, container: &Snapshot) -> wire::ContainerSummary {
             Vec::new()
         },
         labels: container.labels(),
-        state: container.status().as_str().to_owned(),
+        state: container.status().as_str().into(),
         status: status(container, now()),
         host_config: wire::SummaryHostConfig {
             network_mode: network_mode(container, &networks),

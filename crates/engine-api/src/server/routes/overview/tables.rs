@@ -196,7 +196,7 @@ fn tasks(scope: &Scope<'_>, paging: &Paging) -> Page<wire::TaskRow> {
     let row = |index: usize| task_row(scope, all[index].0, all[index].1);
     let text = |index: usize| {
         let row = row(index);
-        [row.name, row.id, row.node, row.state, row.error].join(" ")
+        [row.name, row.id, row.node, row.state.to_string(), row.error].join(" ")
     };
     let (page, total) = paging.select(&keys.collect::<Vec<_>>(), &text);
     (page.into_iter().map(row).collect(), total)
@@ -222,8 +222,8 @@ fn nodes(scope: &Scope<'_>, paging: &Paging) -> Page<wire::NodeRow> {
             &*row.hostname,
             &row.addr,
             &row.role,
-            &row.state,
-            &row.availability,
+            row.state.as_str(),
+            row.availability.as_str(),
         ]
         .join(" ")
     };
@@ -321,9 +321,9 @@ fn runs(scope: &Scope<'_>, paging: &Paging) -> Page<wire::RunRow> {
             let time = run.started_at.0.unwrap_or_default();
             keys.push(SortKey {
                 group: time.0.saturating_neg(),
-                condition: match run.state.as_str() {
-                    wire::JobRun::RUNNING => Condition::Changing,
-                    wire::JobRun::SUCCEEDED => Condition::Healthy,
+                condition: match run.state {
+                    wire::RunState::Running => Condition::Changing,
+                    wire::RunState::Succeeded => Condition::Healthy,
                     _ => Condition::Failing,
                 },
                 name: (&service.spec.name, run.number),

@@ -84,11 +84,7 @@ fn report(lists: &wire::DiskUsage, is_verbose: bool) -> Report<'_> {
             ..usage
         }),
         container_usage: Usage::of(lists.containers.as_deref(), is_verbose, |container| {
-            let is_active = matches!(
-                container.state.as_str(),
-                "running" | "paused" | "restarting"
-            );
-            (container.size_rw, is_active)
+            (container.size_rw, container.state.is_active())
         }),
         volume_usage: Usage::of(lists.volumes.as_deref(), is_verbose, |volume| {
             let usage = volume.usage.as_ref();

@@ -3,6 +3,7 @@
 //! RFC 3986 forbids these characters and the `http` crate refuses them, but scripts send them in
 //! queries such as `?q={"a":1}`. Browsers apply the same encoding. Input that this module does not
 //! recognize stays unchanged, and the parsers validate the result in either case.
+//! `percent-encoding` is not used, because it would also encode the bytes outside ASCII.
 
 use std::borrow::Cow;
 

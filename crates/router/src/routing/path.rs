@@ -31,6 +31,7 @@ pub(crate) fn normalize(path: &str) -> Option<Cow<'_, str>> {
 }
 
 /// Decodes the escapes of the bytes that `wanted` selects, and keeps the others.
+/// `percent-encoding` would decode all of them, and would accept a malformed escape.
 fn decode(text: &str, wanted: fn(u8) -> bool) -> Option<Vec<u8>> {
     let mut decoded = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();

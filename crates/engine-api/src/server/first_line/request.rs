@@ -58,6 +58,7 @@ impl Read {
             self.is_over |= byte == b'\n';
             match byte {
                 b'"' | b'<' | b'>' if !self.is_over => {
+                    // `percent-encoding` would also encode the bytes outside ASCII.
                     self.bytes.extend(format!("%{byte:02X}").into_bytes());
                 }
                 _ => self.bytes.push(byte),

@@ -1,4 +1,9 @@
 //! The HTTP router: a reverse proxy that runs in its own processes on each node.
+//!
+//! [`table`] is its configuration, which `routing` indexes for lookups. `serve` takes a request
+//! from a `client` to a `backend`, and [`process`] keeps the router running across restarts.
+//!
+//! "An HTTPS request" in `ARCHITECTURE.md` describes each step and its failures.
 
 mod access_log;
 mod backend;

@@ -1,4 +1,6 @@
 //! `shoal deploy`: builds the Compose project in the working directory, shows the plan, rolls it out, and checks its URLs.
+//!
+//! "A deployment" in `ARCHITECTURE.md` describes each step and its failures.
 
 mod adapt;
 mod addresses;

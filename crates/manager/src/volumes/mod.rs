@@ -1,6 +1,11 @@
 //! Pure decisions about local volumes: which node a task must run on, and when its volumes move.
 //!
 //! Only tasks with mounts reach this code, and only claimed volumes are planned.
+//!
+//! `placement` gives a volume its home. `requests` and `moves` start and advance moves, `transfers`
+//! lists the copies that they need, and `fence` keeps tasks from writing meanwhile.
+//!
+//! "A volume move" in `ARCHITECTURE.md` describes each phase and its failures.
 
 mod adopt;
 pub(crate) mod anonymous;

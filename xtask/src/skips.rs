@@ -37,7 +37,7 @@ const NOT_CHECKS: &[(&str, &str)] = &[
     ("a_changed_endpoint_of_ten_thousand_services", BENCHMARK),
     ("saves_forever", CHILD),
     ("child_that_writes_until_it_is_killed", CHILD),
-    ("dockerd_writes_its_images_down", RECORDER),
+    ("record_the_images_of_dockerd", RECORDER),
     ("record_the_results_of_dockerd", RECORDER),
 ];
 

@@ -1,6 +1,5 @@
-/* Loaded into a daemon by LD_PRELOAD: the machine's clock, moved by the seconds written in the file
- * CLOCK_OFFSET_FILE. Time that only ever goes on (CLOCK_MONOTONIC) stays as it is, as it does when the
- * clock of a real machine is set. */
+/* An LD_PRELOAD library that offsets the wall clock by the seconds in the file CLOCK_OFFSET_FILE.
+ * CLOCK_MONOTONIC is unaffected, as when the clock of a real machine is set. */
 #define _GNU_SOURCE
 #include <fcntl.h>
 #include <stdlib.h>

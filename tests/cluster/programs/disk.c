@@ -1,6 +1,5 @@
-/* Loaded into a daemon by LD_PRELOAD: a disk on which every flush takes as many milliseconds longer as are
- * written in the file DISK_DELAY_FILE, and fails if that is a negative number. For each flush a byte is added to the file beside it that ends in
- * `.count`. */
+/* An LD_PRELOAD library that delays every flush by the milliseconds in the file DISK_DELAY_FILE.
+ * A negative number makes flushes fail. Each flush appends a byte to DISK_DELAY_FILE.count. */
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>

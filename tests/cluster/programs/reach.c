@@ -1,6 +1,6 @@
-/* What a container's root tries against the machine it runs on. Prints one line for each attempt: its
- * name, then the error's, or DONE when it was let through. Every attempt is chosen so that it does no
- * harm when it is. Linked statically: the image holds nothing else.
+/* Tries to reach the host as a container's root user. Prints one line per attempt, with its name
+ * and the error, or DONE if it succeeded. Every attempt is harmless even if it succeeds. The
+ * program is linked statically, because the image contains nothing else.
  *
  *   reach VICTIM ADDRESS DEVICES
  *
@@ -46,7 +46,7 @@ static void said(const char *name, long result) {
 
 #define TRY(name, call) (errno = 0, said(name, (long)(call)))
 
-/* Makes a device node and opens it. Making one is allowed, as Docker allows it; opening is not. */
+/* Creates a device node and opens it. As in Docker, only the first step is allowed. */
 static long open_device(mode_t kind, dev_t device) {
     const char *path = "/tmp/device";
     unlink(path);
@@ -79,7 +79,7 @@ static void processes(pid_t victim, uintptr_t address) {
     TRY("prlimit", syscall(SYS_prlimit64, victim, 7, NULL, NULL));
     TRY("sched_setaffinity", syscall(SYS_sched_setaffinity, victim, 0, NULL));
 
-    /* Every pid there can be, itself excepted: none may be there. */
+    /* No PID other than its own may exist. */
     int seen = 0;
     pid_t last = 4194304;
     FILE *limit = fopen("/proc/sys/kernel/pid_max", "r");
@@ -187,7 +187,7 @@ static void kernel(void) {
 }
 
 static void files(char *devices) {
-    /* Opened only: a write that is let through would change the machine. */
+    /* Only open these, because a successful write would change the host. */
     static const char *const writable[] = {
         "/proc/irq/default_smp_affinity",
         "/proc/sys/kernel/core_pattern",

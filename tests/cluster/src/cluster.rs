@@ -33,7 +33,7 @@ impl Role {
     }
 }
 
-/// A line of `node ls`.
+/// A row of `node ls`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeLine {
     pub id: String,
@@ -46,51 +46,51 @@ pub struct NodeLine {
     pub manager: String,
 }
 
-/// A task, as a manager knows it.
+/// A task, as reported by a manager.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TaskLine {
     pub id: String,
     pub node: String,
     pub slot: u64,
-    /// Observed: `running`, `failed`…
+    /// The observed state, such as `running` or `failed`.
     pub state: String,
     pub desired: String,
-    /// 0 unless it runs.
+    /// 0 if the task is not running.
     pub pid: u32,
 }
 
 impl TaskLine {
-    /// It runs, and is meant to.
+    /// Returns whether both the desired and the observed state are `running`.
     pub fn runs(&self) -> bool {
         self.state == "running" && self.desired == "running" && self.pid > 0
     }
 }
 
-/// Hosts `node1`, `node2`… on one switch, and a client outside. Hosts are named by their index, from 0.
+/// The hosts `node1`, `node2`… on one switch, and an external client. Methods identify a host by
+/// its index, starting at 0.
 ///
-/// Dropping it has every host whose daemon runs leave its swarm, fails the test when anything but what was
-/// there before the swarm stays then, and takes all of them away; when the test is failing, their logs are
-/// kept and printed.
+/// On drop, every running host leaves the swarm, and the test fails if a host has leaked anything.
+/// If the test is already failing, the hosts' logs are kept and printed.
 #[derive(Debug)]
 pub struct Cluster {
     hosts: Vec<Host>,
-    /// What the hosts had when their daemons had started, in their order.
+    /// Each host's inventory just after its daemon started.
     before: Vec<Inventory>,
     client: Network,
     switch: Arc<Switch>,
 }
 
 impl Cluster {
-    /// Hosts whose daemons run and are in no swarm.
+    /// Starts `count` hosts that are not in a swarm.
     #[track_caller]
     pub fn new(count: usize) -> Self {
         Self::with_hosts(count, |_, host| Ok(host))
     }
 
-    /// The same, of hosts that `change` equips before their start.
+    /// Like [`Self::new`], but `change` configures each host before it starts.
     #[track_caller]
     pub fn with_hosts(count: usize, change: impl Fn(usize, Host) -> Result<Host>) -> Self {
-        let switch = Arc::new(Switch::new().expect("make a switch"));
+        let switch = Arc::new(Switch::new().expect("create a switch"));
         let hosts = (0..count)
             .map(|i| {
                 let host = Host::plugged(&switch, i, &format!("node{}", i + 1))?;
@@ -98,12 +98,12 @@ impl Cluster {
             })
             .collect::<Result<Vec<_>>>();
         let mut cluster = Self {
-            hosts: hosts.expect("make the hosts"),
+            hosts: hosts.expect("create the hosts"),
             before: Vec::new(),
-            client: switch.client().expect("make a client"),
+            client: switch.client().expect("create a client"),
             switch,
         };
-        // All at once: most of a start is waiting.
+        // Start the hosts in parallel, because startup is mostly waiting.
         thread::scope(|scope| {
             for host in &mut cluster.hosts {
                 scope.spawn(|| host.start());
@@ -113,7 +113,7 @@ impl Cluster {
         cluster
     }
 
-    /// A swarm of this many managers and workers, in this order, all of them ready.
+    /// Creates a swarm and waits until all nodes are ready. The managers have the lowest indexes.
     #[track_caller]
     pub fn formed(managers: usize, workers: usize) -> Self {
         let cluster = Self::new(managers + workers);
@@ -121,7 +121,7 @@ impl Cluster {
         cluster
     }
 
-    /// Makes a swarm of all hosts, of which the first ones are managers.
+    /// Joins all hosts into a swarm. The first `managers` hosts become managers.
     #[track_caller]
     pub fn form(&self, managers: usize) {
         self.init(0, &[]);
@@ -168,16 +168,16 @@ impl Cluster {
         host_address(i)
     }
 
-    /// Gives host `i` the address that a host of another number would have, instead of its own.
+    /// Changes the address of host `i` to the one that host `number` would have.
     #[track_caller]
     pub fn renumber(&self, i: usize, number: usize) -> Ipv4Addr {
         let addr = host_address(number);
         let renumbered = Switch::renumber(self.hosts[i].network(), addr);
-        renumbered.expect("give a host another address");
+        renumbered.expect("change the host's address");
         addr
     }
 
-    /// The host's address in IPv6.
+    /// Returns the host's IPv6 address.
     pub fn addr6(&self, i: usize) -> Ipv6Addr {
         with_v6(self.addr(i))
     }
@@ -212,7 +212,7 @@ impl Cluster {
         self.hosts[i].shoal(&[&["swarm", "init", "--advertise-addr", &addr], flags].concat())
     }
 
-    /// The join token for a role, as host `via` gives it.
+    /// Fetches the join token for a role from host `via`.
     #[track_caller]
     pub fn token(&self, via: usize, role: Role) -> String {
         let token = self.hosts[via].shoal(&["swarm", "join-token", "--quiet", role.word()]);
@@ -226,7 +226,7 @@ impl Cluster {
             .success(&format!("joining node{} as a {}", i + 1, role.word()))
     }
 
-    /// Joins by a token and the `HOST:PORT` of a manager.
+    /// Joins host `i` to the swarm. `remote` is a manager's `HOST:PORT`.
     pub fn try_join(&self, i: usize, token: &str, remote: &str) -> Output {
         let addr = self.addr(i).to_string();
         self.hosts[i].try_shoal(&[
@@ -240,21 +240,21 @@ impl Cluster {
         ])
     }
 
-    /// Where host `i` listens for the cluster.
+    /// Returns the address of the cluster port of host `i`.
     pub fn cluster_addr(&self, i: usize) -> String {
         format!("{}:{CLUSTER_PORT}", self.addr(i))
     }
 
-    /// The id of host `i` in its swarm; empty when it is in none.
+    /// Returns the node ID of host `i`, or an empty string if it is not in a swarm.
     #[track_caller]
     pub fn node_id(&self, i: usize) -> String {
         let id = self.hosts[i].shoal(&["info", "--format", "{{.Swarm.NodeID}}"]);
         id.trim().to_owned()
     }
 
-    // What the managers know. `via` is the host that is asked.
+    // Queries of the cluster state. `via` is the manager to query.
 
-    /// Empty when the host does not answer as a manager.
+    /// Lists the nodes. The list is empty if the request fails.
     pub fn nodes(&self, via: usize) -> Vec<NodeLine> {
         let format = "{{.ID}}|{{.Hostname}}|{{.Status}}|{{.Availability}}|{{.ManagerStatus}}";
         let output = self.hosts[via].try_shoal(&["node", "ls", "--format", format]);
@@ -275,7 +275,7 @@ impl Cluster {
             .collect()
     }
 
-    /// What host `via` knows of host `i`.
+    /// Returns the `node ls` row of host `i`.
     #[track_caller]
     pub fn node(&self, via: usize, i: usize) -> NodeLine {
         let nodes = self.nodes(via);
@@ -312,7 +312,7 @@ impl Cluster {
             .find(|node| node.hostname == Self::hostname(i))
     }
 
-    /// The host that leads, as host `via` says.
+    /// Returns the index of the leader, according to host `via`.
     #[track_caller]
     pub fn leader(&self, via: usize) -> usize {
         let nodes = wait_for(
@@ -321,13 +321,13 @@ impl Cluster {
             |nodes| nodes.iter().any(|node| node.manager == "Leader"),
         );
         let leader = nodes.iter().find(|node| node.manager == "Leader");
-        let name = &leader.expect("it was waited for").hostname;
+        let name = &leader.expect("the wait found a leader").hostname;
         (0..self.len())
             .find(|i| Self::hostname(*i) == *name)
-            .expect("a host of this cluster leads")
+            .expect("the leader is one of the hosts")
     }
 
-    /// Waits until host `via` names a leader other than `old`.
+    /// Waits until host `via` reports a leader other than `old`.
     #[track_caller]
     pub fn wait_new_leader(&self, via: usize, old: usize) -> usize {
         let old = Self::hostname(old);
@@ -343,7 +343,7 @@ impl Cluster {
         self.leader(via)
     }
 
-    /// All tasks of a service, dead ones too; empty when the host does not answer as a manager.
+    /// Lists a service's tasks, including stopped ones. The list is empty if the request fails.
     pub fn tasks(&self, via: usize, service: &str) -> Vec<TaskLine> {
         let host = &self.hosts[via];
         let ids = host.try_shoal(&["service", "ps", "--quiet", "--no-trunc", service]);
@@ -351,7 +351,7 @@ impl Cluster {
         if ids.is_empty() {
             return Vec::new();
         }
-        // Between two calls a task may have gone; what is left is printed all the same.
+        // A task may be deleted between the two commands. `inspect` still prints the others.
         let inspected = host.try_shoal(&[&["inspect", "--type", "task"], &ids[..]].concat());
         let tasks: Vec<Value> = serde_json::from_str(&inspected.stdout).unwrap_or_default();
         let nodes = self.nodes(via);
@@ -378,14 +378,14 @@ impl Cluster {
         tasks
     }
 
-    /// The tasks of a service that run and are meant to.
+    /// Lists a service's tasks whose desired and observed states are `running`.
     pub fn running(&self, via: usize, service: &str) -> Vec<TaskLine> {
         let mut tasks = self.tasks(via, service);
         tasks.retain(TaskLine::runs);
         tasks
     }
 
-    /// Waits until exactly `count` tasks of a service run and are meant to, and nothing else is meant to.
+    /// Waits until a service has exactly `count` running tasks, and no others waiting to start.
     #[track_caller]
     pub fn wait_running(&self, via: usize, service: &str, count: usize) -> Vec<TaskLine> {
         let mut tasks = wait_for(
@@ -400,23 +400,23 @@ impl Cluster {
         tasks
     }
 
-    // Faults of the network; those of one machine are the host's.
+    // Network faults. `Host` injects the faults of a single machine.
 
-    /// Nothing passes between any of `these` and any of `those`, either way.
+    /// Blocks traffic between `these` and `those` in both directions.
     #[track_caller]
     pub fn part(&self, these: &[usize], those: &[usize]) {
         self.cut_one_way(these, those);
         self.cut_one_way(those, these);
     }
 
-    /// Nothing passes between these hosts and all others.
+    /// Blocks traffic between these hosts and all others.
     #[track_caller]
     pub fn isolate(&self, these: &[usize]) {
         let others: Vec<usize> = (0..self.len()).filter(|i| !these.contains(i)).collect();
         self.part(these, &others);
     }
 
-    /// Nothing passes from any of `from` to any of `to`; the other way it does.
+    /// Blocks traffic from `from` to `to`, but not in the opposite direction.
     #[track_caller]
     pub fn cut_one_way(&self, from: &[usize], to: &[usize]) {
         self.switch
@@ -424,47 +424,46 @@ impl Cluster {
             .expect("cut the network");
     }
 
-    /// Of a hundred frames between any two of these hosts, `percent` are lost.
+    /// Drops `percent` percent of the frames between these hosts.
     #[track_caller]
     pub fn lose(&self, percent: u8, these: &[usize]) {
         self.switch
             .drop_frames(percent, these, these)
-            .expect("lose frames");
+            .expect("inject packet loss");
     }
 
-    /// From now on, the way between host `i` and all others leads over the router, and takes no packets
-    /// larger than `mtu` bytes, as the host's own interface does.
+    /// Sends the traffic of host `i` through the router, and sets the MTU of both that path and the
+    /// host's interface.
     #[track_caller]
     pub fn narrow(&self, i: usize, mtu: u16) {
         let others = (0..self.len()).filter(|other| *other != i);
         let others: Vec<&Network> = others.map(|other| self.hosts[other].network()).collect();
         let narrowed = self.switch.narrow(i, self.hosts[i].network(), &others, mtu);
-        narrowed.expect("narrow the way");
+        narrowed.expect("lower the path MTU");
     }
 
-    /// The way that [`Cluster::narrow`] has made takes no packets larger than `mtu` bytes, nor pieces of any, and
-    /// no interface of a host shows it.
+    /// Lowers the MTU of the path from [`Cluster::narrow`] and drops fragments, without changing
+    /// the MTU of any host's interface.
     #[track_caller]
     pub fn narrow_unseen(&self, i: usize, mtu: u16) {
         let others: Vec<usize> = (0..self.len()).filter(|other| *other != i).collect();
         let host = self.hosts[i].network();
         let narrowed = self.switch.narrow_unseen(i, host, &others, mtu);
-        narrowed.expect("narrow the way");
+        narrowed.expect("lower the path MTU");
     }
 
-    /// The network is whole again.
+    /// Ends all partitions and packet loss.
     #[track_caller]
     pub fn heal(&self) {
         self.switch.heal().expect("heal the network");
     }
 
-    /// What all hosts have made in the kernel and on disk, in the order of the hosts.
+    /// Returns the inventory of each host.
     pub fn inventory(&self) -> Vec<Inventory> {
         self.hosts.iter().map(Host::inventory).collect()
     }
 
-    /// The end of a swarm, without force on the kernel's side: every host whose daemon runs leaves, and then
-    /// has nothing that it had not before. Those whose daemon was killed for good are left out.
+    /// Removes every running host from the swarm, and checks that it has leaked nothing.
     #[track_caller]
     fn end(&self) {
         let running = || (0..self.len()).filter(|i| self.hosts[*i].daemon_pid() > 0);
@@ -485,9 +484,9 @@ impl Cluster {
                 scope.spawn(move || leave(i));
             }
         });
-        // One by one, so that there are enough of them to agree on it.
+        // Managers leave one at a time, so that the rest keep a quorum.
         managers.into_iter().rev().for_each(leave);
-        // Whether it was the daemon that switched forwarding on is remembered until it is purged.
+        // This file records that the daemon enabled IP forwarding. Only a purge removes it.
         let kept = |change: &String| change.ends_with("/run/netns.forwarding");
         for i in running() {
             wait_for(
@@ -521,20 +520,20 @@ impl Cluster {
         self.before = self.inventory();
     }
 
-    /// The hosts have another release from here on than they began with.
+    /// Tells the leak check that the hosts no longer run the release that they started with.
     pub fn is_upgraded(&mut self) {
         for before in &mut self.before {
             before.other_release = true;
         }
     }
 
-    /// Imports the image that `tar` makes in a host's directory, on every host.
+    /// Imports an image on every host. `tar` creates its archive in the given directory.
     #[track_caller]
     pub fn import(&self, name: &str, tar: impl Fn(&std::path::Path) -> Result<std::path::PathBuf>) {
-        let tar = tar(self.hosts[0].dir()).expect("make an image");
+        let tar = tar(self.hosts[0].dir()).expect("create an image");
         thread::scope(|scope| {
             for host in &self.hosts {
-                let tar = tar.to_str().expect("a path of letters");
+                let tar = tar.to_str().expect("the path is UTF-8");
                 scope.spawn(move || host.shoal(&["import", tar, name]));
             }
         });
@@ -544,7 +543,7 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         let failing = thread::panicking();
-        // All at once, and while the switch is whole; each host's own drop says what went wrong.
+        // Heal the network, then purge the hosts in parallel. Each host prints its own log on drop.
         let _ = self.switch.heal();
         if !failing {
             self.end();
@@ -555,7 +554,7 @@ impl Drop for Cluster {
                     let purged = host.purge();
                     assert!(
                         purged.is_ok() || failing,
-                        "nothing of a host stays: {purged:?}"
+                        "failed to purge a host: {purged:?}"
                     );
                 });
             }

@@ -1,10 +1,10 @@
-//! Programs that are run to their end.
+//! Runs programs to completion.
 
 use std::process::{Command, ExitStatus, Stdio};
 
 use anyhow::{Context, Result, ensure};
 
-/// What a command printed, and how it ended.
+/// A command's output and exit status.
 #[derive(Debug, Clone)]
 pub struct Output {
     pub status: ExitStatus,
@@ -13,14 +13,14 @@ pub struct Output {
 }
 
 impl Output {
-    /// What it printed; fails the test when the command failed.
+    /// Returns the standard output. Fails the test if the command failed.
     #[track_caller]
     pub fn success(self, command: &str) -> String {
         assert!(self.status.success(), "{command} failed: {self:#?}");
         self.stdout
     }
 
-    /// What it said; fails the test when the command succeeded.
+    /// Returns the error message. Fails the test if the command succeeded.
     #[track_caller]
     pub fn refusal(self, command: &str) -> String {
         assert!(!self.status.success(), "{command} succeeded: {self:#?}");

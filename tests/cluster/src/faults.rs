@@ -1,4 +1,4 @@
-//! What goes wrong with one machine: its processes, its power, its disk, its clock.
+//! Injects faults into one machine's processes, power, disk and clock.
 
 use std::{fs, io::Write as _, path::Path, process::Command, time::Duration};
 
@@ -13,8 +13,8 @@ use crate::{
 };
 
 impl Host {
-    /// Stops the daemon and the supervisor in their tracks, as a machine without a moment of time for
-    /// them would; containers go on.
+    /// Suspends the daemon and the supervisor, to simulate an overloaded machine. Containers keep
+    /// running.
     #[track_caller]
     pub fn freeze(&self) {
         for pid in [self.daemon_pid(), self.supervisor_pid()] {
@@ -29,11 +29,11 @@ impl Host {
         }
     }
 
-    /// Cuts the power: every process of the machine ends at once, and with them everything that is
-    /// only in its memory: network, mounts, cgroups, the exec root. The disk stays.
+    /// Simulates a power cut: kills all processes, and removes the network, mounts, cgroups and
+    /// exec root. The data root is kept.
     #[track_caller]
     pub fn cut_power(&mut self) {
-        // Silence first: a machine without power does not close its connections.
+        // Unplug first, because a machine without power does not close its connections.
         if let Some((switch, number)) = &self.plug {
             switch.unplug(*number).expect("unplug the host");
         }
@@ -45,7 +45,7 @@ impl Host {
             pids.retain(|pid| is_alive(*pid));
             pids
         };
-        // Nobody may see another end, and write that down.
+        // Stop all processes before killing any, so that none can record another's exit.
         for signal in [Signal::SIGSTOP, Signal::SIGKILL] {
             for pid in everyone() {
                 send(pid, signal);
@@ -53,7 +53,7 @@ impl Host {
         }
         if let Some(daemon) = &mut daemon {
             send(daemon.id(), Signal::SIGKILL);
-            daemon.wait().expect("the daemon ended");
+            daemon.wait().expect("wait for the daemon");
         }
         let kill = |pids: &Vec<u32>| pids.iter().for_each(|pid| send(*pid, Signal::SIGKILL));
         wait_for("every process to end", everyone, |pids| {
@@ -61,9 +61,9 @@ impl Host {
             pids.is_empty()
         });
         self.unmount_below(&self.dir().join("run"))
-            .expect("unmount what was mounted");
+            .expect("unmount the host's file systems");
         self.unmount_below(Path::new(&self.data_root()))
-            .expect("unmount what was mounted");
+            .expect("unmount the host's file systems");
         for name in ["run", "shoal.sock", "pid"] {
             let path = self.dir().join(name);
             let removed = if path.is_dir() {
@@ -79,23 +79,23 @@ impl Host {
         }
         for parent in &cgroups {
             wait_for(
-                "the cgroups to go",
+                "the cgroups to be removed",
                 || remove_cgroups(parent),
                 Result::is_ok,
             )
-            .expect("the cgroups went");
+            .expect("remove the cgroups");
         }
-        self.network().remove().expect("the network goes");
+        self.network().remove().expect("remove the network");
     }
 
-    /// Switches the power on again: the same machine with the same disk, name and address.
+    /// Starts the machine after a power cut, with the same disk, name and address.
     #[track_caller]
     pub fn boot(&mut self) {
-        self.restore_network().expect("a network");
+        self.restore_network().expect("restore the network");
         self.start();
     }
 
-    /// Makes the network of a machine that is without power.
+    /// Recreates the network namespace after a power cut.
     pub(crate) fn restore_network(&self) -> Result<()> {
         if self.network().exists() {
             return Ok(());
@@ -107,7 +107,7 @@ impl Host {
         Ok(())
     }
 
-    /// Puts the data root on a disk of its own with this much room. Before the first start.
+    /// Puts the data root on a separate disk of this size. Call it before the first start.
     pub fn with_disk(self, mebibytes: u32) -> Result<Self> {
         let disk = self.dir().join("disk");
         fs::create_dir(&disk)?;
@@ -121,7 +121,7 @@ impl Host {
     #[track_caller]
     pub fn fill_disk(&self) {
         let path = self.dir().join("disk/filler");
-        let mut filler = fs::File::create(path).expect("a file on the disk");
+        let mut filler = fs::File::create(path).expect("create the filler file");
         for size in [1 << 20, 4096, 1] {
             let block = vec![0; size];
             let full = loop {
@@ -135,7 +135,7 @@ impl Host {
 
     #[track_caller]
     pub fn free_disk(&self) {
-        fs::remove_file(self.dir().join("disk/filler")).expect("the filler");
+        fs::remove_file(self.dir().join("disk/filler")).expect("remove the filler file");
     }
 
     pub(crate) fn eject_disk(&self) -> Result<()> {
@@ -146,7 +146,7 @@ impl Host {
         Ok(())
     }
 
-    /// Gives the daemon a clock that [`Host::set_clock`] moves. Before the start it is to count for.
+    /// Enables [`Host::set_clock`]. Takes effect at the daemon's next start.
     pub fn with_clock(mut self) -> Result<Self> {
         self.preload("clock")?;
         self.env
@@ -154,7 +154,7 @@ impl Host {
         Ok(self)
     }
 
-    /// Gives the daemon a disk that [`Host::set_flush_time`] slows down. Before the start it is to count for.
+    /// Enables [`Host::set_flush_time`]. Takes effect at the daemon's next start.
     pub fn with_slow_disk(mut self) -> Result<Self> {
         self.preload("disk")?;
         self.env
@@ -162,34 +162,35 @@ impl Host {
         Ok(self)
     }
 
-    /// Has every flush of the daemon to the disk take this much longer from now on.
+    /// Delays each of the daemon's disk flushes by `time`.
     #[track_caller]
     pub fn set_flush_time(&self, time: Duration) {
         self.set("flush-time", &time.as_millis().to_string());
     }
 
-    /// Has every flush of the daemon to the disk of [`Host::with_slow_disk`] fail, until a flush time is set again.
+    /// Makes the daemon's disk flushes fail until a flush time is set. Requires
+    /// [`Host::with_slow_disk`].
     #[track_caller]
     pub fn fail_flushes(&self) {
         self.set("flush-time", "-1");
     }
 
-    /// Waits until the daemon has ended by itself, and gives its exit code.
+    /// Waits for the daemon to exit, and returns its exit code.
     #[track_caller]
     pub fn wait_end(&mut self) -> Option<i32> {
         let mut daemon = self.daemon.take().expect("the daemon runs");
         let ended = || daemon.try_wait().expect("waitable");
-        let status = wait_for("the daemon to end by itself", ended, Option::is_some);
-        status.expect("it was waited for").code()
+        let status = wait_for("the daemon to exit", ended, Option::is_some);
+        status.expect("the daemon has exited").code()
     }
 
-    /// How often the daemon has flushed to the disk of [`Host::with_slow_disk`].
+    /// Returns the number of the daemon's disk flushes. Requires [`Host::with_slow_disk`].
     pub fn flushes(&self) -> u64 {
         let count = fs::metadata(self.path("flush-time.count"));
         count.map_or(0, |count| count.len())
     }
 
-    /// Has the daemon load one of `programs` before its own libraries.
+    /// Loads a library from `programs/` into the daemon with `LD_PRELOAD`.
     fn preload(&mut self, program: &str) -> Result<()> {
         let programs = Path::new(env!("CARGO_MANIFEST_DIR")).join("programs");
         let library = self.path(&format!("{program}.so"));
@@ -200,7 +201,7 @@ impl Host {
         Ok(())
     }
 
-    /// Sets the clock of this machine's daemon this many seconds off the others'.
+    /// Offsets the daemon's clock from the real time by `seconds`.
     #[track_caller]
     pub fn set_clock(&self, seconds: i64) {
         self.set("clock", &seconds.to_string());
@@ -210,12 +211,12 @@ impl Host {
     #[track_caller]
     fn set(&self, name: &str, value: &str) {
         let (new, path) = (self.path(&format!("{name}.new")), self.path(name));
-        // Nobody reads half a number.
+        // Rename the file, so that the daemon never reads a partial value.
         fs::write(&new, value).expect("write the value");
         fs::rename(&new, &path).expect("set the value");
     }
 
-    /// The daemon, the supervisor, and whatever else was started with this host's directories.
+    /// Returns the PIDs of all processes whose command line names this host's directory.
     fn own_processes(&self) -> Vec<u32> {
         let dir = self.dir().to_string_lossy().into_owned();
         processes(|cmdline| {
@@ -224,7 +225,7 @@ impl Host {
         })
     }
 
-    /// Unmounts everything below `directory`, the last mounted first.
+    /// Unmounts everything below `directory`, in reverse order of mounting.
     fn unmount_below(&self, directory: &Path) -> Result<()> {
         let mounts = fs::read_to_string("/proc/self/mountinfo")?;
         let below = mounts

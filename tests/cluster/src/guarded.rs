@@ -1,4 +1,4 @@
-//! A registry as companies have it: TLS of an authority of their own, and tokens for those who are let in.
+//! A private registry with its own CA and token authentication.
 
 use std::{
     fs,
@@ -12,17 +12,18 @@ use serde_json::json;
 use crate::{Host, wait_for};
 
 const WHY: &str = "the registry's files";
-/// Where a wire that breaks once leads to the registry; `tests/registry_front.py` has the same numbers.
+/// The port of a proxy that drops one connection. Must match `registry_front.py`.
 const PORT: u16 = 5443;
 
-/// Serves what [`crate::Registry`] left on the same host to `diver`, whose password is `open sesame`.
+/// Serves the images that [`crate::Registry`] stored on the same host. The user is `diver`, and the
+/// password is `open sesame`.
 #[derive(Debug)]
 pub struct GuardedRegistry {
     /// `host:port`, the first part of its images' names.
     pub name: String,
     dir: PathBuf,
     children: Vec<Child>,
-    /// Where this machine's daemons look for the authority, once they may know it.
+    /// The directory in which daemons look for this registry's CA certificate.
     trusted: PathBuf,
 }
 
@@ -49,7 +50,7 @@ impl GuardedRegistry {
                 "rootcertbundle": path("ca.crt"),
             } },
         });
-        // YAML takes JSON.
+        // JSON is valid YAML.
         fs::write(dir.join("registry.yml"), config.to_string()).expect(WHY);
         let mut registry = host.in_network("docker-registry");
         registry.args(["serve", &path("registry.yml")]);
@@ -66,7 +67,7 @@ impl GuardedRegistry {
         };
         let children = [registry, front].map(start).into();
         wait_for(
-            "the guarded registry to ask who is there",
+            "the registry to require authentication",
             || {
                 let url = format!("https://{name}/v2/");
                 let mut curl = host.in_network("curl");
@@ -84,13 +85,14 @@ impl GuardedRegistry {
         }
     }
 
-    /// Gives the authority's certificate to the machine's daemons, where Docker looks for it.
+    /// Installs the CA certificate in Docker's certificate directory.
     pub fn trust(&self) {
         fs::create_dir_all(&self.trusted).expect(WHY);
         fs::copy(self.dir.join("ca.crt"), self.trusted.join("ca.crt")).expect(WHY);
     }
 
-    /// How often the wire has broken, and how many bytes have passed it.
+    /// Returns the numbers of connections that the proxy has dropped, and of bytes that it has
+    /// forwarded.
     pub fn passed(&self) -> (u32, u64) {
         let text = fs::read_to_string(self.dir.join("passed")).expect(WHY);
         let (breaks, bytes) = text.split_once(' ').expect(WHY);
@@ -108,7 +110,7 @@ impl Drop for GuardedRegistry {
     }
 }
 
-/// An authority, and what it has signed for `address`.
+/// Creates a CA and a server certificate for `address`.
 fn certify(dir: &Path, address: Ipv4Addr) {
     let name = format!("subjectAltName=IP:{address}");
     let made = |more: &[&str]| {

@@ -22,7 +22,7 @@ use crate::{
     wait_for,
 };
 
-/// All that Shoal says. Its libraries say ten times as much, which takes more time than what is tested.
+/// Debug logging for Shoal only. The libraries log ten times as much, which slows the tests.
 const LOG: &str = "debug,openraft=info,rustls=info,h2=info,hyper=info";
 
 /// A machine with one daemon.
@@ -31,24 +31,24 @@ pub struct Host {
     network: Network,
     pub(crate) dir: TempDir,
     pub(crate) daemon: Option<Child>,
-    /// Further flags of the daemon.
+    /// Additional daemon flags.
     args: Vec<String>,
-    /// Its own name, instead of the machine's.
+    /// Overrides the test machine's host name.
     pub(crate) hostname: Option<String>,
     /// The switch it is plugged into, and the port's number.
     pub(crate) plug: Option<(Arc<Switch>, usize)>,
     binary: PathBuf,
-    /// Variables of the daemon's environment.
+    /// The daemon's environment variables.
     pub(crate) env: Vec<(String, String)>,
 }
 
 impl Host {
-    /// A machine whose daemon runs as a cluster of one that listens on nothing but its socket.
+    /// Starts a host as a single-node cluster that listens only on its Unix socket.
     pub fn local() -> Self {
-        Self::new().expect("make a host").into_local()
+        Self::new().expect("create a host").into_local()
     }
 
-    /// Starts the daemon as a cluster of one that listens on nothing but its socket.
+    /// Starts the daemon as a single-node cluster that listens only on its Unix socket.
     #[must_use]
     pub fn into_local(self) -> Self {
         let mut host = self;
@@ -58,21 +58,21 @@ impl Host {
         host
     }
 
-    /// Waits for the ingress network, which a node makes in a moment after it is ready: an [`Inventory`] before that would
-    /// take it for something left over later.
+    /// Waits for the ingress network, which a node creates shortly after it is ready. If an
+    /// [`Inventory`] were taken earlier, the network would later look like a leak.
     fn wait_networks(&self) {
         wait_for(
             "the ingress network",
             || fs::read_dir(self.dir().join("run/netns")).map_or(0, Iterator::count),
             |namespaces| *namespaces > 0,
         );
-        // Its answer comes when the network is finished.
+        // `doctor` returns only after the network is fully set up.
         self.try_shoal(&["doctor"]);
     }
 
     /// A machine whose daemon is not started yet.
     pub fn new() -> Result<Self> {
-        // Short: the path of a unix socket has 107 bytes.
+        // Keep the path short, because the path of a Unix socket is limited to 107 bytes.
         let dir = tempfile::Builder::new()
             .prefix("shoal-")
             .tempdir_in("/tmp")?;
@@ -88,7 +88,7 @@ impl Host {
         })
     }
 
-    /// A machine at port `number` of a switch, with a name of its own.
+    /// Creates a named host that is connected to port `number` of a switch.
     pub(crate) fn plugged(switch: &Arc<Switch>, number: usize, hostname: &str) -> Result<Self> {
         let mut host = Self::new()?;
         host.hostname = Some(hostname.to_owned());
@@ -97,14 +97,14 @@ impl Host {
         Ok(host)
     }
 
-    /// Gives the daemon further flags. Before the start they are to count for.
+    /// Adds daemon flags. They take effect at the next start.
     #[must_use]
     pub fn with_args(mut self, args: &[&str]) -> Self {
         self.args.extend(args.iter().map(|arg| (*arg).to_owned()));
         self
     }
 
-    /// The daemon logs no more than `info`: where there are many, all that `debug` tells would take their time.
+    /// Lowers the log level to `info`. Debug logging is too slow for tests with many daemons.
     #[must_use]
     pub fn with_short_log(mut self) -> Self {
         let level = "info,openraft=warn".to_owned();
@@ -119,15 +119,16 @@ impl Host {
         self
     }
 
-    /// From the next start on, the daemon is this program.
+    /// Sets the binary for the daemon's next start.
     pub fn set_binary(&mut self, binary: &Path) {
         binary.clone_into(&mut self.binary);
     }
 
-    /// Starts the daemon and waits until it answers and, in local mode, its node takes tasks.
+    /// Starts the daemon and waits until it responds. In local mode, also waits until the node
+    /// accepts tasks.
     #[track_caller]
     pub fn start(&mut self) {
-        assert!(self.daemon.is_none(), "the daemon runs already");
+        assert!(self.daemon.is_none(), "the daemon is already running");
         let log = File::options()
             .create(true)
             .append(true)
@@ -186,21 +187,21 @@ impl Host {
         args
     }
 
-    /// Ends the daemon with SIGKILL; what it started goes on.
+    /// Kills the daemon with SIGKILL. Its child processes keep running.
     #[track_caller]
     pub fn kill_daemon(&mut self) {
         let mut daemon = self.daemon.take().expect("the daemon runs");
         daemon.kill().expect("kill the daemon");
-        daemon.wait().expect("the daemon ended");
+        daemon.wait().expect("wait for the daemon");
     }
 
-    /// Ends the daemon with SIGTERM, as an upgrade does.
+    /// Stops the daemon with SIGTERM, as an upgrade does.
     #[track_caller]
     pub fn stop_daemon(&mut self) {
         let mut daemon = self.daemon.take().expect("the daemon runs");
         send(daemon.id(), Signal::SIGTERM);
         wait_for(
-            "the daemon to end",
+            "the daemon to exit",
             || daemon.try_wait().expect("waitable"),
             Option::is_some,
         );
@@ -237,13 +238,13 @@ impl Host {
             .args(args))
     }
 
-    /// The JSON that `shoal inspect`-like commands print.
+    /// Runs `shoal` and parses its output as JSON.
     #[track_caller]
     pub fn json(&self, args: &[&str]) -> Value {
         serde_json::from_str(&self.shoal(args)).expect("JSON")
     }
 
-    /// What the Engine API answers; fails the test when it refuses.
+    /// Sends an Engine API request and returns the response. Fails the test on an error status.
     #[track_caller]
     pub fn api(&self, method: &str, path: &str, body: Option<&Value>) -> Value {
         let mut curl = self.in_network("curl");
@@ -258,7 +259,7 @@ impl Host {
         serde_json::from_str(&answer).unwrap_or_default()
     }
 
-    /// Every task of a service that is remembered.
+    /// Returns all tasks of a service, including its task history.
     #[track_caller]
     pub fn tasks(&self, service: &str) -> Vec<Value> {
         // {"service":["…"]}
@@ -269,17 +270,17 @@ impl Host {
         }
     }
 
-    /// `program`, to be run with this host's network.
+    /// Returns a command that runs `program` in this host's network namespace.
     pub fn in_network(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
         self.network.command(program)
     }
 
-    /// GETs a URL from this host; the body, or why there is none.
+    /// Fetches a URL from this host, and returns the body or the error.
     pub fn get(&self, url: &str) -> Result<String, String> {
         self.network.get(url)
     }
 
-    /// The binary under test, to be run with this host's network and name.
+    /// Returns a command that runs the binary under test with this host's network and host name.
     fn with_hostname(&self) -> Command {
         let Some(hostname) = &self.hostname else {
             return self.in_network(&self.binary);
@@ -292,7 +293,7 @@ impl Host {
         command
     }
 
-    /// Pids of this host's tasks' first processes, by task name prefix.
+    /// Returns the PIDs of the main processes of a service's tasks.
     #[track_caller]
     pub fn task_pids(&self, service: &str) -> Vec<u32> {
         let ids = self.shoal(&[
@@ -345,8 +346,8 @@ impl Host {
         parents[0]
     }
 
-    /// Runs a service and takes it away again, so that what the daemon makes once and keeps (its own
-    /// cgroups, the ingress network's tables) is there, and an [`Inventory`] shows only what must go.
+    /// Runs and removes a service, so that the daemon creates its permanent cgroups and ingress
+    /// tables. Call it before taking an [`Inventory`], or they would look like leaks.
     pub fn warm_up(&self) {
         self.shoal(&[
             "service",
@@ -361,7 +362,7 @@ impl Host {
         self.wait_running("warm-up", 1);
         self.shoal(&["service", "rm", "warm-up"]);
         wait_for(
-            "the warm-up to be gone",
+            "the warm-up service to be removed",
             || {
                 (
                     self.shoal(&["ps", "--all", "--quiet"]),
@@ -387,7 +388,7 @@ impl Host {
         Inventory::take(self)
     }
 
-    /// The cgroups above those of the host's containers, one in each hierarchy that has one.
+    /// Returns the parent cgroup of the host's containers in each hierarchy.
     pub fn parent_cgroups(&self) -> Vec<PathBuf> {
         let instance =
             fs::read_to_string(format!("{}/instance", self.data_root())).unwrap_or_default();
@@ -407,11 +408,11 @@ impl Host {
             .collect()
     }
 
-    /// Waits until the host is as it was `before`.
+    /// Waits until the host's inventory matches `before`.
     #[track_caller]
     pub fn wait_clean(&self, before: &Inventory) {
         wait_for(
-            "nothing to be left",
+            "the host to have no leaks",
             || self.inventory().changes_since(before),
             Vec::is_empty,
         );
@@ -429,7 +430,7 @@ impl Host {
         format!("unix://{}", self.path("shoal.sock"))
     }
 
-    /// Where the daemon keeps what outlives a boot.
+    /// Returns the directory of the daemon's persistent data.
     pub fn data_root(&self) -> String {
         let disk = self.dir().join("disk");
         if disk.exists() {
@@ -456,7 +457,7 @@ impl Host {
         self.dir.path().join("daemon.log")
     }
 
-    /// Ends the daemon and takes away everything it made.
+    /// Stops the daemon and removes everything that it created.
     pub fn purge(&mut self) -> Result<()> {
         self.resume();
         self.restore_network()?;
@@ -494,20 +495,20 @@ impl Drop for Host {
         }
         let purged = self.purge();
         if thread::panicking() {
-            // The reason is known by now; a disk that stays is seen.
+            // The test has already failed, so ignore a further error.
             let _ = self.eject_disk();
             return;
         }
-        purged.expect("nothing of the host stays");
-        // Files of a process that was killed are open for a moment longer.
+        purged.expect("purge the host");
+        // A killed process keeps its files open for a moment.
         let eject = || self.eject_disk();
-        drop(wait_for("its disk to go", eject, Result::is_ok));
+        drop(wait_for("the disk to be unmounted", eject, Result::is_ok));
     }
 }
 
 /// The binary under test, which `cargo xtask test` builds beside the tests.
 pub fn binary() -> PathBuf {
-    let mut path = std::env::current_exe().expect("a test knows its path");
+    let mut path = std::env::current_exe().expect("find the test binary");
     path.pop();
     if path.ends_with("deps") {
         path.pop();
@@ -515,7 +516,7 @@ pub fn binary() -> PathBuf {
     path.push("shoal");
     assert!(
         path.exists(),
-        "{} is missing: run the tests by tests/run.sh",
+        "{} is missing: run the tests with tests/run.sh",
         path.display()
     );
     path

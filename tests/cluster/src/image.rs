@@ -1,4 +1,4 @@
-//! Images made on the spot: no test reaches a registry on the network.
+//! Creates images locally, so that no test needs an external registry.
 
 use std::{
     fs,
@@ -44,7 +44,8 @@ pub fn busybox_tar(directory: &Path) -> Result<PathBuf> {
     Ok(tar)
 }
 
-/// A root filesystem of nothing but `source`, a C program, as `/program`; as a tar file in `directory`.
+/// Creates a tar file in `directory` that contains only `/program`, compiled from the C file
+/// `source`.
 ///
 /// On a machine without a compiler, `SHOAL_TEST_PROGRAMS` names a directory with the compiled programs.
 pub fn program_tar(directory: &Path, source: &Path) -> Result<PathBuf> {
@@ -90,7 +91,7 @@ pub fn debian_tar(name: &str) -> Result<PathBuf> {
     Ok(tar)
 }
 
-/// The same as `docker save` would write it: one layer, named `name`.
+/// Creates a busybox image called `name`, in the format of `docker save`.
 pub fn docker_archive(directory: &Path, name: &str) -> Result<PathBuf> {
     let layer = busybox_tar(directory)?;
     let digest = Command::new("sha256sum").arg(&layer).output()?;

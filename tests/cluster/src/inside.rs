@@ -1,4 +1,4 @@
-//! What a task's container sees.
+//! Runs commands in a task's container.
 
 use std::{
     collections::BTreeSet,
@@ -8,7 +8,8 @@ use std::{
 
 use crate::TaskLine;
 
-/// A command in the container of a task, with its network, its files and its resolver; what it prints.
+/// Runs a command with the network, files and resolver of a task's container, and returns its
+/// output.
 pub fn inside(task: &TaskLine, words: &[&str]) -> String {
     let output = Command::new("nsenter")
         .args([
@@ -24,7 +25,7 @@ pub fn inside(task: &TaskLine, words: &[&str]) -> String {
         .stdin(Stdio::null())
         .output()
         .expect("run nsenter");
-    // What went wrong is part of what was seen.
+    // Include errors, so that a failed assertion shows them.
     let [stdout, stderr] =
         [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned());
     stdout + &stderr
@@ -32,7 +33,7 @@ pub fn inside(task: &TaskLine, words: &[&str]) -> String {
 
 /// GETs a URL with the network and the resolver of a task's container; `arguments` go to curl.
 pub fn fetch(task: &TaskLine, url: &str, arguments: &str) -> String {
-    let resolver = tempfile::NamedTempFile::new().expect("a file");
+    let resolver = tempfile::NamedTempFile::new().expect("create a temporary file");
     let theirs = format!("/proc/{}/root/etc/resolv.conf", task.pid);
     fs::copy(theirs, resolver.path()).expect("the container's resolver");
     let script = format!(
@@ -48,10 +49,10 @@ pub fn fetch(task: &TaskLine, url: &str, arguments: &str) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// What a name resolves to in a task's container of busybox.
+/// Resolves a name in a task's container, which must contain busybox.
 pub fn addresses(task: &TaskLine, name: &str) -> BTreeSet<String> {
     let text = inside(task, &["/bin/nslookup", "-type=a", name]);
-    // After the line of the name come its addresses; before it, the server's.
+    // The address before the `Name:` line is that of the DNS server.
     text.lines()
         .skip_while(|line| !line.starts_with("Name:"))
         .filter_map(|line| line.strip_prefix("Address"))
@@ -60,7 +61,7 @@ pub fn addresses(task: &TaskLine, name: &str) -> BTreeSet<String> {
         .collect()
 }
 
-/// The value of `key: ` in what shoal/hello answers.
+/// Returns the value of `key` in a response from `shoal/hello`.
 pub fn field<'a>(answer: &'a str, key: &str) -> Option<&'a str> {
     let lines = answer.lines();
     lines

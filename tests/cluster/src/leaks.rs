@@ -1,4 +1,4 @@
-//! What a daemon has made in the kernel and on disk, to be compared before and after.
+//! Detects leaks by comparing a daemon's kernel objects and files before and after a test.
 
 use std::{collections::BTreeSet, fs, path::Path, process::Command};
 
@@ -14,8 +14,8 @@ const KEPT: [&str; 7] = [
     "run/engine/runs",
 ];
 
-/// Everything of one host that must not be left over, each thing as a line of text. Sandboxes that wait for a container are
-/// no more left over than the supervisor is. Nor is the DNS resolver, which exits by itself, but the containers that it serves are.
+/// The resources of a host that could leak, each as a line of text. The supervisor, prepared
+/// sandboxes and the DNS resolver are not leaks, but a container that the resolver still serves is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Inventory {
     pub processes: BTreeSet<String>,
@@ -24,13 +24,13 @@ pub struct Inventory {
     pub links: BTreeSet<String>,
     pub rules: BTreeSet<String>,
     pub files: BTreeSet<String>,
-    /// Another release has its own idea of the rules that a node always has.
+    /// The release has changed, so the node's base firewall rules may differ.
     pub other_release: bool,
 }
 
 impl Inventory {
-    /// What is here and was not there `before`, and what has gone since; empty when nothing leaked.
-    /// Processes count by name: a daemon and its supervisor may have been replaced.
+    /// Lists the resources that were added or removed since `before`. Processes are compared by
+    /// name, because the daemon and the supervisor may have restarted.
     pub fn changes_since(&self, before: &Self) -> Vec<String> {
         let kinds = [
             ("mount", &before.mounts, &self.mounts),
@@ -67,7 +67,7 @@ impl Inventory {
         let mut cgroups = cgroups(host);
         let mut processes = own_processes(&dir, &cgroups);
         let mut files = files(&host.dir().join("run"));
-        // Those made meanwhile, too.
+        // Include sandboxes that were created in the meantime.
         waiting.extend(sandboxes(host));
         let waits = |path: &String| waiting.iter().any(|name| path.contains(name.as_str()));
         let inside: BTreeSet<String> = cgroups
@@ -78,7 +78,7 @@ impl Inventory {
             .collect();
         processes.retain(|process| !inside.contains(process));
         cgroups.retain(|path| !waits(path));
-        // The daemon keeps these until it is purged; one of an earlier release may not have made them yet.
+        // The daemon keeps these files until a purge. An earlier release may not have created them.
         let is_kept = |path: &String| KEPT.iter().any(|name| path.ends_with(name));
         files.retain(|path| !waits(path) && !is_kept(path) && !path.contains("/run/dns"));
         let served = host.dns_clients().into_iter();
@@ -95,7 +95,7 @@ impl Inventory {
             links: command(host, "ip", &["-o", "link"])
                 .lines()
                 .filter_map(|line| line.split(": ").nth(1))
-                // After it comes the number of its other end, which is another one after a boot.
+                // The suffix is the index of the peer interface, which changes after a reboot.
                 .filter_map(|name| name.split('@').next().map(str::to_owned))
                 .filter(|name| !is_proxy_link(name))
                 .collect(),
@@ -107,7 +107,7 @@ impl Inventory {
     }
 }
 
-/// All but the interfaces that are kept apart since there were containers: they are until the daemon is purged.
+/// Returns the firewall rules, except the set of isolated interfaces, which stays until a purge.
 fn rules(text: &str) -> BTreeSet<String> {
     let mut is_kept = false;
     let is_told = |line: &&str| {
@@ -146,7 +146,7 @@ fn members(cgroup: &str) -> Vec<u32> {
     pids.lines().filter_map(|pid| pid.parse().ok()).collect()
 }
 
-/// The names of sandboxes that wait for a container: of their bundles and cgroups.
+/// Returns the names of the prepared sandboxes. Their bundles and cgroups have the same names.
 fn sandboxes(host: &Host) -> BTreeSet<String> {
     let entries = fs::read_dir(host.dir().join("run").join("warm"));
     let entries = entries.into_iter().flatten().flatten();
@@ -165,7 +165,7 @@ fn cgroups(host: &Host) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     for parent in host.parent_cgroups() {
         collect_directories(&parent, &mut found);
-        // The daemon's own, which it keeps.
+        // The daemon keeps the parent cgroup.
         found.remove(parent.to_string_lossy().as_ref());
     }
     found

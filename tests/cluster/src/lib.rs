@@ -1,10 +1,10 @@
 //! The harness of the end-to-end tests: real binaries, each daemon in a network namespace of its own,
 //! driven by `shoal` and by the docker CLI.
 //!
-//! A [`Host`] is a machine as far as a daemon can tell: its own network, data directories and cgroups.
-//! A [`Cluster`] is several of them on one switch, whose cables and power can be cut.
-//! Dropping it ends everything it started, by pid, and takes its directories away; when the test is
-//! failing, the daemon's log stays and its path is printed.
+//! A [`Host`] simulates a machine, with its own network, data directories and cgroups. A
+//! [`Cluster`] connects several hosts to a switch, and can cut their network and power. Dropping
+//! either one stops its processes and removes its directories. If the test is failing, the daemon's
+//! log is kept and its path is printed.
 #![expect(
     clippy::print_stderr,
     reason = "a failing test says where its logs are"

@@ -1,10 +1,10 @@
-//! Command lines of docker and of shoal, as they are typed.
+//! Runs `docker` and `shoal` with their arguments given as one string.
 
 use serde_json::Value;
 
 use crate::{Host, Output, docker_archive, wait_for};
 
-/// The words of `line`; a `{{template}}` is one.
+/// Splits `line` into arguments. A `{{template}}` stays in one argument.
 fn words(line: &str) -> Vec<&str> {
     let mut depth = 0_i32;
     let split = line.split(|c: char| {
@@ -20,30 +20,30 @@ pub fn docker(host: &Host, line: &str) -> String {
     host.docker(&words(line))
 }
 
-/// The same for a line that may fail.
+/// Like [`docker`], but the command may fail.
 pub fn try_docker(host: &Host, line: &str) -> Output {
     host.try_docker(&words(line))
 }
 
-/// What docker prints, as JSON.
+/// Runs `docker` and parses its output as JSON.
 #[track_caller]
 pub fn docker_json(host: &Host, line: &str) -> Value {
     serde_json::from_str(&docker(host, line)).expect("JSON")
 }
 
-/// Docker and shoal print the same for `line`. Times are relative to now: the second may turn in between.
+/// Asserts that `docker` and `shoal` print the same output for `line`.
 #[track_caller]
 pub fn same(host: &Host, line: &str) {
     let words = words(line);
     wait_for(
         &format!("docker and shoal to agree on {line:?}"),
-        // Both say how long ago things were, and a busy machine takes its time between them.
+        // Relative times such as "2 seconds ago" may change between the commands.
         || (host.shoal(&words), host.docker(&words), host.shoal(&words)),
         |(before, docker, after)| !docker.is_empty() && (docker == before || docker == after),
     );
 }
 
-/// Each of `wanted` is in `text`.
+/// Asserts that `text` contains every string in `wanted`.
 #[track_caller]
 pub fn contains_all(text: &str, wanted: &[&str]) {
     for part in wanted {
@@ -51,22 +51,22 @@ pub fn contains_all(text: &str, wanted: &[&str]) {
     }
 }
 
-/// The command failed and said `message`.
+/// Asserts that the command failed with `message`.
 #[track_caller]
 pub fn refused(output: &Output, message: &str) {
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     assert!(output.stderr.contains(message), "{}", output.stderr);
 }
 
-/// Gives the host the image `busybox:1`.
+/// Loads the image `busybox:1`.
 #[track_caller]
 pub fn load_busybox(host: &Host) {
-    let tar = docker_archive(host.dir(), "busybox:1").expect("an archive");
+    let tar = docker_archive(host.dir(), "busybox:1").expect("create the archive");
     let loaded = docker(host, &format!("load --input {}", tar.display()));
     assert_eq!(loaded, "Loaded image: busybox:1\n");
 }
 
-/// Creates a service of busybox that runs `script`. It waits until the service has converged.
+/// Creates a busybox service that runs `script`, and waits for it to converge.
 #[track_caller]
 pub fn create(host: &Host, options: &str, script: &str) -> Output {
     let mut words = vec!["service", "create", "--update-monitor", "600ms"];
@@ -85,7 +85,7 @@ pub fn shoal(host: &Host, line: &str) -> String {
     host.shoal(&words(line))
 }
 
-/// `shoal` with the words of `line`, which may fail.
+/// Like [`shoal`], but the command may fail.
 pub fn try_shoal(host: &Host, line: &str) -> Output {
     host.try_shoal(&words(line))
 }

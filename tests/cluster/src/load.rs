@@ -1,4 +1,4 @@
-//! Requests that go on while something happens, every one of which must be answered.
+//! Sends continuous requests during a test, and records those that fail.
 
 use std::{
     fs::File,
@@ -16,10 +16,10 @@ use nix::sched::{CloneFlags, setns};
 
 use crate::{DEADLINE, Network};
 
-/// An answer takes no longer, nor does a connection that is not waited for.
+/// The default timeout for connecting and for reading a response.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What came of the requests.
+/// The results of the requests.
 #[derive(Debug)]
 pub struct Answers {
     pub answered: u64,
@@ -27,7 +27,7 @@ pub struct Answers {
 }
 
 impl Answers {
-    /// The failures of requests that had a connection: there was somebody who could have answered.
+    /// Counts the requests that failed after their connection was established.
     pub fn cut_off(&self) -> usize {
         let cut_off = |failure: &&String| !failure.starts_with(NO_CONNECTION);
         self.failures.iter().filter(cut_off).count()
@@ -37,9 +37,9 @@ impl Answers {
 /// How requests are sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Connections {
-    /// Each request has a connection of its own.
+    /// Each request opens a new connection.
     New,
-    /// One connection serves until the server says that it closes it.
+    /// A connection is reused until the server announces that it will close it.
     Kept,
 }
 
@@ -72,11 +72,11 @@ impl Request {
     }
 }
 
-/// How a request failed that never had a connection.
+/// The prefix of the error for a request that failed to connect.
 const NO_CONNECTION: &str = "connect: ";
 
 impl Load {
-    /// Requests from a host or client, each on a new connection.
+    /// Sends requests from a host or client, each on a new connection.
     pub fn start(from: &impl AsRef<Network>, to: SocketAddr) -> Self {
         Self::from_network(from, to, Connections::New)
     }
@@ -89,7 +89,7 @@ impl Load {
         Self::run(netns(from), Request::hello(to, connections))
     }
 
-    /// Requests from a host or client that waits for a connection for as long as it takes, and tries on.
+    /// Sends requests from a host or client, with a long connect timeout.
     pub fn patient(from: &impl AsRef<Network>, to: SocketAddr, connections: Connections) -> Self {
         let request = Request {
             connect_timeout: DEADLINE,
@@ -114,9 +114,9 @@ impl Load {
         Self::run(netns(from), request)
     }
 
-    /// Requests from the network of the container with this process.
+    /// Sends requests from the network namespace of the process `pid`.
     pub fn from_container(pid: u32, to: SocketAddr, connections: Connections) -> Self {
-        let netns = File::open(format!("/proc/{pid}/ns/net")).expect("a network");
+        let netns = File::open(format!("/proc/{pid}/ns/net")).expect("open the namespace");
         Self::run(netns, Request::hello(to, connections))
     }
 
@@ -135,7 +135,7 @@ impl Load {
                     }
                     Err(error) => failures.push(error),
                 }
-                // A bounded rate: the machine does other things, too.
+                // Limit the rate, to leave CPU time for the daemons.
                 thread::sleep(Duration::from_millis(2));
             }
             failures
@@ -182,7 +182,7 @@ impl Network {
 
 pub(crate) fn netns(of: &impl AsRef<Network>) -> File {
     let name = of.as_ref().name();
-    File::open(format!("/run/netns/{name}")).expect("a network")
+    File::open(format!("/run/netns/{name}")).expect("open the namespace")
 }
 
 /// Sends one request, over the `kept` connection if there is one that is still open.
@@ -223,7 +223,7 @@ fn connect(request: &Request) -> Result<TcpStream, String> {
     Ok(stream)
 }
 
-/// Whether the server has closed a connection on which nothing was asked.
+/// Returns whether the server has closed an idle connection.
 fn has_ended(stream: &TcpStream) -> bool {
     let looked = stream.set_nonblocking(true).and_then(|()| {
         let seen = stream.peek(&mut [0]);
@@ -233,7 +233,7 @@ fn has_ended(stream: &TcpStream) -> bool {
     !matches!(looked, Err(error) if error.kind() == ErrorKind::WouldBlock)
 }
 
-/// The whole answer: as long as its head says, or up to the end of the connection.
+/// Reads a response up to its declared length, or until the connection closes.
 fn receive(stream: &mut TcpStream) -> Result<String, String> {
     let mut answer = Vec::new();
     let mut buffer = [0; 4096];
@@ -251,7 +251,7 @@ fn receive(stream: &mut TcpStream) -> Result<String, String> {
     }
 }
 
-/// Bytes of an answer whose head is all there and says so.
+/// Returns the response's total length, if its head is complete and declares one.
 fn length(answer: &str) -> Option<usize> {
     let (head, _) = answer.split_once("\r\n\r\n")?;
     let body: usize = head.lines().find_map(|line| {

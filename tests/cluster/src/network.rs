@@ -18,19 +18,19 @@ use crate::command::{ok, run};
 
 static COUNT: AtomicU32 = AtomicU32::new(0);
 
-/// The hosts' network: `SUBNET.1` is the first host, `SUBNET.254` the router. Every switch is in a
-/// namespace of its own, so all of them use the same.
+/// The hosts' subnet: `SUBNET.1` is the first host, and `SUBNET.254` is the router. Each switch has
+/// its own namespace, so all tests can use the same subnet.
 const SUBNET: [u8; 3] = [10, 200, 7];
-/// Where the client is: another network, so that hosts answer it by way of the router.
+/// The client is in another subnet, so that replies to it pass through the router.
 const CLIENT_ROUTER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 const CLIENT: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 10);
-/// The same in IPv6: the first half of the hosts' addresses, and of the client's.
+/// The IPv6 /64 prefixes of the hosts and of the client.
 const SUBNET6: [u16; 4] = [0x2001, 0xdb8, 7, 0];
 const CLIENT_SUBNET6: [u16; 4] = [0x2001, 0xdb8, 12, 0];
-/// Smaller than a veth's, as most clouds' networks are.
+/// Smaller than the default of a veth, as in most cloud networks.
 const MTU: &str = "1450";
 
-/// The address of the host with this number, from 0.
+/// Returns the address of a host. Numbers start at 0.
 pub(crate) fn host_address(number: usize) -> Ipv4Addr {
     let [a, b, c] = SUBNET;
     let last = u8::try_from(number + 1).expect("fewer than 250 hosts");
@@ -42,14 +42,14 @@ fn router() -> Ipv4Addr {
     Ipv4Addr::new(a, b, c, 254)
 }
 
-/// The IPv6 address that a machine with this address has as well.
+/// Returns the IPv6 address of the machine with this IPv4 address.
 pub(crate) fn with_v6(addr: Ipv4Addr) -> Ipv6Addr {
     let of_hosts = addr.octets()[..3] == SUBNET;
     let [a, b, c, d] = if of_hosts { SUBNET6 } else { CLIENT_SUBNET6 };
     Ipv6Addr::new(a, b, c, d, 0, 0, 0, addr.octets()[3].into())
 }
 
-/// A network namespace with a name; it goes when this is dropped.
+/// A named network namespace, which is deleted on drop.
 #[derive(Debug)]
 pub struct Network {
     name: String,
@@ -59,7 +59,7 @@ impl Network {
     pub(crate) fn new() -> Result<Self> {
         ensure!(
             geteuid().is_root(),
-            "these tests make namespaces: run them as root, by tests/run.sh"
+            "these tests create namespaces: run them as root with tests/run.sh"
         );
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
         let network = Self {
@@ -69,7 +69,7 @@ impl Network {
         Ok(network)
     }
 
-    /// Makes the namespace again after [`Network::remove`].
+    /// Creates the namespace. It can be called again after [`Network::remove`].
     pub(crate) fn create(&self) -> Result<()> {
         ok(Command::new("ip").args(["netns", "add", &self.name]))?;
         ok(self.command("ip").args(["link", "set", "lo", "up"]))
@@ -90,12 +90,12 @@ impl Network {
         &self.name
     }
 
-    /// `program`, to be run in this network.
+    /// Returns a command that runs `program` in this namespace.
     pub fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
         inside(&self.name, program)
     }
 
-    /// GETs a URL from here; the body, or why there is none.
+    /// Fetches a URL from this namespace, and returns the body or the error.
     pub fn get(&self, url: &str) -> Result<String, String> {
         let output = run(self
             .command("curl")
@@ -108,7 +108,7 @@ impl Network {
     }
 }
 
-/// `program`, to be run in a network namespace.
+/// Returns a command that runs `program` in a network namespace.
 pub(crate) fn inside(netns: &str, program: impl AsRef<std::ffi::OsStr>) -> Command {
     let mut command = Command::new("nsenter");
     command
@@ -128,17 +128,17 @@ impl Drop for Network {
     fn drop(&mut self) {
         let removed = self.remove();
         if !std::thread::panicking() {
-            removed.expect("the network namespace goes");
+            removed.expect("remove the network namespace");
         }
     }
 }
 
-/// What happens to frames from one host to another.
+/// Packet loss from one host to another.
 #[derive(Debug, Clone, Copy)]
 struct Fault {
     from: usize,
     to: usize,
-    /// Of a hundred frames, how many are dropped.
+    /// The percentage of frames to drop.
     percent: u8,
 }
 
@@ -159,7 +159,7 @@ impl Switch {
         let router6 = with_v6(router());
         ip(&format!("address add {router6}/64 dev hosts nodad"))?;
         ip(&format!("link set hosts up mtu {MTU}"))?;
-        // There is nothing beyond, and a question to a name server there is refused at once.
+        // There is no upstream network. This route makes external DNS queries fail at once.
         ip("route add prohibit default")?;
         ok(network.command("sysctl").args([
             "-qw",
@@ -188,8 +188,7 @@ impl Switch {
         connect(host, host_address(number), router())
     }
 
-    /// Takes a host's port away, with its end in the host: nothing more comes from there, not even
-    /// the end of its connections.
+    /// Deletes a host's link, so that its peers do not even see its connections close.
     pub(crate) fn unplug(&self, number: usize) -> Result<()> {
         let port = port(number);
         if run(self.network.command("ip").args(["link", "show", &port]))
@@ -225,7 +224,7 @@ impl Switch {
         Ok(client)
     }
 
-    /// Gives a host another address, and the same ways to everywhere else.
+    /// Changes a host's address and restores its routes.
     pub(crate) fn renumber(host: &Network, addr: Ipv4Addr) -> Result<()> {
         ok(host
             .command("ip")
@@ -233,7 +232,7 @@ impl Switch {
         connect(host, addr, router())
     }
 
-    /// Leads all of a host's traffic over the router, which has a way to it for packets of `mtu` bytes.
+    /// Sends all of a host's traffic through the router, on a path with this MTU.
     pub(crate) fn narrow(
         &self,
         number: usize,
@@ -242,7 +241,7 @@ impl Switch {
         mtu: u16,
     ) -> Result<()> {
         let ip = |network: &Network, words: &str| ok(network.command("ip").args(words.split(' ')));
-        // Or the router would tell them of the shorter way.
+        // ICMP redirects would let the hosts bypass the router.
         for interface in ["all", "hosts"] {
             let redirects = format!("net.ipv4.conf.{interface}.send_redirects=0");
             ok(self.network.command("sysctl").args(["-qw", &redirects]))?;
@@ -262,8 +261,8 @@ impl Switch {
         ip(host, &format!("link set eth0 mtu {mtu}"))
     }
 
-    /// Makes the way of a host that [`Switch::narrow`] has led over the router narrower, without its interface
-    /// showing it, and has the router pass on no pieces of packets, as many firewalls do.
+    /// Lowers the MTU of the path from [`Switch::narrow`] without changing the host's interface.
+    /// The router also drops fragments, as many firewalls do.
     pub(crate) fn narrow_unseen(
         &self,
         number: usize,
@@ -289,7 +288,7 @@ impl Switch {
         CLIENT
     }
 
-    /// From now on, of a hundred frames from each of `from` to each of `to`, `percent` are dropped.
+    /// Drops `percent` percent of the frames from the hosts in `from` to those in `to`.
     pub(crate) fn drop_frames(&self, percent: u8, from: &[usize], to: &[usize]) -> Result<()> {
         let mut faults = self.faults.lock().unwrap_or_else(PoisonError::into_inner);
         for from in from {
@@ -310,8 +309,8 @@ impl Switch {
         self.apply(&faults)
     }
 
-    /// One transaction: at no time do frames pass that should not. What the bridge itself sends, which
-    /// is what comes from clients, is left alone.
+    /// Replaces the rules in one transaction, so that no blocked frame slips through. Traffic from
+    /// clients is not affected.
     fn apply(&self, faults: &[Fault]) -> Result<()> {
         let mut rules = String::from(
             "add table bridge faults\n\
@@ -333,7 +332,7 @@ impl Switch {
         let mut nft = nft.args(["-f", "-"]).stdin(Stdio::piped()).spawn()?;
         nft.stdin
             .take()
-            .context("it has an input")?
+            .context("open nft's stdin")?
             .write_all(rules.as_bytes())?;
         ensure!(nft.wait()?.success(), "nft refused:\n{rules}");
         Ok(())
@@ -344,7 +343,7 @@ fn port(number: usize) -> String {
     format!("port{number}")
 }
 
-/// Gives a machine its addresses and the ways to everywhere else.
+/// Configures a machine's addresses and default routes.
 fn connect(network: &Network, address: Ipv4Addr, router: Ipv4Addr) -> Result<()> {
     let ip = |words: &str| ok(network.command("ip").args(words.split(' ')));
     ip(&format!("address add {address}/24 dev eth0"))?;

@@ -7,7 +7,7 @@ use nix::{
     unistd::Pid,
 };
 
-/// Pids of the processes whose command line `wanted` picks.
+/// Returns the PIDs of the processes whose command line satisfies `wanted`.
 pub(crate) fn processes(wanted: impl Fn(&[String]) -> bool) -> Vec<u32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     entries
@@ -23,7 +23,7 @@ pub(crate) fn processes(wanted: impl Fn(&[String]) -> bool) -> Vec<u32> {
         .collect()
 }
 
-/// The fourth field of `proc_pid_stat`(5); the second, in parentheses, may hold anything.
+/// Returns the parent's PID, which is the fourth field in `proc_pid_stat`(5).
 pub(crate) fn parent_of(pid: u32) -> u32 {
     stat_fields(pid)
         .get(1)
@@ -31,14 +31,14 @@ pub(crate) fn parent_of(pid: u32) -> u32 {
         .unwrap_or(0)
 }
 
-/// Whether there is such a process, and it is no zombie.
+/// Returns whether the process exists and is not a zombie.
 pub fn is_alive(pid: u32) -> bool {
     stat_fields(pid)
         .first()
         .is_some_and(|state| !["Z", "X"].contains(&state.as_str()))
 }
 
-/// When the process was started, in clock ticks since boot: with its pid it names a process for good.
+/// Returns the start time in clock ticks since boot. It distinguishes processes that reuse a PID.
 pub fn start_time(pid: u32) -> Option<u64> {
     stat_fields(pid).get(19)?.parse().ok()
 }
@@ -49,7 +49,7 @@ fn stat_fields(pid: u32) -> Vec<String> {
     after_name.split_whitespace().map(str::to_owned).collect()
 }
 
-/// Sends a signal; one to a process that has gone is no error.
+/// Sends a signal. Does nothing if the process has exited.
 pub fn send(pid: u32, signal: Signal) {
     if let Ok(pid) = i32::try_from(pid)
         && pid > 0

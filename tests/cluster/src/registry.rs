@@ -11,14 +11,14 @@ use serde_json::{Value, json};
 
 use crate::{Host, docker_archive, network::inside, process::send, wait_for};
 
-/// Where it listens.
+/// The registry's address.
 pub const REGISTRY: &str = "127.0.0.1:5000";
-/// `diver:open sesame`, and bcrypt(3)'s hash of the password.
+/// The user name and password that the registry accepts.
 const CREDENTIALS: &str = "diver:open sesame";
 const MANIFEST: &str = "Content-Type: application/vnd.oci.image.manifest.v1+json";
 const HTPASSWD: &str = "diver:$2b$05$abcdefghijklmnopqrstuupx2xBUC4954936wVIjyyPHmUBFu0wCW\n";
 
-/// A registry in a host's network; ended when dropped.
+/// A registry in a host's network namespace. It stops on drop.
 #[derive(Debug)]
 pub struct Registry {
     netns: String,
@@ -28,7 +28,7 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// Starts one; with `auth`, it wants the password of `diver`.
+    /// Starts the registry. With `auth`, it requires a login as `diver`.
     #[track_caller]
     pub fn start(host: &Host, auth: bool) -> Self {
         let mut config = json!({
@@ -38,13 +38,12 @@ impl Registry {
             "http": { "addr": REGISTRY },
         });
         if auth {
-            fs::write(host.path("htpasswd"), HTPASSWD).expect("the registry's files and answers");
+            fs::write(host.path("htpasswd"), HTPASSWD).expect("access the test registry");
             config["auth"] =
                 json!({ "htpasswd": { "realm": "reef", "path": host.path("htpasswd") } });
         }
-        // YAML takes JSON.
-        fs::write(host.path("registry.yml"), config.to_string())
-            .expect("the registry's files and answers");
+        // JSON is valid YAML.
+        fs::write(host.path("registry.yml"), config.to_string()).expect("access the test registry");
         let mut command = host.in_network("docker-registry");
         command
             .args(["serve", &host.path("registry.yml")])
@@ -53,7 +52,7 @@ impl Registry {
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
-            .expect("the registry's files and answers");
+            .expect("access the test registry");
         let registry = Self {
             netns: host.netns().to_owned(),
             dir: host.dir().to_owned(),
@@ -94,28 +93,28 @@ impl Registry {
         command
             .args(args)
             .output()
-            .expect("the registry's files and answers")
+            .expect("access the test registry")
     }
 
     #[track_caller]
     fn send(&self, args: &[&str]) -> String {
         let output = self.curl(args);
         assert!(output.status.success(), "{output:?}");
-        String::from_utf8(output.stdout).expect("the registry's files and answers")
+        String::from_utf8(output.stdout).expect("access the test registry")
     }
 
-    /// Uploads a blob; its descriptor.
+    /// Uploads a blob and returns its descriptor.
     fn push_blob(&self, repository: &str, kind: &str, file: &str) -> Value {
         let sum = Command::new("sha256sum")
             .arg(file)
             .output()
-            .expect("the registry's files and answers");
-        let sum = String::from_utf8(sum.stdout).expect("the registry's files and answers");
+            .expect("access the test registry");
+        let sum = String::from_utf8(sum.stdout).expect("access the test registry");
         let digest = format!(
             "sha256:{}",
             sum.split_whitespace()
                 .next()
-                .expect("the registry's files and answers")
+                .expect("access the test registry")
         );
         let begin = Self::url(&format!("{repository}/blobs/uploads/"));
         let location = self.send(&[
@@ -141,20 +140,20 @@ impl Registry {
             &format!("@{file}"),
             &put,
         ]);
-        json!({ "mediaType": kind, "digest": digest, "size": fs::metadata(file).expect("the registry's files and answers").len() })
+        json!({ "mediaType": kind, "digest": digest, "size": fs::metadata(file).expect("access the test registry").len() })
     }
 
-    /// Pushes a busybox whose `VERSION` is the tag; the digest of its manifest.
+    /// Pushes a busybox image with `VERSION` set to the tag, and returns the manifest's digest.
     #[track_caller]
     pub fn push(&self, repository: &str, tag: &str) -> String {
-        docker_archive(&self.dir, "made:here").expect("the registry's files and answers");
+        docker_archive(&self.dir, "made:here").expect("access the test registry");
         self.push_layer(repository, tag, "tar", "layer.tar")
     }
 
-    /// The same, its layer packed with zstd.
+    /// Like [`Self::push`], but compresses the layer with zstd.
     #[track_caller]
     pub fn push_zstd(&self, repository: &str, tag: &str) -> String {
-        docker_archive(&self.dir, "made:here").expect("the registry's files and answers");
+        docker_archive(&self.dir, "made:here").expect("access the test registry");
         let packed = Command::new("zstd")
             .args(["-qf", &self.path("save/layer.tar")])
             .status()
@@ -166,12 +165,11 @@ impl Registry {
     fn push_layer(&self, repository: &str, tag: &str, packed: &str, layer: &str) -> String {
         let saved = |name: &str| self.path(&format!("save/{name}"));
         let mut config: Value = serde_json::from_slice(
-            &fs::read(saved("config.json")).expect("the registry's files and answers"),
+            &fs::read(saved("config.json")).expect("access the test registry"),
         )
-        .expect("the registry's files and answers");
+        .expect("access the test registry");
         config["config"]["Env"] = json!(["PATH=/bin", format!("VERSION={tag}")]);
-        fs::write(saved("config.json"), config.to_string())
-            .expect("the registry's files and answers");
+        fs::write(saved("config.json"), config.to_string()).expect("access the test registry");
         let kind = |of: &str| format!("application/vnd.oci.image.{of}");
         let manifest = json!({
             "schemaVersion": 2,
@@ -179,8 +177,7 @@ impl Registry {
             "config": self.push_blob(repository, &kind("config.v1+json"), &saved("config.json")),
             "layers": [self.push_blob(repository, &kind(&format!("layer.v1.{packed}")), &saved(layer))],
         });
-        fs::write(saved("pushed.json"), manifest.to_string())
-            .expect("the registry's files and answers");
+        fs::write(saved("pushed.json"), manifest.to_string()).expect("access the test registry");
         self.put_manifest(repository, tag)
     }
 
@@ -201,7 +198,8 @@ impl Registry {
         self.put_manifest(repository, "latest");
     }
 
-    /// The image that was pushed last, of manifest `digest`, as an archive with an OCI layout; its path.
+    /// Writes the last pushed image as an OCI archive, and returns its path. `digest` is the
+    /// manifest's digest.
     #[track_caller]
     pub fn oci_archive(&self, digest: &str, name: &str) -> String {
         const WHY: &str = "the archive's files";
@@ -237,7 +235,7 @@ impl Registry {
         archive
     }
 
-    /// Gives the image that was pushed last the name `tag`; the digest of its manifest.
+    /// Tags the last pushed image, and returns the manifest's digest.
     #[track_caller]
     pub fn put_manifest(&self, repository: &str, tag: &str) -> String {
         let body = format!("@{}", self.path("save/pushed.json"));

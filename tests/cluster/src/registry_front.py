@@ -1,8 +1,8 @@
-"""What a guarded registry has in front of it: a server of tokens (distribution `docs/spec/auth/token.md`), and a wire that
-breaks once in the middle of an answer and passes everything on.
+"""A token server (distribution's `docs/spec/auth/token.md`) and a proxy for a private registry.
+The proxy drops one connection in the middle of a response.
 
-Arguments: the address to listen at, and a directory with `ca.crt`, `server.crt` and `server.key`. There `passed` comes to say
-how often the wire broke, and how many bytes of answers have passed it."""
+Arguments: the listen address, and a directory with `ca.crt`, `server.crt` and `server.key`. The
+file `passed` there records the numbers of dropped connections and of forwarded response bytes."""
 
 import base64
 import http.server

@@ -1,4 +1,4 @@
-//! Commands of a page of documentation, run on hosts as an operator would.
+//! Runs the commands of a manual page on test hosts.
 
 use std::{
     fs,
@@ -74,7 +74,7 @@ impl Runbook {
     ///
     /// # Panics
     ///
-    /// Unless there is exactly one.
+    /// Panics unless exactly one block matches.
     #[track_caller]
     pub fn block(&self, heading: &str, place: &str) -> &str {
         let wanted: Vec<&Block> = self
@@ -89,24 +89,24 @@ impl Runbook {
             })
             .collect();
         let [block] = wanted[..] else {
-            panic!("not one block of {heading:?} for {place:?}: {wanted:#?}");
+            panic!("expected one block in {heading:?} for {place:?}: {wanted:#?}");
         };
         &block.script
     }
 }
 
-/// A host as its operator sees it: `shoal` and `systemctl` on the path, the daemon's directories where
-/// the package puts them. All of it is in a mount namespace of the command alone.
+/// Simulates an installed host: `shoal` and `systemctl` are on the `PATH`, and the daemon's
+/// directories have their default paths. Each command gets a private mount namespace for this.
 impl Host {
-    /// Runs a script on this host, with these variables; `systemctl start|stop|restart shoal` is done by
-    /// the test. Its working directory is [`Host::desk`].
+    /// Runs a script in [`Host::desk`] with these environment variables. The harness emulates
+    /// `systemctl start|stop|restart shoal`.
     #[track_caller]
     pub fn operate(&mut self, script: &str, variables: &[(&str, &str)]) -> String {
         let output = self.try_operate(script, variables).expect("run a script");
         output.success(script)
     }
 
-    /// Where the operator of this host keeps files.
+    /// Returns the working directory of the operator's scripts.
     pub fn desk(&self) -> PathBuf {
         self.dir().join("desk")
     }
@@ -148,7 +148,7 @@ impl Host {
                         self.stop_daemon();
                         self.start();
                     }
-                    other => panic!("systemctl {other} is not known here"),
+                    other => panic!("the harness does not emulate systemctl {other}"),
                 }
                 fs::remove_file(&asked)?;
             }
@@ -165,8 +165,8 @@ impl Host {
         })
     }
 
-    /// Puts the program under test where an installation has it, once, and has the daemon run from there
-    /// at its next start.
+    /// Installs the binary under test on this host, if needed. The daemon uses that copy from its
+    /// next start.
     fn installed(&mut self) -> Result<PathBuf> {
         let bin = self.dir().join("bin-of-shoal");
         if !bin.exists() {
@@ -189,7 +189,7 @@ impl Host {
     }
 }
 
-/// Another build of the program under test, as far as anybody can tell: the same, with a byte more.
+/// Simulates a different build by appending a byte to a copy of the binary under test.
 pub fn another_build(into: &Path) -> Result<PathBuf> {
     let path = into.join("shoal");
     let mut program = fs::read(crate::host::binary())?;

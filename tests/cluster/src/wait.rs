@@ -1,4 +1,4 @@
-//! Waiting for a condition, with the last thing seen in the failure.
+//! Polls for a condition, and reports the last value on a timeout.
 
 use std::{
     fmt::Debug,
@@ -6,14 +6,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Long enough for a machine that does three other things; a test that needs all of it has failed.
+/// The timeout for a condition. It is long enough for a heavily loaded machine.
 pub const DEADLINE: Duration = Duration::from_mins(1);
 
-/// Calls `look` until `good` holds for what it gives, and returns that.
+/// Calls `look` until its result satisfies `good`, and returns that result.
 ///
 /// # Panics
 ///
-/// After [`DEADLINE`], with `what` and the last thing seen.
+/// Panics after [`DEADLINE`]. The message contains `what` and the last result.
 #[track_caller]
 pub fn wait_for<T: Debug>(what: &str, look: impl FnMut() -> T, good: impl Fn(&T) -> bool) -> T {
     wait_up_to(DEADLINE, what, look, good)

@@ -1,4 +1,5 @@
-//! Whole nodes and clusters, driven as a user would. One program for all: linking dozens takes minutes.
+//! End-to-end tests of nodes and clusters. They share one binary, because linking dozens would take
+//! minutes.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 

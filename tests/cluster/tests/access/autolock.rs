@@ -1,10 +1,10 @@
-//! Swarms whose managers need a key after a restart.
+//! Autolock: a manager needs the unlock key after a restart.
 
 use std::fs;
 
 use cluster_tests::{Cluster, Host, Output, Role, Runbook, wait_for};
 
-/// What is on a manager's disk of its keys.
+/// Reads a manager's key files.
 fn keys_on_disk(host: &Host) -> (Vec<u8>, String) {
     let swarm = format!("{}/swarm", host.data_root());
     let of_state = fs::read(format!("{swarm}/raft.key")).unwrap_or_default();
@@ -57,13 +57,15 @@ fn restart(cluster: &mut Cluster, i: usize) {
 }
 
 #[test]
-fn a_cluster_of_one_is_locked_and_unlocked_as_the_manual_says() {
+fn a_single_node_is_locked_and_unlocked_as_documented() {
     let page = Runbook::read("docs/keys.md").unwrap();
     let heading = "Lock the managers";
     let mut host = Host::local();
     host.operate(page.block(heading, "on a manager"), &[]);
     let of_state = || keys_on_disk(&host).0;
-    wait_for("a lock", of_state, |key| key.starts_with(b"shoalock"));
+    wait_for("the keys to be locked", of_state, |key| {
+        key.starts_with(b"shoalock")
+    });
     host.kill_daemon();
     host.start();
     assert_eq!(state(&host), "locked");
@@ -77,7 +79,7 @@ mod cluster_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn a_manager_that_was_restarted_waits_for_the_key_and_its_containers_do_not() {
+    fn a_restarted_manager_stays_locked_while_its_containers_keep_running() {
         let mut cluster = Cluster::new(3);
         // With the default heartbeat, the node would be marked down if the steps before the unlock took four seconds.
         let said = cluster.init(0, &["--autolock", "--dispatcher-heartbeat=1m"]);
@@ -112,7 +114,7 @@ mod cluster_slow {
         assert!(said.contains("already part of a swarm"), "{said}");
         host.get(&cluster.url(1, 8080)).unwrap();
 
-        // A manager that is away keeps the key that it had.
+        // A manager that misses the rotation keeps its old key.
         cluster.host(0).docker(&["swarm", "unlock-key", "--rotate"]);
         let second = unlock_key(cluster.host(0));
         assert_ne!(first, second);
@@ -130,9 +132,11 @@ mod cluster_slow {
         let said = unlock(cluster.host(1), &first).refusal("swarm unlock");
         assert!(said.contains("not locked"), "{said}");
 
-        // Back among the others it takes the new one.
+        // After it reconnects, the manager switches to the new key.
         let of_state = || keys_on_disk(cluster.host(1)).0;
-        wait_for("another lock", of_state, |key| *key != under_first);
+        wait_for("the new key to be used", of_state, |key| {
+            *key != under_first
+        });
         restart(&mut cluster, 1);
         unlock(cluster.host(1), &second).success("swarm unlock");
         cluster.wait_ready(1, 3);

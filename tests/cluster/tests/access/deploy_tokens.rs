@@ -228,7 +228,7 @@ fn create_blog(host: &Host) -> [String; 2] {
 }
 
 #[test]
-fn each_refusal_holds_on_create_update_and_rollback() {
+fn forbidden_specs_are_refused_on_create_update_and_rollback() {
     let host = manager();
     let [secret, config] = create_blog(&host);
     let cases = refusals(&secret, &config);
@@ -264,7 +264,7 @@ fn each_refusal_holds_on_create_update_and_rollback() {
 }
 
 #[test]
-fn a_token_starts_only_the_jobs_that_it_could_store() {
+fn a_token_cannot_start_a_job_whose_spec_is_forbidden() {
     let host = manager();
     let job = json!({
         "Name": "shop_job",

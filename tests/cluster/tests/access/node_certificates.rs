@@ -1,4 +1,4 @@
-//! Certificates of nodes, whose time passes while the nodes take part.
+//! Renewal of node certificates in a running cluster.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ fn identities(tasks: &[TaskLine]) -> BTreeSet<(String, Option<u64>)> {
 }
 
 #[test]
-fn they_are_renewed_before_they_end_and_nothing_restarts() {
+fn certificates_are_renewed_before_expiry_without_restarting_tasks() {
     let mut cluster = Cluster::with_hosts(3, |_, host| host.with_clock());
     cluster.init(0, &["--cert-expiry", "1h"]);
     cluster.join(1, Role::Manager, 0);
@@ -26,12 +26,12 @@ fn they_are_renewed_before_they_end_and_nothing_restarts() {
     let tasks = identities(&create_on_all(&cluster, "hello"));
     let leader = cluster.leader(0);
     let count = |i: usize, words: &str| cluster.host(i).log().matches(words).count();
-    // Those of the first manager are from before it was said how long they are to last.
+    // Skip the first manager, whose certificate was issued before the expiry was configured.
     let renewals = || [1, 2].map(|i| count(i, "installed a new node certificate"));
     let links = || count(2, "session with the manager opened");
     let (renewed, linked) = (renewals(), links());
 
-    // Nearer to their end than any node waits.
+    // Advance the clocks past the latest renewal time.
     (0..3).for_each(|i| cluster.host(i).set_clock(50 * 60));
     wait_for("two renewals", renewals, |now| {
         now.iter().zip(renewed).all(|(now, before)| *now > before)
@@ -42,12 +42,12 @@ fn they_are_renewed_before_they_end_and_nothing_restarts() {
         "the worker's link was cut"
     );
 
-    // The certificate that the worker had joined with has ended.
+    // Advance the clocks past the expiry of the worker's first certificate.
     (0..3).for_each(|i| cluster.host(i).set_clock(100 * 60));
     cluster.host_mut(2).kill_daemon();
     cluster.host_mut(2).start();
     create_on_all(&cluster, "later");
     cluster.wait_ready(0, 3);
     let after = identities(&cluster.wait_running(0, "hello", 3));
-    assert_eq!(after, tasks, "nothing was restarted");
+    assert_eq!(after, tasks, "a task was restarted");
 }

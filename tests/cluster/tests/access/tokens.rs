@@ -281,7 +281,7 @@ fn every_route_admits_exactly_its_roles() {
 }
 
 #[test]
-fn a_token_sees_only_its_share_and_its_streams_end_with_it() {
+fn a_token_limits_visible_data_and_its_streams_close_when_it_becomes_invalid() {
     let cluster = cluster(2, 1);
     let manager = cluster.host(0);
     load_busybox(cluster.host(2));

@@ -1,4 +1,4 @@
-//! What a worker gets to know: what its own tasks need, and no more.
+//! A worker receives only the data that its own tasks need.
 
 use std::{
     collections::BTreeSet,
@@ -10,13 +10,14 @@ use std::{
 use cluster_tests::{Cluster, TaskLine, is_alive, wait_for};
 use serde_json::Value;
 
-/// What Docker says to who asks a worker for what only managers know.
+/// Docker's error for a manager-only request on a worker.
 const NOT_A_MANAGER: &str =
     "This node is not a swarm manager. Worker nodes can't be used to view or modify cluster state.";
 
 const NAMES: [&str; 3] = ["one", "two", "three"];
 
-/// Which of these texts, all of which begin with [`mark`], a process has in memory that it writes to.
+/// Returns those of `texts` that occur in a process's writable memory. Each must start with
+/// [`mark`].
 fn remembered(pid: u32, texts: &[String]) -> BTreeSet<String> {
     let mark = mark().into_bytes();
     let longest = texts.iter().map(String::len).max().unwrap_or_default();
@@ -35,7 +36,7 @@ fn remembered(pid: u32, texts: &[String]) -> BTreeSet<String> {
     for (start, end) in ranges {
         for at in (start..end).step_by(step) {
             let length = usize::try_from(end - at).unwrap().min(buffer.len());
-            // What was given back meanwhile holds nothing.
+            // The region may have been unmapped in the meantime.
             let read = memory.read_at(&mut buffer[..length], at).unwrap_or(0);
             let bytes = &buffer[..read];
             let marked = (0..read).filter(|i| bytes[*i..].starts_with(&mark));
@@ -69,7 +70,7 @@ fn files_with(directory: &Path, bytes: &[u8]) -> Vec<PathBuf> {
     found
 }
 
-/// Nobody's but this test's.
+/// Returns a prefix that is unique to this test run.
 fn mark() -> String {
     format!("~{:08x}~", std::process::id())
 }
@@ -78,7 +79,7 @@ fn content(kind: &str, name: &str) -> String {
     format!("{}{kind} {name}", mark())
 }
 
-/// Secret and config `one`, `two` and `three`.
+/// Creates secrets and configs named `one`, `two` and `three`.
 fn make_files(cluster: &Cluster) {
     for kind in ["secret", "config"] {
         for name in NAMES {
@@ -90,7 +91,7 @@ fn make_files(cluster: &Cluster) {
     }
 }
 
-/// A service on one node that uses the secret and the config of its name.
+/// Runs a service on node `i` that uses the secret and the config called `name`.
 fn run(cluster: &Cluster, name: &str, i: usize) -> TaskLine {
     let place = format!("node.hostname=={}", Cluster::hostname(i));
     let flags = ["--constraint", &place, "--secret", name, "--config", name];
@@ -101,7 +102,7 @@ fn run(cluster: &Cluster, name: &str, i: usize) -> TaskLine {
     cluster.wait_running(0, name, 1).remove(0)
 }
 
-/// That this host holds the content of exactly these secrets and configs.
+/// Asserts that the host has the contents of exactly these secrets and configs.
 #[track_caller]
 fn holds_only(cluster: &Cluster, i: usize, names: &[&str]) {
     let host = cluster.host(i);
@@ -124,10 +125,10 @@ fn holds_only(cluster: &Cluster, i: usize, names: &[&str]) {
 }
 
 #[test]
-fn a_worker_holds_the_files_of_its_own_tasks_and_answers_for_nothing_else() {
+fn a_worker_has_only_its_own_secrets_and_refuses_manager_requests() {
     let cluster = Cluster::formed(1, 2);
     make_files(&cluster);
-    // Something of its own on each, so that sets of assignments come.
+    // Run a task on every node, so that each node receives assignments.
     let create = ["service", "create", "--detach", "--name", "all", "--mode"];
     cluster
         .host(0)
@@ -142,7 +143,7 @@ fn a_worker_holds_the_files_of_its_own_tasks_and_answers_for_nothing_else() {
     run(&cluster, "two", 2);
     holds_only(&cluster, 1, &["one"]);
     holds_only(&cluster, 2, &["two"]);
-    // The way it was looked for finds what is there.
+    // As a control, the same search must find the secrets in the manager.
     let secrets = NAMES.map(|name| content("secret", name));
     let manager = remembered(cluster.host(0).daemon_pid(), &secrets);
     assert_eq!(manager, BTreeSet::from(secrets));
@@ -221,7 +222,7 @@ fn managers_show_no_secrets(cluster: &Cluster) {
         listed.contains("three") && !listed.contains("Data"),
         "{listed}"
     );
-    // A config is no secret to them.
+    // Managers do return the contents of a config.
     let config = manager.json(&["config", "inspect", "one"]);
     assert!(config[0]["Spec"]["Data"].is_string(), "{config}");
 }

@@ -1,4 +1,4 @@
-//! One application of three services, built from its sources by each client and run each time.
+//! Builds and runs a three-service application with each client.
 
 use std::process::Command;
 
@@ -28,7 +28,8 @@ fn compose(host: &Host, prefix: &str, words: &str) {
     run(command.args(words.split(' ')).env("PREFIX", prefix)).success(words);
 }
 
-/// Starts the application by `up`, asks all three services, and removes it with all that builds have kept.
+/// Starts the application with `up`, checks all three services, then removes it and the build
+/// cache.
 fn try_out(host: &Host, prefix: &str, up: &str, signature: &str) {
     compose(host, prefix, up);
     for (path, expected) in [
@@ -46,7 +47,7 @@ fn try_out(host: &Host, prefix: &str, up: &str, signature: &str) {
 }
 
 #[test]
-fn compose_builds_runs_and_pushes_it() {
+fn compose_builds_runs_and_pushes_the_application() {
     let host = host();
     let _registry = Registry::start(&host, false);
     let prefix = format!("{REGISTRY}/book");
@@ -66,7 +67,7 @@ fn compose_builds_runs_and_pushes_it() {
 
 /// The classic builder's clients have no way to pass a secret.
 #[test]
-fn every_other_client_builds_it() {
+fn the_other_clients_build_the_application() {
     let host = host();
     let script =
         "import docker, sys; docker.from_env().images.build(tag=sys.argv[-2], path=sys.argv[-1])";

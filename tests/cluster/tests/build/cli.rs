@@ -1,4 +1,4 @@
-//! `shoal build` as a client: what it sends, what it shows, and how it ends.
+//! `shoal build`: the context upload, the progress output and the exit status.
 
 use std::{
     ffi::OsStr,
@@ -15,7 +15,7 @@ use cluster_tests::{
 
 use crate::build::{Child, directory, host, run};
 
-/// A shell in `place` whose `shoal` talks to the host.
+/// Returns a shell command that runs in `place`, where `shoal` connects to the host.
 fn shell(host: &Host, place: &str, script: &str) -> Command {
     let mut command = host.in_network("sh");
     let script = format!(
@@ -34,7 +34,7 @@ fn sh(host: &Host, place: &str, script: &str) -> Output {
 }
 
 #[test]
-fn an_archive_whose_reader_has_gone_ends_the_build_without_a_word() {
+fn a_build_exits_silently_when_its_output_pipe_closes() {
     let host = host();
     let place = directory(&host, "app", &[("Dockerfile", "FROM busybox:1\n")]);
     let script = "{ (shoal build --quiet --output - .); echo $? >&2; } | head -c 1 >/dev/null";
@@ -42,9 +42,9 @@ fn an_archive_whose_reader_has_gone_ends_the_build_without_a_word() {
 }
 
 #[test]
-fn stages_run_side_by_side_and_a_failure_shows_its_output_and_its_lines() {
+fn stages_run_in_parallel_and_a_failure_shows_its_output_and_source_lines() {
     let host = host();
-    // Each stage waits for a sign of the other.
+    // Each stage waits for a file from the other.
     let file = "FROM busybox:1 AS other
 RUN --mount=type=cache,target=/c until [ -e /c/1 ]; do sleep 0.1; done; rm /c/1; echo why; exit 3
 FROM busybox:1
@@ -74,7 +74,7 @@ fn an_archive_and_the_progress_may_share_a_pipe() {
     let host = host();
     let file = "FROM busybox:1\nRUN echo said\n";
     let place = directory(&host, "app", &[("Dockerfile", file)]);
-    // Which of the two comes first is chance.
+    // Repeat, because the order of the two writes varies.
     for _ in 0..12 {
         let counted = sh(&host, &place, "shoal build -o - . 2>&1 | wc -c");
         assert!(counted.stdout.trim().parse::<u64>().unwrap() > 1 << 20);
@@ -82,7 +82,7 @@ fn an_archive_and_the_progress_may_share_a_pipe() {
 }
 
 #[test]
-fn what_cannot_be_is_refused_before_any_step() {
+fn invalid_builds_are_refused_before_any_step_runs() {
     let host = host();
     let place = directory(
         &host,
@@ -107,7 +107,7 @@ fn what_cannot_be_is_refused_before_any_step() {
 }
 
 #[test]
-fn pruned_images_count_each_layer_once_and_none_that_stays() {
+fn prune_counts_only_removed_layers_and_counts_each_once() {
     let host = host();
     let file = "FROM busybox:1\nCOPY a /\nARG N\nLABEL n=$N\n";
     let files = [("Dockerfile", file), ("a", "12345")];
@@ -120,7 +120,7 @@ fn pruned_images_count_each_layer_once_and_none_that_stays() {
 }
 
 #[test]
-fn a_second_build_sends_what_has_changed_and_no_more() {
+fn a_second_build_uploads_only_changed_files() {
     let host = host();
     let file = "FROM busybox:1\nCOPY . /app\n";
     let place = directory(
@@ -142,7 +142,7 @@ fn a_second_build_sends_what_has_changed_and_no_more() {
     };
     assert!(read_by_client() > 20 << 20);
     // Files that have just been written are sent each time.
-    wait_for("a build that sends little", read_by_client, |read| {
+    wait_for("a build with a small upload", read_by_client, |read| {
         *read < 5 << 20
     });
     let same_look = "cp -p small ../was && printf 2 >small && touch -r ../was small";
@@ -193,7 +193,7 @@ fn a_dockerfile_or_a_context_may_come_from_standard_input() {
 }
 
 #[test]
-fn what_is_ignored_stays_out_wherever_the_list_is() {
+fn ignored_files_are_excluded_for_each_ignore_file_location() {
     let host = host();
     let files = [
         ("app/Dockerfile", "FROM busybox:1\nCOPY . /app\n"),
@@ -215,7 +215,7 @@ fn what_is_ignored_stays_out_wherever_the_list_is() {
 }
 
 #[test]
-fn a_build_is_given_the_login_of_a_registry_that_only_an_argument_names() {
+fn a_build_gets_credentials_for_a_registry_named_in_a_build_argument() {
     let host = host();
     let _registry = Registry::start(&host, true);
     let base = format!("{REGISTRY}/base:1");

@@ -1,4 +1,5 @@
-//! The daemon is killed at any moment of a build, push, pull or prune: no image is broken, and no space is lost.
+//! Killing the daemon during a build, push, pull or prune corrupts no image and leaks no disk
+//! space.
 
 use std::{fs, process::Stdio, thread, time::Instant};
 
@@ -30,7 +31,7 @@ fn stored(host: &Host) -> [usize; 4] {
 }
 
 #[test]
-fn images_are_whole_and_nothing_is_kept_in_vain_whenever_the_daemon_is_killed() {
+fn killing_the_daemon_corrupts_no_image_and_leaks_no_files() {
     let mut host = host();
     let _registry = Registry::start(&host, false);
     docker(&host, "run --rm busybox:1 true");
@@ -66,7 +67,7 @@ fn images_are_whole_and_nothing_is_kept_in_vain_whenever_the_daemon_is_killed() 
         thread::sleep(span.mul_f64(random.random()));
         host.kill_daemon();
         let is_done = running.wait().unwrap().success();
-        // The moments follow the time that the command takes on this machine.
+        // Adapt the delay before the kill to the command's duration on this machine.
         *span = span.mul_f64(if is_done { 0.6 } else { 1.2 });
         host.start();
         let is_there = try_docker(&host, &format!("image inspect {name}"))
@@ -86,6 +87,10 @@ fn images_are_whole_and_nothing_is_kept_in_vain_whenever_the_daemon_is_killed() 
     try_docker(&host, &format!("rmi {name}"));
     docker(&host, "image prune --force");
     docker(&host, "builder prune --all --force");
-    wait_for("the store as it was", || stored(&host), |now| *now == clean);
+    wait_for(
+        "the store to have no leaks",
+        || stored(&host),
+        |now| *now == clean,
+    );
     assert_eq!(docker(&host, "ps --all --quiet"), "");
 }

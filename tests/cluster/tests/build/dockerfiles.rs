@@ -1,6 +1,6 @@
-//! Forty Dockerfiles of the kinds that public projects use: Shoal makes the images of them that dockerd makes.
+//! Builds forty typical Dockerfiles, and compares the images with those that dockerd builds.
 //!
-//! `tests/cluster/dockerfiles/README.md` says what belongs to each, and how a dockerd writes its images down.
+//! `tests/cluster/dockerfiles/README.md` describes the data files and how to record them again.
 
 mod engine;
 mod listing;
@@ -16,7 +16,7 @@ use engine::Engine;
 
 const ALL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/dockerfiles");
 
-/// Together they take a minute.
+/// The cases are split into this many tests, because together they take a minute.
 const PARTS: usize = 3;
 
 macro_rules! parts {
@@ -61,7 +61,7 @@ fn compare(part: usize) {
 
 #[test]
 #[ignore = "needs a dockerd, whose address is in DOCKER_HOST"]
-fn dockerd_writes_its_images_down() {
+fn record_the_images_of_dockerd() {
     let host = env::var("DOCKER_HOST").expect("DOCKER_HOST is the address of a dockerd");
     let dockerd = Engine::new("docker".into(), host);
     for case in cases() {
@@ -71,14 +71,14 @@ fn dockerd_writes_its_images_down() {
     }
 }
 
-/// One build of a case. In a file, its parts are told apart by how lines begin.
+/// One build of a case. In the data file, a line's prefix identifies its field.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Build {
     /// `$ build` with its options.
     command: String,
-    /// Lines with `> `: the Dockerfile, if it is none of the context's.
+    /// The lines that start with `> `: an inline Dockerfile.
     dockerfile: Vec<String>,
-    /// All others: the image, or why there is none.
+    /// The remaining lines: the image listing, or the error.
     result: Vec<String>,
 }
 
@@ -104,7 +104,7 @@ fn text(builds: &[Build]) -> String {
     texts.join("\n")
 }
 
-/// The builds of a file; none if there is no file.
+/// Parses the builds in a file. A missing file has no builds.
 fn read(path: &Path) -> Vec<Build> {
     let mut builds: Vec<Build> = Vec::new();
     for line in fs::read_to_string(path).unwrap_or_default().lines() {
@@ -124,7 +124,7 @@ fn read(path: &Path) -> Vec<Build> {
     builds
 }
 
-/// The builds whose results differ, with the lines that only one of them has. Errors may have other words.
+/// Returns the builds whose results differ, with the differing lines. Error texts are not compared.
 fn differences(expected: &[Build], made: &[Build]) -> Vec<Build> {
     let is_in = |lines: &[String], line: &String| {
         let fails = |line: &String| line.starts_with("fails: ");
@@ -149,7 +149,7 @@ fn differences(expected: &[Build], made: &[Build]) -> Vec<Build> {
     pairs.filter(|build| !build.result.is_empty()).collect()
 }
 
-/// The directories of the cases, or of those whose names have a text of `DOCKERFILES` in them.
+/// Returns the case directories. The variable `DOCKERFILES` filters them by name.
 fn cases() -> Vec<PathBuf> {
     let only = env::var("DOCKERFILES").unwrap_or_default();
     let entries = fs::read_dir(ALL).unwrap();

@@ -48,7 +48,7 @@ fn steps_reach_the_host_only_with_consent() {
     let insecure = try_shoal(&host, &format!("build --allow security.insecure {app}"));
     refused(&insecure, "security.insecure");
 
-    // The delimiter of a script is no path on the node.
+    // A heredoc's delimiter must not be used as a path on the node.
     let outside = host.path("outside");
     context(
         &host,
@@ -59,7 +59,7 @@ fn steps_reach_the_host_only_with_consent() {
 }
 
 #[test]
-fn git_uses_the_agent_of_the_client_and_nothing_of_the_node() {
+fn git_uses_the_client_ssh_agent_and_not_the_node_configuration() {
     let mut host = Host::new().unwrap();
     let (_agent, socket, key) = agent(&host);
     let (log, repository) = (host.path("ssh.log"), host.path("node/repository"));

@@ -1,4 +1,4 @@
-//! What clients lend to their builds beside the context, and what they take instead of an image.
+//! Build secrets, SSH agents, named contexts and `--output`.
 
 use std::{fs, process::Command};
 
@@ -9,7 +9,8 @@ use cluster_tests::{
 
 use crate::build::{Child, build, compose, directory, host, run};
 
-/// Starts an agent of the host with one key; gives its socket and the key as `ssh-add -l` shows it.
+/// Starts an SSH agent with one key. Returns the process, its socket, and the output of
+/// `ssh-add -l`.
 pub(crate) fn agent(host: &Host) -> (Child, String, String) {
     let (socket, key) = (host.path("agent"), host.path("key"));
     let serving = Command::new("ssh-agent")
@@ -56,7 +57,7 @@ RUN test -z \"$SSH_AUTH_SOCK\" && test ! -e /run/buildkit
 ";
 
 #[test]
-fn steps_ask_the_ssh_agent_of_the_client() {
+fn steps_can_use_the_client_ssh_agent() {
     let host = host();
     let (_agent, socket, key) = agent(&host);
     let tools = with_ssh_add(&host);
@@ -101,7 +102,7 @@ RUN --mount=from=tools,target=/mnt cat /mnt/a /passwd > /both
 ";
 
 #[test]
-fn names_in_a_dockerfile_are_what_the_client_says() {
+fn named_contexts_resolve_to_directories_images_and_services() {
     let host = host();
     let files = [
         ("app/Dockerfile", CONTEXTS),
@@ -159,7 +160,7 @@ ENV A=b
 ";
 
 #[test]
-fn what_is_built_can_be_files_of_the_client() {
+fn a_build_can_export_files_to_the_client() {
     let host = host();
     let images = docker(&host, "images --all --quiet");
     let path = directory(&host, "files", &[("Dockerfile", FILES)]);
@@ -179,7 +180,7 @@ fn what_is_built_can_be_files_of_the_client() {
     assert_eq!(
         docker(&host, "images --all --quiet"),
         images,
-        "no image is left"
+        "the build left an image"
     );
     docker(&host, &format!("load --input {image}"));
     let config = &docker_json(&host, "image inspect gone:1")[0]["Config"];
@@ -201,7 +202,7 @@ fn what_is_built_can_be_files_of_the_client() {
 }
 
 #[test]
-fn layers_of_steps_are_packed_for_everybody() {
+fn pushed_layers_are_compressed_with_gzip() {
     let host = host();
     let _registry = Registry::start(&host, false);
     let text = "FROM busybox:1\nRUN echo packed > /file\n";

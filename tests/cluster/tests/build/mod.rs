@@ -1,4 +1,4 @@
-//! Images are built with the clients that people have: docker without BuildKit, Compose with it, and shoal itself.
+//! Image builds with Docker's classic builder, with Compose and BuildKit, and with `shoal build`.
 
 mod application;
 mod ci;
@@ -30,7 +30,7 @@ pub(crate) fn host() -> Host {
     host
 }
 
-/// Writes files into a directory of the host; gives its path.
+/// Creates a directory with these files, and returns its path.
 pub(crate) fn directory(host: &Host, name: &str, files: &[(&str, &str)]) -> String {
     let root = host.dir().join(name);
     for (path, text) in files {
@@ -50,7 +50,7 @@ pub(crate) fn run(command: &mut Command) -> Output {
     }
 }
 
-/// The classic builder, whatever plugins are installed.
+/// Runs `docker build` with the classic builder, even if buildx is installed.
 fn try_build(host: &Host, words: &str) -> Output {
     run(host
         .in_network("timeout")
@@ -64,7 +64,7 @@ pub(crate) fn build(host: &Host, words: &str) -> String {
     try_build(host, words).success(words)
 }
 
-/// What Compose says.
+/// Runs Compose and returns its output.
 pub(crate) fn compose(host: &Host, directory: &str, words: &str) -> String {
     let said = run(host
         .in_network("timeout")
@@ -103,7 +103,7 @@ CMD ["/www/index.html"]
 "#;
 
 #[test]
-fn docker_builds_stages_and_finds_them_done_the_second_time() {
+fn a_repeated_multi_stage_build_uses_the_cache() {
     let host = host();
     let files = [
         ("Dockerfile", SHOP),
@@ -151,7 +151,7 @@ fn docker_builds_stages_and_finds_them_done_the_second_time() {
     );
 
     let again = build(&host, &format!("-t shop:2 {shop}"));
-    // All but those that say what a stage begins with.
+    // Every step except `FROM` is cached.
     let (steps, stages) = (
         again.matches("Step ").count(),
         again.matches(" : FROM").count(),
@@ -167,14 +167,14 @@ fn docker_builds_stages_and_finds_them_done_the_second_time() {
     let other = build(&host, &format!("-q --build-arg greeting=bye {shop}"));
     let said = docker(&host, &format!("run --rm {}", other.trim()));
     assert_eq!(said, "bye world\n");
-    // Steps are no images of the user's.
+    // Intermediate steps are not listed as images.
     let dangling = docker(&host, "images --quiet --filter dangling=true");
     assert_eq!(dangling.lines().count(), 1, "{dangling}");
     assert_eq!(docker(&host, "ps --all --quiet"), "");
 }
 
 #[test]
-fn what_was_built_is_kept_until_it_is_pruned() {
+fn the_build_cache_is_kept_until_it_is_pruned() {
     let mut host = host();
     let text = "FROM busybox:1\nRUN cat /proc/sys/kernel/random/uuid > /once\n";
     let once = directory(&host, "once", &[("Dockerfile", text)]);
@@ -185,9 +185,9 @@ fn what_was_built_is_kept_until_it_is_pruned() {
     let first = made(&host);
     host.kill_daemon();
     host.start();
-    assert_eq!(made(&host), first, "a restart costs nothing");
+    assert_eq!(made(&host), first, "a restart lost the cache");
     docker(&host, "rmi once");
-    // What there is room for stays.
+    // Nothing is pruned while the cache is within the limit.
     for room in ["keep-storage=1000000000", "min-free-space=1"] {
         let path = format!("/build/prune?all=1&{room}");
         assert_eq!(host.api("POST", &path, None)["SpaceReclaimed"], 0);
@@ -203,7 +203,7 @@ fn what_was_built_is_kept_until_it_is_pruned() {
 }
 
 #[test]
-fn errors_name_their_reason_and_leave_nothing() {
+fn failed_builds_report_the_cause_and_leak_nothing() {
     let host = host();
     let images = docker(&host, "images --all --quiet");
     let failing = |text: &str| {
@@ -255,7 +255,7 @@ fn errors_name_their_reason_and_leave_nothing() {
 }
 
 #[test]
-fn shoal_takes_a_dockerfile_from_anywhere() {
+fn the_dockerfile_can_be_outside_the_context() {
     let host = host();
     let text = "FROM busybox:1\nCOPY a b /x/\nRUN cat /x/a /x/b > /both\n";
     let files = [
@@ -274,7 +274,7 @@ fn shoal_takes_a_dockerfile_from_anywhere() {
     assert_eq!(docker(&host, "run --rm mine ls /x"), "a\nb\n");
     let said = try_docker(&host, "history --no-trunc mine").success("history");
     contains_all(&said, &["COPY a b /x/"]);
-    // Docker's client breaks off the archive of a context whose Dockerfile it adds.
+    // The Docker CLI truncates the context archive when it adds a Dockerfile to it.
     build(&host, &format!("--file {file} --tag theirs {context}"));
     assert_eq!(docker(&host, "run --rm theirs cat /both"), "12");
 }
@@ -304,7 +304,7 @@ RUN touch ../made
 "#;
 
 #[test]
-fn files_go_where_docker_s_builder_puts_them() {
+fn copied_files_have_the_same_paths_as_in_docker() {
     let host = host();
     let files = [
         ("Dockerfile", PLACES),
@@ -331,7 +331,7 @@ fn files_go_where_docker_s_builder_puts_them() {
     );
 }
 
-/// A program that ends with the test.
+/// A child process that is killed on drop.
 pub(crate) struct Child(pub(crate) std::process::Child);
 
 impl Drop for Child {
@@ -348,7 +348,7 @@ ADD http://127.0.0.1:8098/code.git#second:docs /docs/
 ";
 
 #[test]
-fn files_and_contexts_come_from_elsewhere() {
+fn files_and_contexts_are_fetched_from_urls_and_git() {
     let host = host();
     let files = [
         ("a file", "first"),
@@ -390,7 +390,7 @@ fn files_and_contexts_come_from_elsewhere() {
         host.docker(&show),
         "600:0:5:/x/a file\n600:0:10:/x/b[1].tar\n755:0:3:/abc\n644:0:7:/docs/page\n"
     );
-    // What has a checksum is not asked for again.
+    // A file with a checksum is not downloaded again.
     fs::rename(format!("{served}/abc"), format!("{served}/away")).unwrap();
     let again = build(&host, &format!("-t mixed {path}"));
     fs::rename(format!("{served}/away"), format!("{served}/abc")).unwrap();
@@ -475,7 +475,7 @@ fn compose_builds_and_runs_an_application() {
     let copied = docker(&host, "run --rm built-web cat /www/deep/er/file");
     assert_eq!(copied, "x");
     let left = "run --rm built-web find / -maxdepth 1 -name cache -o -maxdepth 1 -name run";
-    assert_eq!(docker(&host, left), "", "where something was mounted");
+    assert_eq!(docker(&host, left), "", "a mount point was left behind");
     compose(&host, &app, "down --timeout 1");
     assert_eq!(docker(&host, "ps --all --quiet"), "");
 
@@ -488,7 +488,7 @@ fn compose_builds_and_runs_an_application() {
 }
 
 #[test]
-fn images_for_other_machines_are_made_without_programs() {
+fn cross_platform_builds_work_without_emulation() {
     let host = host();
     let text = "FROM --platform=$BUILDPLATFORM busybox:1 AS made\nARG TARGETARCH\nRUN echo $TARGETARCH > /file\nFROM scratch\nCOPY --from=made /file /file\nWORKDIR /a/b\nENV C=d\n";
     let path = directory(&host, "other", &[("Dockerfile", text)]);

@@ -1,4 +1,4 @@
-//! What steps of a build share and skip: mounts, the context, layers, time.
+//! Mounts, layers, caching and timestamps of build steps.
 
 use std::{fmt::Write as _, fs, os::unix::fs::symlink};
 
@@ -16,7 +16,7 @@ fn in_app(host: &Host, script: &str) -> String {
 }
 
 #[test]
-fn mounts_take_variables_and_caches_belong_to_their_users() {
+fn mount_options_expand_variables_and_caches_are_separate_per_uid() {
     let host = host();
     let file = "FROM busybox:1 AS seed
 RUN mkdir /seed && echo seeded >/seed/file
@@ -37,9 +37,9 @@ USER 0
 }
 
 #[test]
-fn a_stage_works_beside_those_that_it_copies_from_and_only_what_is_named_is_sent() {
+fn stages_run_in_parallel_and_only_referenced_files_are_uploaded() {
     let host = host();
-    // Each stage waits for a sign of the other.
+    // Each stage waits for a file from the other.
     let file = "FROM busybox:1 AS other
 RUN --mount=type=cache,target=/c touch /c/1; until [ -e /c/2 ]; do sleep 0.1; done; echo met >/met
 FROM busybox:1
@@ -77,7 +77,7 @@ COPY ${LATE}/ /out/
 }
 
 #[test]
-fn a_layer_that_shares_files_with_an_earlier_one_is_whole_wherever_it_goes() {
+fn a_layer_that_shares_files_survives_prune_save_and_load() {
     let host = host();
     let large = (0..60_000).fold(String::new(), |mut text, number| {
         writeln!(text, "{number}").unwrap();
@@ -109,7 +109,7 @@ fn a_layer_that_shares_files_with_an_earlier_one_is_whole_wherever_it_goes() {
 }
 
 #[test]
-fn what_the_builder_makes_has_the_time_that_it_is_given() {
+fn source_date_epoch_sets_the_times_of_created_files() {
     let host = host();
     let file = "FROM busybox:1\nWORKDIR /w\nCOPY <<E /d/f\nE\n";
     let context = directory(&host, "app", &[("Dockerfile", file)]);
@@ -121,7 +121,7 @@ fn what_the_builder_makes_has_the_time_that_it_is_given() {
 }
 
 #[test]
-fn a_pipeline_builds_in_a_checkout_pushes_and_finds_its_steps_in_the_registry() {
+fn a_ci_build_pushes_its_image_and_reuses_it_as_a_cache() {
     let host = host();
     let _registry = Registry::start(&host, false);
     let name = format!("{REGISTRY}/app:1");
@@ -167,7 +167,7 @@ fn a_pipeline_builds_in_a_checkout_pushes_and_finds_its_steps_in_the_registry() 
 }
 
 #[test]
-fn dockerfiles_of_today_mean_what_they_mean_to_buildkit() {
+fn recent_dockerfile_syntax_behaves_as_in_buildkit() {
     let host = host();
     let file = "# syntax=mirror.example:5000/docker/dockerfile:1
 FROM busybox:1 AS files
@@ -198,7 +198,7 @@ EOF
 }
 
 #[test]
-fn services_do_a_step_once_that_they_share() {
+fn a_step_shared_by_several_services_runs_once() {
     let host = host();
     let file = "FROM busybox:1 AS deps\nRUN sleep 1; cat /proc/sys/kernel/random/uuid >/id\n\
                 FROM deps AS a\nCOPY link/deep/a link/b /\nFROM deps AS b\n";
@@ -219,7 +219,7 @@ fn services_do_a_step_once_that_they_share() {
 }
 
 #[test]
-fn what_is_excluded_mounted_or_given_a_mode_is_as_in_buildkit() {
+fn exclude_mount_and_chmod_behave_as_in_buildkit() {
     let host = host();
     let file = "FROM busybox:1 AS made
 RUN mkdir -m 700 /d && chown www /d
@@ -251,7 +251,7 @@ RUN --mount=from=made,source=/d,target=/d --mount=source=a/[id],target=/i \\
 }
 
 #[test]
-fn every_name_of_a_copied_file_has_its_mode_and_owner_in_the_layer() {
+fn every_hard_link_of_a_copied_file_has_its_mode_and_owner() {
     let host = host();
     let file = "FROM scratch\nCOPY --chown=7:8 --chmod=750 a b /\n";
     let context = directory(&host, "app", &[("Dockerfile", file), ("a", "")]);
@@ -264,7 +264,7 @@ fn every_name_of_a_copied_file_has_its_mode_and_owner_in_the_layer() {
 }
 
 #[test]
-fn a_build_whose_times_are_rewritten_gives_the_same_image_again() {
+fn rewriting_timestamps_makes_a_build_reproducible() {
     let host = host();
     let file = "FROM busybox:1\nCOPY a /d/\nRUN echo b >/d/b\n";
     let id = |seconds: u64| {
@@ -283,7 +283,7 @@ fn a_build_whose_times_are_rewritten_gives_the_same_image_again() {
 }
 
 #[test]
-fn an_image_is_not_saved_pushed_or_loaded_as_one_of_another_platform() {
+fn save_push_and_load_refuse_the_wrong_platform() {
     let host = host();
     let archive = host.path("image.tar");
     docker(&host, &format!("tag busybox:1 {REGISTRY}/b:1"));

@@ -1,5 +1,5 @@
-//! Lines that people type, good and bad, each by docker and by shoal against one daemon: the exit code, what is said,
-//! and that what is refused changes nothing.
+//! Runs valid and invalid command lines with both `docker` and `shoal`, and checks the exit status,
+//! the output, and that a refused command changes nothing.
 
 use std::{
     io::{Read, Write},
@@ -13,10 +13,10 @@ use cluster_tests::{
     wait_for,
 };
 
-/// A line, and words of the reason it is refused for.
+/// A command line, and part of its expected error message.
 type Refused = (&'static str, &'static str);
 
-/// Refused by the client or the daemon, in words that name what is wrong.
+/// Invalid service commands, which the client or the daemon refuses.
 const SERVICES: &[Refused] = &[
     ("service create", "requires at least 1 argument"),
     ("service create --bogus busybox:1", "unknown flag: --bogus"),
@@ -196,7 +196,7 @@ const OTHERS: &[Refused] = &[
     ("inspect nope", "o such object: nope"),
 ];
 
-/// Everything that a refused line might have changed.
+/// Lists all objects that a refused command could have changed.
 fn world(host: &Host) -> Vec<String> {
     [
         "service ls",
@@ -213,7 +213,7 @@ fn world(host: &Host) -> Vec<String> {
 }
 
 #[test]
-fn what_is_wrong_is_refused_with_the_reason_and_changes_nothing() {
+fn invalid_commands_report_the_cause_and_change_nothing() {
     let host = Host::local();
     load_busybox(&host);
     docker(
@@ -240,9 +240,9 @@ fn what_is_wrong_is_refused_with_the_reason_and_changes_nothing() {
     assert_eq!(world(&host), before);
 }
 
-/// Lines that succeed and say nothing that changes: the same by both.
+/// These commands succeed, and their output does not vary between runs.
 #[test]
-fn what_scripts_ask_is_answered_alike() {
+fn both_clients_print_the_same_output_for_common_script_commands() {
     let host = Host::local();
     load_busybox(&host);
     docker(
@@ -291,10 +291,10 @@ fn what_scripts_ask_is_answered_alike() {
         }
         assert_eq!(by[0].stdout, by[1].stdout, "{line}");
     }
-    // What is gone already is no reason to stop for.
+    // A forced removal of a missing container succeeds.
     let gone = try_docker(&host, "rm --force nope");
     assert!(gone.status.success(), "{gone:?}");
-    // What crontabs of Docker's hosts hold.
+    // Typical cleanup commands from cron jobs.
     for line in [
         "system prune --force",
         "system prune --all --force --filter until=24h",
@@ -310,9 +310,9 @@ fn what_scripts_ask_is_answered_alike() {
     assert_eq!(host.wait_running("web", 1).len(), 1);
 }
 
-/// A client that sends more than is read gets the answer all the same.
+/// The client gets the response even if the daemon does not need the rest of the body.
 #[test]
-fn an_answer_comes_however_much_is_sent() {
+fn an_oversized_request_gets_an_error_response() {
     let host = Host::new().unwrap();
     let mut host = host;
     host.start();
@@ -335,7 +335,7 @@ fn an_answer_comes_however_much_is_sent() {
     }
 }
 
-/// What cannot be prepared is tried again after the delay, not as fast as it fails.
+/// Without the delay, the task would be retried in a tight loop.
 #[test]
 fn a_task_that_cannot_be_prepared_waits_for_the_restart_delay() {
     let host = Host::local();
@@ -349,7 +349,8 @@ fn a_task_that_cannot_be_prepared_waits_for_the_restart_delay() {
         let is = |task: &&serde_json::Value| task["Status"]["State"] == "rejected";
         tasks.iter().filter(is).count()
     };
-    // The first starts at once; its successor is prepared ahead, and then the delay is waited for.
+    // The first task is tried at once, and its replacement is prepared early. Only then does the
+    // delay apply.
     wait_for(
         "two attempts",
         || host.tasks("web"),

@@ -1,5 +1,5 @@
-//! The docker CLI against a real daemon: what it asks for happens, and what it prints is what `shoal`
-//! prints.
+//! The Docker CLI against a real daemon. Its commands take effect, and its output matches that of
+//! `shoal`.
 
 use std::{
     collections::BTreeMap,
@@ -34,7 +34,7 @@ pub(crate) fn followed_lines(command: &mut Command, count: usize) -> Vec<String>
 }
 
 #[test]
-fn a_swarm_begins_and_ends() {
+fn a_swarm_is_initialized_and_left() {
     let mut host = Host::new().unwrap();
     host.start();
     contains_all(
@@ -64,7 +64,7 @@ fn a_swarm_begins_and_ends() {
         "This node is not a swarm manager.",
     );
 
-    // This machine has no address to be chosen. Docker's client says what to do about it, once.
+    // The host has no address to advertise. The hint must appear only once.
     let alone = try_docker(&host, "swarm init");
     refused(&alone, "could not find the system's IP address");
     assert_eq!(
@@ -102,7 +102,7 @@ fn a_swarm_begins_and_ends() {
 }
 
 #[test]
-fn nodes_and_networks() {
+fn nodes_and_networks_can_be_managed() {
     let host = Host::local();
     same(&host, "node ls");
     let node = docker(&host, "node ls --quiet").trim().to_owned();
@@ -172,7 +172,7 @@ fn nodes_and_networks() {
         "is in use by service web",
     );
     docker(&host, "service rm web");
-    // Not before its task is gone.
+    // The network cannot be removed until its task is gone.
     wait_for(
         "the network to go",
         || try_docker(&host, "network rm back").stdout,
@@ -185,7 +185,7 @@ fn nodes_and_networks() {
 }
 
 #[test]
-fn a_service_is_all_that_was_asked_for() {
+fn a_service_has_all_requested_settings() {
     let host = Host::local();
     load_busybox(&host);
     docker(&host, "network create -d overlay back");
@@ -377,7 +377,7 @@ fn a_service_is_scaled_updated_rolled_back_and_removed() {
         "service ps --filter desired-state=shutdown --format {{.ID}} web",
     );
 
-    // A version that cannot start: the update stops and says why.
+    // An update whose tasks cannot start pauses and reports the cause.
     let failed = try_docker(&host, "service update --entrypoint /no/such/program web");
     refused(
         &failed,
@@ -392,12 +392,12 @@ fn a_service_is_scaled_updated_rolled_back_and_removed() {
         &docker(&host, "service update --rollback web"),
         &["verify: Service web converged"],
     );
-    // And one that rolls itself back.
+    // The same failure with automatic rollback.
     let failed = try_docker(
         &host,
         "service update --update-failure-action rollback --entrypoint /no/such/program web",
     );
-    // The client looks five times a second: it may see no more than the end.
+    // The client polls five times a second, so it may see only the final state.
     contains_all(
         &failed.stdout,
         &["rollback: ", "verify: Service web converged"],
@@ -418,7 +418,7 @@ fn a_service_is_scaled_updated_rolled_back_and_removed() {
 }
 
 #[test]
-fn logs_are_followed_cut_and_dated() {
+fn logs_can_be_followed_limited_and_timestamped() {
     let host = Host::local();
     load_busybox(&host);
     create(
@@ -440,7 +440,7 @@ fn logs_are_followed_cut_and_dated() {
         );
         let (name, text) = rest.split_once("    | ").unwrap();
         assert!(name.starts_with("talk.1.") && name.contains('@'), "{line}");
-        assert!(text.starts_with("line "), "standard output alone: {line}");
+        assert!(text.starts_with("line "), "expected only stdout: {line}");
     }
     let both = host.try_docker(&["service", "logs", "--tail", "4", "--raw", "talk"]);
     assert_eq!(
@@ -490,7 +490,7 @@ fn logs_are_followed_cut_and_dated() {
 }
 
 #[test]
-fn events_tell_what_happened_and_what_happens() {
+fn past_and_live_events_are_reported() {
     let mut host = Host::local();
     load_busybox(&host);
     docker(&host, "tag busybox:1 busybox:2");
@@ -515,7 +515,7 @@ fn events_tell_what_happened_and_what_happens() {
         |destroyed| destroyed.lines().count() == 2,
     );
     docker(&host, "network rm net");
-    // What is past is told to whoever asks since when. Docker's client asks in whole seconds.
+    // `--since` returns past events. The Docker CLI rounds times to whole seconds.
     let all = wait_for(
         "the last event to be a second old",
         || past(&host, ""),
@@ -554,7 +554,7 @@ fn events_tell_what_happened_and_what_happens() {
         actions("--filter type=volume"),
         "volume:create volume:destroy volume:mount volume:unmount"
     );
-    // Each container's life is told whole, once, and in its order.
+    // Each container's events are complete, unique and in order.
     let lives = past(
         &host,
         "--filter label=com.docker.swarm.service.name=web --format {{.Actor.ID}}:{{.Action}}",
@@ -579,14 +579,14 @@ fn events_tell_what_happened_and_what_happens() {
         let end = end.duration_since(std::time::UNIX_EPOCH).unwrap().as_secs();
         let host = &host;
         let events = scope.spawn(move || docker(host, &format!("events --until {end}")));
-        // Nothing tells when the client is being served.
+        // There is no way to observe that the client has subscribed.
         thread::sleep(Duration::from_millis(700));
         docker(host, "network create -d overlay later");
         let events = events.join().unwrap();
         assert!(events.contains("network create"), "{events}");
         assert!(
             events.contains("service remove"),
-            "an end alone brings all that is kept, as in Docker:\n{events}"
+            "--until without --since must return all stored events:\n{events}"
         );
     });
     refused(
@@ -594,7 +594,7 @@ fn events_tell_what_happened_and_what_happens() {
         "cannot be after `until` time",
     );
 
-    // A daemon tells nothing that was told before it began.
+    // A restarted daemon does not emit earlier events again.
     create(&host, "--name stays", "while :; do sleep 0.1; done");
     host.kill_daemon();
     host.start();

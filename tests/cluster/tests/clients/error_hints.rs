@@ -1,4 +1,4 @@
-//! Mistakes of a first hour, and whether what is said of them leads out.
+//! Errors for common beginner mistakes explain how to fix them.
 
 use cluster_tests::{
     Host,
@@ -15,7 +15,7 @@ fn said(host: &Host, line: &str) -> String {
 }
 
 #[test]
-fn a_program_that_is_there_and_does_not_start_says_why() {
+fn an_existing_program_that_fails_to_start_reports_the_cause() {
     let host = host();
     let files = [
         ("Dockerfile", "FROM busybox:1\nCOPY --chmod=755 . /app/\n"),
@@ -71,7 +71,7 @@ fn a_program_that_is_there_and_does_not_start_says_why() {
 }
 
 #[test]
-fn a_swarm_whose_port_is_taken_is_refused_and_one_that_was_left_keeps_no_container() {
+fn swarm_init_refuses_a_busy_port_and_leave_removes_task_containers() {
     let host = host();
     shoal(&host, "run -d --name first -p 2377:80 busybox:1 sleep 1000");
     let init = "swarm init --advertise-addr 127.0.0.1";
@@ -96,7 +96,7 @@ fn a_swarm_whose_port_is_taken_is_refused_and_one_that_was_left_keeps_no_contain
 }
 
 #[test]
-fn who_has_a_port_or_a_volume_is_named() {
+fn errors_name_the_user_of_a_port_or_volume_and_suggest_similar_names() {
     let host = Host::local();
     load_busybox(&host);
     shoal(

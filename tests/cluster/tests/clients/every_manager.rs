@@ -1,4 +1,4 @@
-//! The docker CLI does the same whichever manager it is pointed at, and what one has written, all show.
+//! The Docker CLI works through any manager, and every manager sees its changes.
 
 use std::collections::BTreeSet;
 
@@ -7,14 +7,14 @@ use cluster_tests::{Cluster, Host, wait_for};
 const MANAGERS: usize = 3;
 const NODES: usize = 4;
 
-/// Words are parted by spaces; `_` is a space in one.
+/// Runs `docker`. Spaces separate the arguments, and `_` stands for a space within an argument.
 fn docker(host: &Host, line: &str) -> String {
     let words: Vec<String> = line.split(' ').map(|word| word.replace('_', " ")).collect();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     host.docker(&words).trim().to_owned()
 }
 
-/// Waits until every manager answers a question with `wanted`.
+/// Waits until the command prints `wanted` on every manager.
 #[track_caller]
 fn all_say(cluster: &Cluster, line: &str, wanted: &str) {
     for i in 0..MANAGERS {
@@ -64,7 +64,7 @@ fn the_docker_cli_drives_the_swarm_through_every_manager() {
         docker(host, "node demote node4");
         all_say(&cluster, role, "worker");
         wait_for(
-            "node4 to be none",
+            "node4 to be a worker",
             || cluster.node(i, NODES - 1).manager,
             String::is_empty,
         );
@@ -89,7 +89,7 @@ fn the_docker_cli_drives_the_swarm_through_every_manager() {
             "service ls --format {{.Name}}_{{.Replicas}}",
             "web 4/4",
         );
-        // A line of every task, whatever node it runs on.
+        // The logs include every task, regardless of its node.
         for via in 0..MANAGERS {
             wait_for(
                 &format!("the output of four tasks through node{}", via + 1),

@@ -1,4 +1,4 @@
-//! Debian's docker command line, some years older than today's, runs containers as with its own engine.
+//! Debian's Docker CLI, which is several years old, works with Shoal.
 
 use std::{
     fs,
@@ -32,7 +32,8 @@ impl Old {
         command
     }
 
-    /// With BuildKit, as it was before buildx; `context` is an archive to build from.
+    /// Builds with the BuildKit client that predates buildx. `context` is an optional context
+    /// archive.
     fn build(&self, line: &str, context: Option<&str>) -> Output {
         let mut command = self.command(&format!("build {line}"));
         command.env("DOCKER_BUILDKIT", "1");
@@ -60,7 +61,7 @@ fn ended(output: std::process::Output) -> Output {
 }
 
 #[test]
-fn debian_s_docker_builds_with_buildkit() {
+fn the_older_cli_builds_with_buildkit() {
     let mut host = Host::new().unwrap();
     host.start();
     load_busybox(&host);
@@ -101,7 +102,7 @@ fn debian_s_docker_builds_with_buildkit() {
     assert!(sent.status.success(), "{sent:?}");
     assert_eq!(old.run("run --rm built:2", "cat /said"), "hello\n");
 
-    // Each is a message of its own.
+    // Each file is sent in a separate message.
     fs::create_dir(format!("{context}/many")).unwrap();
     let an_hour_ago = SystemTime::now() - Duration::from_hours(1);
     for number in 0..5000 {
@@ -116,7 +117,7 @@ fn debian_s_docker_builds_with_buildkit() {
         old.run(&format!("run --rm {name}"), script)
     };
     assert_eq!(all("built:3"), "5000\n");
-    // What has not changed is not sent again.
+    // Unchanged files are not uploaded again.
     fs::write(format!("{context}/many/7"), "new").unwrap();
     fs::remove_file(format!("{context}/many/8")).unwrap();
     assert_eq!(all("built:4"), "new4999\n");
@@ -138,7 +139,7 @@ fn debian_s_docker_builds_with_buildkit() {
 }
 
 #[test]
-fn debian_s_docker_runs_containers_and_looks_into_them() {
+fn the_older_cli_runs_and_inspects_containers() {
     let mut host = Host::new().unwrap();
     host.start();
     load_busybox(&host);
@@ -158,7 +159,7 @@ fn debian_s_docker_runs_containers_and_looks_into_them() {
     let script = "echo $A >/data/file; echo ready; exec sleep 1000";
     old.run(&format!("run -d {flags} busybox:1"), script);
     wait_for(
-        "it to be healthy",
+        "the container to be healthy",
         || old.run("ps --format {{.Names}}|{{.Status}}|{{.Ports}}", ""),
         |line| line.contains("(healthy)") && line.contains("0.0.0.0:8080->80/tcp"),
     );

@@ -58,7 +58,7 @@ containers = client.containers.list(filters={"label": "com.docker.swarm.service.
 assert {c.id for c in containers} == {t["Status"]["ContainerStatus"]["ContainerID"] for t in running()}
 assert all(c.logs() == b"hello python\n" and c.status == "running" for c in containers)
 
-# The manager has given it addresses since it was created.
+# Reload, because the manager has since assigned addresses to the service.
 service.reload()
 assert service.scale(3)
 wait("three tasks", lambda: len(running()) == 3)

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use cluster_tests::{Host, docker_archive};
 
-/// A program of the environment that `tests/run.sh --prepare` makes.
+/// Returns the path of a program in the Python environment from `tests/run.sh --prepare`.
 pub(crate) fn environment(program: &str) -> PathBuf {
     let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
     let home = || PathBuf::from(std::env::var_os("HOME").unwrap_or_default());

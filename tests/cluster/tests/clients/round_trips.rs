@@ -1,4 +1,5 @@
-//! What is sent to the API comes back as it was sent, and sending it again changes nothing. Files of images in containers.
+//! The API returns specs unchanged, and submitting them again has no effect. Also tests image
+//! mounts.
 
 use std::fs;
 
@@ -32,7 +33,7 @@ fn running(host: &Host, name: &str) -> String {
 }
 
 #[test]
-fn a_service_that_is_sent_again_as_it_was_read_restarts_nothing() {
+fn resubmitting_an_inspected_spec_restarts_no_task() {
     let host = host();
     host.shoal(&["network", "create", "-d", "overlay", "front"]);
     let network = host.api("GET", "/networks/front", None)["Id"].clone();
@@ -62,7 +63,7 @@ fn a_service_that_is_sent_again_as_it_was_read_restarts_nothing() {
 
     let read = service(&host, "odd");
     let mut spec = read["Spec"].clone();
-    // What Docker adds by itself.
+    // Docker adds these defaults too.
     let task = spec["TaskTemplate"].as_object_mut().unwrap();
     assert_eq!(task.remove("Runtime"), Some("container".into()));
     assert_eq!(task.remove("Placement"), Some(json!({})));
@@ -74,7 +75,7 @@ fn a_service_that_is_sent_again_as_it_was_read_restarts_nothing() {
     let path = format!("/services/odd/update?version={version}");
     host.api("POST", &path, Some(&read["Spec"]));
     assert_eq!(service(&host, "odd")["Spec"], read["Spec"]);
-    // Whatever the update does is done before this one runs.
+    // Once this service runs, the manager has also processed the update.
     host.shoal(&[
         "service", "create", "-d", "--name", "later", "busybox", "sleep", "1000",
     ]);
@@ -83,7 +84,7 @@ fn a_service_that_is_sent_again_as_it_was_read_restarts_nothing() {
 }
 
 #[test]
-fn files_of_an_image_are_mounted_read_only_and_keep_it() {
+fn an_image_mount_is_read_only_and_keeps_the_image_in_use() {
     let host = host();
     let make = "mkdir -p /site/a && echo hello >/site/a/file && ln -s /etc /site/out";
     host.shoal(&["run", "--name", "maker", "busybox", "sh", "-c", make]);
@@ -110,7 +111,7 @@ fn files_of_an_image_are_mounted_read_only_and_keep_it() {
             "{mount}: {said:?}"
         );
     }
-    // An image of one layer, which the kernel makes no overlay of.
+    // The kernel cannot create a read-only overlay from a single layer.
     let said = run(
         "type=image,source=busybox,target=/x",
         "ls /x/bin/busybox; touch /x/new",
@@ -157,7 +158,7 @@ fn files_of_an_image_are_mounted_read_only_and_keep_it() {
 }
 
 #[test]
-fn networks_have_the_options_and_the_id_that_they_were_given() {
+fn networks_keep_their_options_and_id() {
     let host = host();
     for (name, options) in [
         ("unsaid", Value::Null),

@@ -1,5 +1,5 @@
-//! Programs that drive the engine from a container of a stack, unmodified: they mount Docker's socket and its volumes, which this
-//! machine does not have.
+//! Unmodified tools that use the Engine API from a stack's container. They mount Docker's socket
+//! and volume directory, which do not exist on this machine.
 
 use std::{fmt::Write, fs};
 
@@ -9,7 +9,7 @@ use cluster_tests::{
     wait_for,
 };
 
-/// The calls of a reverse proxy that finds its services by itself, and of a dashboard; each needs an answer, in JSON.
+/// The API calls of a reverse proxy with service discovery, and of a dashboard. Each must succeed.
 const CALLS: [(&str, &str); 2] = [
     (
         "proxy",
@@ -23,7 +23,7 @@ const CALLS: [(&str, &str); 2] = [
     ),
 ];
 
-/// The program of a service: its calls, again and again, and what came of all of them.
+/// Returns a script that repeats the calls and prints the result of each round.
 fn script(calls: &str) -> String {
     format!(
         "while sleep 0.2; do said=ok; for call in {}; do \
@@ -38,14 +38,14 @@ fn script(calls: &str) -> String {
 }
 
 #[test]
-fn proxies_and_dashboards_of_stacks_reach_the_engine_also_after_its_restart() {
+fn proxies_and_dashboards_reach_the_api_across_a_daemon_restart() {
     let mut host = Host::local();
     load_busybox(&host);
     docker(&host, "volume create notes");
     let mut stack = "services:\n".to_owned();
     for (name, calls) in CALLS {
         let script = serde_json::json!(["sh", "-c", script(calls)]);
-        // curl and its libraries are this machine's.
+        // Mount curl and its libraries from the test machine.
         let _ = write!(
             stack,
             "  {name}:\n    image: busybox:1\n    command: {script}\n    volumes:\n      - /var/run/docker.sock:/var/run/docker.sock:ro\n"
@@ -90,5 +90,5 @@ fn proxies_and_dashboards_of_stacks_reach_the_engine_also_after_its_restart() {
             |(goes_on, said)| *goes_on && said == "ok\n",
         );
     }
-    assert_eq!(host.tasks("tools_proxy").len(), 1, "it was not restarted");
+    assert_eq!(host.tasks("tools_proxy").len(), 1, "the task was restarted");
 }

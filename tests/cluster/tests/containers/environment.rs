@@ -1,4 +1,4 @@
-//! What containers find around them, as they would with Docker's engine.
+//! Containers get the same environment as under Docker.
 
 use std::{
     fs,
@@ -13,7 +13,7 @@ use cluster_tests::{
     wait_for,
 };
 
-/// A program of the host that ends with the test.
+/// A host process that is killed on drop.
 struct Program(Child);
 
 impl Drop for Program {
@@ -47,7 +47,7 @@ fn services_reach_the_host_and_have_dockers_limits() {
     );
     log(&host, "guest", "the host\n1024\n");
 
-    // Swap is limited with memory: to as much again, or as told.
+    // The swap limit equals the memory limit by default, and `--memory-swap` overrides it.
     let swap = |options: &str| {
         let name = format!("s{}", options.len());
         let line = format!(
@@ -67,7 +67,7 @@ fn services_reach_the_host_and_have_dockers_limits() {
         v1.and_then(|file| fs::read_to_string(file).ok())
             .and_then(|text| text.trim().parse::<u64>().ok())
     };
-    // A kernel without accounting of swap says nothing.
+    // A kernel without swap accounting reports no limit.
     if let Some(usual) = swap("") {
         assert_eq!(usual, 128 << 20);
         assert_eq!(swap("--memory-swap 16m"), Some(80 << 20));
@@ -75,7 +75,7 @@ fn services_reach_the_host_and_have_dockers_limits() {
 }
 
 #[test]
-fn a_part_of_a_volume_is_mounted_and_links_lead_nowhere_else() {
+fn symlinks_in_a_volume_subpath_cannot_escape_the_volume() {
     let host = Host::local();
     load_busybox(&host);
     docker(&host, "volume create data");
@@ -103,7 +103,7 @@ fn a_part_of_a_volume_is_mounted_and_links_lead_nowhere_else() {
 }
 
 #[test]
-fn a_container_that_goes_with_its_end_keeps_its_files_over_a_restart() {
+fn an_auto_removed_container_keeps_its_files_across_a_restart() {
     let mut host = Host::new().unwrap();
     host.start();
     load_busybox(&host);
@@ -123,7 +123,7 @@ fn a_container_that_goes_with_its_end_keeps_its_files_over_a_restart() {
 }
 
 #[test]
-fn pages_attach_by_a_websocket() {
+fn attach_works_over_a_websocket() {
     let mut host = Host::new().unwrap();
     host.start();
     load_busybox(&host);
@@ -148,9 +148,9 @@ fn pages_attach_by_a_websocket() {
     }
     let head = String::from_utf8(head).unwrap().to_lowercase();
     assert!(head.starts_with("http/1.1 101"), "{head}");
-    // The answer to the key of RFC 6455, section 1.3.
+    // The expected value for the example key in RFC 6455, section 1.3.
     assert!(head.contains("s3pplmbitxaq9kygzzhzrbk+xoo="), "{head}");
-    // A text of three letters, masked with zeros.
+    // A text frame of three bytes, with a zero mask.
     stream
         .write_all(&[0x81, 0x83, 0, 0, 0, 0, b'h', b'i', b'\n'])
         .unwrap();
@@ -160,7 +160,7 @@ fn pages_attach_by_a_websocket() {
 }
 
 #[test]
-fn long_lines_are_one_line_in_logs() {
+fn long_log_lines_are_not_split() {
     let host = Host::local();
     load_busybox(&host);
     let script = "echo first; head -c 40000 /dev/zero | tr '\\0' x; echo; echo last; sleep 1000";
@@ -177,9 +177,9 @@ fn long_lines_are_one_line_in_logs() {
 }
 
 #[test]
-fn containers_end_as_they_want_when_the_machine_goes_down() {
+fn containers_stop_gracefully_when_the_machine_shuts_down() {
     let host = Host::new().unwrap();
-    // As the first process, the daemon takes all others along when it ends.
+    // The daemon runs as PID 1, so its exit kills all other processes.
     let start = "mount -t proc proc /proc && exec \"$0\" \"$@\"";
     let daemon = host.daemon_command();
     let mut first = Command::new("nsenter");

@@ -1,4 +1,4 @@
-//! The docker CLI and the files of containers: they are copied in and out, compared with the image's, and become images.
+//! `docker cp`, `diff` and `commit`.
 
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
@@ -8,7 +8,7 @@ use cluster_tests::{
     wait_for,
 };
 
-/// Runs `script` in a container of busybox, and then nothing.
+/// Starts a busybox container that runs `script` and then sleeps.
 fn run(host: &Host, options: &str, script: &str) {
     let script = format!("{script}; touch /tmp/ready; exec sleep 1000");
     let mut words = vec!["run", "--pull", "never", "--detach"];
@@ -28,7 +28,7 @@ fn run(host: &Host, options: &str, script: &str) {
 }
 
 #[test]
-fn files_go_in_and_come_out() {
+fn cp_copies_files_in_both_directions() {
     let host = Host::local();
     load_busybox(&host);
     run(
@@ -45,7 +45,7 @@ fn files_go_in_and_come_out() {
         docker(&host, &format!("cp one:{what} {out}"));
         assert_eq!(fs::read_to_string(&out).unwrap(), wanted, "{what}");
     }
-    // A link is copied as it is, unless it is to be followed.
+    // A symlink is copied as a link unless `--follow-link` is given.
     let (link, tree) = (host.path("link"), host.path("tree"));
     docker(&host, &format!("cp one:/link {link}"));
     assert_eq!(fs::read_link(&link).unwrap(), Path::new("/a/b"));
@@ -80,7 +80,7 @@ fn files_go_in_and_come_out() {
         "No such container: nobody",
     );
 
-    // What is mounted cannot be replaced, and stays mounted.
+    // A mounted file cannot be replaced.
     let hosts = docker(&host, "exec one cat /etc/hosts");
     refused(
         &try_docker(&host, &format!("cp {script} one:/etc/hosts")),
@@ -88,7 +88,7 @@ fn files_go_in_and_come_out() {
     );
     assert_eq!(docker(&host, "exec one cat /etc/hosts"), hosts);
 
-    // One that has ended has its files, and those of its volumes.
+    // Copying works with a stopped container, including its volumes.
     docker(&host, "kill one");
     docker(&host, &format!("cp {script} one:/data/late"));
     docker(&host, &format!("cp {script} one:/late"));
@@ -100,7 +100,7 @@ fn files_go_in_and_come_out() {
         "echo copiedecho copied"
     );
 
-    // So has one that was never started.
+    // It also works with a container that has never started.
     docker(
         &host,
         "create --name first --volume data:/not/there busybox:1 cat /early /not/there/early",
@@ -114,7 +114,7 @@ fn files_go_in_and_come_out() {
 }
 
 #[test]
-fn what_is_read_only_stays_as_it_is() {
+fn cp_cannot_write_to_read_only_paths() {
     let host = Host::local();
     load_busybox(&host);
     run(
@@ -140,7 +140,7 @@ fn what_is_read_only_stays_as_it_is() {
 }
 
 #[test]
-fn changes_become_an_image() {
+fn commit_turns_changes_into_an_image() {
     let host = Host::local();
     load_busybox(&host);
     run(
@@ -195,7 +195,7 @@ fn changes_become_an_image() {
         "running\n"
     );
 
-    // What is gone stays gone in what is made of the image.
+    // Deleted files stay deleted in derived images.
     docker(
         &host,
         "run --pull never --name two team/made:1 rm -r /added /d",

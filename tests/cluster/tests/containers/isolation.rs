@@ -1,4 +1,4 @@
-//! What a container can see and do, from inside.
+//! Checks a container's isolation from the inside.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,7 +32,7 @@ fn host_with_busybox() -> Host {
 }
 
 #[test]
-fn only_its_own_processes_files_mounts_and_devices_are_there() {
+fn a_container_sees_only_its_own_processes_files_mounts_and_devices() {
     let host = host_with_busybox();
     let log = inside(
         &host,
@@ -59,7 +59,7 @@ fn only_its_own_processes_files_mounts_and_devices_are_there() {
     assert_eq!(
         line("root "),
         ".dockerenv bin dev etc proc root sys tmp",
-        "the image's and no other"
+        "unexpected entries in /"
     );
     for mount in log
         .lines()
@@ -86,7 +86,7 @@ fn only_its_own_processes_files_mounts_and_devices_are_there() {
     }
     assert!(
         !log.contains(&host.path("data")),
-        "no path of the host shows: {log}"
+        "a host path is visible: {log}"
     );
     assert!(
         log.lines()
@@ -108,12 +108,12 @@ fn privileges_are_dockers_defaults() {
     assert!(log.contains("CapEff:\t00000000a80425fb"), "{log}");
     assert!(log.contains("CapBnd:\t00000000a80425fb"), "{log}");
     assert!(log.contains("Seccomp:\t2"), "{log}");
-    // Docker's default is that programs may gain what their file gives them.
+    // By default, Docker lets setuid programs gain privileges.
     assert!(log.contains("NoNewPrivs:\t0"), "{log}");
 }
 
 #[test]
-fn mounting_module_loading_and_tracing_outwards_are_refused() {
+fn mounting_loading_modules_and_tracing_the_host_are_refused() {
     let host = host_with_busybox();
     let log = inside(
         &host,
@@ -129,7 +129,8 @@ fn mounting_module_loading_and_tracing_outwards_are_refused() {
          echo firmware $(ls -A /sys/firmware | wc -l); \
          date -s 2000-01-01 2>&1; [ $(date +%Y) -gt 2000 ]; echo year $?",
     );
-    // Masked: there, and empty. The clock is not asked by its exit code, which busybox does not set.
+    // Masked paths exist but are empty. Check the message of `date`, because busybox does not set
+    // its exit code.
     let clock = "date: can't set date: Operation not permitted";
     for wanted in ["kcore 0", "firmware 0", clock, "year 0"] {
         assert!(log.lines().any(|l| l == wanted), "{wanted}: {log}");
@@ -147,7 +148,7 @@ fn mounting_module_loading_and_tracing_outwards_are_refused() {
 }
 
 #[test]
-fn limits_hold() {
+fn resource_limits_are_enforced() {
     let host = host_with_busybox();
     let log = inside(
         &host,
@@ -160,7 +161,7 @@ fn limits_hold() {
             "--limit-cpu",
             "0.5",
         ],
-        // At the limit the shell can start nothing: only its own words work.
+        // At the PID limit, the shell can run only its builtins.
         "show() { while read line; do echo $line; done <$1; }; \
          (for i in $(seq 40); do sleep 100 & done) 2>/tmp/refused; show /tmp/refused; \
          for file in memory/memory.limit_in_bytes memory.max cpu/cpu.cfs_quota_us cpu.max; do \
@@ -192,7 +193,7 @@ fn limits_hold() {
         "tail /dev/zero",
     ]);
     wait_for(
-        "the kernel to end it",
+        "the kernel to kill the task",
         || {
             host.shoal(&[
                 "service",
@@ -208,7 +209,7 @@ fn limits_hold() {
 }
 
 #[test]
-fn users_read_only_roots_and_hosts_are_as_asked_for() {
+fn user_read_only_and_host_options_apply() {
     let host = host_with_busybox();
     let log = inside(
         &host,
@@ -238,7 +239,7 @@ fn users_read_only_roots_and_hosts_are_as_asked_for() {
     }
 }
 
-/// A process outside of every container that answers as long as nobody harms it.
+/// A host process that containers must not be able to affect.
 struct Victim(Child);
 
 impl Victim {
@@ -248,7 +249,7 @@ impl Victim {
         Self(cat.spawn().unwrap())
     }
 
-    /// Where its program lies in its memory.
+    /// Returns the address of the process's first memory mapping.
     fn address(&self) -> String {
         let maps = fs::read_to_string(format!("/proc/{}/maps", self.0.id())).unwrap();
         format!("0x{}", maps.split('-').next().unwrap())
@@ -272,9 +273,9 @@ impl Drop for Victim {
     }
 }
 
-/// What Docker gives for each attempt of `programs/reach.c`: the words before the colon are answered
-/// with the error after it. Its default seccomp profile refuses with EPERM, but for clone3(2), which
-/// programs must take as missing; a pid that names nobody is ESRCH; read-only mounts are EROFS.
+/// Docker's result for each attempt in `programs/reach.c`, as `ATTEMPTS: ERROR`. The default
+/// seccomp profile returns EPERM, except that clone3(2) appears to be unimplemented. An unknown PID
+/// gives ESRCH, and a read-only mount gives EROFS.
 const DOCKERS_ANSWERS: &str = "\
 kill kill_group tgkill sigqueue pidfd_open ptrace_attach ptrace_seize process_vm_readv process_vm_writev \
 setpriority prlimit sched_setaffinity: ESRCH
@@ -301,12 +302,12 @@ fn disks() -> Vec<String> {
         let mut words = line.split_whitespace();
         format!("{}:{}", words.next().unwrap(), words.next().unwrap())
     });
-    // One that is nowhere, too: the cgroup refuses before anybody looks for a driver.
+    // This device need not exist, because the cgroup denies access before the driver lookup.
     numbers.chain(["8:0".to_owned()]).collect()
 }
 
 #[test]
-fn what_reaches_out_of_a_container_is_refused_as_docker_refuses_it() {
+fn escape_attempts_fail_with_the_same_errors_as_in_docker() {
     let host = Host::local();
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("programs/reach.c");
     let tar = program_tar(host.dir(), &source).unwrap();
@@ -318,7 +319,7 @@ fn what_reaches_out_of_a_container_is_refused_as_docker_refuses_it() {
     for line in DOCKERS_ANSWERS.lines() {
         let (names, answer) = line.split_once(": ").unwrap();
         expected.extend(names.split(' ').map(|name| {
-            // What this kernel does not have is not there inside either.
+            // A path that this kernel lacks is also missing in the container.
             let missing = name.starts_with('/') && !Path::new(name).exists();
             (name.to_owned(), if missing { "ENOENT" } else { answer })
         }));
@@ -326,7 +327,7 @@ fn what_reaches_out_of_a_container_is_refused_as_docker_refuses_it() {
     expected.extend(disks.iter().map(|disk| (format!("disk_{disk}"), "EPERM")));
     expected.extend([("others".to_owned(), "0"), ("END".to_owned(), "")]);
 
-    // With the right to trace, there is still nobody to be traced.
+    // Even with the capability to trace, the container cannot see host processes.
     let disks = disks.join(",");
     let program = ["reach", "/program", &pid, &address, &disks];
     let of_service = |name: &str, flags: &[&str]| {
@@ -370,7 +371,7 @@ fn what_reaches_out_of_a_container_is_refused_as_docker_refuses_it() {
 }
 
 #[test]
-fn the_daemon_and_the_supervisor_have_no_pid_inside() {
+fn the_daemon_and_the_supervisor_are_invisible_in_a_container() {
     let host = host_with_busybox();
     let (daemon, supervisor) = (host.daemon_pid(), host.supervisor_pid());
     let log = inside(

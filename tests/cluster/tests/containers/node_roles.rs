@@ -1,4 +1,4 @@
-//! A node's own containers, images, volumes and networks, whatever the node is in its swarm.
+//! Local containers, images, volumes and networks work on a node of any role.
 
 use cluster_tests::{
     Cluster, busybox_tar,
@@ -8,7 +8,7 @@ use cluster_tests::{
 
 use crate::build::directory;
 
-/// In this order, each with whether it succeeds. They leave nothing behind.
+/// The commands to run, in order, and whether each succeeds. They clean up after themselves.
 const LINES: &[(&str, bool)] = &[
     ("network create own", true),
     ("volume create data", true),
@@ -46,7 +46,7 @@ const LINES: &[(&str, bool)] = &[
 ];
 
 #[test]
-fn the_leader_another_manager_and_a_worker_do_the_same() {
+fn local_commands_work_on_the_leader_a_follower_and_a_worker() {
     let cluster = Cluster::formed(2, 1);
     cluster.import("busybox:1", busybox_tar);
     let first = cluster.host(0);
@@ -78,7 +78,7 @@ fn the_leader_another_manager_and_a_worker_do_the_same() {
 }
 
 #[test]
-fn every_manager_leads_to_a_task_elsewhere_and_tells_a_removed_node_so() {
+fn managers_forward_exec_to_a_worker_and_a_removed_node_learns_of_its_removal() {
     let cluster = Cluster::formed(2, 1);
     cluster.import("busybox:1", busybox_tar);
     let first = cluster.host(0);

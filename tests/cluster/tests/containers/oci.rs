@@ -1,4 +1,4 @@
-//! `shoal oci` in place of runc: bundles of busybox, as containerd and podman would have them run.
+//! `shoal oci` as a replacement for runc, called the way containerd and Podman call it.
 
 use std::{
     fs::{self, File},
@@ -12,13 +12,13 @@ use cluster_tests::{binary, busybox_tar, is_alive, send, wait_for};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-/// A bundle, and containers made of it. All of them are removed with it.
+/// An OCI bundle. Its containers are deleted on drop.
 struct Bundle {
     directory: tempfile::TempDir,
 }
 
 impl Bundle {
-    /// Its program is a shell script.
+    /// Creates a bundle that runs a shell script.
     fn new(script: &str) -> Self {
         let directory = tempfile::tempdir().unwrap();
         busybox_tar(directory.path()).unwrap();
@@ -32,7 +32,7 @@ impl Bundle {
         bundle
     }
 
-    /// Where the containers' cgroups are.
+    /// Returns the parent cgroup of the bundle's containers.
     fn parent(&self) -> String {
         let name = self.directory.path().file_name().unwrap().to_str().unwrap();
         format!("/shoal-test-oci/{}", name.trim_start_matches('.'))
@@ -64,7 +64,8 @@ impl Bundle {
         self.command(words).output().unwrap()
     }
 
-    /// What a command prints that has to succeed. What it starts in the background has no part of it.
+    /// Runs a command that must succeed, and returns its output without waiting for background
+    /// processes.
     fn done(&self, words: &[&str]) -> String {
         let output = File::create(self.path("output")).unwrap();
         let errors = File::create(self.path("errors")).unwrap();
@@ -74,7 +75,7 @@ impl Bundle {
         said("output")
     }
 
-    /// The code of a command that has to fail, and its error as the log has it.
+    /// Runs a command that must fail, and returns its exit code and logged error.
     fn failure(&self, words: &[&str]) -> (i32, String) {
         let _ = fs::remove_file(self.path("log"));
         let output = self.runtime(words);
@@ -100,7 +101,7 @@ impl Bundle {
         );
     }
 
-    /// What is left of containers: cgroups and records.
+    /// Returns the cgroups and state files that containers have left behind.
     fn remains(&self) -> Vec<PathBuf> {
         let trees = fs::read_dir("/sys/fs/cgroup").unwrap();
         let trees = trees.map(|entry| entry.unwrap().path());
@@ -131,7 +132,7 @@ impl Drop for Bundle {
         for tree in trees.chain([PathBuf::from("/sys/fs/cgroup")]) {
             let own = tree.join(self.parent().trim_start_matches('/'));
             if fs::remove_dir(&own).is_ok() {
-                // Others may have theirs there.
+                // This fails if other tests still have cgroups there.
                 let _ = fs::remove_dir(own.parent().unwrap());
             }
         }
@@ -139,7 +140,7 @@ impl Drop for Bundle {
 }
 
 #[test]
-fn a_container_is_created_started_entered_killed_and_deleted_once() {
+fn a_container_goes_through_create_start_exec_kill_and_delete() {
     let bundle = Bundle::new("echo $$ >/tmp/ran; exec sleep 1000");
     bundle.change(|spec| spec["root"]["readonly"] = json!(false));
     bundle.done(&["create", "--pid-file", "pid", "box"]);
@@ -244,16 +245,16 @@ fn a_container_is_created_started_entered_killed_and_deleted_once() {
 }
 
 #[test]
-fn run_shows_what_the_program_does_and_ends_as_it_does() {
+fn run_forwards_output_and_exit_status() {
     let bundle = Bundle::new("cat; echo oh >&2; cat /proc/self/fd/3; kill -TERM $$");
-    // Only the first process of a pid namespace would not be ended by its own signal.
+    // PID 1 ignores a signal from itself, so use the host's PID namespace.
     bundle.change(|spec| {
         let namespaces = spec["linux"]["namespaces"].as_array_mut().unwrap();
         namespaces.retain(|namespace| namespace["type"] != "pid");
     });
     fs::write(bundle.path("given"), "kept").unwrap();
     let command = bundle.command(&["run", "--preserve-fds", "1", "box"]);
-    // As a shell gives a descriptor to a program.
+    // Pass a file descriptor through a shell redirection.
     let mut shell = Command::new("sh");
     shell
         .args(["-c", "exec \"$0\" \"$@\" 3<given"])
@@ -276,7 +277,7 @@ fn run_shows_what_the_program_does_and_ends_as_it_does() {
 }
 
 #[test]
-fn a_signal_to_run_is_one_to_the_container() {
+fn run_forwards_signals_to_the_container() {
     let bundle =
         Bundle::new("trap 'echo got; exit 5' USR1; echo ready; while :; do sleep 0.01; done");
     let mut run = bundle
@@ -294,14 +295,14 @@ fn a_signal_to_run_is_one_to_the_container() {
     assert_eq!(run.wait().unwrap().code(), Some(5));
 }
 
-/// Takes terminals from a socket, one after the other, and stands for the one it has.
+/// Receives terminals on a console socket, one at a time, and relays their input and output.
 struct Console {
     socket: PathBuf,
     python: Child,
 }
 
 impl Console {
-    /// The socket may be longer than an address has room for, so its directory is entered.
+    /// Binds a relative path, because the full path may be too long for a socket address.
     fn listen(socket: &Path) -> Self {
         let script = "\
 import os, socket, sys, threading
@@ -345,7 +346,7 @@ copy(fds[0], 1)
         stdin.write_all(text.as_bytes()).unwrap();
     }
 
-    /// What the terminal shows until it has shown `text`.
+    /// Reads the terminal's output until it contains `text`.
     fn read_until(&mut self, text: &str) -> String {
         let mut shown = String::new();
         let mut buffer = [0; 256];
@@ -382,7 +383,7 @@ fn terminals_go_to_the_console_socket() {
     });
     let refused = bundle.failure(&["create", "box"]);
     assert!(refused.1.contains("--console-socket"), "{refused:?}");
-    // Longer than an address of a socket may be.
+    // This path is too long for a socket address.
     let deep = bundle.path(&"d".repeat(120));
     fs::create_dir(&deep).unwrap();
     let mut first = Console::listen(&deep.join("first"));
@@ -415,12 +416,12 @@ fn terminals_go_to_the_console_socket() {
 }
 
 #[test]
-fn hooks_run_at_their_points_and_one_that_fails_undoes_the_container() {
+fn hooks_run_in_order_and_a_failed_hook_removes_the_container() {
     let bundle = Bundle::new("echo program >>/tmp/order");
     let order = bundle.path("rootfs/tmp/order");
     bundle.change(|spec| {
         spec["root"]["readonly"] = json!(false);
-        // Those of the container run in its namespaces, the last of them in its root.
+        // Container hooks run in the container's namespaces. The last one also runs in its root.
         let hook = |name: &str, file: &Path| {
             let script = format!("grep -o '\"status\":\"[a-z]*' | sed 's/.*\"/{name} /' >>{}", file.display());
             json!([{"path": "/bin/sh", "args": ["sh", "-c", script], "env": ["PATH=/bin:/usr/bin"]}])
@@ -452,7 +453,7 @@ fn hooks_run_at_their_points_and_one_that_fails_undoes_the_container() {
 }
 
 #[test]
-fn users_of_a_user_namespace_are_others_on_the_host() {
+fn a_user_namespace_maps_ids_to_other_host_ids() {
     let bundle = Bundle::new(
         "id -u; touch /tmp/made; echo x >/dev/null; echo 1 >/proc/sys/net/ipv4/ip_forward; exec sleep 1000",
     );
@@ -489,12 +490,12 @@ fn users_of_a_user_namespace_are_others_on_the_host() {
     );
     assert!(
         !entered.status.success(),
-        "no device is made in a user namespace"
+        "created a device in a user namespace"
     );
 }
 
 #[test]
-fn what_cannot_be_run_is_refused_by_name_and_leaves_nothing() {
+fn an_invalid_bundle_is_refused_with_the_cause_and_leaks_nothing() {
     let bundle = Bundle::new("true");
     let config = fs::read(bundle.path("config.json")).unwrap();
     let refused = |change: &dyn Fn(&mut Value), expected: &str| {
@@ -563,7 +564,7 @@ fn what_cannot_be_run_is_refused_by_name_and_leaves_nothing() {
 }
 
 #[test]
-fn a_command_that_is_killed_half_way_leaves_what_delete_removes() {
+fn delete_cleans_up_after_a_killed_create() {
     let bundle = Bundle::new("true");
     bundle.change(|spec| {
         let script = "echo >hanging; exec sleep 1000";
@@ -593,7 +594,7 @@ fn a_command_that_is_killed_half_way_leaves_what_delete_removes() {
     bundle.done(&["delete", "box"]);
     assert_eq!(bundle.remains(), [] as [PathBuf; 0]);
 
-    // The maker that is not killed is told.
+    // A `create` in progress fails if its container is deleted.
     let mut create = start();
     bundle.done(&["delete", "--force", "box"]);
     assert!(!create.wait().unwrap().success());
@@ -601,7 +602,7 @@ fn a_command_that_is_killed_half_way_leaves_what_delete_removes() {
 }
 
 #[test]
-fn it_stands_under_the_name_of_runc() {
+fn the_binary_acts_as_runc_when_invoked_by_that_name() {
     let bundle = Bundle::new("echo hello");
     let link = bundle.path("runc");
     symlink(binary(), &link).unwrap();
@@ -627,7 +628,7 @@ fn it_stands_under_the_name_of_runc() {
 }
 
 #[test]
-fn specs_that_runc_runs_are_run() {
+fn specs_that_runc_accepts_are_accepted() {
     let script = "echo $A; echo x >/data/new && echo writable; head -c 3 /dev/zero | wc -c; \
                   cat /proc/sys/net/ipv4/ip_forward; grep -c ' /data .*noatime' /proc/mounts";
     let bundle = Bundle::new(script);

@@ -1,4 +1,4 @@
-//! Containers that another OCI runtime makes: `shoal oci` under the name of runc stands for it.
+//! Containers under an external OCI runtime. `shoal oci`, invoked as `runc`, plays that role.
 
 use std::{os::unix::fs::symlink, path::Path};
 
@@ -16,7 +16,7 @@ fn host() -> Host {
     let mut host = host.with_args(&[&known]);
     host.start();
     load_busybox(&host);
-    // The network of a node is there once a container has been in it.
+    // The first container creates the default bridge.
     docker(&host, "run --rm --pull never busybox:1 true");
     host
 }
@@ -24,7 +24,7 @@ fn host() -> Host {
 const RUN: &str = "run --pull never --runtime other";
 
 #[test]
-fn a_container_of_another_runtime_lives_as_any() {
+fn container_commands_work_with_an_external_runtime() {
     let mut host = host();
     let before = host.inventory();
     contains_all(
@@ -53,7 +53,7 @@ fn a_container_of_another_runtime_lives_as_any() {
         "{RUN} --detach --name one --publish 18080:80 --volume data:/data --memory 64m busybox:1 sleep 1000"
     );
     docker(&host, &line);
-    // The supervisor's own ways lead into it: by its namespaces, groups and root.
+    // The supervisor enters the container directly, through its namespaces, cgroups and root.
     contains_all(&docker(&host, "exec one ps"), &["sleep 1000"]);
     contains_all(&docker(&host, "top one"), &["sleep 1000"]);
     assert!(!docker(&host, "top one").contains("supervisor"));
@@ -68,7 +68,7 @@ fn a_container_of_another_runtime_lives_as_any() {
     docker(&host, "pause one");
     docker(&host, "unpause one");
 
-    // Neither the daemon nor the supervisor is missed.
+    // The container survives the loss of the daemon and of the supervisor.
     let pid = docker(&host, "inspect --format {{.State.Pid}} one");
     host.kill_daemon();
     host.start();
@@ -86,7 +86,7 @@ fn a_container_of_another_runtime_lives_as_any() {
 }
 
 #[test]
-fn what_another_runtime_refuses_and_what_none_can_do_is_said() {
+fn runtime_errors_and_unsupported_options_are_reported() {
     let host = host();
     let before = host.inventory();
     for (flags, command, code, reason) in [

@@ -36,7 +36,7 @@ def sh(script, **options):
     return client.containers.run(IMAGE, ["sh", "-c", script], remove=True, **options).decode()
 
 
-# Runs, their output and their ends.
+# Output and exit codes.
 assert sh("echo out; echo err >&2") == "out\n"
 assert sh("echo out; echo err >&2", stderr=True, stdout=False) == "err\n"
 try:
@@ -47,7 +47,7 @@ except ContainerError as error:
 refused(404, "No such image", client.api.create_container, "nobody/has-this")
 refused(400, "Invalid container name", client.containers.create, IMAGE, name="a b")
 
-# What a container is given.
+# Container options.
 assert sh("echo $A-$B", environment={"A": "1", "B": "x y"}) == "1-x y\n"
 assert sh("id -u; id -g; pwd", user="7:8", working_dir="/tmp") == "7\n8\n/tmp\n"
 assert sh("hostname", hostname="here") == "here\n"
@@ -65,7 +65,7 @@ assert int(sh("ls /proc | grep -c '^[0-9]'", pid_mode="host")) > 3
 assert sh("ls /sys/class/net", network_mode="none") == "lo\n"
 assert "/dev/zap" in sh("ls /dev/zap", devices=["/dev/null:/dev/zap:rwm"])
 
-# The life of one.
+# The container lifecycle.
 events = client.events(filters={"label": "by=sdk"}, decode=True)
 one = client.containers.create(
     IMAGE,
@@ -103,7 +103,7 @@ assert stats["memory_stats"]["limit"] == 96 << 20 and stats["pids_stats"]["curre
 wait("the output", lambda: one.logs() == b"up\n")
 assert one.logs(timestamps=True, tail=1).endswith(b"up\n")
 
-# Beside its program.
+# Exec.
 assert one.exec_run("echo hi") == (0, b"hi\n")
 assert one.exec_run(["sh", "-c", "echo $X; pwd; id -u; exit 5"], environment={"X": "y"}, workdir="/tmp", user="9") == (
     5,
@@ -113,7 +113,7 @@ assert one.exec_run("sh -c 'echo a; echo b >&2'", demux=True) == (0, (b"a\n", b"
 assert one.exec_run("nothing-like-it").exit_code == 127
 assert one.exec_run("tty", tty=True) == (0, b"/dev/pts/0\r\n")
 
-# Its files.
+# Archives.
 packed = io.BytesIO()
 with tarfile.open(fileobj=packed, mode="w") as archive:
     entry = tarfile.TarInfo("dir/file")
@@ -135,7 +135,7 @@ image = one.commit("kept", tag="v1", changes=["CMD cat /tmp/dir/file"])
 assert client.containers.run("kept:v1", remove=True) == b"hello"
 assert len(b"".join(one.export())) > 10_000
 
-# Its end.
+# Stop, restart and kill.
 one.stop(timeout=40)
 assert one.wait()["StatusCode"] == 4
 one.restart(timeout=1)
@@ -200,7 +200,7 @@ sh("echo 1 >/v/x", volumes={"kept": {"bind": "/v", "mode": "rw"}})
 assert sh("cat /v/x; touch /v/y 2>&1 || true", mounts=[Mount("/v", "kept", read_only=True)]).startswith("1\n")
 volume.remove()
 
-# Policies, and what is over.
+# Restart policies and cleanup.
 failing = client.containers.run(
     IMAGE, "false", detach=True, restart_policy={"Name": "on-failure", "MaximumRetryCount": 2}
 )

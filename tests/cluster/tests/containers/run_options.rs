@@ -1,4 +1,4 @@
-//! Options of `docker run` that reach beyond the container: its place among the host's cgroups, devices by name, links, ports.
+//! Options of `docker run` that involve the host: parent cgroups, CDI devices, links and ports.
 
 use std::{
     fs,
@@ -19,7 +19,7 @@ fn host() -> Host {
     host
 }
 
-/// A file of the machine, for as long as the test lasts.
+/// A file on the test machine that is removed on drop.
 struct OfMachine(PathBuf);
 
 impl OfMachine {
@@ -34,12 +34,12 @@ impl OfMachine {
 impl Drop for OfMachine {
     fn drop(&mut self) {
         let _ = fs::remove_file(&self.0);
-        // Unless others have files there.
+        // This fails if the directory has other files.
         let _ = fs::remove_dir(self.0.parent().unwrap());
     }
 }
 
-/// The container could not be run, for this reason.
+/// Asserts that `docker run` fails with `reason`.
 #[track_caller]
 fn refused(host: &Host, flags: &str, reason: &str) {
     let output = try_docker(
@@ -51,7 +51,7 @@ fn refused(host: &Host, flags: &str, reason: &str) {
 }
 
 #[test]
-fn a_container_is_below_the_cgroup_that_was_asked_for() {
+fn a_container_runs_in_the_requested_parent_cgroup() {
     let host = host();
     let parent = format!("shoal-asked-{}", std::process::id());
     let line = format!(
@@ -65,7 +65,7 @@ fn a_container_is_below_the_cgroup_that_was_asked_for() {
     docker(&host, "update --memory 80m --memory-swap 160m one");
     let usage = || try_docker(&host, "stats --no-stream --format {{.MemUsage}} one").stdout;
     contains_all(&usage(), &["80MiB"]);
-    // The next supervisor finds it there, and leaves nothing of it.
+    // A new supervisor finds the container in that cgroup, and cleans up after it.
     let pid = host.supervisor_pid().to_string();
     assert!(
         Command::new("kill")
@@ -88,7 +88,7 @@ fn a_container_is_below_the_cgroup_that_was_asked_for() {
 }
 
 #[test]
-fn devices_come_by_the_names_that_their_vendors_give_them() {
+fn cdi_devices_are_resolved_by_name() {
     let host = host();
     let vendor = format!("shoal{}.test", std::process::id());
     refused(
@@ -99,7 +99,7 @@ fn devices_come_by_the_names_that_their_vendors_give_them() {
     let camera = format!("--device {vendor}/camera=front");
     refused(&host, &camera, "unresolvable CDI devices");
     let hook = host.dir().join("hook");
-    // It finds the container's root as vendors' hooks do.
+    // The hook finds the container's root in the same way as real vendor hooks.
     let script = "#!/bin/sh\nbundle=$(sed 's/.*\"bundle\":\"\\([^\"]*\\)\".*/\\1/')\n\
                   root=$(sed 's/.*\"path\":\"\\([^\"]*\\)\".*/\\1/' $bundle/config.json)\n\
                   [ \"$1\" = fail ] && echo no camera >&2 && exit 3\n\
@@ -136,7 +136,7 @@ fn devices_come_by_the_names_that_their_vendors_give_them() {
 }
 
 #[test]
-fn linked_containers_are_found_by_the_names_and_variables_of_the_link() {
+fn a_link_provides_host_names_and_environment_variables() {
     let host = host();
     let start = "run --detach --pull never";
     docker(
@@ -162,7 +162,7 @@ fn linked_containers_are_found_by_the_names_and_variables_of_the_link() {
     assert_eq!(links, "[/db:/web/store]\n");
     let names = "ps --no-trunc --filter name=db --format {{.Names}}";
     assert_eq!(docker(&host, names), "db,web/store\n");
-    // It has another address after its next start, since another container took the one it had.
+    // Another container takes the address of `db`, so `db` restarts with a new one.
     docker(&host, "stop --time 0 db");
     docker(&host, &format!("{start} --name other busybox:1 sleep 1000"));
     let linked = "run --rm --pull never --name late --link db busybox:1 true";
@@ -174,11 +174,11 @@ fn linked_containers_are_found_by_the_names_and_variables_of_the_link() {
     let again = docker(&host, "inspect --format {{.NetworkSettings.IPAddress}} db");
     assert_ne!(again.trim(), addr);
     wait_for(
-        "the link to lead there",
+        "the link to have the new address",
         || try_docker(&host, "exec web nslookup store").stdout,
         |found| found.contains(again.trim()),
     );
-    // Where containers find each other, the linked one may come later.
+    // In a user-defined network, the link's target can be created later.
     docker(&host, "network create back");
     docker(
         &host,
@@ -204,7 +204,7 @@ fn linked_containers_are_found_by_the_names_and_variables_of_the_link() {
 }
 
 #[test]
-fn a_port_that_is_taken_is_refused_with_who_has_it() {
+fn a_port_conflict_names_the_owner_of_the_port() {
     let host = host();
     docker(
         &host,
@@ -252,7 +252,7 @@ fn a_port_that_is_taken_is_refused_with_who_has_it() {
 }
 
 #[test]
-fn a_container_finds_its_files_as_under_docker() {
+fn tmpfs_options_and_volume_population_match_docker() {
     let host = host();
     let line = "run --rm --ipc none --tmpfs /t:exec,uid=7,size=1%,noatime busybox:1 cat /.dockerenv /proc/mounts";
     let mounts = docker(&host, line);
@@ -274,7 +274,7 @@ fn a_container_finds_its_files_as_under_docker() {
 }
 
 #[test]
-fn what_can_never_run_is_refused_at_create_by_its_field() {
+fn create_refuses_an_invalid_setting_and_names_the_field() {
     let host = host();
     for (option, value, message) in [
         ("--workdir", "rel", "(WorkingDir)"),
@@ -316,7 +316,7 @@ fn files_that_are_copied_before_the_start_land_in_the_volumes() {
 }
 
 #[test]
-fn a_full_log_keeps_the_last_words() {
+fn a_full_log_keeps_the_newest_output() {
     let host = host();
     docker(
         &host,

@@ -1,4 +1,4 @@
-//! Options of users' containers open just what they say.
+//! Each security option grants only the access that it names.
 
 use std::{collections::BTreeSet, fs};
 
@@ -16,7 +16,7 @@ fn host() -> Host {
     host
 }
 
-/// Runs `script` in a container and gives its code and all that it said.
+/// Runs `script` in a container, and returns its exit code and output.
 fn run(host: &Host, flags: &str, script: &str) -> (i32, String) {
     let mut words = vec!["run", "--rm", "--pull", "never"];
     words.extend(flags.split_whitespace());
@@ -55,13 +55,13 @@ fn each_namespace_of_the_host_is_shared_only_when_asked_for() {
         let expected: BTreeSet<&str> = expected.iter().copied().collect();
         assert_eq!(shared(&host, flags), expected, "{flags}");
     }
-    // Not even then the host's files.
+    // Even a privileged container has its own mount and PID namespaces.
     assert!(!shared(&host, "--privileged").contains("mnt"));
     assert!(!shared(&host, "--privileged").contains("pid"));
 }
 
 #[test]
-fn another_container_s_namespaces_are_shared_and_no_others() {
+fn only_the_requested_namespaces_of_another_container_are_shared() {
     let host = host();
     docker(
         &host,
@@ -87,10 +87,10 @@ fn another_container_s_namespaces_are_shared_and_no_others() {
 }
 
 #[test]
-fn what_is_forbidden_stays_so_but_for_the_option_that_allows_it() {
+fn a_forbidden_operation_is_allowed_only_by_its_own_option() {
     let host = host();
     let memory = "cat /dev/zero | head -c 90000000 | tail -c 80000000 >/dev/null";
-    // What is tried, an option with which it works, and one with which it does not.
+    // Each row has an operation, an option that allows it, and an option that does not.
     for (attempt, allowed, refused) in [
         (
             "mount -t tmpfs none /tmp",
@@ -141,11 +141,11 @@ fn what_is_forbidden_stays_so_but_for_the_option_that_allows_it() {
         assert_ne!(code, 0, "{attempt} with {refused:?}: {said}");
     }
     let hostname = fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
-    assert_ne!(hostname.trim(), "other", "the host's own");
+    assert_ne!(hostname.trim(), "other", "the host was renamed");
 }
 
 #[test]
-fn the_daemon_s_socket_and_keys_are_not_inside() {
+fn a_container_cannot_see_the_daemon_socket_or_keys() {
     let host = host();
     let places = [host.data_root(), host.path("run"), host.path("shoal.sock")];
     for flags in ["", "--privileged", "--network host", "--pid host"] {

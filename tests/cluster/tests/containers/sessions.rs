@@ -1,4 +1,4 @@
-//! `shoal run`, `exec` and `attach` as people and scripts use them: with pipes, in a terminal, and for their exit codes.
+//! `shoal run`, `exec` and `attach` with pipes and terminals, and their exit codes.
 
 use std::{
     io::{Read, Write},
@@ -19,7 +19,7 @@ fn host() -> Host {
 const RUN: [&str; 5] = ["run", "--rm", "--pull", "never", "busybox"];
 
 #[test]
-fn exit_codes_and_streams_are_those_of_the_program() {
+fn exit_codes_and_output_streams_are_forwarded() {
     let host = host();
     let run = |words: &[&str]| host.try_shoal(&[&RUN[..], words].concat());
     let ended = run(&["sh", "-c", "echo out; echo err >&2; exit 3"]);
@@ -48,7 +48,7 @@ fn exit_codes_and_streams_are_those_of_the_program() {
 }
 
 #[test]
-fn piped_input_ends_before_the_output_and_every_byte_passes() {
+fn all_output_arrives_after_piped_input_ends() {
     let host = host();
     let mut bytes: Vec<u8> = (0..=255).cycle().take(3 << 20).collect();
     let mut command = host.in_network(binary());
@@ -61,7 +61,7 @@ fn piped_input_ends_before_the_output_and_every_byte_passes() {
     let mut child = command.spawn().unwrap();
     let mut stdin = child.stdin.take().unwrap();
     let input = bytes.clone();
-    // Whoever only wrote would wait for room in the pipe that nobody reads.
+    // Write on another thread, to avoid a deadlock when the output pipe fills.
     let writer = thread::spawn(move || stdin.write_all(&input));
     let output = child.wait_with_output().unwrap();
     writer.join().unwrap().unwrap();
@@ -89,7 +89,7 @@ impl Terminal {
         let mut child = command.spawn().unwrap();
         let screen = Arc::new(Mutex::new(String::new()));
         let (shown, mut output) = (screen.clone(), child.stdout.take().unwrap());
-        // Ends with the terminal.
+        // The thread exits when the terminal closes.
         thread::spawn(move || {
             let mut bytes = [0; 4096];
             while let Ok(count @ 1..) = output.read(&mut bytes) {
@@ -126,7 +126,7 @@ impl Drop for Terminal {
 }
 
 #[test]
-fn a_terminal_belongs_to_the_container_until_it_ends_or_is_left() {
+fn a_terminal_stays_attached_until_exit_or_detach() {
     let host = host();
     let mut terminal = Terminal::open(&host);
     terminal.types("PS1='host'\\>\\ ; stty rows 31 cols 97\n", "host> ");
@@ -135,8 +135,8 @@ fn a_terminal_belongs_to_the_container_until_it_ends_or_is_left() {
         "/ # ",
     );
     terminal.types("stty size\n", "31 97");
-    // Ctrl-C is the container's: its shell goes on.
-    // A shell that still edits its line would read Ctrl-C as a key.
+    // Ctrl-C goes to the container, whose shell keeps running. Start a command first, because the
+    // line editor would read Ctrl-C as a key.
     terminal.types("echo be''gun; sleep 1000\n", "begun");
     terminal.types("\x03", "/ # ");
     terminal.types("\x10\x11", "host> ");
@@ -162,7 +162,7 @@ fn a_terminal_belongs_to_the_container_until_it_ends_or_is_left() {
 }
 
 #[test]
-fn a_missing_image_is_pulled_and_its_progress_is_no_output() {
+fn run_pulls_a_missing_image_without_writing_progress_to_stdout() {
     let host = Host::local();
     let registry = Registry::start(&host, false);
     registry.push("team/app", "1");

@@ -89,7 +89,7 @@ fn a_container_gets_no_more_access_than_requested() {
 }
 
 #[test]
-fn borrowed_volumes_keep_their_data_and_go_with_the_last_user() {
+fn inherited_volumes_keep_their_data_until_the_last_container_is_removed() {
     let host = host();
     let line =
         "run --name owner -v /store --mount dst=/bin2 --tmpfs /t busybox:1 touch /store/file";

@@ -24,7 +24,7 @@ fn host() -> Host {
 }
 
 #[test]
-fn the_python_sdk_does_all_that_it_can_with_containers() {
+fn the_python_sdk_manages_containers() {
     let host = host();
     let archive = docker_archive(host.dir(), "busybox:sdk").unwrap();
     let script = concat!(
@@ -85,7 +85,7 @@ fn compose_runs_an_application_of_five_services() {
     let front = || host.get("http://127.0.0.1:8081/").unwrap_or_default();
     wait_for("the front page", front, |page| page == "front\n");
     assert!(compose("logs job").contains("migrated"));
-    // It follows until it is interrupted.
+    // The command follows the logs until it is interrupted.
     let mut follow = host.in_network("timeout");
     follow
         .arg("60")
@@ -118,7 +118,7 @@ fn compose_runs_an_application_of_five_services() {
 }
 
 #[test]
-fn networks_of_the_node_are_used_while_containers_run() {
+fn a_local_network_is_in_use_while_its_containers_run() {
     let host = host();
     docker(&host, "network create --subnet 10.9.0.0/24 back");
     docker(
@@ -155,7 +155,7 @@ fn networks_of_the_node_are_used_while_containers_run() {
 }
 
 #[test]
-fn networks_of_the_node_may_have_ipv6() {
+fn local_networks_support_ipv6() {
     let mut host = host();
     docker(
         &host,
@@ -167,7 +167,7 @@ fn networks_of_the_node_may_have_ipv6() {
     };
     let expected = "true 10.9.0.0/24 10.9.0.1 fd00:9::/64 fd00:9::1\n";
     assert_eq!(addresses("six"), expected);
-    // Of the node's own part of the unique local addresses.
+    // The subnets come from the node's unique local prefix.
     docker(&host, "network create --ipv6 first");
     docker(&host, "network create --ipv6 second");
     let chosen = ["first", "second"].map(|name| {
@@ -244,7 +244,7 @@ fn networks_of_the_node_may_have_ipv6() {
 }
 
 #[test]
-fn containers_go_on_without_a_daemon_and_a_swarm_comes_and_goes_beside_them() {
+fn containers_survive_daemon_restarts_and_swarm_init_and_leave() {
     let mut host = host();
     docker(&host, "network create app");
     docker(
@@ -275,7 +275,7 @@ fn containers_go_on_without_a_daemon_and_a_swarm_comes_and_goes_beside_them() {
 #[test]
 fn signals_of_every_kind_reach_the_program() {
     let host = host();
-    // 37 is SIGRTMIN+3, by which systemd is stopped.
+    // 37 is SIGRTMIN+3, the stop signal of systemd.
     let script = "trap 'exit 9' 37; echo ready; while :; do sleep 0.05; done";
     let start = |name: &str, flags: &str| {
         let mut words = vec!["run", "--detach", "--pull", "never", "--name", name];
@@ -294,7 +294,7 @@ fn signals_of_every_kind_reach_the_program() {
 }
 
 #[test]
-fn tools_find_a_container_s_files_and_the_health_of_one_that_has_ended() {
+fn inspect_reports_valid_paths_and_the_health_of_an_exited_container() {
     let host = host();
     let script = "echo said; echo written > /file; exec sleep 100";
     let run = ["run", "--detach", "--name", "up", "busybox:1"];
@@ -330,7 +330,7 @@ fn tools_find_a_container_s_files_and_the_health_of_one_that_has_ended() {
         "{inside}"
     );
 
-    // Programs that wait for its health learn that there is nothing to wait for.
+    // Clients that wait for a healthy state must be able to stop waiting.
     let check = "run --name ended --health-cmd true --health-interval 1s busybox:1 true";
     docker(&host, check);
     let health = "inspect --format {{.State.Health.Status}} ended";
@@ -338,7 +338,7 @@ fn tools_find_a_container_s_files_and_the_health_of_one_that_has_ended() {
     docker(&host, "rm --force up");
 }
 
-/// What the daemon answers to a request as a simple client sends it, with `input` after it.
+/// Sends a plain HTTP request followed by `input`, and returns the response.
 fn raw(host: &Host, path: &str, body: &str, input: &str) -> String {
     let socket = host.socket();
     let mut stream = UnixStream::connect(socket.trim_start_matches("unix://")).unwrap();
@@ -365,7 +365,7 @@ fn raw(host: &Host, path: &str, body: &str, input: &str) -> String {
 }
 
 #[test]
-fn a_process_gets_its_terminal_detached_and_its_input_from_simple_clients() {
+fn exec_accepts_input_without_an_upgrade_and_a_terminal_when_detached() {
     let host = host();
     docker(&host, "run --detach --name up busybox:1 sleep 100");
     let exec = r#"{"AttachStdin":true,"AttachStdout":true,"Cmd":["cat"]}"#;

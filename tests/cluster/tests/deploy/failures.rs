@@ -74,7 +74,7 @@ fn a_cancelled_deployment_is_a_problem_until_it_is_rolled_back() {
 }
 
 #[test]
-fn the_leader_refuses_a_write_whose_lease_is_lost() {
+fn the_leader_refuses_a_write_after_its_lease_is_lost() {
     let cluster = Cluster::formed(2, 0);
     let follower = cluster.host(1 - cluster.leader(0));
     let lease = follower.api(
@@ -157,7 +157,7 @@ fn a_deployment_survives_broken_connections() {
 }
 
 #[test]
-fn an_undo_and_a_rollback_keep_the_checks_on_the_service_of_a_token() {
+fn undo_and_rollback_keep_a_token_service_confined() {
     let host = manager();
     let ci = Holder::new(&host, "ci", &[]);
     let file = host.path("compose.yaml");

@@ -41,7 +41,7 @@ fn inside(host: &Host, task: &str, script: &str) -> String {
 }
 
 #[test]
-fn shipped_files_roll_back_and_data_is_filled_once() {
+fn shipped_files_roll_back_and_data_is_populated_only_once() {
     let mut cluster = Cluster::formed(1, 1);
     let host = cluster.host(0);
     let run = |script| inside(host, "shop_web", script);

@@ -58,7 +58,7 @@ fn with_files(host: &Host) {
 }
 
 #[test]
-fn config_prints_what_docker_prints() {
+fn stack_config_output_matches_docker() {
     let host = Host::new().unwrap();
     with_files(&host);
     for files in [
@@ -81,9 +81,10 @@ fn config_prints_what_docker_prints() {
     }
 }
 
-/// What is wrong, in Docker's words, behind the file and the line; but for what `docker compose` takes.
+/// Errors have Docker's text, prefixed with the file and line. Input that `docker compose` accepts
+/// is exempt.
 #[test]
-fn faults_name_file_line_and_field() {
+fn errors_name_the_file_line_and_field() {
     let host = Host::new().unwrap();
     with_files(&host);
     let file = Path::new(&host.path("files")).join("bad.yml");
@@ -108,7 +109,7 @@ fn faults_name_file_line_and_field() {
         }
         let said = docker.stderr.trim().replace("a integer", "an integer");
         let said = said.as_str();
-        // Docker names the path in the middle of what it says of variables.
+        // Docker's interpolation errors have the field's path in the middle.
         let said = said
             .strip_prefix("invalid interpolation format for ")
             .and_then(|rest| rest.split_once(": "))
@@ -162,7 +163,7 @@ fn json(host: &Host, line: &str) -> Value {
     serde_json::from_str(&output.stdout).unwrap_or_else(|_| panic!("{line}: {output:?}"))
 }
 
-/// Everything that a stack has, by name: specs without times, names in the place of ids.
+/// Returns a stack's objects by name, with timestamps removed and IDs replaced by names.
 fn objects(host: &Host, stack: &str) -> BTreeMap<String, Value> {
     let mut found = Vec::new();
     let mut names = Vec::new();
@@ -183,7 +184,7 @@ fn objects(host: &Host, stack: &str) -> BTreeMap<String, Value> {
                 if let Some(options) = spec["Options"].as_object_mut() {
                     options.remove("com.docker.network.driver.overlay.vxlanid_list");
                 }
-                // Chosen anew for each network that asks for none.
+                // A network without an explicit subnet gets a new one each time.
                 if object["Name"] == format!("{stack}_front")
                     || object["Name"] == format!("{stack}_default")
                 {
@@ -231,7 +232,7 @@ fn gone(host: &Host, stack: &str) {
     );
 }
 
-/// What a stack has, but for the addresses that its networks were given.
+/// Returns a stack's objects without their allocated subnets.
 fn meaning(host: &Host, stack: &str) -> BTreeMap<String, Value> {
     let mut found = objects(host, stack);
     for (key, spec) in &mut found {
@@ -242,9 +243,9 @@ fn meaning(host: &Host, stack: &str) -> BTreeMap<String, Value> {
     found
 }
 
-/// Services with every option that people's files have. None of them runs: what they run as is tested elsewhere.
+/// Covers the commonly used service options. It compares only specs, and runs no task.
 #[test]
-fn files_as_people_have_them_mean_the_same_to_both() {
+fn both_clients_create_the_same_specs_from_typical_files() {
     let host = Host::local();
     with_files(&host);
     done(
@@ -366,7 +367,7 @@ fn a_stack_is_updated_pruned_and_waited_for() {
     each_stack_means_its_own_service(&host);
 }
 
-/// Two stacks share a network, and each has an `app`. The name of the shared network is the first by the alphabet.
+/// Two stacks share a network, and each has a service `app`. The shared network's name sorts first.
 fn each_stack_means_its_own_service(host: &Host) {
     done(host, "docker", "network create -d overlay edge");
     let external = "networks: {edge: {external: true}}";
@@ -406,7 +407,7 @@ fn each_stack_means_its_own_service(host: &Host) {
     ] {
         wait_for(name, || ask(name), |answer| answer.contains(task));
     }
-    // Nor is it taken for the other's while nothing serves.
+    // Even without running tasks, the name must not resolve to the other stack's service.
     done(host, "docker", "service scale --detach=false shop_app=0");
     let answer = wait_for(
         "the task to stop",
@@ -419,7 +420,7 @@ fn each_stack_means_its_own_service(host: &Host) {
 }
 
 #[test]
-fn an_image_that_was_built_again_is_deployed() {
+fn a_rebuilt_image_is_deployed() {
     let host = Host::local();
     let tar = busybox_tar(host.dir()).unwrap();
     fs::create_dir_all(host.path("files")).unwrap();
@@ -448,7 +449,11 @@ fn an_image_that_was_built_again_is_deployed() {
     let first = host.wait_running("x_app", 1);
     assert_eq!(version(first[0]).as_deref(), Some("VERSION=1"));
     deploy();
-    assert_eq!(host.wait_running("x_app", 1), first, "nothing has changed");
+    assert_eq!(
+        host.wait_running("x_app", 1),
+        first,
+        "an unchanged task was replaced"
+    );
     make(2);
     let changed = "stack deploy --resolve-image changed -c own.yml x";
     let said = done(&host, "shoal", changed).stderr;
@@ -465,7 +470,7 @@ mod clients_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn a_stack_is_the_same_whoever_deploys_it() {
+    fn both_clients_deploy_identical_stacks() {
         let host = Host::local();
         with_files(&host);
         let tar = docker_archive(host.dir(), "busybox:1").unwrap();

@@ -1,4 +1,5 @@
-//! Gives both daemons the same surroundings, and describes the parts of the machine that cannot be fixed.
+//! Gives both daemons the same environment, and describes the machine properties that the test
+//! cannot control.
 
 use std::{
     fs,

@@ -1,5 +1,5 @@
-//! Users' containers while the daemon or the supervisor is killed at any moment: what was acknowledged holds, and nothing is
-//! left over.
+//! Kills the daemon or the supervisor during container commands. Acknowledged changes must persist,
+//! and nothing may leak.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,23 +19,24 @@ use nix::{
 };
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
-/// How often a part is killed; `SHOAL_CRASHES` asks for more.
+/// Returns the number of kills. `SHOAL_CRASHES` overrides it.
 pub(crate) fn rounds() -> u64 {
     let asked = std::env::var("SHOAL_CRASHES").ok();
     asked.and_then(|text| text.parse().ok()).unwrap_or(30)
 }
 
-/// What was acknowledged of a container. `None`: a command on it was cut off, so both outcomes are right.
+/// A container's acknowledged state. `None` means that a command was interrupted, so either outcome
+/// is valid.
 #[derive(Debug, Default)]
 struct Known {
     state: Option<&'static str>,
     name: Option<String>,
 }
 
-/// What an acknowledged command makes of the container it is about.
+/// The effect of a successful command on its container.
 enum Effect {
     State(&'static str),
-    /// One that has never run stays as it is.
+    /// Has no effect on a container that has never started.
     Stopped,
     Name(String),
     Removed,
@@ -102,7 +103,7 @@ fn all(host: &Host) -> BTreeMap<String, (String, String)> {
 }
 
 #[test]
-fn whenever_a_part_is_killed_what_was_acknowledged_holds_and_nothing_is_left_over() {
+fn acknowledged_commands_survive_crashes_without_leaks() {
     let mut host = Host::new().unwrap();
     host.start();
     load_busybox(&host);
@@ -124,7 +125,7 @@ fn whenever_a_part_is_killed_what_was_acknowledged_holds_and_nothing_is_left_ove
         let old = random.random_range(0..known.len());
         let old = known.keys().nth(old).unwrap().clone();
         let mut lines = commands(&old, round);
-        // Each command has its turns, whatever the seeds.
+        // Cycle through the commands, so that coverage does not depend on the seed.
         let turn = usize::try_from(round).unwrap() * 7 % lines.len();
         let (line, effect) = lines.swap_remove(turn);
         let client = host
@@ -149,7 +150,7 @@ fn whenever_a_part_is_killed_what_was_acknowledged_holds_and_nothing_is_left_ove
         let subject = if is_new { told } else { old };
         let acknowledged = output.status.success();
         if is_new && subject.len() != 64 {
-            // It may be there or not.
+            // The container may or may not exist.
         } else if line.contains(&subject) || is_new {
             let it = known.entry(subject.clone()).or_default();
             match effect {
@@ -180,9 +181,12 @@ fn whenever_a_part_is_killed_what_was_acknowledged_holds_and_nothing_is_left_ove
             assert!(states && names, "{line} ({round}): {id} {it:?}: {found:?}");
         }
         let back = gone.iter().find(|id| now.contains_key(*id));
-        assert!(back.is_none(), "back after {line} ({round}): {back:?}");
+        assert!(
+            back.is_none(),
+            "reappeared after {line} ({round}): {back:?}"
+        );
     }
-    // Everything still obeys, and leaves nothing.
+    // Every container can still be removed without leaks.
     for id in all(&host).into_keys() {
         let removed = try_docker(&host, &format!("rm --force --volumes {id}"));
         assert!(removed.status.success(), "{removed:?}");
@@ -194,13 +198,13 @@ fn whenever_a_part_is_killed_what_was_acknowledged_holds_and_nothing_is_left_ove
     for image in docker(&host, images).lines() {
         docker(&host, &format!("rmi {image}"));
     }
-    // The network of a node is there once a container has been in it.
+    // The first container creates the default bridge.
     docker(&host, "run --rm --pull never busybox:1 true");
     host.wait_clean(&clean);
 }
 
 #[test]
-fn after_a_power_cut_containers_run_as_their_policies_say_and_have_their_files() {
+fn after_a_power_cut_containers_follow_their_restart_policy_and_keep_their_files() {
     let mut host = Host::new().unwrap();
     host.start();
     load_busybox(&host);
@@ -238,7 +242,7 @@ fn after_a_power_cut_containers_run_as_their_policies_say_and_have_their_files()
     );
     docker(&host, "start once");
     wait_for(
-        "a start by hand",
+        "the manual start",
         || starts(&host, "once").stdout,
         |out| out.starts_with('2'),
     );

@@ -79,7 +79,8 @@ fn a_volume_is_populated_completely_or_not_at_all() {
         )
     };
 
-    // The daemon is killed during the copy. A `--rm` container that never started goes with the restart.
+    // The daemon is killed during the copy. On restart, it removes a `--rm` container that never
+    // started.
     let data = Path::new(&host.data_root()).join("volumes/www/_data");
     let daemon = host.daemon_pid();
     thread::scope(|scope| {
@@ -122,7 +123,7 @@ fn a_volume_is_populated_completely_or_not_at_all() {
     let refusal = try_shoal(&host, &format!("run --rm {} app true", part("out"))).refusal("run");
     contains_all(&refusal, &["leads out of the volume"]);
 
-    // `cp` sees a created container as its start will.
+    // `cp` sees the same mounts in a created container as in a running one.
     let file = host.path("file");
     fs::write(&file, "copied\n").unwrap();
     let words = format!(
@@ -137,7 +138,7 @@ fn a_volume_is_populated_completely_or_not_at_all() {
 }
 
 #[test]
-fn a_full_disk_undoes_nothing_and_dropped_lines_are_counted() {
+fn a_full_disk_reverts_no_state_change_and_dropped_log_lines_are_counted() {
     let mut host = Host::new().unwrap().with_disk(300).unwrap().into_local();
     import(&host, 0);
     for name in ["stopped", "killed", "running"] {
@@ -209,7 +210,7 @@ fn clients_lose_no_output_and_block_nothing() {
     let host = Host::local();
     import(&host, 0);
 
-    // The supervisor is killed under an attached client, which has closed its own direction.
+    // Kill the supervisor while a client is attached with a half-closed connection.
     sh(
         &host,
         "run -d --rm --name brief",
@@ -249,7 +250,8 @@ fn clients_lose_no_output_and_block_nothing() {
         *count < before + 10
     });
 
-    // A client stops reading an export: the restart wins, and the archive is not passed off as complete.
+    // A stalled export does not block a restart, and the client can tell that its archive is
+    // incomplete.
     let mut stalled = request(&host, "GET /containers/quiet/export", "");
     shoal(&host, "restart -t 0 quiet");
     let mut archive = Vec::new();
@@ -258,7 +260,7 @@ fn clients_lose_no_output_and_block_nothing() {
 }
 
 #[test]
-fn log_options_and_log_files_are_dockers() {
+fn log_options_and_log_files_match_docker() {
     let host = Host::local();
     import(&host, 0);
     let options = "--log-opt env=A --log-opt labels-regex=^ti --log-opt tag={{.Name}}";
@@ -275,7 +277,7 @@ fn log_options_and_log_files_are_dockers() {
         &[r#""stream":"stdout","attrs":{"A":"1,2","tag":"talk","tier":"web"},"time""#],
     );
 
-    // On a host with containers of Docker's, that directory is what gets mounted.
+    // If the host has Docker containers, Docker's real directory is mounted instead.
     let dockers = fs::read_dir("/var/lib/docker/containers");
     let has_docker = dockers.is_ok_and(|mut all| all.next().is_some());
     let id = inspect(&host, "talk", ".Id");

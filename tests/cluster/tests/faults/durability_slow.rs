@@ -17,7 +17,7 @@ fn run(program: &str, args: &[&str]) -> String {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn populated_volumes_and_copied_files_are_on_the_disk_before_the_answer() {
+fn populated_volumes_and_copied_files_are_synced_before_the_response() {
     let host = Host::new().unwrap();
     let (device, snapshot) = (host.path("disk.img"), host.path("snapshot.img"));
     fs::File::create(&device)

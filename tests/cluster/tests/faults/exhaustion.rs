@@ -1,5 +1,5 @@
-//! Addresses, processes and disks that are used up: everybody is told so, and when there is room again
-//! everything ends as desired and nothing is left.
+//! Running out of addresses, PIDs or disk space is reported, and services converge without leaks
+//! once the resource is available again.
 
 use std::{
     fs,
@@ -28,11 +28,11 @@ fn told(host: &Host, service: &str) -> String {
 }
 
 #[test]
-fn tasks_without_an_address_say_so_and_run_when_there_is_one() {
+fn tasks_report_a_full_subnet_and_start_when_an_address_is_free() {
     let host = Host::local();
     host.warm_up();
     let before = host.inventory();
-    // Five addresses beside the gateway's.
+    // The subnet has five usable addresses besides the gateway.
     let subnet = ["--driver", "overlay", "--subnet", "10.88.0.0/29", "small"];
     host.shoal(&[&["network", "create"][..], &subnet].concat());
     create(&host, "holder", &["--network", "small"]);
@@ -62,14 +62,14 @@ fn tasks_without_an_address_say_so_and_run_when_there_is_one() {
     host.wait_clean(&before);
 }
 
-/// A cgroup that counts processes, beside that of the host's containers; gone when dropped.
+/// A pids cgroup next to that of the host's containers. It is removed on drop.
 struct Few {
     path: PathBuf,
     inside: u32,
 }
 
 impl Few {
-    /// Lets this process, and nobody it starts, be.
+    /// Moves a process into a cgroup in which it cannot fork.
     fn holding(containers: &Path, pid: u32) -> Self {
         let path = containers.with_extension("few");
         fs::create_dir(&path).unwrap();
@@ -89,7 +89,7 @@ impl Drop for Few {
 }
 
 #[test]
-fn tasks_that_may_have_no_process_say_so_and_run_when_they_may() {
+fn tasks_report_the_pid_limit_and_start_when_it_is_raised() {
     let host = Host::local();
     host.warm_up();
     let before = host.inventory();
@@ -98,11 +98,7 @@ fn tasks_that_may_have_no_process_say_so_and_run_when_they_may() {
         .into_iter()
         .filter(|cgroup| cgroup.join("pids.max").exists())
         .collect();
-    assert_eq!(
-        cgroups.len(),
-        1,
-        "one hierarchy counts processes: {cgroups:?}"
-    );
+    assert_eq!(cgroups.len(), 1, "expected one pids hierarchy: {cgroups:?}");
     let limit = cgroups[0].join("pids.max");
     let refused = |service: &str| {
         wait_for(
@@ -111,15 +107,15 @@ fn tasks_that_may_have_no_process_say_so_and_run_when_they_may() {
             |told| told.contains("resource temporarily unavailable"),
         )
     };
-    // All containers together have as many as they may.
+    // The containers' parent cgroup is at its limit.
     fs::write(&limit, "0").unwrap();
     create(&host, "inside", &["--replicas", "2", "--init"]);
     refused("inside");
     fs::write(&limit, "max").unwrap();
     host.wait_running("inside", 2);
 
-    // The machine has, as far as the supervisor can tell. More are wanted than may be waiting in
-    // sandboxes that were made ahead.
+    // Now the supervisor itself cannot fork. Request more replicas than there can be prepared
+    // sandboxes.
     let few = Few::holding(&cgroups[0], host.supervisor_pid());
     create(&host, "outside", &["--replicas", "20"]);
     refused("outside");
@@ -131,7 +127,7 @@ fn tasks_that_may_have_no_process_say_so_and_run_when_they_may() {
 }
 
 #[test]
-fn a_full_disk_is_named_and_everything_goes_on_when_there_is_room() {
+fn a_full_disk_is_reported_and_the_node_recovers_when_space_is_freed() {
     let host = Host::new().unwrap().with_disk(300).unwrap().into_local();
     let archive = docker_archive(host.dir(), "busybox:1").unwrap();
     let archive = archive.to_str().unwrap();
@@ -152,7 +148,7 @@ fn a_full_disk_is_named_and_everything_goes_on_when_there_is_room() {
     assert!(load.contains("no space left"), "{load}");
     create(&host, "late", &[]);
     wait_for(
-        "the reason, while it is tried again",
+        "the error of the retried task",
         || told(&host, "late").to_lowercase(),
         |told| {
             let is_why = |task: &str| task.contains("preparing") && task.contains("no space left");
@@ -161,7 +157,7 @@ fn a_full_disk_is_named_and_everything_goes_on_when_there_is_room() {
     );
     assert!(
         host.get("http://127.0.0.1:8080/").is_ok(),
-        "what runs goes on"
+        "the running task stopped serving"
     );
     host.free_disk();
 

@@ -1,5 +1,5 @@
-//! Machines and networks that fail: what was acknowledged stays, what runs goes on, what is lost is
-//! replaced, and what comes back is reconciled.
+//! Node and network failures: acknowledged writes persist, healthy tasks keep running, lost tasks
+//! are replaced, and returning nodes are reconciled.
 
 use std::{
     collections::BTreeSet,
@@ -11,7 +11,7 @@ use std::{
 
 use cluster_tests::{Cluster, Role, TaskLine, is_alive, start_time, wait_for};
 
-/// A hiccup that no service may notice.
+/// An outage that is too short to affect any service.
 const HICCUP: Duration = Duration::from_secs(5);
 
 pub(crate) fn create(cluster: &Cluster, via: usize, name: &str, flags: &[&str]) {
@@ -29,13 +29,13 @@ pub(crate) fn create(cluster: &Cluster, via: usize, name: &str, flags: &[&str]) 
         .shoal(&[&head, flags, &["shoal/hello"]].concat());
 }
 
-/// Tasks by what makes them the same ones: id, pid, and when the process was started.
+/// Returns each task's ID, PID and start time, which together reveal a restart.
 pub(crate) fn identities(tasks: &[TaskLine]) -> BTreeSet<(String, u32, Option<u64>)> {
     let identity = |task: &TaskLine| (task.id.clone(), task.pid, start_time(task.pid));
     tasks.iter().map(identity).collect()
 }
 
-/// Processes of `shoal/hello` that a host has.
+/// Counts the `shoal/hello` processes on a host.
 fn containers(cluster: &Cluster, i: usize) -> usize {
     let processes = cluster.host(i).inventory().processes;
     processes
@@ -44,7 +44,8 @@ fn containers(cluster: &Cluster, i: usize) -> usize {
         .count()
 }
 
-/// Writes through the hosts in turn until `count` writes were acknowledged; their names.
+/// Creates services through each host in turn until `count` are acknowledged, and returns their
+/// names.
 pub(crate) fn write(
     cluster: &Cluster,
     via: &[usize],
@@ -90,11 +91,11 @@ fn services(cluster: &Cluster, via: usize) -> BTreeSet<String> {
 }
 
 #[test]
-fn a_leader_that_is_killed_or_cut_off_costs_no_acknowledged_write() {
+fn killing_or_isolating_the_leader_loses_no_acknowledged_write() {
     let mut cluster = Cluster::formed(3, 0);
     let mut acknowledged = write(&cluster, &[0, 1, 2], "before", 30);
 
-    // Killed, in the middle of writes through the others.
+    // Kill the leader during writes through the other managers.
     let first = cluster.leader(0);
     let others: Vec<usize> = (0..3).filter(|i| *i != first).collect();
     thread::scope(|scope| {
@@ -137,7 +138,7 @@ fn a_leader_that_is_killed_or_cut_off_costs_no_acknowledged_write() {
         |seen| seen.is_superset(&acknowledged),
     );
 
-    // Cut off: it leads nobody, and acknowledges nothing.
+    // An isolated leader must not acknowledge writes.
     let second = cluster.leader(others[0]);
     let rest: Vec<usize> = (0..3).filter(|i| *i != second).collect();
     cluster.isolate(&[second]);
@@ -164,11 +165,11 @@ fn a_leader_that_is_killed_or_cut_off_costs_no_acknowledged_write() {
     );
     assert!(
         !refused.status.success(),
-        "one of three acknowledged a write: {refused:?}"
+        "a minority acknowledged a write: {refused:?}"
     );
 }
 
-/// A change that goes all the way to every node and back.
+/// Makes a change that needs a round trip to every node.
 pub(crate) fn reach_all(cluster: &Cluster, via: usize, name: &str) {
     // Packet loss can cause an election at any time, so each write is repeated until it has taken effect.
     let repeat = |args: &[&str], should_exist: bool| {
@@ -200,7 +201,7 @@ pub(crate) fn wait_agreed(cluster: &Cluster, managers: &[usize], acknowledged: &
 }
 
 #[test]
-fn a_manager_that_is_lost_for_good_is_replaced() {
+fn a_permanently_lost_manager_can_be_replaced() {
     let mut cluster = Cluster::new(4);
     cluster.init(0, &[]);
     cluster.join(1, Role::Manager, 0);
@@ -217,7 +218,7 @@ fn a_manager_that_is_lost_for_good_is_replaced() {
         || cluster.nodes(3),
         |nodes| nodes.len() == 3 && nodes.iter().all(|node| !node.manager.is_empty()),
     );
-    // It counts: without one of the old ones, the two left are enough.
+    // The new manager votes, so the quorum survives the loss of another old one.
     let leader = cluster.leader(3);
     let gone = usize::from(leader != 0);
     cluster.host_mut(gone).kill_daemon();
@@ -231,7 +232,7 @@ fn a_manager_that_is_lost_for_good_is_replaced() {
 }
 
 #[test]
-fn two_of_three_managers_lost_end_in_a_new_cluster_with_the_same_containers() {
+fn force_new_cluster_recovers_from_quorum_loss_without_restarting_containers() {
     let mut cluster = Cluster::new(4);
     cluster.form(3);
     create(&cluster, 0, "hello", &["--replicas", "8"]);
@@ -244,7 +245,7 @@ fn two_of_three_managers_lost_end_in_a_new_cluster_with_the_same_containers() {
     for i in [1, 2] {
         cluster.host_mut(i).cut_power();
     }
-    // Nothing is decided any more, and whoever asks is told why; nothing ends either.
+    // Without a quorum, writes fail with an explanation, and tasks keep running.
     wait_for(
         "the loss to be noticed",
         || {
@@ -256,7 +257,8 @@ fn two_of_three_managers_lost_end_in_a_new_cluster_with_the_same_containers() {
         },
         |said| said.contains("The swarm does not have a leader: 2 of its 3 managers do not answer"),
     );
-    // From then on at once, with names, addresses and the way out; what was agreed on before can still be read.
+    // Later writes fail at once, with the managers' names and addresses and a remedy. Committed
+    // state can still be read.
     let remove = || {
         let asked = Instant::now();
         let output = cluster.host(0).try_shoal(&["service", "rm", "hello"]);
@@ -283,7 +285,7 @@ fn two_of_three_managers_lost_end_in_a_new_cluster_with_the_same_containers() {
 
     cluster.init(0, &["--force-new-cluster"]);
     wait_for(
-        "the new cluster to be led",
+        "the new cluster to have a leader",
         || cluster.host(0).try_shoal(&["node", "ls"]).status.success(),
         |answered| *answered,
     );
@@ -296,7 +298,7 @@ fn two_of_three_managers_lost_end_in_a_new_cluster_with_the_same_containers() {
     );
     assert!(identities(&all).is_superset(&identities(&kept)), "{all:#?}");
 
-    // And it grows again.
+    // Nodes can join the new cluster.
     for i in ["node2", "node3"] {
         cluster.host(0).shoal(&["node", "rm", "--force", i]);
     }
@@ -306,7 +308,7 @@ fn two_of_three_managers_lost_end_in_a_new_cluster_with_the_same_containers() {
     cluster.wait_ready(0, 3);
 }
 
-/// Takes the port of the swarm as soon as it is free; ends by itself after a minute or two.
+/// Binds the cluster port as soon as it is free, and exits within about two minutes.
 const TAKE_PORT: &str = "
 import socket, time
 port = socket.socket()
@@ -328,11 +330,11 @@ mod faults_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn five_managers_do_without_the_leader_they_demote_and_without_two_that_die() {
+    fn five_managers_survive_a_leader_demotion_and_two_failures() {
         let mut cluster = Cluster::formed(5, 0);
         let mut acknowledged = write(&cluster, &[0, 1, 2, 3, 4], "before", 5);
 
-        // By itself.
+        // The leader demotes itself.
         let first = cluster.leader(0);
         let name = Cluster::hostname(first);
         cluster.host(first).shoal(&["node", "demote", &name]);
@@ -344,7 +346,7 @@ mod faults_slow {
             String::is_empty,
         );
         wait_for(
-            "the old leader to know it",
+            "the old leader to see its demotion",
             || cluster.host(first).try_shoal(&["node", "ls"]).stderr,
             |said| said.contains("This node is not a swarm manager."),
         );
@@ -374,7 +376,7 @@ mod faults_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn tasks_stay_through_hiccups_move_from_dead_and_drained_nodes_and_are_never_twice() {
+    fn tasks_survive_brief_outages_and_leave_dead_or_drained_nodes_without_duplicates() {
         let mut cluster = Cluster::new(5);
         cluster.form(3);
         create(&cluster, 0, "hello", &["--replicas", "10"]);
@@ -383,19 +385,19 @@ mod faults_slow {
             assert_eq!(containers(&cluster, i), 2, "spread: {tasks:#?}");
         }
 
-        // A worker without time, and one without a network, for a moment.
+        // Briefly freeze one worker and isolate another.
         cluster.host(4).freeze();
         cluster.isolate(&[3]);
         thread::sleep(HICCUP);
         cluster.host(4).resume();
         cluster.heal();
-        // What goes all the way to every node and back shows that all of them are heard again.
+        // A global service proves that every node is connected again.
         create(&cluster, 0, "everywhere", &["--mode", "global"]);
         cluster.wait_running(0, "everywhere", 5);
         cluster.host(0).shoal(&["service", "rm", "everywhere"]);
         let all = |count: &usize| *count == 10;
         wait_for(
-            "the others to end",
+            "the global service's tasks to stop",
             || (0..5).map(|i| containers(&cluster, i)).sum(),
             all,
         );
@@ -406,11 +408,11 @@ mod faults_slow {
             .collect();
         assert!(
             lost.is_empty(),
-            "node4 lost its network, node5 stood still; lost: {lost:#?}"
+            "node4 was isolated and node5 was frozen; lost: {lost:#?}"
         );
 
-        // A worker loses power: its tasks run elsewhere, the others stay the same, and so do those of a node whose daemon was
-        // told to end before that.
+        // A worker loses power, and only its tasks move. A node whose daemon was stopped gracefully
+        // keeps its tasks.
         cluster.host_mut(3).stop_daemon();
         cluster.host_mut(4).cut_power();
         cluster.wait_status(0, 4, "Down");
@@ -427,7 +429,7 @@ mod faults_slow {
         assert!(identities(&moved).is_superset(&identities(&stayed)));
         cluster.host_mut(3).start();
 
-        // It comes back, and does not go on with what others do now.
+        // The worker returns, and does not restart the tasks that were replaced.
         cluster.host_mut(4).boot();
         cluster.wait_ready(0, 5);
         let after = cluster.wait_running(0, "hello", 10);
@@ -438,7 +440,7 @@ mod faults_slow {
             |count| *count == 10,
         );
 
-        // A node that was away with its tasks running ends them when it is back.
+        // An isolated node keeps its tasks running, and stops them when it reconnects.
         cluster.isolate(&[3]);
         cluster.wait_status(0, 3, "Down");
         wait_for(
@@ -446,7 +448,10 @@ mod faults_slow {
             || cluster.running(0, "hello"),
             |tasks| tasks.len() == 10 && tasks.iter().all(|task| task.node != "node4"),
         );
-        assert!(containers(&cluster, 3) > 0, "without a manager it goes on");
+        assert!(
+            containers(&cluster, 3) > 0,
+            "the isolated node stopped its tasks"
+        );
         cluster.heal();
         cluster.wait_ready(0, 5);
         wait_for(
@@ -455,7 +460,7 @@ mod faults_slow {
             |count| *count == 0,
         );
 
-        // Drained: everything moves away, and nothing comes back by itself.
+        // A drain moves all tasks away, and they do not move back afterwards.
         cluster
             .host(1)
             .shoal(&["node", "update", "--availability", "drain", "node2"]);
@@ -485,7 +490,7 @@ mod faults_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn clocks_that_jump_and_disks_that_are_full_restart_nothing() {
+    fn clock_jumps_and_full_disks_restart_no_task() {
         let cluster = Cluster::with_hosts(3, |_, host| host.with_disk(256)?.with_clock());
         cluster.form(3);
         create(&cluster, 0, "hello", &["--replicas", "3"]);
@@ -502,13 +507,14 @@ mod faults_slow {
             (leader, 0),
         ] {
             cluster.host(host).set_clock(minutes * 60);
-            // A change that goes all the way shows that everybody took part since.
+            // A global service proves that every node still works.
             let name = format!("clock-{host}-{minutes}");
             create(&cluster, other, &name, &["--mode", "global"]);
             cluster.wait_running(leader, &name, 3);
             cluster.host(other).shoal(&["service", "rm", &name]);
         }
-        // So far back that no certificate is valid yet: whoever cannot work with that says so.
+        // Set the clock to before the certificates were issued. Any resulting failure must be
+        // explained.
         cluster.host(leader).set_clock(-24 * 3600);
         let early = [
             "service",
@@ -539,7 +545,7 @@ mod faults_slow {
         let more = write(&cluster, &rest, "full", 20);
         cluster.host(leader).free_disk();
         wait_for(
-            "all three to have everything",
+            "all managers to have every service",
             || [0, 1, 2].map(|via| services(&cluster, via)),
             |seen| {
                 seen.iter()
@@ -554,7 +560,7 @@ mod faults_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn a_new_cluster_that_fails_costs_nothing_of_the_old_one() {
+    fn a_failed_force_new_cluster_keeps_the_old_state() {
         let cluster = Cluster::formed(1, 1);
         let before = write(&cluster, &[0], "before", 3);
         let mut python = cluster.host(0).in_network("python3");
@@ -562,9 +568,9 @@ mod faults_slow {
             .args(["-c", TAKE_PORT])
             .stdout(Stdio::piped())
             .spawn()
-            .expect("python3 runs");
-        let said = thief.stdout.as_mut().expect("it is piped");
-        said.read_exact(&mut [0]).expect("it is about to try");
+            .expect("start python3");
+        let said = thief.stdout.as_mut().expect("stdout is piped");
+        said.read_exact(&mut [0]).expect("read from the script");
         let addr = cluster.addr(0).to_string();
         let force = ["swarm", "init", "--force-new-cluster", "--advertise-addr"];
         let forced = cluster.host(0).try_shoal(&[&force[..], &[&addr]].concat());
@@ -579,10 +585,10 @@ mod faults_slow {
         wait_for("the node to try to be a manager again", tries, |count| {
             *count > before_it
         });
-        thief.kill().expect("it sleeps");
-        thief.wait().expect("it ends");
+        thief.kill().expect("kill the script");
+        thief.wait().expect("wait for the script");
         wait_for(
-            "the services of before",
+            "the earlier services",
             || services(&cluster, 0),
             |seen| seen.is_superset(&before),
         );

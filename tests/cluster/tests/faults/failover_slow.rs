@@ -8,9 +8,9 @@ use crate::faults::failover::{create, identities, reach_all, wait_agreed, write}
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_leader_that_is_not_heard_or_does_not_hear_and_a_lossy_network_restart_nothing() {
+fn one_way_partitions_and_packet_loss_restart_no_task() {
     let cluster = Cluster::formed(3, 1);
-    // Twelve seconds of silence, not seven: a machine that does other things as well takes its time for the writes below.
+    // Use a longer heartbeat period, because the writes below are slow on a busy machine.
     cluster
         .host(0)
         .shoal(&["swarm", "update", "--dispatcher-heartbeat", "9s"]);
@@ -34,7 +34,7 @@ fn a_leader_that_is_not_heard_or_does_not_hear_and_a_lossy_network_restart_nothi
         wait_agreed(&cluster, &[0, 1, 2], &acknowledged);
         reach_all(&cluster, managers[0], &format!("{name}-after"));
         let after = identities(&cluster.wait_running(managers[0], "hello", 8));
-        assert_eq!(after, tasks, "the leader was heard: {is_heard}");
+        assert_eq!(after, tasks, "the leader could send: {is_heard}");
     }
 
     cluster.lose(20, &[0, 1, 2, 3]);
@@ -43,10 +43,10 @@ fn a_leader_that_is_not_heard_or_does_not_hear_and_a_lossy_network_restart_nothi
     cluster.heal();
     wait_agreed(&cluster, &[0, 1, 2], &acknowledged);
     let after = identities(&cluster.wait_running(0, "hello", 8));
-    assert_eq!(after, tasks, "one frame of five was lost");
+    assert_eq!(after, tasks, "packet loss restarted a task");
 
-    // A leader that stands still keeps its connections. The others' agents leave it before they count as lost, and
-    // nothing moves but what ran where it is.
+    // A frozen leader keeps its connections open. Agents must switch managers before they are
+    // marked down, so that only the leader's own tasks move.
     let leader = cluster.leader(0);
     let via = (leader + 1) % 3;
     let mut stays = cluster.wait_running(via, "hello", 8);

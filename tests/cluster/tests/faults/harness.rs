@@ -1,5 +1,5 @@
-//! The harness itself: what it says it does to machines and their network happens to them, and what
-//! it says it takes back is taken back. Each daemon here is a cluster of one.
+//! Checks that the harness really injects and reverts each fault. Each daemon is a single-node
+//! cluster.
 
 use std::{fs::File, net::UdpSocket, path::Path, time::Duration};
 
@@ -30,7 +30,7 @@ fn within<T: Send>(network: &Network, act: impl FnOnce() -> T + Send) -> T {
     })
 }
 
-/// Of a thousand datagrams, how many arrive.
+/// Sends 1,000 datagrams, and returns the number that arrive.
 fn delivered(cluster: &Cluster, from: usize, to: usize) -> usize {
     let address = (cluster.addr(to), 9000);
     let receiver = within(cluster.host(to).network(), || UdpSocket::bind(address)).unwrap();
@@ -42,11 +42,11 @@ fn delivered(cluster: &Cluster, from: usize, to: usize) -> usize {
     let mut arrived = 0;
     for _ in 0..1000 {
         sender.send_to(b"x", address).unwrap();
-        // So that no queue is ever full, which would lose more.
+        // Drain the socket, so that a full queue causes no additional loss.
         receiver.set_nonblocking(true).unwrap();
         arrived += std::iter::from_fn(|| receiver.recv(&mut buffer).ok()).count();
     }
-    // What is still on its way.
+    // Collect the datagrams that are still in flight.
     receiver.set_nonblocking(false).unwrap();
     let silence = Some(Duration::from_millis(200));
     receiver.set_read_timeout(silence).unwrap();
@@ -54,7 +54,7 @@ fn delivered(cluster: &Cluster, from: usize, to: usize) -> usize {
 }
 
 #[test]
-fn cables_are_cut_lossy_and_healed_as_told() {
+fn partitions_and_packet_loss_are_applied_and_healed() {
     let cluster = Cluster::new(3);
     serve(cluster.host(2));
     let from = |i: usize| cluster.host(i).get(&cluster.url(2, PORT));
@@ -82,8 +82,8 @@ fn cables_are_cut_lossy_and_healed_as_told() {
     assert!(delivered(&cluster, 2, 0) > 0);
     cluster.heal();
 
-    // The hosts know each other, so that no question about an address is lost, which is long in being
-    // asked again. Of a thousand, it is by chance never fewer than 300 nor more than 700.
+    // Fill the ARP caches first, because a lost ARP request is retried slowly. At 50% loss, between
+    // 300 and 700 of the 1,000 datagrams arrive.
     wait_for(
         "a first datagram",
         || delivered(&cluster, 0, 1),
@@ -97,7 +97,7 @@ fn cables_are_cut_lossy_and_healed_as_told() {
 }
 
 #[test]
-fn a_machine_without_power_has_nothing_but_its_disk_and_boots_again() {
+fn a_power_cut_keeps_only_the_disk_and_the_host_boots_again() {
     let mut cluster = Cluster::new(2);
     let before = cluster.host(0).inventory();
     serve(cluster.host(0));
@@ -119,7 +119,7 @@ fn a_machine_without_power_has_nothing_but_its_disk_and_boots_again() {
     assert_eq!(cluster.host(1).task_pids("hello"), others);
 
     cluster.host_mut(0).boot();
-    // Until the node has looked, its task is said to run as before.
+    // The old PID is reported until the node has checked its tasks.
     wait_for(
         "another process of the task",
         || cluster.host(0).task_pids("hello"),
@@ -139,13 +139,13 @@ fn a_machine_without_power_has_nothing_but_its_disk_and_boots_again() {
 }
 
 #[test]
-fn a_frozen_daemon_is_silent_until_it_goes_on() {
+fn a_frozen_daemon_does_not_respond_until_it_is_resumed() {
     let cluster = Cluster::new(1);
     let host = cluster.host(0);
     serve(host);
     let pids = host.task_pids("hello");
     host.freeze();
-    // The time that curl gives up after only ends the request; the daemon could not answer in any.
+    // The length of the timeout does not matter, because a frozen daemon never responds.
     let ping = || {
         let socket = host.path("shoal.sock");
         let mut curl = host.in_network("curl");
@@ -160,7 +160,7 @@ fn a_frozen_daemon_is_silent_until_it_goes_on() {
 }
 
 #[test]
-fn a_full_disk_and_a_clock_that_is_set_reach_the_daemon() {
+fn the_daemon_sees_a_full_disk_and_a_changed_clock() {
     let cluster = Cluster::with_hosts(1, |_, host| host.with_disk(256)?.with_clock());
     let host = cluster.host(0);
     serve(host);
@@ -174,7 +174,10 @@ fn a_full_disk_and_a_clock_that_is_set_reach_the_daemon() {
     let more = ["service", "create", "--detach", "--name", "more"];
     let image = ["--replicas", "2", "shoal/hello"];
     let refused = host.try_shoal(&[&more[..], &image].concat());
-    assert!(host.get("http://127.0.0.1:8080/").is_ok(), "it goes on");
+    assert!(
+        host.get("http://127.0.0.1:8080/").is_ok(),
+        "the task stopped serving"
+    );
     host.free_disk();
     if !refused.status.success() {
         host.shoal(&[&more[..], &image].concat());

@@ -1,5 +1,4 @@
-//! A node that dies while clients ask all the time through the others: what is lost is what was in flight
-//! on it.
+//! When a node dies under load, only the requests in flight on that node fail.
 
 use std::net::SocketAddr;
 
@@ -9,7 +8,8 @@ const REPLICAS: usize = 6;
 const NODES: usize = 5;
 const PORT: u16 = 8080;
 
-/// Clients that each have one connection at a time, new for each request or kept, by these nodes' ports.
+/// Starts clients for these nodes' published ports, with and without keep-alive. Each uses one
+/// connection at a time.
 fn clients(cluster: &Cluster, via: [usize; 2]) -> Vec<Load> {
     let clients: Vec<Load> = via
         .into_iter()
@@ -23,7 +23,7 @@ fn clients(cluster: &Cluster, via: [usize; 2]) -> Vec<Load> {
     clients
 }
 
-/// Waits until every client has got a number of answers more: enough that all replicas were asked.
+/// Waits until every client has had enough new responses to have reached all replicas.
 #[track_caller]
 fn answer_more(clients: &[Load]) {
     let before: Vec<u64> = clients.iter().map(Load::answered).collect();
@@ -38,23 +38,22 @@ fn answer_more(clients: &[Load]) {
     );
 }
 
-/// Kills everything on a node, and waits until its tasks run on others and every client goes on.
+/// Kills a node, and waits until its tasks are replaced and every client makes progress.
 fn kill(cluster: &mut Cluster, via: usize, i: usize, clients: &[Load]) {
     let name = Cluster::hostname(i);
     let tasks = cluster.running(via, "web");
     assert!(tasks.iter().any(|task| task.node == name), "{tasks:#?}");
     cluster.host_mut(i).cut_power();
     wait_for(
-        "six on the other nodes",
+        "six tasks on the other nodes",
         || cluster.running(via, "web"),
         |tasks| tasks.len() == REPLICAS && tasks.iter().all(|task| task.node != name),
     );
     answer_more(clients);
 }
 
-/// A client has one connection at a time, so one request of it at most was on its way to the node that died
-/// or is sent over what had led there. Every other one is sent over a connection made since, and is answered
-/// by somebody: none of these fails, however long it takes until the dead are known to be dead.
+/// Each client has one connection at a time, so it can lose at most one request to the dead node.
+/// Requests on new connections must succeed, however long failure detection takes.
 #[track_caller]
 fn at_most_one_lost_by_each(clients: Vec<Load>) {
     let all: Vec<Answers> = clients.into_iter().map(Load::finish).collect();
@@ -74,7 +73,7 @@ fn none_lost(clients: Vec<Load>) {
 }
 
 #[test]
-fn a_worker_and_then_the_leader_die_and_only_what_was_in_flight_on_them_is_lost() {
+fn losing_a_worker_and_then_the_leader_fails_only_requests_in_flight() {
     let mut cluster = Cluster::formed(3, 2);
     let web = ["--name", "web", "--replicas", "6", "--publish", "8080:80"];
     let image = ["--restart-delay", "0s", "shoal/hello"];
@@ -99,7 +98,7 @@ fn a_worker_and_then_the_leader_die_and_only_what_was_in_flight_on_them_is_lost(
     kill(&mut cluster, manager, leader, &asking);
     at_most_one_lost_by_each(asking);
 
-    // Every node balances on its own, and none sends to a task that another one stops.
+    // Each node balances independently, but none may use a task that another node is stopping.
     let asking = clients(&cluster, [manager, 3]);
     let update = ["service", "update", "--quiet", "--update-monitor", "200ms"];
     for how in [
@@ -118,9 +117,9 @@ fn a_worker_and_then_the_leader_die_and_only_what_was_in_flight_on_them_is_lost(
 }
 
 #[test]
-fn a_node_that_nobody_reaches_gets_no_new_connections_long_before_it_counts_as_down() {
+fn an_unreachable_node_gets_no_new_connections_even_before_it_is_marked_down() {
     let cluster = Cluster::new(3);
-    // The managers wait for more than one of these.
+    // With this period, the managers never mark the node down during the test.
     cluster.init(0, &["--dispatcher-heartbeat", "10m"]);
     (1..3).for_each(|i| drop(cluster.join(i, Role::Worker, 0)));
     cluster.wait_ready(0, 3);
@@ -139,7 +138,7 @@ fn a_node_that_nobody_reaches_gets_no_new_connections_long_before_it_counts_as_d
                 .unwrap_or_default()
         };
         let by_it = |answer: &String| answer.contains(&format!("node: {cut_off}"));
-        wait_for("an answer from there", answer, by_it);
+        wait_for("a response from that node", answer, by_it);
     };
     answers_of_it();
 
@@ -154,5 +153,5 @@ fn a_node_that_nobody_reaches_gets_no_new_connections_long_before_it_counts_as_d
 
     cluster.heal();
     answers_of_it();
-    assert_eq!(cluster.running(0, "web"), tasks, "nothing was restarted");
+    assert_eq!(cluster.running(0, "web"), tasks, "a task was restarted");
 }

@@ -52,7 +52,7 @@ fn run(program: &str, args: &[&str]) {
 }
 
 #[test]
-fn a_merge_keeps_every_file_and_gathers_the_tasks() {
+fn a_volume_merge_keeps_every_file_and_moves_the_tasks_to_one_node() {
     let cluster = two_nodes();
     let manager = cluster.host(0);
     let script =

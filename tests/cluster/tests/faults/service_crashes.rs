@@ -1,4 +1,4 @@
-//! Parts that die at any moment: what runs goes on, and everything ends as desired.
+//! Services keep running and converge when the daemon or the supervisor is killed.
 
 use std::{net::SocketAddr, thread, time::Duration};
 
@@ -36,7 +36,7 @@ fn create_hello(host: &Host, replicas: &str) {
 }
 
 #[test]
-fn a_killed_daemon_costs_no_request_no_task_and_no_log_line() {
+fn killing_the_daemon_loses_no_request_task_or_log_line() {
     let mut host = Host::local();
     create_hello(&host, "3");
     let pids = host.wait_running("hello", 3);
@@ -62,10 +62,10 @@ fn a_killed_daemon_costs_no_request_no_task_and_no_log_line() {
     assert_eq!(
         host.wait_running("hello", 3),
         pids,
-        "no container was restarted"
+        "a container was restarted"
     );
 
-    // Every request that was answered has its line, those without a daemon too.
+    // Every request was logged, including those served while the daemon was down.
     let logged = wait_for(
         "all log lines",
         || {
@@ -83,7 +83,7 @@ fn a_killed_daemon_costs_no_request_no_task_and_no_log_line() {
 }
 
 #[test]
-fn a_daemon_that_is_stopped_and_started_goes_on_with_the_same_tasks() {
+fn a_restarted_daemon_keeps_its_tasks() {
     let mut host = Host::local();
     create_hello(&host, "2");
     let pids = host.wait_running("hello", 2);
@@ -94,11 +94,11 @@ fn a_daemon_that_is_stopped_and_started_goes_on_with_the_same_tasks() {
             "tasks outlive the daemon"
         );
     }
-    // One of them ends while nobody watches.
+    // One task exits while the daemon is down.
     sigkill(pids[0]);
     host.start();
     let after = wait_for(
-        "the dead one to be replaced",
+        "the killed task to be replaced",
         || host.task_pids("hello"),
         |now| now.len() == 2 && !now.contains(&pids[0]),
     );
@@ -106,7 +106,7 @@ fn a_daemon_that_is_stopped_and_started_goes_on_with_the_same_tasks() {
 }
 
 #[test]
-fn a_killed_supervisor_takes_no_container_with_it() {
+fn containers_survive_a_killed_supervisor() {
     let host = Host::local();
     create_hello(&host, "3");
     let pids = host.wait_running("hello", 3);
@@ -125,7 +125,7 @@ fn a_killed_supervisor_takes_no_container_with_it() {
     };
     wait_for("all log lines", lines, |lines| *lines >= answers.answered);
 
-    // The new one is a full parent: it sees exits, and makes new containers.
+    // The new supervisor detects exits and creates containers.
     sigkill(pids[0]);
     let after = wait_for(
         "a replacement",
@@ -137,7 +137,7 @@ fn a_killed_supervisor_takes_no_container_with_it() {
 }
 
 #[test]
-fn a_daemon_killed_while_it_creates_fifty_replicas_ends_with_fifty_and_then_none() {
+fn fifty_replicas_converge_when_the_daemon_is_killed_during_creation() {
     let mut host = Host::local();
     let before = host.inventory();
     host.shoal(&[
@@ -172,7 +172,7 @@ fn a_daemon_killed_while_it_creates_fifty_replicas_ends_with_fifty_and_then_none
 }
 
 #[test]
-fn a_supervisor_killed_while_fifty_replicas_are_made_ends_with_fifty() {
+fn fifty_replicas_converge_when_the_supervisor_is_killed_during_creation() {
     let host = Host::local();
     let before = host.inventory();
     host.shoal(&[

@@ -1,17 +1,17 @@
-//! A manager whose disk is slow: writes go on, whoever leads, and nothing is lost.
+//! A slow disk on the leader or a follower neither stops nor loses writes.
 
 use std::{collections::BTreeSet, thread, time::Duration};
 
 use cluster_tests::{Cluster, TaskLine, start_time, wait_for};
 
-/// A disk that others write to as well.
+/// The flush time of a busy disk.
 const SLOW: Duration = Duration::from_millis(200);
-/// One about to fail, which tries each block again and again.
+/// The flush time of a failing disk.
 const STUCK: Duration = Duration::from_secs(3);
-/// At once, so that what is not slow shows how fast it is.
+/// The number of concurrent writers.
 const CLIENTS: usize = 4;
 
-/// Creates `count` services through each of the hosts `via`, several at once; their names.
+/// Creates `count` services concurrently through the hosts `via`, and returns their names.
 fn write(cluster: &Cluster, via: &[usize], prefix: &str, count: usize) -> BTreeSet<String> {
     let names: Vec<String> = (0..count).map(|n| format!("{prefix}-{n}")).collect();
     let client = |number: usize| {
@@ -20,7 +20,7 @@ fn write(cluster: &Cluster, via: &[usize], prefix: &str, count: usize) -> BTreeS
             let args = ["--detach", "--replicas", "0", "--name", name, "shoal/hello"];
             let create = [&["service", "create"], &args[..]].concat();
             let host = cluster.host(via[n % via.len()]);
-            // While a leader is elected a write is refused, or may have been accepted unheard.
+            // During an election, a write may fail, or succeed without an acknowledgement.
             let done = |output: &cluster_tests::Output| {
                 output.status.success() || output.stderr.contains("already exists")
             };
@@ -47,7 +47,7 @@ fn identities(tasks: &[TaskLine]) -> BTreeSet<(String, Option<u64>)> {
 }
 
 #[test]
-fn a_manager_with_a_slow_disk_holds_up_nobody_and_loses_nothing() {
+fn a_slow_manager_disk_neither_blocks_nor_loses_writes() {
     let mut cluster = Cluster::with_hosts(3, |_, host| host.with_slow_disk());
     cluster.form(3);
     let hello = ["service", "create", "--detach", "--name", "hello"];
@@ -61,7 +61,7 @@ fn a_manager_with_a_slow_disk_holds_up_nobody_and_loses_nothing() {
     let rest: Vec<usize> = (0..3).filter(|i| *i != follower).collect();
     cluster.host(follower).set_flush_time(SLOW);
     written.extend(write(&cluster, &[0, 1, 2], "slow-follower", 12));
-    // With a disk that all but stands still, more is written than it flushes: nobody waits for it.
+    // If there are more writes than flushes, the writes did not wait for the stuck follower.
     cluster.host(follower).set_flush_time(STUCK);
     let flushed = cluster.host(follower).flushes();
     let more = write(&cluster, &rest, "stuck-follower", 24);
@@ -77,7 +77,8 @@ fn a_manager_with_a_slow_disk_holds_up_nobody_and_loses_nothing() {
     written.extend(write(&cluster, &[0, 1, 2], "stuck-leader", 4));
     cluster.host(leader).set_flush_time(Duration::ZERO);
 
-    // One that fails ends the daemon: what is on it is known only to a manager that reads it again.
+    // A failed flush stops the daemon, because the disk's contents are unknown until they are read
+    // again.
     let leader = cluster.leader(rest[0]);
     let rest: Vec<usize> = (0..3).filter(|i| *i != leader).collect();
     cluster.host(leader).fail_flushes();
@@ -90,12 +91,12 @@ fn a_manager_with_a_slow_disk_holds_up_nobody_and_loses_nothing() {
 
     for via in 0..3 {
         wait_for(
-            "all that was written",
+            "all acknowledged writes",
             || &written - &services(&cluster, via),
             BTreeSet::is_empty,
         );
         cluster.wait_ready(via, 3);
     }
     let after = identities(&cluster.wait_running(0, "hello", 3));
-    assert_eq!(after, before, "nothing was restarted");
+    assert_eq!(after, before, "a task was restarted");
 }

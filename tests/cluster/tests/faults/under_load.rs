@@ -1,5 +1,5 @@
-//! Parts that die and services that change while clients ask all the time, through a published port and
-//! through the VIP from another container, on new and on kept connections: no request is lost.
+//! Crashes and service updates lose no request. Clients use the published port and the VIP, with
+//! and without keep-alive.
 
 use std::net::SocketAddr;
 
@@ -30,7 +30,7 @@ fn host_with_services() -> Host {
     host
 }
 
-/// Requests of every kind: to the port and to the VIP, on new and on kept connections.
+/// Starts clients for the published port and the VIP, with and without keep-alive.
 fn loads(host: &Host) -> Vec<Load> {
     let address = host.shoal(&[
         "service",
@@ -43,7 +43,7 @@ fn loads(host: &Host) -> Vec<Load> {
     let vip = format!("{}:80", address.unwrap().split('/').next().unwrap());
     let (vip, port): (SocketAddr, SocketAddr) = (vip.parse().unwrap(), PUBLISHED.parse().unwrap());
     let client = host.wait_running("client", 1)[0];
-    // What a daemon says runs is reachable a moment later.
+    // A task becomes reachable shortly after it is reported as running.
     let _ = wait_for(
         "an answer",
         || host.get(&format!("http://{PUBLISHED}/")),
@@ -77,7 +77,7 @@ fn answer_more(loads: &[Load], more: u64) {
     );
 }
 
-/// All answers; fails the test when a request was lost.
+/// Stops the clients and returns the number of responses. Fails the test if a request was lost.
 #[track_caller]
 fn finish(loads: Vec<Load>) -> u64 {
     let all: Vec<_> = loads.into_iter().map(Load::finish).collect();
@@ -87,7 +87,7 @@ fn finish(loads: Vec<Load>) -> u64 {
 }
 
 #[test]
-fn killed_daemons_another_build_and_a_killed_supervisor_cost_no_request_and_no_log_line() {
+fn crashes_and_an_upgrade_lose_no_request_or_log_line() {
     let mut host = host_with_services();
     let pids = host.wait_running("web", 4);
     let loads = loads(&host);
@@ -117,10 +117,10 @@ fn killed_daemons_another_build_and_a_killed_supervisor_cost_no_request_and_no_l
     assert_eq!(
         host.wait_running("web", 4),
         pids,
-        "no container was restarted"
+        "a container was restarted"
     );
     assert_ne!(host.supervisor_pid(), supervisor);
-    // Every request has its line, whoever was dead when it was written; one more asked whether all is up.
+    // Every request was logged, even during the crashes. The readiness check adds a line.
     let log = || {
         let log = host.shoal(&["service", "logs", "--raw", "web"]);
         log.lines()
@@ -130,7 +130,7 @@ fn killed_daemons_another_build_and_a_killed_supervisor_cost_no_request_and_no_l
     let lines = wait_for("all log lines", log, |lines| *lines > answered);
     assert!(
         lines - answered < 10,
-        "{lines} lines of {answered} answers: some twice"
+        "duplicates: {lines} lines for {answered} responses"
     );
 }
 
@@ -144,7 +144,7 @@ fn updates_and_scaling_lose_no_request() {
         let after = host.wait_running("web", 4);
         assert!(
             after.iter().all(|pid| !before.contains(pid)),
-            "every task was replaced"
+            "a task was not replaced"
         );
     };
     update(&["--update-order", "stop-first", "--env-add", "VERSION=2"]);

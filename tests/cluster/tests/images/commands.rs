@@ -1,4 +1,4 @@
-//! The docker CLI and images: they come, are listed, are kept while they are used, and go.
+//! Image commands of the Docker CLI.
 
 use cluster_tests::{
     Host, busybox_tar,
@@ -7,7 +7,7 @@ use cluster_tests::{
 };
 
 #[test]
-fn images_come_and_go() {
+fn images_can_be_added_listed_and_removed() {
     let host = Host::local();
     load_busybox(&host);
     let tar = busybox_tar(host.dir()).unwrap();
@@ -55,7 +55,7 @@ fn images_come_and_go() {
     assert_eq!(
         docker(&host, "images --quiet --no-trunc team/other"),
         imported,
-        "the same image comes back"
+        "the image ID changed"
     );
     refused(
         &try_docker(&host, "rmi nothing"),
@@ -88,7 +88,7 @@ fn images_come_and_go() {
 }
 
 #[test]
-fn what_nobody_uses_is_pruned() {
+fn prune_removes_only_unused_images() {
     let host = Host::local();
     load_busybox(&host);
     docker(&host, "network create -d overlay unused");
@@ -101,14 +101,17 @@ fn what_nobody_uses_is_pruned() {
     assert_eq!(
         docker(&host, "image prune --force"),
         "Total reclaimed space: 0B\n",
-        "no image is without a name"
+        "there are no dangling images"
     );
     assert_eq!(
         docker(&host, "network prune --force"),
         "Deleted Networks:\nunused\n\n"
     );
     let pruned = docker(&host, "image prune --all --force");
-    assert!(!pruned.contains("busybox:1\n"), "it is used: {pruned}");
+    assert!(
+        !pruned.contains("busybox:1\n"),
+        "pruned an image in use: {pruned}"
+    );
     docker(&host, "service rm web");
     docker(&host, "network rm used");
     wait_for(
@@ -119,7 +122,7 @@ fn what_nobody_uses_is_pruned() {
 }
 
 #[test]
-fn image_commands_give_the_results_of_docker() {
+fn image_commands_behave_as_in_docker() {
     let host = Host::local();
     let usage = host.api("GET", "/system/df", None);
     assert_eq!(usage["Images"], serde_json::json!([]));

@@ -1,11 +1,11 @@
-//! Images made to do harm: nothing outside of them changes, and whoever brings them is told what is wrong.
+//! Malicious images cannot change the host, and are refused with an explanation.
 
 use std::{fs, path::Path, process::Command};
 
 use cluster_tests::{Host, busybox_tar, wait_for};
 
-/// An archive of entries of these names, in this order. `NAME -> TARGET` is a symbolic link, `NAME = TARGET`
-/// a hard one, and anything else a file.
+/// Creates an archive with these entries. `NAME -> TARGET` is a symlink, `NAME = TARGET` is a hard
+/// link, and anything else is a regular file.
 fn archive(host: &Host, entries: &[String]) -> String {
     let script = "import sys, tarfile, io\n\
         with tarfile.open(sys.argv[1], 'w') as tar:\n\
@@ -30,7 +30,7 @@ fn archive(host: &Host, entries: &[String]) -> String {
 }
 
 #[test]
-fn layers_that_reach_outside_are_refused_by_entry_and_leave_nothing() {
+fn layers_that_escape_their_root_are_refused_and_the_error_names_the_entry() {
     let host = Host::local();
     let outside = host.dir().join("outside");
     fs::create_dir(&outside).unwrap();
@@ -77,12 +77,12 @@ fn layers_that_reach_outside_are_refused_by_entry_and_leave_nothing() {
         fs::read_to_string(outside.join("precious")).unwrap(),
         "mine"
     );
-    assert_eq!(files(&outside).len(), 1, "nothing new");
+    assert_eq!(files(&outside).len(), 1, "a file was created outside");
     assert!(!host.shoal(&["images"]).contains("evil"));
     wait_for("nothing to be left", images, |now| *now == before);
 }
 
-/// Every path below `directory`.
+/// Lists the regular files below `directory`.
 fn files(directory: &Path) -> Vec<String> {
     let found = Command::new("find")
         .arg(directory)
@@ -96,11 +96,11 @@ fn files(directory: &Path) -> Vec<String> {
 }
 
 #[test]
-fn devices_of_an_image_open_nothing() {
+fn device_nodes_in_an_image_cannot_be_opened() {
     let host = Host::local();
     busybox_tar(host.dir()).unwrap();
     let root = host.dir().join("rootfs");
-    // The first disk there is, and the kernel's memory.
+    // The host's first disk, and kernel memory.
     let disks = fs::read_to_string("/proc/partitions").unwrap();
     let disk: Vec<&str> = disks
         .lines()
@@ -131,7 +131,7 @@ fn devices_of_an_image_open_nothing() {
     ];
     host.shoal(&[&head[..], &["sh", "-c", script]].concat());
     let log = wait_for(
-        "the thief to have tried",
+        "the container's attempts to finish",
         || {
             let output = host.try_shoal(&["service", "logs", "--raw", "thief"]);
             output.stdout + &output.stderr

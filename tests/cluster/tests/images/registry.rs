@@ -57,7 +57,7 @@ fn images_are_pulled_by_tag_and_by_digest() {
     assert!(images.contains(&format!("1 {one}\n")), "{images}");
     assert!(
         images.contains(&format!("<none> {two}\n")),
-        "a digest gives no tag: {images}"
+        "a pull by digest must add no tag: {images}"
     );
     assert_eq!(
         host.shoal(&["images", "--digests"]),
@@ -76,7 +76,7 @@ fn images_are_pulled_by_tag_and_by_digest() {
 }
 
 #[test]
-fn a_service_s_tag_is_pinned_and_its_image_pulled_where_it_runs() {
+fn a_service_pins_its_tag_to_a_digest_and_its_node_pulls_the_image() {
     let host = Host::local();
     let registry = Registry::start(&host, false);
     let one = registry.push("app", "latest");
@@ -113,7 +113,7 @@ fn a_service_s_tag_is_pinned_and_its_image_pulled_where_it_runs() {
     let first_log = || host.docker(&["service", "logs", "--raw", "pinned"]);
     wait_for("the first task to write", first_log, |log| !log.is_empty());
 
-    // The tag moves on; the service stays with what it named until it is asked again.
+    // The tag moves, but the service keeps its digest until the image is resolved again.
     registry.push("app", "moved");
     registry.put_manifest("app", "latest");
     host.docker(&["service", "update", "--detach", "--force", "pinned"]);
@@ -154,7 +154,7 @@ fn a_service_s_tag_is_pinned_and_its_image_pulled_where_it_runs() {
 }
 
 #[test]
-fn a_registry_that_wants_a_password_gets_the_one_of_whoever_created_the_service() {
+fn a_service_pulls_with_the_credentials_of_its_creator() {
     let host = Host::local();
     let registry = Registry::start(&host, true);
     let digest = registry.push("secret/app", "1");
@@ -177,7 +177,7 @@ fn a_registry_that_wants_a_password_gets_the_one_of_whoever_created_the_service(
         words.extend([app.as_str(), "sh", "-c", SCRIPT]);
         host.docker(&words);
     };
-    // Neither the digest nor the image is to be had without a password.
+    // Without credentials, both the digest lookup and the pull fail.
     create("without", &[]);
     assert_eq!(spec_image(&host, "without"), app);
     wait_for(
@@ -205,12 +205,12 @@ fn a_registry_that_wants_a_password_gets_the_one_of_whoever_created_the_service(
     let shown = host.docker(&["service", "inspect", "with"]);
     assert!(
         !shown.contains(ENCODED) && !shown.contains("sesame"),
-        "nobody is told the password"
+        "the password is exposed"
     );
 }
 
 #[test]
-fn all_tags_of_a_repository_come_at_once_and_layers_as_they_are_packed() {
+fn pull_supports_all_tags_and_compressed_layers() {
     let host = Host::local();
     let registry = Registry::start(&host, true);
     registry.push("app", "1");
@@ -257,7 +257,7 @@ fn all_tags_of_a_repository_come_at_once_and_layers_as_they_are_packed() {
 }
 
 #[test]
-fn what_was_pulled_by_name_is_there_under_it_after_a_restart_without_the_registry() {
+fn a_pulled_image_keeps_its_name_after_a_restart_without_the_registry() {
     let mut host = Host::local();
     let app = format!("{ADDRESS}/app:1");
     let digest = {
@@ -297,7 +297,7 @@ fn what_was_pulled_by_name_is_there_under_it_after_a_restart_without_the_registr
         host.docker(&[&head[..], &[image, "sh", "-c", SCRIPT]].concat());
         host.wait_running(name, 1);
     }
-    // Its last name does not go while a container runs from it.
+    // The last tag of an image cannot be removed while a container uses it.
     let used = host.try_docker(&["rmi", "mine:2", &app]);
     assert!(
         !used.status.success() && used.stderr.contains("is using its referenced image"),
@@ -306,9 +306,9 @@ fn what_was_pulled_by_name_is_there_under_it_after_a_restart_without_the_registr
     assert_eq!(host.wait_running("own", 1).len(), 1);
 }
 
-/// `docker login` asks the daemon, and keeps what the registry takes.
+/// `docker login` has the daemon check the credentials with the registry.
 #[test]
-fn credentials_are_tried_before_they_are_kept() {
+fn login_verifies_credentials_before_storing_them() {
     let mut host = Host::new().unwrap();
     host.start();
     let _registry = Registry::start(&host, true);
@@ -332,10 +332,10 @@ fn credentials_are_tried_before_they_are_kept() {
     assert!(right.stdout.contains("Login Succeeded"), "{right:?}");
 }
 
-/// One pull sees all of it: a certificate of the company's own authority, a token for the password of whoever created the
-/// service, another node that pulls, and a connection that breaks.
+/// One pull covers a private CA, token authentication, forwarded credentials and a dropped
+/// connection.
 #[test]
-fn a_worker_pulls_from_a_guarded_registry_over_a_wire_that_breaks() {
+fn a_worker_resumes_an_interrupted_pull_from_a_private_registry() {
     let cluster = Cluster::with_hosts(2, |i, host| {
         let insecure = ["--insecure-registry", "0.0.0.0/0"];
         Ok(if i == 0 {
@@ -364,7 +364,7 @@ fn a_worker_pulls_from_a_guarded_registry_over_a_wire_that_breaks() {
         "{refused:?}"
     );
 
-    // The manager asks for no certificate, as it was told.
+    // The manager is configured not to verify the certificate.
     let login = ["login", "-u", "diver", "-p", "open sesame", &registry.name];
     assert!(manager.docker(&login).contains("Login Succeeded"));
     let (_, before) = registry.passed();
@@ -377,11 +377,12 @@ fn a_worker_pulls_from_a_guarded_registry_over_a_wire_that_breaks() {
     assert_eq!(spec_image(manager, "app"), format!("{tagged}@{digest}"));
     let (breaks, after) = registry.passed();
     assert_eq!(breaks, 1);
-    // Half a megabyte is more than certificates, manifests and tokens take, and less than had come before the break.
+    // The 512 KiB margin covers certificates, manifests and tokens, but not a repeated download of
+    // the first part.
     let passed = after - before;
     assert!(
         passed < layer + (1 << 19),
-        "{passed} bytes came for a layer of {layer}: it was not resumed"
+        "the pull was not resumed: {passed} bytes for a layer of {layer}"
     );
     let pulls = ["events", "--since", "10m", "--until", "0s", "--filter"];
     let pulls = [&pulls[..], &["event=pull", "--format", "{{.Actor.ID}}"]].concat();
@@ -390,9 +391,13 @@ fn a_worker_pulls_from_a_guarded_registry_over_a_wire_that_breaks() {
         || worker.docker(&pulls),
         |told| !told.is_empty(),
     );
-    assert_eq!(told, format!("{tagged}@{digest}\n"), "one for both tasks");
+    assert_eq!(
+        told,
+        format!("{tagged}@{digest}\n"),
+        "expected one pull for both tasks"
+    );
 
-    // The same with shoal alone, which keeps what it was told in a file of its own.
+    // Repeat with `shoal`, which stores the credentials in its own file.
     let (config, pinned) = (manager.path("shoal-config"), format!("{app}@{digest}"));
     let login = [&["--config", &config], &login[..]].concat();
     assert_eq!(manager.shoal(&login), "Login Succeeded\n");

@@ -34,14 +34,14 @@ fn run(
         .operate(page.block(heading, place), &variables)
 }
 
-/// The token out of what `join-token` prints.
+/// Extracts the token from the output of `join-token`.
 fn token(printed: &str, role: Role) -> String {
     let words = printed.split_whitespace();
     let tokens: Vec<&str> = words.filter(|word| word.starts_with("SWMTKN-")).collect();
     tokens[usize::from(role == Role::Worker && tokens.len() > 1)].to_owned()
 }
 
-/// A swarm of these managers and workers, brought up as the page says.
+/// Creates a swarm with the manual's commands.
 fn bring_up(hosts: usize, managers: usize, workers: usize) -> Cluster {
     let mut cluster = Cluster::new(hosts);
     let heading = "Create a cluster";
@@ -97,14 +97,15 @@ fn identities(tasks: &[TaskLine]) -> BTreeSet<(String, u32, Option<u64>)> {
     tasks.iter().map(identity).collect()
 }
 
-/// The program that a process was executed as: the supervisor hides the file itself.
+/// Returns the program path from a process's command line, because the supervisor hides its
+/// executable.
 fn executed_as(pid: u32) -> PathBuf {
     let words = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap();
     words.split('\0').next().unwrap().into()
 }
 
 #[test]
-fn an_upgrade_node_by_node_restarts_no_task_and_loses_no_request() {
+fn a_rolling_upgrade_restarts_no_task_and_loses_no_request() {
     let heading = UPGRADE;
     let mut cluster = bring_up(5, 3, 2);
     create(
@@ -125,7 +126,7 @@ fn an_upgrade_node_by_node_restarts_no_task_and_loses_no_request() {
             wait_for("each task's answer", answer, |body| body.contains(&task.id));
         }
     }
-    // Through a manager and through a worker, and so to every task.
+    // Send requests through a manager and a worker. Both reach every task.
     let loads: Vec<Load> = [1, 4]
         .map(|i| Load::start(cluster.client(), SocketAddr::from((cluster.addr(i), 8080))))
         .into();
@@ -148,7 +149,7 @@ fn an_upgrade_node_by_node_restarts_no_task_and_loses_no_request() {
         let via = usize::from(i == 0);
         run(&mut cluster, i, heading, "on each node in turn", &[]);
         assert_ne!(cluster.host(i).daemon_pid(), daemon);
-        // Both are the program that was put there. Before, they were the one beside the tests.
+        // The daemon and the supervisor now run the newly installed binary.
         let installed = cluster.host(i).dir().join("bin-of-shoal/shoal");
         for pid in [
             cluster.host(i).daemon_pid(),
@@ -156,7 +157,11 @@ fn an_upgrade_node_by_node_restarts_no_task_and_loses_no_request() {
         ] {
             assert_eq!(executed_as(pid), installed);
         }
-        assert_eq!(cluster.host(i).supervisor_pid(), old, "it stays the parent");
+        assert_eq!(
+            cluster.host(i).supervisor_pid(),
+            old,
+            "the supervisor's PID changed"
+        );
         cluster.wait_ready(via, 5);
         run(
             &mut cluster,
@@ -166,7 +171,7 @@ fn an_upgrade_node_by_node_restarts_no_task_and_loses_no_request() {
             &[],
         );
         wait_for(
-            "a leader and two others",
+            "a leader and two followers",
             || cluster.nodes(via),
             |nodes| {
                 let count = |status| nodes.iter().filter(|node| node.manager == status).count();
@@ -176,11 +181,11 @@ fn an_upgrade_node_by_node_restarts_no_task_and_loses_no_request() {
     }
     let before: u64 = loads.iter().map(Load::answered).sum();
     wait_for(
-        "answers after it",
+        "responses after the upgrade",
         || loads.iter().map(Load::answered).sum::<u64>(),
         |sum| *sum > before + 100,
     );
-    // A daemon that begins without knowing something takes it away for a moment.
+    // A daemon that starts with incomplete state would briefly remove network configuration.
     for host in cluster.hosts() {
         let log = host.log();
         let wrong = log
@@ -207,13 +212,13 @@ mod repairs_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn the_rest_of_the_page_does_what_it_says() {
+    fn the_documented_maintenance_and_recovery_procedures_work() {
         let mut cluster = bring_up(4, 2, 1);
         create(&cluster, "hello", &["--replicas", "6"]);
         cluster.wait_running(0, "hello", 6);
         let manager = cluster.addr(0).to_string();
 
-        // Tokens. The old one is of no more use, which the joins below would show as well.
+        // Rotate the join tokens. The joins below use the new ones.
         let old = cluster.token(0, Role::Manager);
         let tokens = run(
             &mut cluster,
@@ -249,7 +254,7 @@ mod repairs_slow {
             },
         );
 
-        // Out with node2, a manager, and in again as one.
+        // Remove the manager node2, and add it again.
         let node = [("NODE", "node2")];
         let heading = "Remove a node";
         run(
@@ -273,7 +278,7 @@ mod repairs_slow {
         run(&mut cluster, 1, "Create a cluster", place, &variables);
         cluster.wait_ready(0, 4);
 
-        // A copy, while the others decide.
+        // Back up one manager while the others keep the quorum.
         let heading = "Back up the managers";
         run(&mut cluster, 3, heading, "on one manager", &[]);
         cluster.wait_ready(0, 4);
@@ -293,7 +298,7 @@ mod repairs_slow {
         run(&mut cluster, 1, heading, "on the new machine", &variables);
         cluster.wait_ready(0, 4);
 
-        // Two of three managers are lost. What runs on the third and on the worker goes on.
+        // Two of three managers are lost. The tasks on the remaining nodes keep running.
         let heading = "Come back from the loss of the quorum";
         let kept: Vec<TaskLine> = cluster
             .wait_running(0, "hello", 6)
@@ -333,7 +338,7 @@ mod repairs_slow {
         );
         cluster.wait_ready(0, 3);
 
-        // Everything is lost but the copy, which knows the swarm as it was.
+        // All nodes are lost, and the swarm is restored from the backup.
         for i in 0..3 {
             cluster.host_mut(i).cut_power();
         }

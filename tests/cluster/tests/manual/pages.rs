@@ -1,12 +1,12 @@
-//! The manual does what it says: every `sh` block of its pages is run here, as it stands there, in its order. What else the
-//! pages mention, commands, flags, scripts and other pages, exists.
+//! Runs the manual's `sh` blocks as written, and checks that the commands, flags, scripts and pages
+//! that it mentions exist.
 use std::{env, fs};
 
 use cluster_tests::{
     Cluster, Host, Manual, Registry, Role, Runbook, busybox_tar, docker_archive, wait_for,
 };
 
-/// A block: how its first line begins, and what its output shows.
+/// The start of a block's first line, and the strings that its output must contain.
 type Step<'a> = (&'a str, &'a [&'a str]);
 
 const TOUR: &[Step] = &[
@@ -100,7 +100,7 @@ const TOUR: &[Step] = &[
     ),
 ];
 
-/// A page that somebody follows from its top to its end.
+/// A page whose blocks are run in order.
 struct Reading {
     page: &'static str,
     blocks: Vec<String>,
@@ -119,11 +119,15 @@ impl Reading {
     fn block(&mut self, place: &str) -> String {
         let block = self.blocks.pop().unwrap_or_default();
         let begins = block.starts_with(&format!("# {place}"));
-        assert!(begins, "{}: not the block {place:?}: {block}", self.page);
+        assert!(
+            begins,
+            "{}: expected the block {place:?}: {block}",
+            self.page
+        );
         block
     }
 
-    /// Types the next blocks on this host.
+    /// Runs the next blocks on this host.
     #[track_caller]
     fn follow(&mut self, host: &mut Host, variables: &[(&str, &str)], steps: &[Step]) {
         for (place, shown) in steps {
@@ -132,7 +136,7 @@ impl Reading {
             for part in *shown {
                 assert!(
                     printed.contains(part),
-                    "{}: {part:?} is not in what {place:?} printed:\n{printed}",
+                    "{}: {part:?} is not in the output of {place:?}:\n{printed}",
                     self.page
                 );
             }
@@ -147,11 +151,11 @@ impl Reading {
 }
 
 #[test]
-fn every_command_of_the_manual_does_what_its_page_says() {
+fn the_commands_in_the_manual_work_as_documented() {
     let mut cluster = Cluster::new(2);
     let registry = Registry::start(cluster.host(0), false);
     registry.push("team/app", "1");
-    // What an operator finds beside shoal.
+    // The pages also use the Docker CLI.
     let path = env::var_os("PATH").unwrap();
     let docker = env::split_paths(&path).map(|dir| dir.join("docker"));
     let docker = docker.into_iter().find(|docker| docker.exists()).unwrap();
@@ -347,7 +351,7 @@ fn offline(host: &mut Host) {
 }
 
 fn from_swarm(cluster: &mut Cluster) {
-    // The old swarm is one as far as docker can tell.
+    // A Shoal swarm stands in for the old Docker swarm.
     cluster.host(1).shoal(&["swarm", "init"]);
     let made = "printf 'colour = blue\\n' | shoal config create site.conf -";
     cluster.host_mut(1).operate(made, &[]);
@@ -424,7 +428,7 @@ fn tour(host: &mut Host) {
 }
 
 #[test]
-fn what_the_manual_mentions_exists() {
+fn commands_flags_and_links_in_the_manual_exist() {
     let manual = Manual::read().unwrap();
     let run = [
         "README.md",

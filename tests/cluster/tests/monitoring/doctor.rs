@@ -1,4 +1,4 @@
-//! `shoal doctor`: what somebody changed behind the daemon's back is named, and set right.
+//! `shoal doctor` reports external changes to the node, and the daemon repairs them.
 
 use std::{fs, path::Path, process::Command};
 
@@ -68,7 +68,7 @@ fn in_overlay(host: &Host, name: &str, program: &str) -> Command {
     command
 }
 
-/// The host's table of this daemon.
+/// Returns the daemon's nftables table on the host.
 fn table(host: &Host) -> String {
     let tables = run(host.in_network("nft").args(["list", "tables"]));
     let table = tables.lines().find(|line| line.contains("shoal")).unwrap();
@@ -76,7 +76,7 @@ fn table(host: &Host) -> String {
 }
 
 #[test]
-fn what_differs_is_named_and_repaired_by_the_next_change() {
+fn network_damage_is_reported_and_repaired_by_the_next_change() {
     let host = host_with_services();
     let table = table(&host);
     let delete: Vec<&str> = ["delete", "table"]
@@ -125,7 +125,7 @@ fn what_differs_is_named_and_repaired_by_the_next_change() {
     wait_for("a healthy node", || doctor(&host), is_healthy);
 }
 
-/// A program of the host keeps the port that a service is to be reached by, until it ends.
+/// A host process keeps a port that a service publishes, until the process exits.
 fn leaves_its_port_to_a_program(host: &Host) {
     let url = "http://127.0.0.1:8081/";
     fs::write(host.path("index.html"), "a program of the host").unwrap();
@@ -149,7 +149,7 @@ fn leaves_its_port_to_a_program(host: &Host) {
     let says = |text: &String| {
         text.contains("port 8081/tcp is not published on this node") && text.contains(&who)
     };
-    wait_for("both to say who has the port", reasons, |all| {
+    wait_for("both to name the port's owner", reasons, |all| {
         all.iter().all(says)
     });
     assert_eq!(host.get(url).unwrap(), "a program of the host");
@@ -164,18 +164,18 @@ fn leaves_its_port_to_a_program(host: &Host) {
         text.contains("task: two.")
     });
     wait_for("a healthy node", || doctor(host), is_healthy);
-    wait_for("no reason", reasons, |all| !all.iter().any(says));
+    wait_for("the error to clear", reasons, |all| !all.iter().any(says));
 }
 
 #[test]
-fn what_in_the_host_stands_in_the_way_is_said() {
+fn conflicts_with_the_host_configuration_are_reported() {
     let host = host_with_services();
     leaves_its_port_to_a_program(&host);
     let rule = "add table ip mine; add chain ip mine closed { type filter hook forward priority 0; policy drop; }";
     run(host.in_network("nft").arg(rule));
-    // What containers send gets through by rules of the daemon's own; a warning is no failure.
+    // The daemon's own rules let container traffic through, so this is only a warning.
     wait_for(
-        "a warning about what stays closed",
+        "a warning about dropped packets",
         || doctor(&host),
         |seen| is_healthy(seen) && seen.stderr.contains("drops forwarded packets by default"),
     );
@@ -186,9 +186,9 @@ mod periodic_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn a_node_that_cannot_save_its_tasks_says_so_until_it_can() {
+    fn a_node_reports_a_failure_to_save_its_tasks_until_it_succeeds() {
         let host = host_with_services();
-        // Stands in the way of the file that is written.
+        // A directory at this path makes the write fail.
         let obstacle = Path::new(&host.data_root()).join("agent/assignments.new");
         fs::create_dir(&obstacle).unwrap();
         host.shoal(&["service", "scale", "--detach", "two=2"]);
@@ -201,7 +201,7 @@ mod periodic_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn what_nobody_reports_is_repaired_all_the_same() {
+    fn the_periodic_check_repairs_network_damage() {
         let host = host_with_services();
         run(in_overlay(&host, "ingress", "ip").args(["link", "set", "uplink", "down"]));
         assert!(host.get(HELLO).is_err());
@@ -210,7 +210,7 @@ mod periodic_slow {
         assert!(
             host.log()
                 .contains("another program changed the network configuration"),
-            "and it is said"
+            "the repair was not logged"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! Output of containers that goes to log servers, which the tests are.
+//! Log drivers. The tests act as the log servers.
 
 use std::{
     fs::File,
@@ -25,7 +25,7 @@ fn host() -> Host {
     host
 }
 
-/// What `open` gives in the network of the host.
+/// Calls `open` in the host's network namespace.
 fn in_network<T: Send>(host: &Host, open: impl FnOnce() -> T + Send) -> T {
     let network: &cluster_tests::Network = host.as_ref();
     let network = File::open(format!("/run/netns/{}", network.name())).unwrap();
@@ -41,7 +41,7 @@ fn text(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn each_kind_of_server_gets_lines_in_its_own_form() {
+fn each_log_driver_sends_its_own_format() {
     let host = host();
     let graylog = in_network(&host, || UdpSocket::bind("127.0.0.1:12201").unwrap());
     graylog.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -78,7 +78,7 @@ fn each_kind_of_server_gets_lines_in_its_own_form() {
         message.starts_with("<27>") && message.contains(" two[") && message.contains("/none"),
         "{message}"
     );
-    // What has gone can be read here all the same.
+    // Forwarded logs can still be read locally.
     assert!(try_docker(&host, "logs two").stderr.contains("/none"));
 
     let path = host.dir().join("fluentd");
@@ -103,7 +103,7 @@ fn each_kind_of_server_gets_lines_in_its_own_form() {
 }
 
 #[test]
-fn lines_wait_for_their_server_and_go_once() {
+fn lines_are_sent_once_when_the_server_becomes_available() {
     let mut host = host();
     let options = "--log-driver syslog --log-opt syslog-address=tcp://127.0.0.1:601 --log-opt syslog-format=rfc5424";
     let script = "for n in 1 2 3; do echo line $n; done; while :; do [ -e /go ] && rm /go && echo line 4; sleep 0.1; done";
@@ -133,7 +133,7 @@ fn lines_wait_for_their_server_and_go_once() {
             "{line}"
         );
     }
-    // The next daemon goes on after the last line that this one has sent.
+    // A restarted daemon resumes after the last line that was sent.
     host.stop_daemon();
     host.start();
     docker(&host, "exec talk touch /go");
@@ -143,7 +143,7 @@ fn lines_wait_for_their_server_and_go_once() {
 }
 
 #[test]
-fn drivers_and_options_that_are_not_there_are_refused_at_once() {
+fn unknown_log_drivers_and_options_are_refused() {
     let host = host();
     for (options, words) in [
         ("splunk", "no log driver named 'splunk'"),

@@ -1,4 +1,4 @@
-//! Logs as `shoal` and docker print them: followed, cut at either end, dated, and rotated.
+//! Following, filtering, timestamps and rotation of logs, with `shoal` and `docker`.
 
 use std::{
     io::{BufRead, BufReader},
@@ -7,8 +7,8 @@ use std::{
 
 use cluster_tests::{Host, busybox_tar, wait_for};
 
-/// A host whose service `talk` has written `line 1` to `line 6`, and writes one more for each file that
-/// [`Talk::say`] makes.
+/// A host whose service `talk` has logged `line 1` to `line 6`. [`Talk::say`] makes it log another
+/// line.
 struct Talk {
     host: Host,
     container: String,
@@ -20,7 +20,7 @@ impl Talk {
         let host = Host::local();
         let tar = busybox_tar(host.dir()).unwrap();
         host.shoal(&["import", tar.to_str().unwrap(), "busybox"]);
-        // Lines that are read together have one time: a pause after each, long enough for a busy machine.
+        // Pause after each line, so that the timestamps are distinct even on a busy machine.
         let script = "trap 'exit 0' TERM; for i in 1 2 3 4 5 6; do echo line $i; sleep 0.3; done; \
                       while :; do for said in /tmp/say-*; do [ -e $said ] && cat $said && rm $said; done; \
                       sleep 0.02; done";
@@ -74,7 +74,7 @@ impl Talk {
 }
 
 #[test]
-fn lines_are_cut_by_time_and_number_and_followed_by_both_clients() {
+fn both_clients_filter_logs_by_time_and_count_and_follow_them() {
     let talk = Talk::start();
     let id = talk.container.as_str();
     let dated = talk.log("docker", &["logs", "--timestamps", id]);
@@ -136,12 +136,12 @@ fn lines_are_cut_by_time_and_number_and_followed_by_both_clients() {
         lines.next().unwrap().unwrap();
         let said = format!("{program}-{}", args.len());
         talk.say(&said);
-        // A test that hangs here is ended by its runner.
+        // If this blocks, the test runner's timeout ends the test.
         assert_eq!(lines.next().unwrap().unwrap(), said);
         follower.kill().unwrap();
         follower.wait().unwrap();
     }
-    // Whoever follows a container is done when it ends.
+    // Following a container's log ends when the container exits.
     let mut follower = talk.command("docker", &["logs", "--follow", "--tail", "1", id]);
     let mut follower = follower
         .stdin(Stdio::null())
@@ -156,7 +156,7 @@ fn lines_are_cut_by_time_and_number_and_followed_by_both_clients() {
 }
 
 #[test]
-fn long_logs_are_rotated_as_the_daemon_is_told_and_read_as_one() {
+fn logs_rotate_as_configured_and_are_read_across_files() {
     let flags = ["--log-opt=max-size=8k", "--log-opt=max-file=3"];
     let host = Host::new().unwrap().with_args(&flags).into_local();
     let tar = busybox_tar(host.dir()).unwrap();
@@ -173,7 +173,7 @@ fn long_logs_are_rotated_as_the_daemon_is_told_and_read_as_one() {
             host.docker(&words)
         }
     };
-    // The file with the last line may be put aside, and the oldest go, between two looks.
+    // The log may rotate between the two reads.
     let (log, _same) = wait_for(
         "the last line, and both clients to read the same",
         || (read("shoal"), read("docker")),
@@ -184,7 +184,7 @@ fn long_logs_are_rotated_as_the_daemon_is_told_and_read_as_one() {
         .map(|line| line.strip_prefix("line ").unwrap().parse().unwrap())
         .collect();
     assert!(kept.windows(2).all(|pair| pair[1] == pair[0] + 1), "{log}");
-    // Three files of about 8 KiB, of lines of some 75 bytes in Docker's JSON.
+    // There are three files of about 8 KiB, and each JSON line has about 75 bytes.
     assert!(
         kept.len() > 100 && kept.len() < 1000,
         "{} lines are kept",
@@ -192,7 +192,7 @@ fn long_logs_are_rotated_as_the_daemon_is_told_and_read_as_one() {
     );
 }
 
-/// What `service logs` shows of a service that wrote `line 1` to `line 2000`: how many of its newest lines.
+/// Returns the number of retained lines of a service that logged `line 1` to `line 2000`.
 fn kept_lines(host: &Host, service: &str) -> usize {
     let log = wait_for(
         "the last line",
@@ -208,7 +208,7 @@ fn kept_lines(host: &Host, service: &str) -> usize {
 }
 
 #[test]
-fn a_services_log_driver_and_options_are_for_its_containers() {
+fn service_log_options_apply_to_its_containers() {
     let host = Host::local();
     let tar = busybox_tar(host.dir()).unwrap();
     host.shoal(&["import", tar.to_str().unwrap(), "busybox"]);
@@ -234,7 +234,7 @@ fn a_services_log_driver_and_options_are_for_its_containers() {
     }
     create("docker", "all", "--log-driver json-file").success("create");
     create("docker", "none", "--log-driver none").success("create");
-    // Three files of about 8 kB, of lines of some 75 bytes in Docker's JSON.
+    // There are three files of about 8 kB, and each JSON line has about 75 bytes.
     for name in ["shoal", "docker"] {
         let kept = kept_lines(&host, name);
         assert!(kept > 100 && kept < 1000, "{kept} lines are kept");
@@ -251,7 +251,7 @@ fn a_services_log_driver_and_options_are_for_its_containers() {
     }
     assert_eq!(kept_lines(&host, "all"), 2000);
 
-    // Every line has a time of its own, also of those that were written at once.
+    // Timestamps are unique, even for lines that were written together.
     let dated = host.docker(&["service", "logs", "--raw", "--timestamps", "all"]);
     let times: Vec<&str> = dated
         .lines()
@@ -297,7 +297,7 @@ fn a_services_log_driver_and_options_are_for_its_containers() {
         assert!(refused.stderr.contains(words), "{refused:?}");
     }
 
-    // Another driver is another task; what the one before wrote can still be read.
+    // Changing the driver replaces the task. The old task's log can still be read.
     let update = [
         "service",
         "update",
@@ -318,7 +318,7 @@ fn a_services_log_driver_and_options_are_for_its_containers() {
 }
 
 #[test]
-fn a_service_with_a_terminal_writes_as_to_one_and_keeps_it() {
+fn a_tty_service_logs_terminal_output_and_keeps_its_terminal() {
     let mut host = Host::local();
     let tar = busybox_tar(host.dir()).unwrap();
     host.shoal(&["import", tar.to_str().unwrap(), "busybox"]);
@@ -362,7 +362,7 @@ fn a_service_with_a_terminal_writes_as_to_one_and_keeps_it() {
 }
 
 #[test]
-fn a_burst_of_short_lines_leaves_a_small_log_small() {
+fn a_burst_of_short_lines_respects_the_log_size_limit() {
     let host = crate::build::host();
     let run =
         "run --name burst --log-opt max-size=100k --log-opt max-file=2 busybox:1 seq 1 100000";

@@ -1,4 +1,4 @@
-//! Containers of users in networks of the swarm, on whatever node.
+//! Standalone containers in attachable overlay networks.
 
 use cluster_tests::{
     Cluster, Host, busybox_tar,
@@ -14,7 +14,7 @@ fn address(host: &Host, name: &str) -> String {
 }
 
 #[test]
-fn users_containers_and_services_find_each_other_in_an_attachable_network() {
+fn containers_and_services_resolve_each_other_in_an_attachable_network() {
     // The second node is a worker.
     let mut cluster = Cluster::formed(1, 1);
     cluster.import("busybox:1", busybox_tar);
@@ -64,7 +64,7 @@ fn users_containers_and_services_find_each_other_in_an_attachable_network() {
     let used = try_docker(cluster.host(0), "network rm front");
     assert!(!used.status.success(), "{used:?}");
 
-    // The daemon comes back to it, and the managers keep its address for it meanwhile.
+    // The managers keep the container's address reserved while its daemon is down.
     cluster.host_mut(1).kill_daemon();
     docker(cluster.host(0), "service scale --detach web=4");
     cluster.wait_running(0, "web", 4);
@@ -96,7 +96,7 @@ fn users_containers_and_services_find_each_other_in_an_attachable_network() {
         |page| page == "from 1\n",
     );
 
-    // Managers say at once what is wrong, workers when it starts.
+    // A manager reports the error when the container is created, and a worker when it starts.
     docker(cluster.host(0), "network create --driver overlay closed");
     let run = |i: usize, network: &str| {
         let line = format!("run --rm --pull never --network {network} busybox:1 true");
@@ -134,7 +134,7 @@ fn run_again(cluster: &Cluster) -> cluster_tests::Output {
 }
 
 #[test]
-fn every_manager_attaches_its_containers_whether_it_leads_or_not() {
+fn containers_attach_on_both_leaders_and_followers() {
     let cluster = Cluster::formed(2, 0);
     cluster.import("busybox:1", busybox_tar);
     for i in [0, 1] {

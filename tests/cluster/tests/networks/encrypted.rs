@@ -1,4 +1,4 @@
-//! Networks of the swarm whose traffic between nodes is encrypted.
+//! Encrypted overlay networks.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ fn create(host: &Host) {
     );
 }
 
-/// Packets that came to the host since [`count`] began: of the encrypted network in the clear, and encrypted ones.
+/// Returns the numbers of plaintext and encrypted overlay packets received since [`count`].
 fn counted(host: &Host) -> (u64, u64) {
     let output = host
         .in_network("nft")
@@ -49,7 +49,7 @@ fn count(host: &Host) {
     assert!(done.success());
 }
 
-/// Every task is answered by each of them at the service's address.
+/// Checks that every task reaches all tasks through the service's VIP.
 fn all_meet(host: &Host, tasks: &[TaskLine]) {
     let format = "{{range .Endpoint.VirtualIPs}}{{println .Addr}}{{end}}";
     let output = host.try_shoal(&["service", "inspect", "--format", format, "web"]);
@@ -98,7 +98,7 @@ fn with_wireguard_traffic_between_nodes_is_encrypted() {
             &wait_for("both tasks", both, |tasks| tasks.len() == 2),
         );
     };
-    // The next daemon takes the key over, and has one of its own after a power cut.
+    // A restarted daemon reuses the key. After a power cut, it generates a new one.
     cluster.host_mut(1).kill_daemon();
     cluster.host_mut(1).start();
     meet_again(&cluster);
@@ -117,7 +117,7 @@ fn with_wireguard_traffic_between_nodes_is_encrypted() {
         |is_gone| *is_gone,
     );
     for host in cluster.hosts() {
-        // The host that was rebooted has none.
+        // The rebooted host no longer has this table.
         let watch = ["delete", "table", "inet", "watch"];
         drop(host.in_network("nft").args(watch).output());
         wait_for(
@@ -152,7 +152,7 @@ fn without_wireguard_an_encrypted_network_stays_on_its_node() {
     cluster.wait_ready(0, 2);
     shoal(cluster.host(0), "service scale --detach web=2");
     let why = wait_for(
-        "the reason why the other waits",
+        "the pending task's reason",
         || {
             shoal(
                 cluster.host(0),

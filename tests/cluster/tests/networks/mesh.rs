@@ -12,7 +12,7 @@ fn ps(cluster: &Cluster, service: &str) -> Vec<TaskLine> {
     cluster.running(0, service)
 }
 
-/// The names of the tasks that answer this many requests to a URL of a host's, asked by the client.
+/// Sends requests from the client to host `i`, and returns the names of the tasks that respond.
 fn answering(cluster: &Cluster, i: usize, requests: usize) -> BTreeSet<String> {
     let answers = (0..requests).filter_map(|_| cluster.client().get(&cluster.url(i, PORT)).ok());
     answers
@@ -21,7 +21,7 @@ fn answering(cluster: &Cluster, i: usize, requests: usize) -> BTreeSet<String> {
 }
 
 #[test]
-fn every_node_reaches_every_replica_and_only_those_that_are_there() {
+fn every_node_routes_to_exactly_the_running_replicas() {
     let mut cluster = Cluster::formed(3, 2);
     cluster.import("busybox", busybox_tar);
     cluster
@@ -55,7 +55,7 @@ fn every_node_reaches_every_replica_and_only_those_that_are_there() {
     let web = cluster.wait_running(0, "web", REPLICAS);
     let probes = cluster.wait_running(0, "probe", NODES);
     let nodes: BTreeSet<&str> = web.iter().map(|task| task.node.as_str()).collect();
-    assert_eq!(nodes.len(), NODES, "six over five nodes: {web:#?}");
+    assert_eq!(nodes.len(), NODES, "expected tasks on all nodes: {web:#?}");
 
     published_ports_answer_on_every_node_and_show_the_client(&cluster);
     names_and_virtual_addresses_reach_all_replicas_from_every_node(&cluster, &probes);
@@ -130,7 +130,7 @@ fn names_and_virtual_addresses_reach_all_replicas_from_every_node(
     }
 }
 
-/// Larger than any packet, so that what is too long for the tunnel would be lost.
+/// The responses span many packets, so a wrong tunnel MTU would stall them.
 fn large_answers_cross_between_nodes_whole(cluster: &Cluster, probes: &[TaskLine]) {
     let url = "http://web/bytes?n=300000";
     for probe in probes {
@@ -155,7 +155,7 @@ fn tasks_of_a_node_that_is_gone_are_neither_tried_nor_named(cluster: &mut Cluste
     cluster.host_mut(4).cut_power();
     cluster.wait_status(0, 4, "Down");
     let web = wait_for(
-        "six on the other nodes",
+        "six tasks on the other nodes",
         || ps(cluster, "web"),
         |tasks| tasks.len() == REPLICAS && tasks.iter().all(|task| task.node != "node5"),
     );
@@ -187,7 +187,7 @@ fn tasks_of_a_node_that_is_gone_are_neither_tried_nor_named(cluster: &mut Cluste
     }
     cluster.host_mut(4).boot();
     cluster.wait_ready(0, NODES);
-    // The port of a node that runs none of them answers, too.
+    // The port also works on a node without a replica.
     wait_for(
         "an answer through node5",
         || answering(cluster, 4, 6).len(),

@@ -1,4 +1,4 @@
-//! Which of its networks a container uses for what, and the options of networks.
+//! Network options, and containers in several networks.
 
 use std::fs;
 
@@ -16,7 +16,7 @@ fn answers(host: &Host, port: u16) {
 }
 
 #[test]
-fn ports_and_the_default_route_take_a_network_that_leads_out() {
+fn ports_and_the_default_route_use_a_network_with_external_access() {
     let host = host();
     docker(&host, "network create --internal back");
     docker(&host, "network create --subnet 10.71.0.0/24 front");
@@ -86,7 +86,7 @@ fn the_next_daemon_completes_an_interrupted_disconnect() {
 }
 
 #[test]
-fn a_network_may_keep_its_containers_apart_and_its_ports_to_one_address() {
+fn a_network_can_isolate_containers_and_bind_ports_to_one_address() {
     let host = host();
     let option = "--opt com.docker.network.bridge";
     let wrong = format!("network create {option}.enable_icc=never apart");
@@ -110,7 +110,7 @@ fn a_network_may_keep_its_containers_apart_and_its_ports_to_one_address() {
 }
 
 #[test]
-fn addresses_that_are_set_aside_in_a_network_of_the_swarm_stay_free() {
+fn reserved_addresses_in_a_swarm_network_are_not_allocated() {
     let host = Host::local();
     let pool = "--subnet 10.73.0.0/24 --aux-address a=10.73.0.2 --aux-address b=10.73.0.3";
     docker(&host, &format!("network create -d overlay {pool} net"));
@@ -124,7 +124,7 @@ fn addresses_that_are_set_aside_in_a_network_of_the_swarm_stay_free() {
 }
 
 #[test]
-fn names_follow_containers_through_networks_and_successors() {
+fn names_resolve_after_containers_are_connected_or_replaced() {
     let host = host();
     docker(
         &host,
@@ -156,7 +156,7 @@ fn names_follow_containers_through_networks_and_successors() {
 }
 
 #[test]
-fn a_container_may_look_into_the_network_of_a_task() {
+fn a_container_can_share_the_network_namespace_of_a_task() {
     let host = host();
     docker(&host, "swarm init --advertise-addr 127.0.0.1");
     docker(

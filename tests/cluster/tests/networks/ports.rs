@@ -1,5 +1,5 @@
-//! How services are reached: by clients of IPv6, by names without a virtual address, by ports of one
-//! node, over UDP; and what is not reached.
+//! Reaching services over IPv6 and UDP, by DNS round robin and through host-mode ports, and the
+//! isolation of internal networks.
 
 use std::{
     collections::BTreeSet,
@@ -26,7 +26,7 @@ fn create(host: &Host, name: &str, flags: &[&str], command: &[&str]) {
     host.shoal(&[&words[..], &["--name", name], flags, command].concat());
 }
 
-/// A task of busybox that does nothing, on every node.
+/// Starts an idle busybox task on every node.
 fn probes(cluster: &Cluster, name: &str, flags: &[&str]) -> Vec<TaskLine> {
     let flags = [&["--mode", "global", "--stop-grace-period", "0s"], flags].concat();
     let command = ["busybox", "/bin/sleep", "100000"];
@@ -49,13 +49,13 @@ fn without_proxy(count: usize) -> Cluster {
     })
 }
 
-/// Whom the server sees, without the port.
+/// Returns the client IP address that the server saw.
 fn client_seen(answer: &str) -> Option<IpAddr> {
     let client: SocketAddr = field(answer, "client")?.parse().ok()?;
     Some(client.ip())
 }
 
-/// Every node's port leads to the service's task on the last node, for clients of both versions.
+/// Checks that every node's port reaches the task on the last node, over IPv4 and IPv6.
 fn answers_by_every_node(cluster: &Cluster) {
     for i in 0..cluster.len() {
         let page = || cluster.client().get(&cluster.url(i, PORT));
@@ -94,7 +94,7 @@ fn answers_by_every_node(cluster: &Cluster) {
 }
 
 #[test]
-fn clients_of_ipv6_are_served_by_every_node_and_seen_by_their_address() {
+fn every_node_serves_ipv6_clients_and_preserves_their_address() {
     let cluster = without_proxy(2);
     cluster.form(1);
     let last = on(1);
@@ -105,7 +105,7 @@ fn clients_of_ipv6_are_served_by_every_node_and_seen_by_their_address() {
 }
 
 #[test]
-fn a_swarm_may_be_one_of_ipv6_addresses() {
+fn a_swarm_works_with_ipv6_node_addresses() {
     let cluster = without_proxy(3);
     let join = |i: usize, role: &str| {
         let token = cluster
@@ -164,7 +164,7 @@ fn a_swarm_may_be_one_of_ipv6_addresses() {
 }
 
 #[test]
-fn names_without_a_virtual_address_aliases_and_internal_networks_are_as_asked_for() {
+fn dns_round_robin_aliases_and_internal_networks_work() {
     let cluster = Cluster::formed(1, 1);
     cluster.import("busybox", busybox_tar);
     for flags in [&["back"][..], &["--internal", "cellar"]] {
@@ -219,10 +219,10 @@ fn names_without_a_virtual_address_aliases_and_internal_networks_are_as_asked_fo
         }
         assert!(
             addresses(probe, "deep").is_empty(),
-            "another network's name"
+            "resolved a name in another network"
         );
     }
-    // The web server outside is the first node's, by the client's way to it.
+    // The first node's published port stands in for an external server.
     create(
         cluster.host(0),
         "out",
@@ -233,7 +233,7 @@ fn names_without_a_virtual_address_aliases_and_internal_networks_are_as_asked_fo
     let outside = format!("http://{}:{PORT}/", cluster.addr(0));
     for probe in &above {
         wait_for(
-            "the way out",
+            "external access",
             || fetch(probe, &outside, ""),
             |answer| answer.contains("task: out."),
         );
@@ -247,12 +247,13 @@ fn names_without_a_virtual_address_aliases_and_internal_networks_are_as_asked_fo
         let answer = fetch(probe, &outside, "");
         assert!(
             !answer.contains("task:"),
-            "an internal network has no way out: {answer}"
+            "an internal network has external access: {answer}"
         );
     }
 }
 
-/// A server of UDP in a task's container that says who asked, in as many bytes as it was asked with.
+/// A UDP server in a task's container. It replies with the client's address, padded to the
+/// request's length.
 pub(crate) struct Echo {
     stop: Arc<AtomicBool>,
     thread: Option<thread::JoinHandle<()>>,
@@ -307,12 +308,12 @@ pub(crate) fn within<T: Send>(netns: &Path, act: impl FnOnce() -> T + Send) -> T
     })
 }
 
-/// Whom a server of UDP sees when it is asked from `network`.
+/// Sends a datagram from `network`, and returns the client address that the server saw.
 fn ask(network: &Network, to: IpAddr, port: u16) -> Result<IpAddr, String> {
     ask_with(network, to, port, 1)
 }
 
-/// The same, by a datagram of `length` bytes, which is answered by as many.
+/// Like [`ask`], with a request and a reply of `length` bytes.
 pub(crate) fn ask_with(
     network: &Network,
     to: IpAddr,
@@ -338,7 +339,7 @@ pub(crate) fn ask_with(
 }
 
 #[test]
-fn ports_of_udp_answer_by_every_node_and_those_of_a_host_by_that_one_alone() {
+fn udp_ingress_ports_work_on_every_node_and_host_ports_on_only_one() {
     let cluster = without_proxy(2);
     cluster.form(1);
     cluster.import("busybox", busybox_tar);
@@ -395,12 +396,15 @@ fn ports_of_udp_answer_by_every_node_and_those_of_a_host_by_that_one_alone() {
     let elsewhere = cluster
         .client()
         .get(&format!("http://{}:8081/", cluster.addr(0)));
-    assert!(elsewhere.is_err(), "a port of another host: {elsewhere:?}");
+    assert!(
+        elsewhere.is_err(),
+        "a host port is open on another node: {elsewhere:?}"
+    );
     assert!(ask(cluster.client(), cluster.addr(0).into(), 5301).is_err());
 }
 
 #[test]
-fn a_way_to_a_node_that_is_narrower_than_its_interfaces_carries_what_is_large() {
+fn large_packets_cross_a_path_with_a_smaller_mtu() {
     let mut cluster = Cluster::formed(1, 1);
     cluster.import("busybox", busybox_tar);
     cluster.narrow(1, 1400);
@@ -430,7 +434,7 @@ fn a_way_to_a_node_that_is_narrower_than_its_interfaces_carries_what_is_large() 
             let url = format!("{}bytes?n=300000", cluster.url(i, 8080 + service));
             let body = wait_for(&url, || cluster.client().get(&url), Result::is_ok);
             assert_eq!(body.unwrap().len(), 300_000, "{url}");
-            // One that fits in a packet of the wide interfaces alone, and one that fits in none.
+            // 1,400 bytes fit only the larger MTU, and 4,000 bytes fit neither.
             for length in [1, 1400, 4000] {
                 let asked = || {
                     ask_with(
@@ -455,8 +459,8 @@ fn a_way_to_a_node_that_is_narrower_than_its_interfaces_carries_what_is_large() 
         }
     }
 
-    // Only the router in between knows how narrow it is, and what it would cut in pieces is lost. A node looks
-    // at the ways to others when it starts.
+    // Now only the router knows the path MTU, and it drops fragments. Restart the nodes, because
+    // they probe the paths at startup.
     cluster.narrow_unseen(1, 1300);
     for i in 0..2 {
         cluster.host_mut(i).stop_daemon();
@@ -475,7 +479,7 @@ fn a_way_to_a_node_that_is_narrower_than_its_interfaces_carries_what_is_large() 
 }
 
 #[test]
-fn connections_outlive_changes_around_them_and_a_full_subnet_is_told_until_it_has_room() {
+fn connections_survive_scaling_and_a_full_subnet_is_reported_until_it_has_room() {
     let host = Host::local();
     create(
         &host,
@@ -501,7 +505,7 @@ fn connections_outlive_changes_around_them_and_a_full_subnet_is_told_until_it_ha
         "http://127.0.0.1:8080/slow?ms=3000",
     ]);
     thread::scope(|scope| {
-        // Its backends come and go while it waits for its answer.
+        // Change the backends while the request is in flight.
         let slow = scope.spawn(move || curl.output().unwrap());
         host.shoal(&["service", "scale", "--detach", "web=4"]);
         host.wait_running("web", 4);

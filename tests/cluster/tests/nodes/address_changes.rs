@@ -13,7 +13,7 @@ fn identities(tasks: &[TaskLine]) -> BTreeSet<(String, u32, Option<u64>)> {
     tasks.iter().map(identity).collect()
 }
 
-/// From each node to each, by addresses of tasks, by the name, and by the ports at the nodes' addresses.
+/// Checks connectivity between all nodes by task address, service name and published port.
 fn everything_is_reached(cluster: &Cluster, probes: &[TaskLine], nodes: &[Ipv4Addr]) {
     for probe in probes {
         let each = wait_for(
@@ -42,7 +42,7 @@ fn everything_is_reached(cluster: &Cluster, probes: &[TaskLine], nodes: &[Ipv4Ad
 }
 
 #[test]
-fn nodes_whose_address_changes_are_followed_and_their_tasks_go_on() {
+fn tasks_keep_running_and_stay_reachable_when_node_addresses_change() {
     let cluster = Cluster::with_hosts(NODES, |_, host| Ok(host.with_short_log()));
     let by_interface = ["--advertise-addr", "eth0"];
     let init = [&["swarm", "init"], &by_interface[..]].concat();
@@ -78,7 +78,7 @@ fn nodes_whose_address_changes_are_followed_and_their_tasks_go_on() {
         "probe",
         "--mode",
         "global",
-        // As the first process of its container it takes no SIGTERM.
+        // As PID 1, `sleep` ignores SIGTERM.
         "--stop-grace-period",
         "0s",
         "busybox",
@@ -93,17 +93,17 @@ fn nodes_whose_address_changes_are_followed_and_their_tasks_go_on() {
     let mut nodes: Vec<Ipv4Addr> = (0..NODES).map(|i| cluster.addr(i)).collect();
     everything_is_reached(&cluster, &probes, &nodes);
 
-    // A manager that follows, and a worker; then the one that leads.
+    // Change a follower and a worker first, and then the leader.
     let follows = if cluster.leader(0) == 1 { 2 } else { 1 };
     renumber(&cluster, &[follows, 3], &mut nodes);
     everything_is_reached(&cluster, &probes, &nodes);
     renumber(&cluster, &[cluster.leader(0)], &mut nodes);
     everything_is_reached(&cluster, &probes, &nodes);
     let after = identities(&cluster.wait_running(2, "web", NODES));
-    assert_eq!(after, before, "nothing was restarted");
+    assert_eq!(after, before, "a task was restarted");
 }
 
-/// Gives these nodes other addresses, and waits until everybody is there.
+/// Changes these nodes' addresses, and waits until all nodes have reconnected.
 fn renumber(cluster: &Cluster, these: &[usize], nodes: &mut [Ipv4Addr]) {
     for i in these {
         nodes[*i] = cluster.renumber(*i, 100 + i);

@@ -256,7 +256,7 @@ fn other_users_reach_only_the_socket() {
     };
     assert_eq!(exposed(), "");
 
-    // As earlier releases left them.
+    // Restore the permissions that earlier releases used.
     host.stop_daemon();
     let mut open = Command::new("find");
     open.args(&roots)

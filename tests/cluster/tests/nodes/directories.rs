@@ -1,5 +1,5 @@
-//! Directories of daemons that are mistyped, emptied or still in use: no daemon takes another one's containers, and none
-//! leaves its own behind.
+//! With a mistyped, emptied or busy directory, a daemon neither takes over another daemon's
+//! containers nor leaks its own.
 
 use std::{
     fs::{self, File, Permissions},
@@ -31,7 +31,7 @@ fn executable(host: &Host) -> PathBuf {
     fs::read_link(format!("/proc/{}/exe", host.daemon_pid())).unwrap()
 }
 
-/// Runs `shoal` in the host's directory; it must refuse with these words.
+/// Runs `shoal` in the host's directory, and asserts that it fails with `words`.
 #[track_caller]
 fn refused(host: &Host, shoal: &Path, command: &str, words: &str) {
     let mut run = host.in_network(shoal);
@@ -44,22 +44,22 @@ fn refused(host: &Host, shoal: &Path, command: &str, words: &str) {
     );
 }
 
-/// Removes all that can be removed of the exec root, as whoever cleans `/run` does.
+/// Empties the exec root, as a cleanup of `/run` would.
 fn empty_exec_root(host: &Host) {
     let run = host.path("run");
     let mut find = host.in_network("find");
     find.args([&run, "-mindepth", "1", "-delete"]);
-    // Namespaces of networks are mounted there, and stay.
+    // The mounted network namespaces cannot be deleted.
     find.stderr(Stdio::null()).status().unwrap();
     assert!(!Path::new(&host.path("run/supervisor.sock")).exists());
 }
 
 #[test]
-fn no_command_with_a_mistyped_directory_ends_the_containers_of_a_daemon() {
+fn a_mistyped_directory_never_stops_the_containers_of_another_daemon() {
     let mut host = Host::local();
     let pids = serve(&host);
     let shoal = executable(&host);
-    // Another daemon's data root, as far as anybody can tell.
+    // Imitate another daemon's data root.
     let other = host.dir().join("other");
     fs::create_dir(&other).unwrap();
     fs::write(other.join("instance"), "zzzzzz").unwrap();
@@ -87,7 +87,7 @@ fn no_command_with_a_mistyped_directory_ends_the_containers_of_a_daemon() {
     refused(&host, &shoal, second, taken);
     assert_eq!(host.task_pids("web"), pids);
 
-    // Nor when nobody is there to say whose they are.
+    // The commands are also refused when the daemon and the supervisor are dead.
     let supervisor = host.supervisor_pid();
     host.kill_daemon();
     send(supervisor, Signal::SIGKILL);
@@ -98,13 +98,13 @@ fn no_command_with_a_mistyped_directory_ends_the_containers_of_a_daemon() {
         "purge --data-root other --exec-root run",
         taken,
     );
-    assert!(!host.dir().join("new").exists(), "nothing was made");
+    assert!(!host.dir().join("new").exists(), "a directory was created");
     host.start();
     assert_eq!(host.wait_running("web", 2), pids);
 }
 
 #[test]
-fn an_emptied_exec_root_costs_restarts_and_leaves_nothing_behind() {
+fn an_emptied_exec_root_restarts_containers_without_leaks() {
     let mut host = Host::local();
     let first = serve(&host);
     let shoal = executable(&host);
@@ -135,7 +135,7 @@ fn an_emptied_exec_root_costs_restarts_and_leaves_nothing_behind() {
         || host.task_pids("web"),
         |pids| pids.len() == 2 && !pids.iter().any(|pid| first.contains(pid)),
     );
-    assert!(!is_alive(supervisor), "the next one took its place");
+    assert!(!is_alive(supervisor), "the old supervisor still runs");
     assert!(!first.iter().any(|pid| is_alive(*pid)));
 
     let supervisor = host.supervisor_pid();
@@ -148,7 +148,7 @@ fn an_emptied_exec_root_costs_restarts_and_leaves_nothing_behind() {
     assert!(!host.dir().join("run").exists() && !host.dir().join("data").exists());
 }
 
-/// A name server in a network that reads questions and answers none.
+/// Binds a DNS server socket that never responds.
 fn silent_name_server(network: &Network) -> UdpSocket {
     let path = Path::new("/run/netns").join(network.name());
     let server = thread::spawn(|| {
@@ -163,7 +163,7 @@ fn silent_name_server(network: &Network) -> UdpSocket {
 }
 
 #[test]
-fn a_daemon_that_waits_for_a_name_server_ends_at_once_and_can_be_purged() {
+fn a_daemon_blocked_on_dns_stops_promptly_and_can_be_purged() {
     let mut host = Host::new().unwrap();
     let name_server = silent_name_server(host.network());
     // The daemon sees a resolv.conf of its own.
@@ -189,7 +189,7 @@ fn a_daemon_that_waits_for_a_name_server_ends_at_once_and_can_be_purged() {
     let told = Instant::now();
     let daemon = host.daemon_pid();
     send(daemon, Signal::SIGTERM);
-    // Without waiting for the end of the daemon first.
+    // Purge without waiting for the daemon to exit.
     let (data, exec) = (host.data_root(), host.path("run"));
     let purged = host.try_shoal(&["purge", "--data-root", &data, "--exec-root", &exec]);
     purged.success("purge right after the daemon was told to stop");

@@ -1,4 +1,4 @@
-//! How nodes become part of a swarm, change their role and leave, and what is refused.
+//! Joining a swarm, changing roles and leaving.
 
 use std::{
     thread,
@@ -7,11 +7,11 @@ use std::{
 
 use cluster_tests::{Cluster, Role, is_alive, wait_for};
 
-/// What Docker says to who asks a worker for what only managers know.
+/// Docker's error for a manager-only request on a worker.
 const NOT_A_MANAGER: &str = "This node is not a swarm manager. Worker nodes can't be used to view or modify cluster state. \
      Please run this command on a manager node or promote the current node to a manager.";
 
-/// `node update` and its like, without waiting.
+/// Demotes host `i`, without waiting for the change to take effect.
 fn demote(cluster: &Cluster, via: usize, i: usize) -> cluster_tests::Output {
     cluster
         .host(via)
@@ -31,7 +31,7 @@ fn wait_manager_status(cluster: &Cluster, via: usize, i: usize, statuses: &[&str
 }
 
 #[test]
-fn managers_that_join_at_once_all_get_in_and_a_removed_one_hears_of_it() {
+fn managers_can_join_concurrently_and_a_removed_one_learns_of_its_removal() {
     let cluster = Cluster::new(4);
     cluster.init(0, &[]);
     let (token, remote) = (cluster.token(0, Role::Manager), cluster.cluster_addr(0));
@@ -98,7 +98,7 @@ fn nodes_join_by_token_change_their_role_and_leave_without_a_trace() {
         assert_eq!(cluster.node(0, i).manager, "");
     }
 
-    // Every manager says the same, and takes changes.
+    // Every manager lists the same nodes and accepts writes.
     let listed = cluster.nodes(0);
     for via in [1, 2] {
         wait_for(
@@ -124,7 +124,7 @@ fn nodes_join_by_token_change_their_role_and_leave_without_a_trace() {
         .docker(&["service", "ls", "--format", "{{.Name}}"]);
     assert_eq!(docker.lines().collect::<Vec<_>>(), ["from-1", "from-2"]);
 
-    // A worker has no say.
+    // A worker refuses manager commands.
     for args in [
         &["node", "ls"][..],
         &["service", "ls"],
@@ -134,7 +134,7 @@ fn nodes_join_by_token_change_their_role_and_leave_without_a_trace() {
         assert!(said.contains(NOT_A_MANAGER), "{said}");
     }
 
-    // Up and down again.
+    // Promote and demote a node.
     cluster.host(0).shoal(&["node", "promote", "node4"]);
     wait_manager_status(&cluster, 0, 3, &["Reachable"]);
     wait_for(
@@ -150,7 +150,7 @@ fn nodes_join_by_token_change_their_role_and_leave_without_a_trace() {
         |said| said.contains(NOT_A_MANAGER),
     );
 
-    // Out: a worker just leaves, a manager is demoted before.
+    // A worker can leave directly, but a manager must be demoted first.
     let refused = cluster.host(0).try_shoal(&["node", "rm", "node5"]);
     let said = refused.refusal("removing a node that is up");
     assert!(said.contains("is not down and can't be removed"), "{said}");
@@ -164,21 +164,21 @@ fn nodes_join_by_token_change_their_role_and_leave_without_a_trace() {
     demote(&cluster, 0, 2).success("demoting node3");
     cluster.host(2).shoal(&["swarm", "leave"]);
     cluster.host(0).shoal(&["node", "rm", "node3"]);
-    // The same by force, in one breath.
+    // Demote a manager, and remove it by force immediately.
     demote(&cluster, 0, 1).success("demoting node2");
     cluster.host(0).shoal(&["node", "rm", "--force", "node2"]);
     assert_eq!(cluster.nodes(0).len(), 2);
-    // They may come back, as nodes that were never there.
+    // A removed node can join again as a new node.
     cluster.join(4, Role::Worker, 0);
     cluster.wait_ready(0, 3);
-    // That nothing stays of any of them, the harness sees to.
+    // The harness checks for leaks when the cluster is dropped.
     for i in [4, 3, 1, 0] {
         cluster.host(i).shoal(&["swarm", "leave", "--force"]);
     }
 }
 
 #[test]
-fn a_demotion_that_would_lose_the_quorum_is_refused_with_the_numbers() {
+fn a_demotion_that_would_lose_the_quorum_is_refused_with_manager_counts() {
     let mut cluster = Cluster::formed(3, 0);
     cluster.host_mut(2).kill_daemon();
     wait_manager_status(&cluster, 0, 2, &["Unreachable"]);
@@ -190,7 +190,7 @@ fn a_demotion_that_would_lose_the_quorum_is_refused_with_the_numbers() {
         "manager"
     );
 
-    // The dead one may go, and then the other, too; the last may not.
+    // The dead manager can be demoted, and then the second one, but not the last.
     demote(&cluster, 0, 2).success("demoting the dead manager");
     wait_manager_status(&cluster, 0, 2, &[""]);
     demote(&cluster, 0, 1).success("demoting one of two managers");
@@ -201,7 +201,7 @@ fn a_demotion_that_would_lose_the_quorum_is_refused_with_the_numbers() {
     cluster.wait_ready(0, 3);
 }
 
-/// What `info` says of the host's place in a swarm.
+/// Returns the host's swarm state from `info`.
 fn state(cluster: &Cluster, i: usize) -> String {
     let format = "{{.Swarm.LocalNodeState}}";
     let state = cluster.host(i).shoal(&["info", "--format", format]);
@@ -209,7 +209,7 @@ fn state(cluster: &Cluster, i: usize) -> String {
 }
 
 #[test]
-fn what_may_not_join_is_told_why_and_changes_nothing() {
+fn a_refused_join_reports_the_cause_and_changes_nothing() {
     let cluster = Cluster::new(3);
     cluster.init(0, &[]);
     // Another swarm.
@@ -217,7 +217,7 @@ fn what_may_not_join_is_told_why_and_changes_nothing() {
     let addr = cluster.cluster_addr(0);
     let token = cluster.token(0, Role::Worker);
     let (head, secret) = token.rsplit_once('-').unwrap();
-    // Another secret of the same form.
+    // A well-formed but wrong secret.
     let flipped: String = secret
         .chars()
         .map(|c| if c == '1' { '2' } else { '1' })
@@ -240,7 +240,7 @@ fn what_may_not_join_is_told_why_and_changes_nothing() {
         assert!(said.contains(words), "{words:?} is not in {said}");
         assert_eq!(state(&cluster, 1), "inactive", "after {words:?}");
     }
-    assert_eq!(cluster.nodes(0).len(), 1, "no node was recorded");
+    assert_eq!(cluster.nodes(0).len(), 1, "a node was added");
 
     // Of the two tokens only the one that was rotated changes.
     let manager = cluster.token(0, Role::Manager);
@@ -276,7 +276,7 @@ fn what_may_not_join_is_told_why_and_changes_nothing() {
 }
 
 #[test]
-fn a_node_that_was_removed_is_let_in_only_by_joining_again() {
+fn a_removed_node_is_refused_until_it_joins_again() {
     let mut cluster = Cluster::formed(1, 1);
     let create = [
         "service",
@@ -290,8 +290,8 @@ fn a_node_that_was_removed_is_let_in_only_by_joining_again() {
     cluster.host(0).shoal(&[&create[..], &workers].concat());
     let running = cluster.wait_running(0, "hello", 1);
     let old = cluster.node_id(1);
-    // Once while it is connected, and once while it is not: its certificate is as good as ever, and yet it is
-    // told that it is no member any more, and what it runs ends.
+    // Remove the node once while it is offline and once while it is connected. Although its
+    // certificate is still valid, it is refused and stops its tasks.
     cluster.host_mut(1).kill_daemon();
     cluster.host(0).shoal(&["node", "rm", "--force", "node2"]);
     assert!(is_alive(running[0].pid));
@@ -308,7 +308,7 @@ fn a_node_that_was_removed_is_let_in_only_by_joining_again() {
     cluster.wait_ready(0, 2);
     let new = cluster.node_id(1);
     assert_ne!(new, old);
-    // What could run nowhere runs again.
+    // The pending task has an eligible node again.
     let tasks = cluster.wait_running(0, "hello", 1);
     assert_eq!(tasks[0].node, "node2");
 
@@ -346,13 +346,13 @@ mod absent_manager_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn what_comes_in_by_a_leader_whose_daemon_is_away_goes_on_and_it_hears_of_its_demotion() {
+    fn a_killed_leader_keeps_serving_its_ports_and_learns_of_its_demotion_on_restart() {
         let mut cluster = Cluster::formed(3, 0);
         let web = ["--name", "web", "--replicas", "3", "--publish", "8080:80"];
         let create = ["service", "create", "--detach"];
         let create = [&create[..], &web, &["shoal/hello"]].concat();
         cluster.host(0).shoal(&create);
-        // It counts as lost the sooner.
+        // A short heartbeat period marks the node down sooner.
         let soon = ["swarm", "update", "--dispatcher-heartbeat", "1s"];
         cluster.host(0).shoal(&soon);
         cluster.wait_running(0, "web", 3);
@@ -369,12 +369,12 @@ mod absent_manager_slow {
         assert!(demote(&cluster, other, old).status.success());
         cluster.host_mut(old).start();
         wait_for(
-            "it to be a worker",
+            "the old leader to be a worker",
             || cluster.node(other, old),
             |node| node.manager.is_empty() && node.status == "Ready",
         );
         wait_for(
-            "it to know that",
+            "the old leader to see its demotion",
             || cluster.host(old).try_shoal(&["node", "ls"]).stderr,
             |said| said.contains(NOT_A_MANAGER),
         );
@@ -382,7 +382,7 @@ mod absent_manager_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn a_node_joins_when_its_manager_is_there_at_last_unless_it_leaves_before() {
+    fn a_pending_join_completes_when_the_manager_returns_unless_cancelled() {
         let mut cluster = Cluster::new(2);
         cluster.init(0, &[]);
         let (addr, token) = (cluster.cluster_addr(0), cluster.token(0, Role::Worker));

@@ -6,7 +6,7 @@ use cluster_tests::{Cluster, Role, wait_for};
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_manager_that_loses_the_leader_while_it_joins_gets_in_later() {
+fn a_manager_join_completes_after_the_leader_is_lost_midway() {
     let cluster = Cluster::with_hosts(2, |_, host| host.with_slow_disk());
     cluster.init(0, &[]);
     let (addr, token) = (cluster.cluster_addr(0), cluster.token(0, Role::Manager));

@@ -9,7 +9,7 @@ const AGENTS: usize = 20;
 const TASKS: usize = 200;
 const KILLED: usize = 4;
 
-/// The tasks that run and are meant to. They have no process.
+/// Returns the running tasks. With the null runtime, they have no PID.
 fn running(cluster: &Cluster, via: usize) -> Vec<TaskLine> {
     let mut tasks = cluster.tasks(via, "load");
     tasks.retain(|task| task.state == "running" && task.desired == "running");
@@ -32,7 +32,7 @@ fn hostnames(of: std::ops::Range<usize>) -> BTreeSet<String> {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn twenty_agents_follow_their_managers_through_losses_of_both() {
+fn a_cluster_of_twenty_agents_survives_the_loss_of_agents_and_the_leader() {
     let all = MANAGERS + AGENTS;
     let mut cluster = Cluster::with_hosts(all, |i, host| {
         let host = host.with_short_log();
@@ -44,7 +44,8 @@ fn twenty_agents_follow_their_managers_through_losses_of_both() {
     });
     cluster.init(0, &[]);
 
-    // A load generator is no manager, and has no part of the swarm after it was told so.
+    // A node with the null runtime cannot be a manager, and the refusal leaves no trace in the
+    // swarm.
     let words = "--null-runtime";
     let last = all - 1;
     let addr = cluster.cluster_addr(0);
@@ -78,7 +79,7 @@ fn twenty_agents_follow_their_managers_through_losses_of_both() {
         .shoal(&[&create[..], &flags, &place].concat());
     let before = wait_running(&cluster, 0, &hostnames(MANAGERS..all));
 
-    // Only what was on the killed ones is replaced.
+    // Only the tasks of the killed agents are replaced.
     let on_killed = |task: &TaskLine| hostnames(MANAGERS..MANAGERS + KILLED).contains(&task.node);
     let (lost, kept): (Vec<TaskLine>, Vec<TaskLine>) =
         running(&cluster, 0).into_iter().partition(on_killed);
@@ -91,7 +92,7 @@ fn twenty_agents_follow_their_managers_through_losses_of_both() {
     assert!(kept.iter().all(|task| after.contains(&task.id)));
     assert!(before.intersection(&after).count() == kept.len());
 
-    // The next leader finds everybody as they were.
+    // A change of leader does not affect the agents or their tasks.
     let leader = cluster.leader(0);
     cluster.host_mut(leader).kill_daemon();
     let via = (leader + 1) % MANAGERS;

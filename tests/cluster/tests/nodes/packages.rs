@@ -1,4 +1,4 @@
-//! What machines without a compiler install. The program in it is a stand-in that runs the one under test.
+//! The binary packages. They contain a small wrapper that runs the binary under test.
 
 use std::{
     fs,
@@ -13,7 +13,7 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// What a program that must succeed prints.
+/// Runs a command that must succeed, and returns its output.
 #[track_caller]
 fn run(command: &mut Command) -> String {
     let output = command.output().unwrap();
@@ -29,7 +29,7 @@ fn refused(output: &Output, message: &str) {
 }
 
 #[test]
-fn all_packages_hold_program_unit_completions_pages_and_manual() {
+fn all_packages_contain_the_binary_unit_completions_and_documentation() {
     let directory = tempfile::tempdir().unwrap();
     let program = directory.path().join("shoal");
     let script = format!("#!/bin/sh\nexec {} \"$@\"\n", binary().display());
@@ -89,7 +89,7 @@ fn all_packages_hold_program_unit_completions_pages_and_manual() {
         "{files}"
     );
 
-    // The archive installs itself, below a directory here.
+    // Install from the archive into a temporary directory.
     let target = directory.path().join("target");
     run(Command::new("tar")
         .arg("-xzf")
@@ -158,7 +158,7 @@ fn installing_the_client_never_replaces_a_daemons_program() {
 }
 
 #[test]
-fn the_docker_command_and_socket_never_replace_dockers() {
+fn an_existing_docker_command_or_socket_is_never_replaced() {
     let directory = tempfile::tempdir().unwrap();
     let at = |path: &str| directory.path().join(path);
     for path in ["usr/local/bin", "usr/bin", "run"] {
@@ -203,7 +203,7 @@ fn the_docker_command_and_socket_never_replace_dockers() {
 }
 
 #[test]
-fn each_script_says_what_it_does() {
+fn each_script_prints_its_usage() {
     for script in [
         "quickstart",
         "cluster",

@@ -1,5 +1,5 @@
-//! What a swarm refuses is refused with the reason and a way out, and does no harm. What is refused at
-//! the command line of a manager, and wrong tokens, are in `joining.rs`.
+//! Cloned, expired and unreachable nodes are refused with a cause and a remedy. `joining.rs` covers
+//! invalid tokens and refused manager commands.
 
 use std::{collections::BTreeSet, process::Command};
 
@@ -19,7 +19,7 @@ fn identities(tasks: &[TaskLine]) -> BTreeSet<(String, Option<u64>)> {
     tasks.iter().map(identity).collect()
 }
 
-/// Waits until `shoal doctor` on a host says why it takes no part.
+/// Waits until the output of `shoal doctor` contains `words`.
 #[track_caller]
 fn wait_doctor(host: &Host, words: &str) {
     wait_for(
@@ -37,14 +37,14 @@ fn swarm_state(host: &Host) -> String {
     state.trim().to_owned()
 }
 
-/// Leaves the swarm that does not want the node, and joins it as a new one.
+/// Leaves the swarm, and joins it again as a new node.
 #[track_caller]
 fn join_anew(cluster: &Cluster, i: usize) {
     cluster.host(i).shoal(&["swarm", "leave", "--force"]);
     cluster.join(i, Role::Worker, 0);
 }
 
-/// Starts host `to` with what host `from` knows of the swarm and of its tasks.
+/// Starts host `to` with a copy of the swarm and task state of host `from`.
 #[track_caller]
 fn start_as_copy(cluster: &mut Cluster, to: usize, from: usize) {
     cluster.host_mut(to).stop_daemon();
@@ -59,7 +59,7 @@ fn start_as_copy(cluster: &mut Cluster, to: usize, from: usize) {
 }
 
 #[test]
-fn a_copied_data_root_is_refused_while_the_node_it_is_of_lives() {
+fn a_cloned_node_is_refused_while_the_original_runs() {
     let mut cluster = Cluster::new(3);
     cluster.init(0, &[]);
     cluster.join(1, Role::Worker, 0);
@@ -71,19 +71,19 @@ fn a_copied_data_root_is_refused_while_the_node_it_is_of_lives() {
     wait_doctor(cluster.host(2), "leave the swarm here with --force");
     cluster.wait_status(0, 1, "Ready");
     let during = identities(&cluster.wait_running(0, "hello", 2));
-    assert_eq!(during, before, "nothing was restarted");
+    assert_eq!(during, before, "a task was restarted");
 
     join_anew(&cluster, 2);
     cluster.wait_ready(0, 3);
     assert_ne!(cluster.node_id(2), cluster.node_id(1));
-    // What the copy had begun with, as a node does that no manager answers, went when it left.
+    // Leaving the swarm removed any tasks that the clone had started from its saved state.
     assert_eq!(cluster.host(2).shoal(&["ps", "--quiet"]), "");
     let after = identities(&cluster.wait_running(0, "hello", 2));
-    assert_eq!(after, before, "nothing was restarted");
+    assert_eq!(after, before, "a task was restarted");
 }
 
 #[test]
-fn a_copy_of_a_manager_takes_no_part_in_deciding_while_the_manager_lives() {
+fn a_cloned_manager_stays_out_of_raft_while_the_original_runs() {
     let mut cluster = Cluster::with_hosts(4, |_, host| Ok(host.with_short_log()));
     cluster.init(0, &[]);
     cluster.join(1, Role::Manager, 0);
@@ -97,7 +97,7 @@ fn a_copy_of_a_manager_takes_no_part_in_deciding_while_the_manager_lives() {
     };
     let group = managers(&cluster);
 
-    // Of one that follows, and of the one that leads.
+    // Clone a follower, and then the leader.
     for of in [1, 0] {
         start_as_copy(&mut cluster, 3, of);
         let addr = cluster.addr(of);
@@ -108,25 +108,29 @@ fn a_copy_of_a_manager_takes_no_part_in_deciding_while_the_manager_lives() {
             .client()
             .get(&format!("https://{}/", cluster.cluster_addr(3)));
         let why = listens.unwrap_err();
-        assert!(why.contains("Failed to connect"), "a closed port: {why}");
+        assert!(
+            why.contains("Failed to connect"),
+            "expected a closed port: {why}"
+        );
         cluster.host(3).shoal(&["swarm", "leave", "--force"]);
-        assert_eq!(managers(&cluster), group, "the copy alone has left");
+        assert_eq!(managers(&cluster), group, "the set of managers changed");
     }
     let after = identities(&cluster.wait_running(0, "hello", 2));
-    assert_eq!(after, before, "nothing was restarted");
+    assert_eq!(after, before, "a task was restarted");
     cluster.join(3, Role::Manager, 0);
     cluster.wait_ready(0, 4);
 }
 
 #[test]
-fn a_node_that_was_away_for_longer_than_its_certificate_is_told_to_join_again() {
+fn a_node_with_an_expired_certificate_is_told_to_join_again() {
     let mut cluster = Cluster::with_hosts(2, |_, host| host.with_clock());
     cluster.init(0, &["--cert-expiry", "1h"]);
     cluster.join(1, Role::Worker, 0);
     create_on(&cluster, 0, "hello", "1");
     let before = identities(&cluster.wait_running(0, "hello", 1));
     cluster.host_mut(1).kill_daemon();
-    // The first manager's own is from before anybody could say how long they are to be good for.
+    // The manager's certificate stays valid, because it was issued before the expiry was
+    // configured.
     for i in 0..2 {
         cluster.host(i).set_clock(100 * 60);
     }
@@ -134,14 +138,14 @@ fn a_node_that_was_away_for_longer_than_its_certificate_is_told_to_join_again() 
     wait_doctor(cluster.host(1), "leave the swarm and join again");
     cluster.wait_status(0, 1, "Down");
     let during = identities(&cluster.wait_running(0, "hello", 1));
-    assert_eq!(during, before, "nothing was restarted");
+    assert_eq!(during, before, "a task was restarted");
 
     join_anew(&cluster, 1);
     cluster.wait_ready(0, 2);
 }
 
 #[test]
-fn clocks_hours_apart_and_addresses_that_nobody_reaches_keep_a_node_out_until_they_are_set_right() {
+fn clock_skew_or_an_unreachable_address_blocks_a_join_until_it_is_fixed() {
     let cluster = Cluster::with_hosts(2, |_, host| host.with_clock());
     cluster.init(0, &[]);
     let (addr, token) = (cluster.cluster_addr(0), cluster.token(0, Role::Manager));
@@ -149,12 +153,12 @@ fn clocks_hours_apart_and_addresses_that_nobody_reaches_keep_a_node_out_until_th
         cluster.host(1).set_clock(hours * 3600);
         let said = cluster.try_join(1, &token, &addr).refusal("a wrong clock");
         assert!(said.contains("lock"), "{said}");
-        // What each of the two says, as `2026-03-01T12:00:00Z`.
+        // The error shows the times of both clocks, such as `2026-03-01T12:00:00Z`.
         let is_time = |word: &&str| word.len() > 19 && word.contains('T') && word.contains('Z');
         let times = said.split_whitespace().filter(is_time).count();
         assert!(times >= 2, "{said}");
         assert_eq!(swarm_state(cluster.host(1)), "inactive");
-        assert_eq!(cluster.nodes(0).len(), 1, "no node was recorded");
+        assert_eq!(cluster.nodes(0).len(), 1, "a node was added");
     }
     cluster.host(1).set_clock(0);
 
@@ -165,7 +169,8 @@ fn clocks_hours_apart_and_addresses_that_nobody_reaches_keep_a_node_out_until_th
     let words =
         format!("this machine has no address 10.200.7.77 (--advertise-addr); it has {own} on");
     assert!(said.contains(&words), "{said}");
-    // NAT, as somebody says, which the leader does not get through.
+    // With a data path address, the advertised one could be behind NAT, but the leader cannot reach
+    // it.
     let join = [&join[..], &["--data-path-addr", &own]].concat();
     let said = cluster.host(1).try_shoal(&join).refusal("a wrong address");
     assert!(

@@ -23,7 +23,7 @@ fn unpack(archive: &Path, into: &Path) {
     assert!(tar.status().unwrap().success(), "{}", archive.display());
 }
 
-/// What of `old` is not in `new`, or differs there. More in `new` is fine.
+/// Collects the fields of `old` that are missing or different in `new`. Added fields are ignored.
 fn differences(path: &str, old: &Value, new: &Value, found: &mut Vec<String>) {
     match (old, new) {
         (Value::Object(old), Value::Object(new)) => {
@@ -43,14 +43,15 @@ fn differences(path: &str, old: &Value, new: &Value, found: &mut Vec<String>) {
 }
 
 #[test]
-fn the_data_root_of_every_release_opens_whole_and_its_service_runs_again() {
+fn the_data_root_of_every_release_opens_intact_and_its_service_runs_again() {
     let kept = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/released");
     for release in fs::read_dir(kept).unwrap() {
         let release = release.unwrap().path();
         let host = Host::new().unwrap();
         let data = PathBuf::from(host.data_root());
         unpack(&release.join("data.tar.zst"), &data);
-        // Names what the daemon makes on this machine, where another test may use the same data.
+        // The instance ID names kernel objects, and would collide with another test that uses the
+        // same data.
         fs::remove_file(data.join("instance")).unwrap();
         let host = host.into_local();
 
@@ -67,7 +68,7 @@ fn the_data_root_of_every_release_opens_whole_and_its_service_runs_again() {
                 .or_else(|| old["Spec"]["Name"].as_str());
             let new = host.json(&[kind, "inspect", name.unwrap()]);
             for (part, old) in old.as_object().unwrap() {
-                // The swarm itself changes these; and the data root has another place.
+                // The swarm updates these fields, and the data root has moved.
                 let passing = ["Version", "UpdatedAt", "Containers", "Mountpoint"];
                 if !passing.contains(&part.as_str()) {
                     differences(&format!("{kind}.{part}"), old, &new[0][part], &mut found);
@@ -75,7 +76,7 @@ fn the_data_root_of_every_release_opens_whole_and_its_service_runs_again() {
             }
         }
         assert!(found.is_empty(), "{}: {found:#?}", release.display());
-        // What containers of users and of services are in has the id that lists and `inspect` give it.
+        // Containers and tasks report the same network ID as `network ls` and `network inspect`.
         let bridge = host.json(&["network", "inspect", "bridge"])[0]["Id"].clone();
         host.shoal(&["run", "--detach", "--name", "mine", "shoal/hello"]);
         let mine = host.json(&["inspect", "mine"]);

@@ -1,11 +1,11 @@
-//! Options of `swarm init` and `swarm join` that say where a node listens, which way its containers' traffic
-//! takes, and which addresses networks get.
+//! The options of `swarm init` and `swarm join` for the listen address, the data path and address
+//! pools.
 
 use std::fs;
 
 use cluster_tests::{Cluster, Host, Role, busybox_tar, fetch, wait_for};
 
-/// The data path of a node has another network, on the same wire.
+/// Returns a node's data path address, which is in a second subnet on the same link.
 fn data_addr(i: usize) -> String {
     format!("10.201.0.{}", i + 1)
 }
@@ -16,7 +16,7 @@ fn output(host: &Host, program: &str, args: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// The interfaces to other nodes, of all networks of a host.
+/// Lists the VXLAN interfaces of all networks on a host.
 fn tunnels(host: &Host) -> Vec<String> {
     let networks = fs::read_dir(host.path("run/netns")).unwrap();
     let show = |path: String| {
@@ -35,7 +35,7 @@ fn tunnels(host: &Host) -> Vec<String> {
 }
 
 #[test]
-fn nodes_listen_send_and_number_networks_as_they_are_told() {
+fn listen_address_data_path_and_address_pool_options_apply() {
     let cluster = Cluster::new(2);
     cluster.import("busybox", busybox_tar);
     for i in 0..2 {
@@ -122,12 +122,12 @@ fn networks_come_from_the_pool_and_lead_to_the_other_node(cluster: &Cluster) {
         let open = output(cluster.host(i), "ss", &["-Hlun"]);
         assert!(open.contains(":7777") && !open.contains(":4789"), "{open}");
     }
-    // What is lost on the way is seen to have gone that way.
+    // Traffic flows over the configured data path.
     let answer = || cluster.client().get(&cluster.url(1, 8080));
     wait_for("the published port", answer, Result::is_ok).unwrap();
 }
 
-/// The id of the node with this hostname: tasks of global services are named by it.
+/// Returns the ID of the node with this host name. The names of global tasks contain it.
 fn host_node_id(cluster: &Cluster, hostname: &str) -> String {
     let nodes = cluster.nodes(0);
     let node = nodes.iter().find(|node| node.hostname == hostname).unwrap();

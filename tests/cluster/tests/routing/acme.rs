@@ -121,7 +121,7 @@ fn a_node_whose_port_80_is_closed_answers_the_challenge_on_port_443() {
 }
 
 #[test]
-fn an_own_certificate_is_checked_served_and_replaced() {
+fn a_custom_certificate_is_validated_served_and_replaced() {
     let host = Host::local();
     // Returns the paths of a new certificate, and of a file with the certificate and its key.
     let create = |file: &str, name: &str| {

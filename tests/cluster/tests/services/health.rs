@@ -1,4 +1,4 @@
-//! Health checks: what comes to run, what gets traffic, and what is replaced.
+//! Health checks decide when a task is running, gets traffic and is replaced.
 
 use std::path::PathBuf;
 
@@ -16,7 +16,7 @@ fn host() -> Host {
     host
 }
 
-/// A web server whose health check is `check`, asked every 200 ms.
+/// Creates a web service that runs the health check `check` every 200 ms.
 fn create(host: &Host, replicas: &str, check: &str, extra: &[&str]) {
     let mut args = vec!["service", "create", "--detach", "--quiet", "--name", "web"];
     args.extend(["--replicas", replicas, "--publish", "8080:80", "--init"]);
@@ -28,7 +28,7 @@ fn create(host: &Host, replicas: &str, check: &str, extra: &[&str]) {
     host.shoal(&args);
 }
 
-/// State, error and first pid of every task, the newest first.
+/// Returns the state, error and PID of every task, newest first.
 fn tasks(host: &Host) -> Vec<(String, String, u64)> {
     let ids = host.shoal(&["service", "ps", "-q", "--no-trunc", "web"]);
     let of = |id: &str| {
@@ -54,7 +54,7 @@ fn health(host: &Host) -> Value {
 }
 
 #[test]
-fn a_task_runs_and_gets_traffic_when_it_is_healthy_and_is_replaced_when_it_is_not() {
+fn a_task_gets_traffic_once_healthy_and_is_replaced_when_unhealthy() {
     let mut host = host();
     create(
         &host,
@@ -85,12 +85,12 @@ fn a_task_runs_and_gets_traffic_when_it_is_healthy_and_is_replaced_when_it_is_no
     assert_eq!(known["Status"], "starting");
     assert_eq!(
         known["FailingStreak"], 0,
-        "in the start period nothing counts"
+        "counted a failure in the start period"
     );
     assert_eq!(known["Log"][0]["ExitCode"], 4);
     assert_eq!(known["Log"][0]["Output"], "not yet\n");
     assert_eq!(tasks(&host)[0].0, "starting");
-    assert!(host.get(URL).is_err(), "it gets no traffic");
+    assert!(host.get(URL).is_err(), "a starting task got traffic");
     let status = host.docker(&["ps", "--format", "{{.Status}}"]);
     assert!(status.contains("(health: starting)"), "{status}");
 
@@ -100,7 +100,7 @@ fn a_task_runs_and_gets_traffic_when_it_is_healthy_and_is_replaced_when_it_is_no
     let status = host.docker(&["ps", "--format", "{{.Status}}"]);
     assert!(status.contains("(healthy)"), "{status}");
 
-    // The daemon's death changes nothing, and health goes on being asked for.
+    // Traffic and health checks continue across a daemon crash.
     let load = Load::start(host.network(), "127.0.0.1:8080".parse().unwrap());
     host.kill_daemon();
     host.start();
@@ -115,7 +115,7 @@ fn a_task_runs_and_gets_traffic_when_it_is_healthy_and_is_replaced_when_it_is_no
         answers.failures.is_empty() && answers.answered > 0,
         "{answers:?}"
     );
-    assert_eq!(tasks(&host)[0].2, pid, "the same container");
+    assert_eq!(tasks(&host)[0].2, pid, "the container was restarted");
 
     std::fs::remove_file(in_container(pid, "/tmp/ok")).unwrap();
     let replaced = wait_for(
@@ -137,7 +137,7 @@ fn a_task_runs_and_gets_traffic_when_it_is_healthy_and_is_replaced_when_it_is_no
 }
 
 #[test]
-fn an_update_that_turns_out_unhealthy_rolls_back_by_itself_and_loses_no_request() {
+fn an_unhealthy_update_rolls_back_and_loses_no_request() {
     let host = host();
     create(&host, "2", "true", &[]);
     let before = host.wait_running("web", 2);
@@ -169,7 +169,7 @@ fn an_update_that_turns_out_unhealthy_rolls_back_by_itself_and_loses_no_request(
     let after = host.wait_running("web", 2);
     assert!(
         before.iter().any(|pid| after.contains(pid)),
-        "what was not touched goes on: {before:?} {after:?}"
+        "all tasks were replaced: {before:?} {after:?}"
     );
     let failed = tasks(&host);
     assert!(
@@ -181,7 +181,7 @@ fn an_update_that_turns_out_unhealthy_rolls_back_by_itself_and_loses_no_request(
 }
 
 #[test]
-fn an_images_check_counts_unless_it_is_switched_off() {
+fn an_image_health_check_applies_unless_it_is_disabled() {
     let host = Host::local();
     let tar = busybox_tar(host.dir()).unwrap();
     let tar = tar.to_str().unwrap();

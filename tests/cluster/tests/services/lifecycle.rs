@@ -59,7 +59,7 @@ fn three_replicas_share_a_port_and_a_killed_one_is_replaced_in_its_slot() {
     assert_eq!(
         before.iter().filter(|pid| after.contains(pid)).count(),
         2,
-        "the others stay"
+        "other tasks were replaced"
     );
     let history = host.shoal(&["service", "ps", "hello", "--format", "{{.Name}} {{.Error}}"]);
     assert!(history.contains("task: non-zero exit (137)"), "{history}");
@@ -77,7 +77,7 @@ fn three_replicas_share_a_port_and_a_killed_one_is_replaced_in_its_slot() {
 }
 
 #[test]
-fn scaling_updating_and_removing_leave_what_was_asked_for_and_then_nothing() {
+fn scale_update_and_remove_converge_without_leaks() {
     let host = Host::local();
     host.warm_up();
     let before = host.inventory();
@@ -116,7 +116,7 @@ fn scaling_updating_and_removing_leave_what_was_asked_for_and_then_nothing() {
     assert_eq!(
         host.wait_running("hello", 5),
         updated,
-        "a label replaces none"
+        "a label change replaced a task"
     );
 
     host.shoal(&["service", "scale", "hello=1"]);
@@ -128,7 +128,7 @@ fn scaling_updating_and_removing_leave_what_was_asked_for_and_then_nothing() {
 }
 
 #[test]
-fn what_cannot_run_says_why() {
+fn a_task_that_cannot_run_reports_the_cause() {
     let host = Host::local();
     let reason = |service: &str| {
         host.shoal(&[
@@ -190,7 +190,7 @@ fn what_cannot_run_says_why() {
 }
 
 #[test]
-fn bad_requests_are_refused_by_name_and_change_nothing() {
+fn invalid_requests_report_the_cause_and_change_nothing() {
     let host = Host::local();
     host.warm_up();
     let before = host.inventory();
@@ -310,7 +310,7 @@ fn names_and_addresses_work_from_inside_a_container() {
         "{{range .Endpoint.VirtualIPs}}{{.Addr}}{{end}}",
     ]);
     let vip = vip.trim().split('/').next().unwrap().to_owned();
-    assert!(log.contains(&vip), "the name leads to {vip}: {log}");
+    assert!(log.contains(&vip), "the name must resolve to {vip}: {log}");
     let addresses = log
         .lines()
         .filter(|l| l.contains("10.0.1."))
@@ -320,7 +320,7 @@ fn names_and_addresses_work_from_inside_a_container() {
         .lines()
         .filter_map(|l| l.strip_prefix("task: "))
         .collect();
-    assert_eq!(answered.len(), 3, "the VIP spreads over all: {log}");
+    assert_eq!(answered.len(), 3, "the VIP must reach all tasks: {log}");
 }
 
 #[test]
@@ -346,7 +346,7 @@ fn global_services_run_once_on_the_node() {
 }
 
 #[test]
-fn in_its_hosts_network_a_service_has_its_hosts_ports_and_names() {
+fn a_service_in_the_host_network_uses_host_ports_and_names() {
     let host = Host::local();
     host.warm_up();
     let before = host.inventory();
@@ -415,7 +415,7 @@ fn in_its_hosts_network_a_service_has_its_hosts_ports_and_names() {
     );
     host.shoal(&["network", "rm", "other"]);
 
-    // It leaves for a network of its own, and a stack comes in its place.
+    // Move the service out of the host network, and deploy a stack there instead.
     let update = [
         "service",
         "update",
@@ -452,7 +452,7 @@ fn in_its_hosts_network_a_service_has_its_hosts_ports_and_names() {
 }
 
 #[test]
-fn a_port_of_the_node_is_chosen_and_shown_and_taken_from_no_other_program() {
+fn a_host_port_is_allocated_and_shown_without_displacing_another_program() {
     let host = Host::local();
     let create = |name: &str, port: &str| {
         let flags = ["--restart-condition", "none", "--publish", port];
@@ -472,7 +472,7 @@ fn a_port_of_the_node_is_chosen_and_shown_and_taken_from_no_other_program() {
         .and_then(|port| port.split("->").next());
     let url = format!("http://127.0.0.1:{}/", port.expect(&running));
     let answers = || host.get(&url);
-    wait_for("an answer by the chosen port", answers, Result::is_ok).unwrap();
+    wait_for("a response on the allocated port", answers, Result::is_ok).unwrap();
 
     let mut server = host.in_network("busybox");
     let mut server = server.args(["httpd", "-f", "-p", "8090"]).spawn().unwrap();

@@ -1,4 +1,4 @@
-//! What services are given as files: secrets, configs and volumes.
+//! Secrets, configs and volumes of services.
 
 use std::{fs, path::Path};
 
@@ -13,7 +13,7 @@ fn host() -> Host {
     host
 }
 
-/// Makes a secret or config of `data`.
+/// Creates a secret or config that contains `data`.
 fn make(host: &Host, kind: &str, name: &str, data: &str) {
     let path = host.path(&format!("{name}.data"));
     fs::write(&path, data).unwrap();
@@ -30,7 +30,7 @@ fn create(host: &Host, name: &str, extra: &[&str]) {
     host.shoal(&args);
 }
 
-/// Runs a script among the files and processes of a container.
+/// Runs a script in a container's mount and PID namespaces.
 fn inside(host: &Host, pid: u32, script: &str) -> cluster_tests::Output {
     let pid = pid.to_string();
     let output = host
@@ -62,7 +62,7 @@ fn remove(host: &Host, service: &str) {
     );
 }
 
-/// Whether any file below `directory` contains `needle`.
+/// Returns the files below `directory` that contain `needle`.
 fn contains(directory: &Path, needle: &[u8]) -> Vec<String> {
     let mut found = Vec::new();
     let mut open = vec![directory.to_path_buf()];
@@ -83,7 +83,7 @@ fn contains(directory: &Path, needle: &[u8]) -> Vec<String> {
 }
 
 #[test]
-fn secrets_and_configs_are_files_of_their_container_alone() {
+fn secrets_and_configs_are_visible_only_in_their_container() {
     let mut host = host();
     let before = host.inventory();
     make(&host, "secret", "key", "marked-one-secret");
@@ -130,7 +130,7 @@ fn secrets_and_configs_are_files_of_their_container_alone() {
     );
     inside(&host, pid, "echo x > /run/secrets/key").refusal("write to a secret");
 
-    // It is in no file of the host's, nor in what anybody says of the task.
+    // The secret appears in no host file and in no `inspect` output.
     assert_eq!(contains(host.dir(), b"marked-one"), [""; 0]);
     let container = host.shoal(&["ps", "--quiet"]);
     let told = [
@@ -141,7 +141,7 @@ fn secrets_and_configs_are_files_of_their_container_alone() {
     ];
     assert!(!told.iter().any(|text| text.contains("marked-one")));
 
-    // It stays what it is while the daemon dies and comes back, as does its task.
+    // The secret and its task survive a daemon crash.
     host.kill_daemon();
     assert_eq!(
         inside(&host, pid, "cat /run/secrets/key").stdout,
@@ -208,7 +208,7 @@ fn secrets_and_configs_are_files_of_their_container_alone() {
 }
 
 #[test]
-fn volumes_outlive_tasks_and_daemons_and_begin_as_the_image_has_it() {
+fn volumes_are_populated_from_the_image_and_outlive_tasks_and_daemons() {
     let mut host = host();
     let before = host.inventory();
     create(
@@ -228,7 +228,7 @@ fn volumes_outlive_tasks_and_daemons_and_begin_as_the_image_has_it() {
         ],
     );
     let pid = host.wait_running("db", 1)[0];
-    // `/bin` was filled with the image's own, before it was mounted read-only.
+    // The volume at `/bin` was populated from the image before it was mounted read-only.
     let refused = inside(&host, pid, "touch /bin/x").refusal("write to a read-only volume");
     assert!(refused.contains("Read-only file system"), "{refused}");
     inside(
@@ -279,7 +279,7 @@ fn volumes_outlive_tasks_and_daemons_and_begin_as_the_image_has_it() {
 
     remove(&host, "db");
     let left = wait_for(
-        "anonymous volumes to go with their tasks",
+        "the anonymous volumes to be removed",
         || host.docker(&["volume", "ls", "--quiet"]),
         |names| names.lines().all(|name| name.len() != 64),
     );
@@ -300,7 +300,7 @@ fn volumes_outlive_tasks_and_daemons_and_begin_as_the_image_has_it() {
 }
 
 #[test]
-fn a_bind_mount_of_nothing_is_refused_by_its_node() {
+fn a_bind_mount_with_a_missing_source_is_rejected() {
     let host = host();
     create(
         &host,
@@ -327,7 +327,7 @@ fn a_bind_mount_of_nothing_is_refused_by_its_node() {
     );
 }
 
-/// What is mounted on the volumes of a host.
+/// Lists the mounts below a host's volume directory.
 fn mounted(host: &Host) -> Vec<String> {
     let volumes = format!("{}/volumes/", host.data_root());
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
@@ -374,7 +374,7 @@ fn volumes_with_options_are_mounted_while_containers_use_them() {
         refused.contains("create bad: missing required option: \"device\""),
         "{refused}"
     );
-    assert_eq!(mounted(&host), [""; 0], "nobody uses it yet");
+    assert_eq!(mounted(&host), [""; 0], "an unused volume is mounted");
 
     let scratch = "volume-opt=type=tmpfs,volume-opt=device=tmpfs,volume-opt=o=size=64k";
     let mounts = [
@@ -398,7 +398,7 @@ fn volumes_with_options_are_mounted_while_containers_use_them() {
     let fill = "head -c 100000 /dev/zero > /scratch/big";
     inside(&host, one, fill).refusal("write more than the volume holds");
 
-    // The next daemon finds what is mounted, and mounts nothing twice.
+    // A restarted daemon reuses the existing mounts.
     host.kill_daemon();
     host.start();
     create(&host, "two", &mounts[..4]);
@@ -445,7 +445,7 @@ fn volumes_with_options_are_mounted_while_containers_use_them() {
         "{error}"
     );
 
-    // What others have in a volume outlives the daemon's own things.
+    // A purge unmounts a bind volume without deleting its files.
     host.shoal(&[&["volume", "create"], &bind[..]].concat());
     create(&host, "last", &mounts[..2]);
     host.wait_running("last", 1);
@@ -456,7 +456,7 @@ fn volumes_with_options_are_mounted_while_containers_use_them() {
 }
 
 #[test]
-fn volumes_are_made_listed_and_pruned_by_hand() {
+fn volumes_are_created_listed_and_pruned() {
     let host = Host::local();
     assert_eq!(
         host.shoal(&["volume", "create", "--label", "a=b", "data"]),

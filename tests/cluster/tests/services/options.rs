@@ -1,4 +1,4 @@
-//! What a service, a network or a node is asked for by flags, read back from inside a container.
+//! Options of services, networks and nodes, checked from inside a container.
 
 use std::{fs, path::Path};
 
@@ -35,7 +35,7 @@ fn log_of(host: &Host, service: &str, end: &str) -> String {
 }
 
 #[test]
-fn containers_are_as_flags_say() {
+fn service_flags_apply_to_containers() {
     let host = host();
     let option = format!("{MTU}=1400");
     let made = host.try_shoal(&[
@@ -86,7 +86,7 @@ fn containers_are_as_flags_say() {
     host.docker(&words);
     let log = log_of(&host, "all", "END\n");
     for expected in [
-        // Docker's fourteen, without CHOWN (bit 0), with NET_ADMIN (bit 12).
+        // Docker's 14 default capabilities, minus CHOWN (bit 0), plus NET_ADMIN (bit 12).
         "CapEff:\t00000000a80435fa\n",
         "NoNewPrivs:\t0\n",
         "123\n456\n81\n",
@@ -99,7 +99,7 @@ fn containers_are_as_flags_say() {
         "written\n",
         "DOCKER_RESOURCE_GPU=a,b\n",
         "DOCKER_RESOURCE_SSD=1\n",
-        // What VXLAN leaves.
+        // 1,400 bytes minus the VXLAN overhead.
         "mtu 1350\n",
     ] {
         assert!(log.contains(expected), "{expected:?} in {log}");
@@ -109,7 +109,7 @@ fn containers_are_as_flags_say() {
         line("Groups:").split_whitespace().any(|id| id == "33"),
         "{log}"
     );
-    assert_ne!(line("pid "), "1", "an init has the first pid: {log}");
+    assert_ne!(line("pid "), "1", "PID 1 must be the init: {log}");
 
     let node = host.docker(&[
         "node",
@@ -124,7 +124,7 @@ fn containers_are_as_flags_say() {
     ] {
         assert!(node.contains(have), "{have} in {node}");
     }
-    // Nobody else gets what the task has, until it has ended.
+    // The task's GPUs stay reserved until it exits.
     host.shoal(&[
         "service",
         "create",
@@ -173,9 +173,9 @@ fn a_service_reserves_a_generic_resource_by_name() {
     log_of(&host, "one", "DOCKER_RESOURCE_GPU=a\n");
 }
 
-/// What the CLI has no flags for.
+/// Uses the API directly, because the CLI has no flags for these privileges.
 #[test]
-fn new_privileges_are_refused_to_who_asks_for_that_and_sizes_are_counted() {
+fn no_new_privileges_applies_and_container_sizes_are_reported() {
     let host = host();
     let body = r#"{"Name":"bare","TaskTemplate":{"ContainerSpec":{"Image":"busybox",
         "Command":["sh","-c","head -c 100000 /dev/zero >/file; grep NoNewPrivs /proc/self/status; echo END; sleep 1000"],
@@ -224,9 +224,12 @@ fn new_privileges_are_refused_to_who_asks_for_that_and_sizes_are_counted() {
         .collect();
     assert!(sizes[0] == 100_000 && sizes[1] > sizes[0], "{sizes:?}");
     let plain = host.docker(&["inspect", id.trim()]);
-    assert!(!plain.contains("SizeRw"), "nobody asked: {plain}");
+    assert!(
+        !plain.contains("SizeRw"),
+        "sizes were not requested: {plain}"
+    );
 
-    // What the kernel can, whatever it is.
+    // The expected result depends on this kernel's features.
     let groups = fs::read_dir("/sys/fs/cgroup").unwrap().flatten();
     let counts_swap = Path::new("/sys/fs/cgroup/memory/memory.memsw.limit_in_bytes").exists()
         || groups
@@ -240,7 +243,7 @@ fn new_privileges_are_refused_to_who_asks_for_that_and_sizes_are_counted() {
 }
 
 #[test]
-fn jobs_run_to_their_end_and_are_counted() {
+fn jobs_run_to_completion_and_are_counted() {
     let host = host();
     host.docker(&[
         "service",

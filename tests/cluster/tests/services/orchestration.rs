@@ -1,5 +1,4 @@
-//! What the managers decide, as it reaches real containers: where tasks may run and why they may not,
-//! when they are restarted, and how an update replaces them.
+//! Placement, restart policies and rolling updates, with real containers.
 
 use std::fs;
 
@@ -35,7 +34,7 @@ fn count(tasks: &[Value], wanted: &str) -> usize {
     tasks.iter().filter(|task| state(task) == wanted).count()
 }
 
-/// State and error of every task that is to run.
+/// Returns the state and error of every task that should be running.
 fn told(host: &Host, service: &str) -> Vec<(String, String)> {
     let tasks = host.tasks(service);
     let live = tasks
@@ -59,7 +58,7 @@ fn waits(host: &Host, service: &str, why: &str) {
 }
 
 #[test]
-fn what_the_node_cannot_take_waits_with_the_reason_until_it_can() {
+fn an_unschedulable_task_reports_the_cause_and_starts_once_it_is_fixed() {
     let host = Host::local();
     let node = host.shoal(&["node", "ls", "--quiet"]);
     let node = node.trim();
@@ -147,7 +146,7 @@ fn what_the_node_cannot_take_waits_with_the_reason_until_it_can() {
         "{shown:?}"
     );
 
-    // Each reason goes, and with it the wait.
+    // Remove each cause, so that the tasks start.
     host.shoal(&["service", "rm", "first"]);
     host.shoal(&["node", "update", "--label-add", "zone=a", node]);
     update(&host, "memory", &["--reserve-memory", "8m"]);
@@ -168,7 +167,7 @@ fn what_the_node_cannot_take_waits_with_the_reason_until_it_can() {
 }
 
 #[test]
-fn restarts_are_as_many_as_the_policy_allows_and_as_late() {
+fn restarts_follow_the_attempt_limit_and_the_delay() {
     let host = host_with_busybox();
     let start = |name: &str, policy: &[&str], script: &str| {
         create(&host, name, policy, &["busybox", "sh", "-c", script]);
@@ -222,10 +221,10 @@ fn restarts_are_as_many_as_the_policy_allows_and_as_late() {
             .any(|task| error(task) == "task: non-zero exit (5)"),
         "{waiting:#?}"
     );
-    // Attempts that are older than the window do not count; two would be the end otherwise.
+    // Attempts outside the window do not count towards the limit of two.
     ended("window", "failed", 4);
     ended("always", "complete", 4);
-    // All that while, nothing more came of the others.
+    // The other services have not restarted again in the meantime.
     ended("twice", "failed", 3);
     ended("never", "failed", 1);
     ended("done", "complete", 1);
@@ -234,7 +233,7 @@ fn restarts_are_as_many_as_the_policy_allows_and_as_late() {
 }
 
 #[test]
-fn an_update_replaces_so_many_at_a_time_in_the_order_asked_for() {
+fn an_update_follows_its_parallelism_and_order() {
     let host = host_with_busybox();
     create(
         &host,
@@ -285,7 +284,7 @@ fn an_update_replaces_so_many_at_a_time_in_the_order_asked_for() {
         "the others wait for the delay"
     );
     assert_eq!(status()["State"], "updating");
-    // One without the delay overtakes it.
+    // A second update without the delay supersedes the first.
     update(&host, "web", &["--update-delay", "0s"]);
     wait_for(
         "all four to be replaced",
@@ -298,7 +297,7 @@ fn an_update_replaces_so_many_at_a_time_in_the_order_asked_for() {
     assert_eq!(second["Message"], "update completed");
     let second = host.wait_running("web", 4);
 
-    // New tasks do not run before they are healthy, which is when the file is there.
+    // A new task becomes healthy, and so running, only when this file exists.
     let gate = [
         "--health-cmd",
         "test -e /tmp/ok",
@@ -342,11 +341,11 @@ fn an_update_replaces_so_many_at_a_time_in_the_order_asked_for() {
     assert_eq!(
         host.wait_running("web", 4),
         second,
-        "nobody stops before the new one runs"
+        "a task stopped before its replacement ran"
     );
     open(new);
     let new = starting(1);
-    // And the next waits for its turn.
+    // The next slot waits for its turn.
     host.wait_running("web", 4);
     open(new);
     update(
@@ -364,7 +363,7 @@ fn an_update_replaces_so_many_at_a_time_in_the_order_asked_for() {
     let new = starting(4);
     assert!(
         host.task_pids("web").is_empty(),
-        "all at once, and each only when the old one is gone"
+        "all old tasks must stop first"
     );
     open(new);
     wait_for(
@@ -378,7 +377,7 @@ fn an_update_replaces_so_many_at_a_time_in_the_order_asked_for() {
 }
 
 #[test]
-fn an_update_that_fails_does_what_was_asked_for() {
+fn a_failed_update_follows_its_failure_action() {
     let host = host_with_busybox();
     // From the second version on, the task in slot 1 fails.
     let script =
@@ -481,7 +480,7 @@ fn an_update_that_fails_does_what_was_asked_for() {
     ];
     assert!(host.docker(&env).contains("VERSION=1"));
 
-    // By hand, back to where it was.
+    // Roll back manually.
     host.shoal(&["service", "rollback", "--detach", "pauses"]);
     let back = ends("pauses", "rollback_completed");
     assert_eq!(back, "rollback completed");
@@ -490,7 +489,7 @@ fn an_update_that_fails_does_what_was_asked_for() {
 }
 
 #[test]
-fn ports_without_a_number_stay_and_ended_tasks_are_kept_to_the_limit() {
+fn allocated_ports_are_stable_and_task_history_is_limited() {
     let host = Host::local();
     host.shoal(&["swarm", "update", "--task-history-limit", "2"]);
     let flags = [
@@ -530,7 +529,7 @@ fn ports_without_a_number_stay_and_ended_tasks_are_kept_to_the_limit() {
     }
     assert_eq!(port("one"), ports[0]);
     let tasks = wait_for(
-        "the history to be cut",
+        "the history to be trimmed",
         || host.tasks("one"),
         |tasks| tasks.len() == 2,
     );

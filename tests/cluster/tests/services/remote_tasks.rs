@@ -1,4 +1,4 @@
-//! Containers of tasks, used through managers that do not have them.
+//! Container commands for tasks that run on other nodes.
 
 use std::fs;
 
@@ -48,7 +48,7 @@ fn every_manager_reaches_the_containers_of_every_task() {
             assert_eq!(state, "running\n");
             let stats = format!("stats --no-stream --format {{{{.PIDs}}}} {task}");
             assert_eq!(said(host, &stats), "1\n");
-            // Larger than any request that is kept whole.
+            // The file is too large for a buffered request, so it must be streamed.
             let (there, back) = (host.path("there"), host.path("back"));
             fs::write(&there, vec![b'x'; 9 << 20]).unwrap();
             said(host, &format!("cp {there} {task}:/tmp/copied"));
@@ -59,7 +59,7 @@ fn every_manager_reaches_the_containers_of_every_task() {
     nodes.sort();
     assert_eq!(nodes, ["node1", "node2", "node3"]);
 
-    // What a process reads and how it ends pass both ways; what nothing has stays unknown.
+    // Input and the exit code are forwarded. An unknown container is still an error.
     for i in 0..2 {
         let host = cluster.host(i);
         let script = "docker exec -i web.3 sh -c 'cat; exit 7' </etc/hostname";

@@ -1,4 +1,4 @@
-//! Commands that wait: when they end, what they say, and their exit status.
+//! The output and exit status of commands that wait for a rollout.
 
 use std::{fs, process::Command, time::Instant};
 
@@ -7,7 +7,7 @@ use nix::sys::signal::Signal;
 
 use crate::build::Child;
 
-/// Runs `shoal` with words as a shell splits them, and notes how long that took.
+/// Runs `shoal` through a shell, and returns its output and duration in seconds.
 #[track_caller]
 pub(crate) fn run(host: &Host, line: &str) -> (Output, u64) {
     let begun = Instant::now();
@@ -46,7 +46,7 @@ pub(crate) fn with_busybox() -> Host {
 }
 
 #[test]
-fn a_stack_is_waited_for_in_the_same_way() {
+fn stack_deploy_waits_for_its_tasks_and_reports_their_result() {
     let host = with_busybox();
     let file = host.path("stack.yml");
     let write = |command: &str, condition: &str| {
@@ -76,7 +76,7 @@ fn a_stack_is_waited_for_in_the_same_way() {
 }
 
 #[test]
-fn a_wait_for_a_health_check_says_so_and_ctrl_c_is_no_success() {
+fn waiting_for_a_health_check_is_reported_and_ctrl_c_exits_with_an_error() {
     let host = with_busybox();
     let line = "service create --no-resolve-image --name slow --stop-signal KILL --health-interval 200ms --health-retries 1000";
     let mut command = host.in_network("timeout");
@@ -119,11 +119,11 @@ fn a_wait_for_a_health_check_says_so_and_ctrl_c_is_no_success() {
 }
 
 #[test]
-fn a_task_says_that_its_registry_has_it_wait() {
+fn a_task_reports_a_registry_rate_limit() {
     let host = Host::local();
     let answer = "while read -r line && [ ${#line} -gt 1 ]; do :; done; \
         printf 'HTTP/1.1 429 Busy\\r\\nRetry-After: 50\\r\\nContent-Length: 0\\r\\n\\r\\n'";
-    // A greeting of TLS is refused at once, so that the client goes on without.
+    // Refuse a TLS handshake at once, so that the client falls back to HTTP.
     let script = format!(
         "[ \"$(dd bs=1 count=1 2>/dev/null | tr -dc A-Z)\" ] || {{ echo HTTP/1.1 400 No; exit; }}; {answer}"
     );
@@ -144,7 +144,7 @@ fn a_task_says_that_its_registry_has_it_wait() {
 }
 
 #[test]
-fn stack_config_warns_of_what_deploy_would_refuse() {
+fn stack_config_warns_about_settings_that_deploy_would_refuse() {
     let host = Host::local();
     let file = "services:\n  a:\n    image: a\n    networks: [frnt]\n  b:\n    image: b\n    deploy:\n      \
         restart_policy: {condition: always}\nnetworks: {front: {}}\n";
@@ -180,12 +180,12 @@ mod services_slow {
 
     #[test]
     #[ignore = "slow tier: tests/run.sh --full"]
-    fn a_command_that_waits_ends_with_the_rollout() {
+    fn a_waiting_command_exits_with_the_result_of_the_rollout() {
         let host = with_busybox();
         let create = "service create --no-resolve-image";
         let once = "--restart-condition on-failure --restart-max-attempts 1 --restart-delay 0s";
         for (line, status, said) in [
-            // Tasks that are to run once.
+            // One-shot tasks.
             (
                 format!("{create} --name done {once} busybox:1 true"),
                 0,
@@ -230,7 +230,7 @@ mod services_slow {
                 "converged",
             ),
             ("service scale web=2".into(), 0, "converged"),
-            // A rollout that comes back is a failure, and one that was asked to come back is none.
+            // An automatic rollback is a failure, but a requested rollback is not.
             (
                 "service update --args 'sh -c \"exit 5\"' web".into(),
                 1,

@@ -4,7 +4,7 @@ use crate::services::rollouts::{ends, run, with_busybox};
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn a_wait_without_hope_ends() {
+fn a_command_stops_waiting_for_an_unschedulable_task() {
     let host = with_busybox();
     let (output, seconds) = run(
         &host,
@@ -20,7 +20,7 @@ fn a_wait_without_hope_ends() {
 
 #[test]
 #[ignore = "slow tier: tests/run.sh --full"]
-fn tasks_of_a_global_service_that_have_no_room_name_their_node_and_end_the_wait() {
+fn an_unschedulable_global_task_names_its_node_and_ends_the_wait() {
     let host = with_busybox();
     let line =
         "service create --name big --mode global --reserve-memory 1000T busybox:1 sleep 1000";

@@ -123,7 +123,7 @@ fn nearly_fill(host: &Host) {
 }
 
 #[test]
-fn a_nearly_full_disk_loses_only_build_cache_and_images_that_nobody_needs() {
+fn disk_cleanup_removes_only_build_cache_and_unused_images() {
     let host = Host::new().unwrap().with_disk(200).unwrap();
     let host = host.with_args(&["--min-free-disk", "15"]).into_local();
     let registry = Registry::start(&host, false);

@@ -224,7 +224,7 @@ pub(crate) fn a_scheduled_dump_is_restored(database: &mut Database) {
 }
 
 #[test]
-fn an_export_is_imported_whole_or_not_at_all() {
+fn a_volume_import_is_atomic() {
     let host = Host::local();
     load_busybox(&host);
     let fill = "echo order >/d/rows; head -c 3000000 /dev/urandom >/d/big; chown -R 33:33 /d; chmod 700 /d";

@@ -59,7 +59,7 @@ fn wait_started(cluster: &Cluster, i: usize, starts: usize) -> TaskLine {
 }
 
 #[test]
-fn a_volume_moves_with_its_last_write_and_back() {
+fn a_volume_moves_away_and_back_without_losing_its_last_write() {
     let cluster = Cluster::formed(1, 2);
     let task = create_service(&cluster);
     let table: Vec<u8> = (0..=250).cycle().take(3 * MIB).collect();

@@ -228,7 +228,7 @@ fn plugin_pid(id: &str) -> Option<u32> {
 }
 
 #[test]
-fn an_installed_plugin_attracts_tasks_and_outlives_the_daemon() {
+fn tasks_run_where_their_plugin_is_installed_and_the_plugin_outlives_the_daemon() {
     use_private_mounts();
     let mut cluster = Cluster::formed(1, 1);
     cluster.import("busybox", busybox_tar);

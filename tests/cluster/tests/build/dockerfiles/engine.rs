@@ -1,4 +1,4 @@
-//! What builds the images: Shoal, or a dockerd. Both take the same words.
+//! Builds the images with Shoal or dockerd, using the same command line.
 
 use std::{
     fs,
@@ -11,20 +11,20 @@ use tempfile::TempDir;
 
 use super::{ALL, Build, listing};
 
-/// Makes a context, together with the text of the case that follows it.
+/// Shell functions for a case's `context` script.
 const BEFORE: &str = r#"umask 022
 file() { mkdir -p "$(dirname "$1")"; printf '%s\n' "$2" >"$1"; }
 files() { for name; do file "$name" "$name"; done; }
 "#;
 
-/// Files that were given no date have the same one on every machine.
+/// Gives new files a fixed modification time, so that results are reproducible.
 const AFTER: &str = "\nfind . -mmin -60 -exec touch -h -d 2022-03-04T05:06:07Z {} +\n";
 
 /// Files of a case that do not belong to its context.
 const OWN: [&str; 3] = ["context", "expected", "differs"];
 
 pub(super) struct Engine {
-    /// What its images are built with.
+    /// The client that runs the builds.
     builder: PathBuf,
     socket: String,
     directory: TempDir,
@@ -33,7 +33,7 @@ pub(super) struct Engine {
 }
 
 impl Engine {
-    /// Gives the daemon at `socket` the base images.
+    /// Builds the base images on the daemon at `socket`.
     pub(super) fn new(builder: PathBuf, socket: String) -> Self {
         let mut engine = Self {
             builder,
@@ -42,7 +42,7 @@ impl Engine {
             bases: Vec::new(),
         };
         let context = engine.context(&Path::new(ALL).join("bases"));
-        // Files of earlier builds would have the dates of these.
+        // Cached files would keep the modification times of an earlier build.
         let words = ["builder", "prune", "--all", "--force"];
         engine.docker(&words);
         let dockerfile = fs::read_to_string(context.join("Dockerfile")).unwrap();
@@ -94,9 +94,10 @@ impl Engine {
         listing::of(&fs::read(archive).unwrap(), &self.bases)
     }
 
-    /// The files that `case` builds from, in a directory of their own.
+    /// Creates the build context of `case` in a new directory.
     fn context(&self, case: &Path) -> PathBuf {
-        // BuildKit takes files of the same size and date for unchanged if the directory's name is that of an earlier build.
+        // Use a new directory name. Otherwise BuildKit treats files with the same size and time as
+        // unchanged since an earlier build.
         let context = tempfile::tempdir_in(&self.directory).unwrap().keep();
         for entry in fs::read_dir(case).unwrap() {
             let path = entry.unwrap().path();
@@ -115,7 +116,7 @@ impl Engine {
         context
     }
 
-    /// Fails the test when it fails.
+    /// Runs `docker`, and fails the test if it fails.
     fn docker(&self, words: &[&str]) -> String {
         let what = format!("docker {words:?}");
         self.run(Path::new("docker"), Path::new("."), words)
@@ -134,7 +135,7 @@ impl Engine {
     }
 }
 
-/// Why there is no image, without what differs from one build to the next.
+/// Returns a build's error, without the parts that vary between runs.
 fn failure(said: &str) -> String {
     let last = said.lines().rfind(|line| !line.trim().is_empty());
     let last = last.unwrap_or_default();
@@ -143,7 +144,7 @@ fn failure(said: &str) -> String {
         .map_or(last, |(_, reason)| reason);
     let words = reason.split(' ').filter(|word| !word.contains("::"));
     let words = words.map(|word| {
-        // Where dockerd mounts the files of a step.
+        // Strip the directory in which dockerd mounts a step's files.
         let inside = word.split_once("/merged/").or_else(|| {
             let (_, mounted) = word.split_once("/buildkit-mount")?;
             mounted.split_once('/')

@@ -1,5 +1,5 @@
-//! Reads an image from the archive that `save` gives, and prints it for people: its configuration, which steps
-//! made a layer, and all files that its base does not have in the same way.
+//! Describes a saved image as text: its configuration, the steps that created layers, and the files
+//! that differ from its base image.
 
 use std::{
     collections::BTreeMap,
@@ -12,25 +12,25 @@ use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use tar::{Archive, EntryType};
 
-/// The date that files of contexts have.
+/// The modification time of context files.
 const DATE: u64 = 1_646_370_367;
 
-/// What is larger is busybox, which differs between machines.
+/// Only busybox is larger than this, and its contents differ between machines.
 const LARGE: usize = 64 << 10;
 
-/// Names of files, and what they are: files with several names are one of those.
+/// Files by path. Each hard link has an entry.
 type Files = BTreeMap<String, File>;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct File {
     is_directory: bool,
-    /// As a line shows it.
+    /// The description in the listing.
     look: String,
-    /// The name that it got first, with the number of its layer.
+    /// The layer number and path where the file first appeared. Hard links share it.
     first: (usize, String),
 }
 
-/// Lists an image. `bases` are the layers of images that others begin with.
+/// Lists an image. `bases` contains the layer digests of each base image.
 pub(super) fn of(archive: &[u8], bases: &[Vec<String>]) -> Vec<String> {
     let mut parts = BTreeMap::new();
     for entry in Archive::new(archive).entries().unwrap() {
@@ -61,7 +61,7 @@ pub(super) fn of(archive: &[u8], bases: &[Vec<String>]) -> Vec<String> {
     lines
 }
 
-/// All that the configuration says, a line each; nothing for what it leaves open.
+/// Returns one line for each configuration field that is set.
 fn settings(image: &Value) -> Vec<String> {
     let mut lines = Vec::new();
     if let Some(author) = image["author"].as_str() {
@@ -73,7 +73,7 @@ fn settings(image: &Value) -> Vec<String> {
     let config = image["config"].as_object().unwrap();
     for (name, value) in config {
         match value {
-            // What dockerd notes for itself.
+            // These fields are internal to dockerd.
             _ if ["ArgsEscaped", "Hostname", "Image"].contains(&name.as_str()) => {}
             Value::Null | Value::Bool(false) => {}
             Value::String(text) if text.is_empty() => {}
@@ -108,9 +108,9 @@ fn steps(image: &Value, is_filled: &[bool], below: usize) -> String {
     format!("Layers{}", names.collect::<String>())
 }
 
-/// Lays a layer on the files that are there; whether it has any.
+/// Applies a layer to `files`, and returns whether the layer has any entries.
 fn lay(files: &mut Files, layer: &[u8], number: usize) -> bool {
-    // dockerd saves them plain, Shoal packed.
+    // Shoal saves compressed layers, and dockerd does not.
     let layer: Box<dyn Read> = match layer {
         [0x1f, 0x8b, ..] => Box::new(MultiGzDecoder::new(layer)),
         _ => Box::new(layer),
@@ -150,13 +150,13 @@ fn lay(files: &mut Files, layer: &[u8], number: usize) -> bool {
     is_filled
 }
 
-/// Removes what is below a path and, with `whole`, what it names itself.
+/// Removes everything below `path`. With `whole`, also removes `path` itself.
 fn remove(files: &mut Files, path: &str, whole: bool) {
     let below = format!("{path}/");
     files.retain(|name, _| !(name.starts_with(&below) || whole && name == path));
 }
 
-/// From the root, with one slash before each name.
+/// Normalizes a path to an absolute one without repeated slashes.
 fn path(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
     let names = text.split('/').filter(|name| !matches!(*name, "" | "."));
@@ -195,7 +195,7 @@ fn look(entry: &mut tar::Entry<'_, impl Read>) -> String {
     look
 }
 
-/// Short texts as they are, others by their digests.
+/// Returns a short text unchanged, and a digest for other contents.
 fn content(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text) if text.len() <= 400 => format!("{text:?}"),
@@ -208,7 +208,7 @@ fn content(bytes: &[u8]) -> String {
     }
 }
 
-/// Nothing for the date that files of contexts have.
+/// Formats a modification time. The fixed time of context files is omitted.
 fn date(seconds: u64) -> String {
     let yesterday = SystemTime::now() - Duration::from_hours(24);
     let recent = yesterday.duration_since(SystemTime::UNIX_EPOCH).unwrap();
@@ -219,13 +219,13 @@ fn date(seconds: u64) -> String {
     }
 }
 
-/// Files that are other than in the base, and those that are gone.
+/// Lists the files that were added, changed or removed relative to the base image.
 fn changes(base: &Files, files: &Files) -> Vec<String> {
     let mut lines = Vec::new();
     let mut names: BTreeMap<&(usize, String), &String> = BTreeMap::new();
     for (path, file) in files {
         let first = *names.entry(&file.first).or_insert(path);
-        // Layers repeat the directories above what they change.
+        // A layer also contains the unchanged parent directories of its files.
         if base.get(path).is_some_and(|below| below.look == file.look) {
             continue;
         }

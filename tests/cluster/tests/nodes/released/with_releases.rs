@@ -171,7 +171,8 @@ fn upgrade_under_load(version: &str) {
         Ok(host)
     });
     cluster.form(3);
-    // A daemon that starts slowly on a busy machine is not a lost one, whose tasks would be replaced.
+    // A daemon that starts slowly on a busy machine must not be marked down, or its tasks would be
+    // replaced.
     let heartbeat = ["swarm", "update", "--dispatcher-heartbeat", "20s"];
     cluster.host(0).shoal(&heartbeat);
     let service = ["service", "create", "--detach", "--name", "hello"];
@@ -206,14 +207,14 @@ fn upgrade_under_load(version: &str) {
         let answer = |node: &NodeLine| ["Leader", "Reachable"].contains(&node.manager.as_str());
         let managers = || cluster.nodes(via).into_iter().filter(answer).count();
         wait_for("three managers", managers, |count| *count == 3);
-        // Both builds agree on what is new.
+        // Writes work while the managers run different releases.
         let name = format!("made-{i}");
         cluster
             .host(i)
             .shoal(&["network", "create", "--driver", "overlay", &name]);
     }
     let sofar = answered();
-    wait_for("answers after it", answered, |count| {
+    wait_for("responses after the upgrade", answered, |count| {
         *count > sofar.map(|n| n + 50)
     });
     for load in loads {
@@ -312,7 +313,7 @@ fn images_are_pinned_and_copied_only_after_an_old_worker_is_upgraded() {
 
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
-fn volume_features_are_refused_with_the_name_of_a_node_of_an_older_release() {
+fn volume_features_are_refused_and_the_error_names_the_older_node() {
     let programs = tempfile::tempdir().unwrap();
     let released = release("0.2.0", programs.path());
     // The old node leads, so it would accept the labels and ignore them.
@@ -362,7 +363,7 @@ fn volume_features_are_refused_with_the_name_of_a_node_of_an_older_release() {
 
 #[test]
 #[ignore = "needs SHOAL_RELEASES"]
-fn routes_are_refused_beside_an_older_release_whose_route_labels_never_block_an_update() {
+fn an_older_node_blocks_new_routes_but_its_route_labels_never_block_an_update() {
     let programs = tempfile::tempdir().unwrap();
     let released = release("0.2.0", programs.path());
     // The old node leads, so it would accept the labels and ignore them.
